@@ -6,6 +6,7 @@ use crate::base::consistency::default_copies;
 use crate::base::known_users::UserCache;
 use crate::base::limits::{Limits, SCRIPTS_BYTES_MAX};
 use crate::base::node_parts::NodeParts;
+use crate::base::paths::MutatedPath;
 use crate::cache::candidates::Candidates;
 use crate::cache::cursor::Cursors;
 use crate::cache::key_counts::KeyCounts;
@@ -61,6 +62,7 @@ pub struct LocalStore {
     pub long_scripts: LongScripts,
     pub long_commands: LongCommands,
     pub pubsub: Arc<PubSub>,
+    pub mutation: MutatedPath,
     pub limits: Limits,
     pub accesses: AccessSampler,
     pub timings: Timings,
@@ -122,6 +124,7 @@ impl LocalStore {
             long_scripts: LongScripts::new(settings.max_script_time_ms),
             long_commands: LongCommands::default(),
             pubsub: Arc::new(PubSub::new(epoch)),
+            mutation: MutatedPath::default(),
             limits: Limits::of(&settings),
             ranks: Ranks::new(settings.ranks, settings.memory_bytes),
             candidates: Candidates::default(),

@@ -67,6 +67,8 @@ pub use kvorum_control::{NodeRelease, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
 pub use kvorum_execute::base::consistency::{Consistency, EffectiveConsistency, Quorum};
 pub use kvorum_execute::base::durations::{DurationCounter, Durations};
+#[doc(hidden)]
+pub use kvorum_execute::base::paths::ExecutionPath;
 pub use kvorum_execute::base::request::{COMPOSITE_PREFIX, TransactionMode};
 pub use kvorum_execute::base::waits::Waited;
 pub use kvorum_execute::cache::ranks::RankSettings;

@@ -14,6 +14,7 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_control as control;
 use kvorum_engine::{Batch, Store};
+use kvorum_execute::base::paths::ExecutionPath;
 use kvorum_execute::base::worker::Worker;
 use kvorum_execute::counters::timings::Timings;
 use kvorum_execute::evaluate;
@@ -351,6 +352,17 @@ impl Node {
     /// hybrid timestamps.
     pub fn upkeep(&self) -> Result<()> {
         self.inner.upkeep()
+    }
+
+    /// Switches on the deliberate bug of one path, for tests. Has no effect in a build without debug assertions.
+    #[doc(hidden)]
+    pub fn mutate_path(&self, path: Option<ExecutionPath>) {
+        self.inner.mutation.set(path);
+    }
+
+    /// Returns whether this node writes directly to its store, because no other node has ever joined it.
+    pub fn is_standalone(&self) -> bool {
+        self.inner.standalone().is_some()
     }
 
     /// Flushes the memtables. Blocks.

@@ -7,6 +7,7 @@ pub mod durations;
 pub(crate) mod known_users;
 pub mod limits;
 pub mod node_parts;
+pub mod paths;
 pub mod purged;
 pub mod request;
 pub mod waits;

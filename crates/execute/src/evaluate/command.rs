@@ -5,6 +5,7 @@ use super::long::call::{Call, LongHost};
 use super::seeds::seed_of;
 use super::staged_view::StagedView;
 use crate::base::limits::{check_size, check_totals, effects_bytes};
+use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
 use kvorum_catalog::namespace::NamespaceId;
@@ -96,7 +97,7 @@ impl CommandEnv<'_> {
             reply_bytes += reply.value_bytes();
             check_totals(&self.local.limits, effects_bytes(effects), reply_bytes)
                 .map_err(|error| error.error_reply())?;
-            replies.push(reply);
+            replies.push(self.local.mutation.apply(ExecutionPath::Block, reply));
             if kvorum_model::ends_block(block.spec, reply_bytes) {
                 break;
             }

@@ -9,6 +9,7 @@ use super::long::call::Call;
 use super::overlay::Change;
 use super::site::{Isolation, Site};
 use super::view::BufferView;
+use crate::base::paths::ExecutionPath;
 use crate::session::Request;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{Error, ShardId};
@@ -114,6 +115,11 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
         let reply = S::finish(self, &Ended { request, at, last, has_idempotency_key }, reply)?;
         if has_idempotency_key
+            && !self.view.local.mutation.is(self
+                .view
+                .site
+                .led_group()
+                .map_or(ExecutionPath::Standalone, |_| ExecutionPath::Leader))
             && !self.effects.is_empty()
             && let Some((shard, record)) = self.record(std::slice::from_ref(request), &[], &reply)
         {

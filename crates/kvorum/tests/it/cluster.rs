@@ -465,3 +465,14 @@ fn certificates(dir: &Path) -> Vec<String> {
     });
     flags.concat()
 }
+
+/// Regression test: the status asked whether the node has a cluster, and so called a cluster of one replicated.
+#[test]
+fn a_node_reports_standalone_mode_until_another_joins() {
+    let cluster = Cluster::new(2);
+    let first = cluster.start_with(0, &[]);
+    assert_eq!(call_with_retry(&mut first.connect(), &["SET", "key", "1"]), Reply::ok());
+    assert_eq!(get(&first, "/v1/status")["mode"], "standalone");
+    let _second = cluster.join(1, 0);
+    until("it is replicated", || get(&first, "/v1/status")["mode"] == "replicated");
+}

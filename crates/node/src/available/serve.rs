@@ -10,6 +10,7 @@ use kvorum_catalog::{Error, Result};
 use kvorum_engine::Durability;
 use kvorum_execute::base::consistency::{Consistency, Quorum};
 use kvorum_execute::base::limits::ReplySizeCounter;
+use kvorum_execute::base::paths::ExecutionPath;
 use kvorum_execute::session::Request;
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
@@ -117,7 +118,7 @@ impl<'n> QuorumRequest<'n> {
                 Err(ErrorReply::new(format!("ERR {name} is a connection command, not a data command")))
             }
         };
-        done.unwrap_or_else(Reply::Error)
+        self.node.inner.mutation.apply(ExecutionPath::Available, done.unwrap_or_else(Reply::Error))
     }
 
     /// Executes a command. An error after a write was sent becomes `UNKNOWN`: it must not claim that nothing

@@ -58,12 +58,7 @@ impl Node {
         };
         let local = Arc::clone(&self.inner.local);
         let durability = namespace_entry.durability(session.consistency.durability, local.durability());
-        let begun = blocking(move || LongRead::begin(&local, snapshot, &asked, durability)).await??;
-        if begun.is_some() {
-            let command = (request.namespace, request.spec, request.args);
-            self.inner.accesses.note(self.now_ms(), command, || 0);
-        }
-        Ok(begun)
+        blocking(move || LongRead::begin(&local, snapshot, &asked, durability)).await?
     }
 }
 

@@ -3,6 +3,7 @@
 use super::keyspace::read_all;
 use super::task::Deferral;
 use super::view::GroupsView;
+use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
 use crate::evaluate::long::call::{Call, LongHost};
 use crate::evaluate::script::{self, ScriptEnv};
@@ -36,7 +37,8 @@ impl CommandState<'_> {
         let earlier =
             StagedView { below: &self.stored, effects: self.layers[0], seed, scripts: Some(&scripts) };
         let view = StagedView { below: &earlier, effects: self.layers[1], ..earlier };
-        groups.local.evaluate(run, request, &view, groups.now_ms, Some(self), effects)
+        let reply = groups.local.evaluate(run, request, &view, groups.now_ms, Some(self), effects)?;
+        Ok(groups.local.mutation.apply(ExecutionPath::AcrossGroups, reply))
     }
 
     fn run_script(

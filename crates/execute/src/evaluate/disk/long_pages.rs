@@ -1,13 +1,14 @@
 //! Builds paged replies for large collections on the node that holds the snapshot, and tracks the replies
 //! that other nodes are fetching.
 
+use crate::base::paths::ExecutionPath;
 use crate::evaluate::SnapshotView;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Sequence, Snapshot, Tree};
-use kvorum_model::{Args, CommandSpec, LongReply, LongReplyFn, Reply, Stop};
+use kvorum_model::{Args, CommandSpec, LongReply, Reply, Stop};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,15 +27,15 @@ const OPEN_FOR: Duration = Duration::from_secs(90);
 /// An owned copy of a command whose reply may be built page by page.
 pub struct LongRequest {
     pub namespace: NamespaceId,
-    tell: LongReplyFn,
+    spec: &'static CommandSpec,
     pub words: Vec<Bytes>,
 }
 
 impl LongRequest {
     /// Returns `None` if the command does not support paged replies.
-    pub fn of(namespace: NamespaceId, spec: &CommandSpec, args: Args<'_>) -> Option<LongRequest> {
+    pub fn of(namespace: NamespaceId, spec: &'static CommandSpec, args: Args<'_>) -> Option<LongRequest> {
         let words = || args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        spec.long_reply.map(|tell| LongRequest { namespace, tell, words: words() })
+        spec.long_reply.map(|_| LongRequest { namespace, spec, words: words() })
     }
 }
 
@@ -65,7 +66,8 @@ impl Pages {
         let (namespace, now_ms) = (asked.namespace, state.now_ms);
         let words: Vec<&[u8]> = asked.words.iter().map(Bytes::as_ref).collect();
         let view = state.view(namespace);
-        let reply = LongReply::begin(asked.tell, Args::new(&words), &view, now_ms).ok()??;
+        let reply = LongReply::begin(asked.spec.long_reply?, Args::new(&words), &view, now_ms).ok()??;
+        state.local.accesses.note(now_ms, (namespace, asked.spec, Args::new(&words)), || 0);
         let (sequence, expired) = (view.sequence(), view.expired());
         Some(Pages { state, namespace, reply, sequence, expired })
     }
@@ -78,10 +80,13 @@ impl Pages {
     /// Builds the next page of the reply. Blocks.
     pub fn next(&mut self) -> Result<Reply> {
         let view = self.state.view(self.namespace);
-        self.reply.next(&view, self.state.now_ms, PAGE_BYTES as u64).map_err(|stop| match stop {
-            Stop::Error(error) => Error::Storage(error.text().to_owned()),
-            Stop::WouldRead | Stop::TooLong => Error::Storage("a page was not read".into()),
-        })
+        let page = self.reply.next(&view, self.state.now_ms, PAGE_BYTES as u64);
+        page.map(|page| self.state.local.mutation.apply(ExecutionPath::Paged, page)).map_err(
+            |stop| match stop {
+                Stop::Error(error) => Error::Storage(error.text().to_owned()),
+                Stop::WouldRead | Stop::TooLong => Error::Storage("a page was not read".into()),
+            },
+        )
     }
 }
 

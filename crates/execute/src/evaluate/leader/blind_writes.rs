@@ -2,7 +2,8 @@
 //! group's latch is taken, without an evaluation or an overlay.
 
 use super::{Command, EvalContext, Evaluated, EvaluatedBatch, ITEM_BYTES_MAX, ITEM_KEYS_MAX, Item};
-use crate::base::limits::Limits;
+use crate::base::paths::ExecutionPath;
+use crate::local_store::LocalStore;
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 use kvorum_model::{Effect, Reply, StringWrite, TAG_STRING, Value};
@@ -20,7 +21,7 @@ pub struct BlindWrites<'l, 'r> {
 
 impl<'l, 'r> BlindWrites<'l, 'r> {
     /// Returns the item for as many commands as one item takes, if all of them are blind writes.
-    pub fn of(list: &'l [Command<'r>], limits: &Limits, now_ms: u64) -> Option<Self> {
+    pub fn of(list: &'l [Command<'r>], local: &LocalStore, now_ms: u64) -> Option<Self> {
         let commands = list.get(..ITEM_KEYS_MAX).unwrap_or(list);
         if commands.len() < WRITES_MIN || commands.iter().any(|(spec, _)| spec.writes_string.is_none()) {
             return None;
@@ -31,18 +32,18 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
         // The last write of a key replaces the earlier ones.
         for (spec, args) in commands.iter().rev() {
             let (key, StringWrite { value, expires_at }) = (args.at(1), spec.writes_string?(*args, now_ms)?);
-            item.bytes += limits.string_bytes(key, value)? as usize;
+            item.bytes += local.limits.string_bytes(key, value)? as usize;
             time_ms = time_ms.or(expires_at.map(|_| now_ms));
             if keys.insert(key) {
                 item.effects.push(Effect::Put {
                     key: Value::Borrowed(key),
                     value: Value::Borrowed(value),
-                    expires_at,
+                    expires_at: expires_at.filter(|_| !local.mutation.is(ExecutionPath::BlindWrite)),
                     tag: TAG_STRING,
                 });
             }
         }
-        let fits = item.bytes as u64 <= limits.batch_bytes_max.min(ITEM_BYTES_MAX as u64);
+        let fits = item.bytes as u64 <= local.limits.batch_bytes_max.min(ITEM_BYTES_MAX as u64);
         fits.then_some(BlindWrites { commands, item, time_ms })
     }
 

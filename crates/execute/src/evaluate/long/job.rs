@@ -6,6 +6,7 @@
 use super::call::{LongCall, LongResult};
 use super::memory::CommandMemory;
 use super::pieces::{Piece, PieceError, PieceWriter, StandaloneWriter};
+use crate::base::paths::ExecutionPath;
 use crate::evaluate::disk::pending_read::PendingRead;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
@@ -67,7 +68,7 @@ impl LongJob {
             true => reply.and_then(|reply| view.retry(|writer| writer.finish()).map(|()| reply)),
             false => reply,
         };
-        let outcome = match reply {
+        let outcome = match reply.map(|reply| local.mutation.apply(ExecutionPath::LongCommand, reply)) {
             Ok(reply) => Some(Ok((reply.compacted(), effects.into_owned()))),
             Err(Stop::Error(error)) => Some(Err(error)),
             Err(Stop::WouldRead | Stop::TooLong) => None,

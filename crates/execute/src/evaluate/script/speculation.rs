@@ -5,6 +5,7 @@ use super::code::Code;
 use super::recording_view::{Reads, RecordingView};
 use super::script_keys::multi_shard_error;
 use super::{ScriptEnv, elsewhere, run_to_end};
+use crate::base::paths::ExecutionPath;
 use crate::evaluate::site::KeyspaceSnapshot;
 use crate::evaluate::snapshot_view::SnapshotView;
 use crate::local_store::LocalStore;
@@ -128,7 +129,8 @@ impl LongScript {
             blocks: Cell::new(false),
         };
         let mut effects = Effects::new();
-        let reply = self.run(&env, &mut effects);
+        let reply =
+            self.run(&env, &mut effects).map(|reply| local.mutation.apply(ExecutionPath::LongScript, reply));
         let (reply, revives_after_ms) = match earliest_revival(&stored, &effects) {
             Ok(last_ms) => (reply, last_ms),
             Err(error) => (Err(error), None),

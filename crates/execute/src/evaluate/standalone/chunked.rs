@@ -4,6 +4,7 @@
 use super::chunk_progress::{ChunkProgress, Merged};
 use super::execute_round;
 use crate::base::limits::ATOMIC_KEYS_MAX;
+use crate::base::paths::ExecutionPath;
 use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::disk::prefetch::{Prefetch, Work};
 use crate::local_store::LocalStore;
@@ -102,7 +103,7 @@ pub(crate) fn execute_chunk(
             progress.blocked = Some(Prefetch::new(local, Work::Yield, Fetched::default()));
             return (0, Durability::Buffered);
         }
-        Ok(()) => chunk_progress.merged.into_reply(),
+        Ok(()) => local.mutation.apply(ExecutionPath::Chunked, chunk_progress.merged.into_reply()),
         // A write that was executed in part must not be taken for one that was not executed.
         Err(error) if !is_first && request.spec.is_write() => Reply::Error(ErrorReply::new(format!(
             "UNKNOWN executed for only some of the keys; the others failed with: {error}"

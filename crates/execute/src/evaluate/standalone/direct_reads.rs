@@ -7,6 +7,7 @@
 
 use super::early_loads;
 use super::strings::StringSink;
+use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use crate::namespaces::standalone::StandaloneGuard;
@@ -35,7 +36,9 @@ pub fn answer(
     let is_alike = |request: &&Request<'_>| request.spec.reads_string && request.namespace == namespace;
     let alike = requests.get(..requests.iter().take_while(is_alike).count()).expect_or_default();
     let mut depends_on = 0;
-    let tree_of = |key: &[u8]| local.tree(shard_of(namespace, key));
+    let tree_of = |key: &[u8]| {
+        local.tree(shard_of(namespace, key)).filter(|_| !local.mutation.is(ExecutionPath::DirectRead))
+    };
     let lengths = read(local, alike, (tree_of, 0), strings, capacity, |found| {
         depends_on = depends_on.max(found.sequence);
     });

@@ -7,6 +7,7 @@
 //! namespace is nearly full, or if the store refuses the batch.
 
 use super::direct_reads::durability;
+use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
 use crate::namespaces::shard::{Latches, ShardSet};
 use crate::namespaces::standalone::StandaloneGuard;
@@ -120,6 +121,7 @@ fn fill<'s, 'r: 's>(
         writer.prepare(None);
         writer.pending_reads.written(key);
         let version = writer.write();
+        let expires_at = expires_at.filter(|_| !local.mutation.is(ExecutionPath::DirectWrite));
         let attributes = Attributes { expires_at, tag: TAG_STRING };
         with_user_key(key, |key| batch.put(tree, key, version, value, attributes));
         count += 1;

@@ -1,5 +1,6 @@
 //! `MULTI`/`EXEC` and `WATCH`: atomic execution of several requests.
 
+use crate::base::paths::ExecutionPath;
 use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::disk::prefetch::Prefetch;
 use crate::evaluate::{
@@ -41,6 +42,7 @@ pub fn transaction_as_sole_replica(
     watched: &Watched,
     carry_out: &mut dyn FnMut(ShardId, Outbox),
 ) -> Step<Transaction> {
+    session.request_id.take_if(|_| local.mutation.is(ExecutionPath::SoleReplica));
     execute(local, session, requests, watched, None, carry_out)
 }
 

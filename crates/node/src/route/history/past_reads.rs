@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{GrantId, Scope};
+use kvorum_execute::base::paths::ExecutionPath;
 use kvorum_execute::evaluate::RestrictedRequests;
 use kvorum_execute::evaluate::across::batch::{self, EvaluatedTasks};
 use kvorum_execute::evaluate::across::groups::{Entries, Groups, LockedGroup, QueryError};
@@ -108,7 +109,10 @@ impl Node {
                 _ if has_written && requests.iter().any(|request| request.spec.runs_scripts()) => {
                     Err(PastMoment::read_only())
                 }
-                Some(TaskResult::Done(replies)) => Ok(replies),
+                Some(TaskResult::Done(replies)) => Ok(replies
+                    .into_iter()
+                    .map(|reply| self.inner.mutation.apply(ExecutionPath::Past, reply))
+                    .collect()),
                 Some(TaskResult::Refused(error)) => Err(error),
                 _ => Err(unexpected()),
             };

@@ -12,6 +12,7 @@ use kvorum_catalog::{ShardRange, is_mutated};
 use kvorum_engine::{Cached, Found, FoundKind};
 use kvorum_execute::base::commit_records::may_have_prepares;
 use kvorum_execute::base::limits::REPLIES_BYTES;
+use kvorum_execute::base::paths::ExecutionPath;
 use kvorum_execute::base::request::Request;
 use kvorum_execute::evaluate::leader::Command;
 use kvorum_execute::evaluate::seed_of;
@@ -72,7 +73,7 @@ impl LeaderExecutor<'_> {
                 break;
             }
             let seed = seed_of(snapshot.first_seed, index);
-            let reply = match snapshot.evaluate(spec, *args, seed, false) {
+            let mut reply = match snapshot.evaluate(spec, *args, seed, false) {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(Stop::Error(error))) => Reply::Error(error),
                 Err(AtLeader) => return None,
@@ -80,6 +81,9 @@ impl LeaderExecutor<'_> {
                     snapshot.evaluate_uncached(spec, *args, seed).await?
                 }
             };
+            if snapshot.local.mutation.is(ExecutionPath::FollowerRead) {
+                reply.take_messages(&mut Vec::new());
+            }
             bytes += reply.value_bytes();
             all.push(CommandOutcome::Reply(reply));
         }

@@ -168,7 +168,7 @@ impl LeaderExecutor<'_> {
 
     /// Builds the item of `list` without the latch, if its commands allow that.
     pub(super) fn blind_writes<'l, 'r>(&self, list: &'l [Command<'r>]) -> Option<BlindWrites<'l, 'r>> {
-        let mut blind = BlindWrites::of(list, &self.node.inner.limits, self.node.inner.time.now())?;
+        let mut blind = BlindWrites::of(list, &self.node.inner, self.node.inner.time.now())?;
         if self.shard.index == 0 {
             blind.item.encoded = Some(self.writes(&blind.item, ShardRange::all_of(self.namespace)));
         }

@@ -12,6 +12,7 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_execute::base::paths::ExecutionPath;
 use kvorum_execute::evaluate::leader::{Ops, ReadDependencies};
 use kvorum_execute::evaluate::standalone::strings::BufferSink;
 use kvorum_execute::evaluate::standalone::{STRINGS_BYTES, direct_reads};
@@ -52,6 +53,7 @@ impl Node {
         let tree_of =
             |key: &[u8]| trees.as_slice().get(usize::from(shards.offset(shard_of(namespace, key))?));
         let (local, start) = (&self.inner.local, buffer.len());
+        let tree_of = |key: &[u8]| tree_of(key).filter(|_| !local.mutation.is(ExecutionPath::LeaderRead));
         let (mut strings, mut capacity, mut pending) =
             (BufferSink::new(buffer, form), STRINGS_BYTES, Ops::new());
         // A key that a clear has deleted is found as a tombstone with the version of that clear.

@@ -55,7 +55,7 @@ pub(crate) fn own(shared: &Shared) -> Value {
     json!({
         "node": node.name(),
         "version": env!("CARGO_PKG_VERSION"),
-        "mode": if node.is_clustered() { "replicated" } else { "standalone" },
+        "mode": if node.is_standalone() { "standalone" } else { "replicated" },
         "time": node.now_ms(),
         "ready": !shared.shutdown.is_stopping()
             && !problems.iter().any(Problem::is_unready),

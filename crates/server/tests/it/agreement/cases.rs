@@ -70,6 +70,11 @@ impl fmt::Display for Case {
     }
 }
 
+/// Returns whether a call with many keys may be executed in parts.
+pub(super) fn is_divisible(spec: &CommandSpec) -> bool {
+    spec.tips.contains(&"request_policy:multi_shard")
+}
+
 pub(super) fn has_fast_path(spec: &CommandSpec) -> bool {
     spec.reads_string || spec.writes_string.is_some()
 }

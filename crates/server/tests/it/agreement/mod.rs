@@ -1,13 +1,15 @@
 //! Every command has the same reply, events, stored data and reply to a retry, however and wherever it runs.
 //!
 //! The calls are drawn from the command table, so a new command is covered without an edit. Each path is compared
-//! with plain commands on a standalone node. By default, each command takes each way in one of the four places.
+//! with plain commands on a standalone node. By default, each command takes each way in one of the four main places.
 //! `AGREEMENT_ROUNDS=10` tries all combinations.
 
 mod cases;
 mod differences;
 mod fixtures;
 mod grammar;
+#[cfg(debug_assertions)]
+mod mutations;
 mod outcomes;
 mod places;
 mod values;
@@ -15,13 +17,21 @@ mod variation;
 mod ways;
 
 use differences::{is_accepted, remove_differences};
-use kvorum_model::Group;
+use fastrand::Rng;
+use kvorum_model::{CommandSpec, Group};
+use kvorum_node::{ExecutionPath, NamespaceChange};
 use places::{AVAILABLE, EVENTS, HISTORY, Nodes, Path, Place, SETTINGS};
 use ways::Way;
 
 /// Returns the paths of one round. Ten rounds combine each way with all settings, with and without retries.
 fn paths(place: Place, round: usize) -> Vec<Path> {
-    let rotating = Way::ALL.into_iter().zip(round + place as usize..).map(|(way, turn)| Path {
+    if place == Place::SoleReplica {
+        // Only transactions and commands on several keys have a path of their own there.
+        return [Way::Plain, Way::WideMulti]
+            .map(|way| Path { place, way, settings: EVENTS, retries: true })
+            .into();
+    }
+    let rotating = Way::ROTATING.into_iter().zip(round + place as usize..).map(|(way, turn)| Path {
         place,
         way,
         settings: if way == Way::AsOf { HISTORY } else { SETTINGS[turn % SETTINGS.len()] },
@@ -30,6 +40,7 @@ fn paths(place: Place, round: usize) -> Vec<Path> {
     // The rotation would rarely reach the fast paths, or the events of a follower.
     let fixed = [
         (Way::Pipelined, SETTINGS[0]),
+        (Way::ManyKeys, SETTINGS[0]),
         (Way::FollowerRead, EVENTS),
         (Way::StaleRead, EVENTS),
         ([Way::Plain, Way::Pipelined, Way::Http][(round + place as usize) % 3], AVAILABLE),
@@ -37,39 +48,87 @@ fn paths(place: Place, round: usize) -> Vec<Path> {
     rotating.chain(fixed.map(|(way, settings)| Path { place, way, settings, retries: false })).collect()
 }
 
+/// The nodes of one place, and those with which they are compared.
+struct Comparison {
+    reference: Nodes,
+    nodes: Nodes,
+    rng: Rng,
+}
+
+impl Comparison {
+    fn start(place: Place) -> Comparison {
+        Comparison {
+            reference: Nodes::start(Place::Reference),
+            nodes: Nodes::start(place),
+            rng: Rng::with_seed(place as u64),
+        }
+    }
+
+    /// Describes the calls of `commands` whose outcome on `path` differs from the reference.
+    fn disagreements(
+        &mut self,
+        path: Path,
+        commands: impl Iterator<Item = &'static CommandSpec>,
+        mutation: Option<ExecutionPath>,
+    ) -> Vec<String> {
+        let Comparison { reference, nodes, rng } = self;
+        let mut cases = cases::draw_cases(commands, &mut reference.first().connect(), rng);
+        cases.retain(|case| is_accepted(path, case));
+        let cases_min = if path.way == Way::ManyKeys { 5 } else { 10 };
+        assert!(cases.len() > cases_min, "{path:?} accepts too few calls");
+        let namespace = format!("path-{}", rng.u32(..));
+        let begun_ms = reference.first().node.now_ms();
+        let [expected, found] =
+            [(reference, Path::REFERENCE, None), (nodes, path, mutation)].map(|(nodes, taken, mutation)| {
+                let mut outcomes = outcomes::observe(nodes, &namespace, taken, &cases, mutation);
+                for (case, outcome) in cases.iter().zip(&mut outcomes) {
+                    variation::remove_variation(case, outcome, begun_ms);
+                    remove_differences(path, case, outcome);
+                }
+                outcomes
+            });
+        let differing =
+            cases.iter().zip(expected.iter().zip(&found)).filter(|(_, (expected, found))| expected != found);
+        differing
+            .map(|(case, (expected, found))| {
+                format!("{path:?}: {case}\n  expected {expected:?}\n     found {found:?}")
+            })
+            .collect()
+    }
+}
+
 fn check(place: Place) {
     let rounds = std::env::var("AGREEMENT_ROUNDS").ok().map(|rounds| rounds.parse().unwrap());
-    let reference = Nodes::start(Place::Reference);
-    let nodes = Nodes::start(place);
-    let mut rng = fastrand::Rng::with_seed(place as u64);
+    let mut comparison = Comparison::start(place);
     let mut disagreements = Vec::new();
     for (number, path) in (0..rounds.unwrap_or(1)).flat_map(|round| paths(place, round)).enumerate() {
         let commands = cases::commands_on_keys().zip(number + place as usize..).filter(|(spec, turn)| {
             let is_aimed_at = path.settings == AVAILABLE && spec.group == Group::String
-                || path.way == Way::Pipelined && cases::has_fast_path(spec);
+                || path.way == Way::Pipelined && cases::has_fast_path(spec)
+                || path.way == Way::ManyKeys && cases::is_divisible(spec);
             rounds.is_some() || is_aimed_at || turn % 4 == 0
         });
-        let mut cases =
-            cases::draw_cases(commands.map(|(spec, _)| spec), &mut reference.first().connect(), &mut rng);
-        cases.retain(|case| is_accepted(path, case));
-        assert!(cases.len() > 10, "{path:?} accepts too few calls");
-        let begun_ms = reference.first().node.now_ms();
-        let [expected, found] = [(&reference, Path::REFERENCE), (&nodes, path)].map(|(nodes, taken)| {
-            let mut outcomes = outcomes::observe(nodes, &format!("path-{number}"), taken, &cases);
-            for (case, outcome) in cases.iter().zip(&mut outcomes) {
-                variation::remove_variation(case, outcome, begun_ms);
-                remove_differences(path, case, outcome);
-            }
-            outcomes
-        });
-        for (case, (expected, found)) in cases.iter().zip(expected.iter().zip(&found)) {
-            if expected != found {
-                disagreements
-                    .push(format!("{path:?}: {case}\n  expected {expected:?}\n     found {found:?}"));
-            }
-        }
+        disagreements.extend(comparison.disagreements(path, commands.map(|(spec, _)| spec), None));
     }
     assert!(disagreements.is_empty(), "{} calls differ:\n{}", disagreements.len(), disagreements.join("\n"));
+}
+
+/// A new setting belongs in `SETTINGS`, unless it is meant to change outcomes or never concerns a command.
+#[test]
+fn every_setting_of_a_namespace_is_varied() {
+    let exempt = "shards groups replication durability grace read conflicts expiry";
+    let error = NamespaceChange::parse("unknown", "").unwrap_err().to_string();
+    for setting in error.split_once("the settings are ").unwrap().1.split(", ") {
+        assert!(
+            SETTINGS.iter().chain([&exempt]).any(|words| words.split(' ').any(|word| word == setting)),
+            "{setting}"
+        );
+    }
+}
+
+#[test]
+fn as_the_sole_replica_at_cluster_version_3() {
+    check(Place::SoleReplica);
 }
 
 #[test]

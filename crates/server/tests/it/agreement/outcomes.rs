@@ -7,6 +7,7 @@ use super::places::{Nodes, Path};
 use super::values::{Values, is_error, pipeline, receive};
 use super::ways::{MARKERS, Sender};
 use crate::client::Client;
+use kvorum_node::ExecutionPath;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -20,7 +21,13 @@ pub(super) struct Outcome {
     pub(super) stored: Vec<Values>,
 }
 
-pub(super) fn observe(nodes: &Nodes, namespace: &str, path: Path, cases: &[Case]) -> Vec<Outcome> {
+pub(super) fn observe(
+    nodes: &Nodes,
+    namespace: &str,
+    path: Path,
+    cases: &[Case],
+    mutation: Option<ExecutionPath>,
+) -> Vec<Outcome> {
     let server = nodes.create(namespace, path);
     let mut client = server.connect();
     let fixtures = Vec::from_iter(cases.iter().flat_map(|case| &case.fixtures));
@@ -32,6 +39,7 @@ pub(super) fn observe(nodes: &Nodes, namespace: &str, path: Path, cases: &[Case]
     let mut listener = server.connect();
     let channels = format!("__keyspace@{namespace}__:");
     listener.call(&format!("PSUBSCRIBE {channels}*"));
+    server.node.mutate_path(mutation);
     let replies = sender.send(cases, path.retries);
     let mut events = received_events(&mut listener, &mut client, &channels);
     let retries = if path.retries { sender.send(cases, true) } else { replies.clone() };
@@ -39,6 +47,7 @@ pub(super) fn observe(nodes: &Nodes, namespace: &str, path: Path, cases: &[Case]
         // A call that has written nothing is executed again, and misses the same keys.
         events.entry(key).or_default().extend(again.into_iter().filter(|event| event != "keymiss"));
     }
+    server.node.mutate_path(None);
     drop(listener);
 
     let mut stored = stored_data(&mut client, &fixtures).into_iter();

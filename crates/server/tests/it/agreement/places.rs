@@ -18,6 +18,8 @@ pub(super) enum Place {
     Follower,
     /// Any node, and a namespace with four replica groups.
     Groups,
+    /// The last node of a cluster at version 3, where each shard is a group and no transaction can lock several.
+    SoleReplica,
 }
 
 /// Publishes all events. This switches the fast paths off.
@@ -25,11 +27,16 @@ pub(super) const EVENTS: &str = "events KAnm";
 pub(super) const HISTORY: &str = "history 1h events KAnm";
 pub(super) const AVAILABLE: &str = "mode available";
 /// The settings of strong namespaces. No limit is reached.
-pub(super) const SETTINGS: [&str; 5] =
-    ["mode strong", EVENTS, "max-size 1GiB", "max-size 1GiB eviction allkeys-lru", HISTORY];
+pub(super) const SETTINGS: [&str; 5] = [
+    "mode strong",
+    EVENTS,
+    "max-size 1GiB pipelines unordered",
+    "max-size 1GiB eviction allkeys-lru",
+    HISTORY,
+];
 
 /// Where and how commands are sent. None of these choices may change their outcome.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Path {
     pub(super) place: Place,
     pub(super) way: Way,
@@ -69,6 +76,19 @@ impl Nodes {
                 settings.short_elements_max = 1 << 20;
             }
             Nodes::One(Box::new(start_on(Node::open(settings).unwrap(), folder, |_| {})))
+        } else if place == Place::SoleReplica {
+            let cluster = Cluster::with_settings(|settings| {
+                configure(settings);
+                settings.initial_version = 3;
+            });
+            for index in [2, 1] {
+                let reply = cluster.connect(0).call(&format!("NODE REMOVE n{index}"));
+                assert!(!reply.starts_with('-'), "{reply}");
+                wait_until(&cluster.server(0).node, |status| {
+                    status.nodes.iter().filter(|node| node.state != "left").count() == index
+                });
+            }
+            Nodes::Three(cluster)
         } else {
             Nodes::Three(Cluster::with_settings(configure))
         };
@@ -91,7 +111,8 @@ impl Nodes {
     pub(super) fn create(&self, namespace: &str, path: Path) -> &TestServer {
         let count = if path.place == Place::Groups { 4 } else { 1 };
         let mut line = format!("NAMESPACE CREATE {namespace} {}", path.settings);
-        line.extend((path.settings != AVAILABLE).then(|| format!(" shards 4 groups {count}")));
+        let has_groups = path.settings != AVAILABLE && path.place != Place::SoleReplica;
+        line.extend(has_groups.then(|| format!(" shards 4 groups {count}")));
         // A namespace has no groups until its first use.
         self.first().connect().script(&[
             (&line, "+OK|"),
@@ -99,7 +120,7 @@ impl Nodes {
             ("DEL unused", ":0|"),
         ]);
         let cluster = match self {
-            Nodes::Three(cluster) if path.settings != AVAILABLE => cluster,
+            Nodes::Three(cluster) if has_groups => cluster,
             _ => return self.first(),
         };
         let leaders = |status: &ClusterStatus| {

@@ -8,6 +8,7 @@ use crate::client::{Client, TestServer};
 const SCRIPT: &str = "return redis.pcall(unpack(ARGV))";
 /// Exceeds the budget of instructions under the latches.
 const LONG_SCRIPT: &str = "for i = 1, 120000 do end return redis.pcall(unpack(ARGV))";
+const OTHER_KEYS: usize = 10_000;
 const PIPELINE_DEPTH: usize = 16;
 
 /// One key in each of four replica groups. They are written last, to show that a replica has all fixtures.
@@ -17,6 +18,8 @@ pub(super) const MARKERS: [&str; 4] = ["a", "b", "c", "d"];
 pub(super) enum Way {
     Plain,
     Pipelined,
+    /// With so many other keys that the command is executed in parts.
+    ManyKeys,
     Multi,
     /// In a transaction that uses all replica groups.
     WideMulti,
@@ -32,7 +35,7 @@ pub(super) enum Way {
 }
 
 impl Way {
-    pub(super) const ALL: [Way; 11] = [
+    pub(super) const ROTATING: [Way; 11] = [
         Way::Plain,
         Way::Pipelined,
         Way::Multi,
@@ -70,6 +73,10 @@ impl Way {
                 script(SCRIPT, case.fixtures.iter().map(|fixture| fixture.key.clone().into()).collect())
             }
             Way::LongScript => script(LONG_SCRIPT, Vec::new()),
+            Way::ManyKeys => {
+                let others = vec![case.spec.name.into(); OTHER_KEYS * case.spec.key_step as usize];
+                vec![[call, others].concat()]
+            }
             _ => vec![call],
         }
     }
@@ -130,6 +137,10 @@ impl<'s> Sender<'s> {
                 .filter(|reply| reply.len() > 1 || !is_error(reply))
                 .for_each(|reply| _ = reply.pop());
         }
+        // This removes the values of the other keys.
+        all.iter_mut()
+            .filter(|reply| reply.len() > OTHER_KEYS)
+            .for_each(|reply| reply.truncate(reply.len() - OTHER_KEYS));
         all
     }
 }

@@ -55,8 +55,7 @@ fn blind_writes_give_the_item_of_an_evaluation_or_leave_the_commands_to_it() {
         let list: Vec<_> = (0..10)
             .map(|_| if dice.u8(..20) == 0 { other[dice.usize(..6)] } else { plain[dice.usize(..6)] })
             .collect();
-        let blind =
-            blind_writes::BlindWrites::of(&list, &context.local.limits, context.now_ms - dice.u64(..2));
+        let blind = blind_writes::BlindWrites::of(&list, context.local, context.now_ms - dice.u64(..2));
         if let Some(batch) = blind.and_then(|blind| blind.accept(&context)) {
             assert_eq!(outcome(batch), outcome(commands(&context, list.iter().copied(), None)));
             accepted += 1;

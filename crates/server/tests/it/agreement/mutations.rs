@@ -1,0 +1,50 @@
+//! Shows that the comparison reaches every execution path, and notices a wrong reply, event, value or retry on it.
+
+use super::places::{AVAILABLE, EVENTS, HISTORY, Path, Place, SETTINGS};
+use super::ways::Way;
+use super::{Comparison, cases, paths};
+use kvorum_model::Group;
+use kvorum_node::ExecutionPath;
+
+const PLAIN: &str = SETTINGS[0];
+
+/// Each execution path, with a place, a way and settings that lead to it.
+const SEARCHES: [(ExecutionPath, Place, Way, &str); 16] = [
+    (ExecutionPath::DirectRead, Place::Standalone, Way::Pipelined, PLAIN),
+    (ExecutionPath::DirectWrite, Place::Standalone, Way::Pipelined, PLAIN),
+    (ExecutionPath::Standalone, Place::Standalone, Way::Plain, PLAIN),
+    (ExecutionPath::Chunked, Place::Standalone, Way::ManyKeys, PLAIN),
+    (ExecutionPath::LongScript, Place::Standalone, Way::LongScript, PLAIN),
+    (ExecutionPath::LongCommand, Place::Standalone, Way::Http, PLAIN),
+    (ExecutionPath::Paged, Place::Standalone, Way::Pipelined, PLAIN),
+    (ExecutionPath::Past, Place::Standalone, Way::AsOf, HISTORY),
+    (ExecutionPath::LeaderRead, Place::Leader, Way::Pipelined, PLAIN),
+    (ExecutionPath::BlindWrite, Place::Leader, Way::Pipelined, PLAIN),
+    (ExecutionPath::Leader, Place::Leader, Way::Plain, PLAIN),
+    (ExecutionPath::Block, Place::Leader, Way::Multi, PLAIN),
+    (ExecutionPath::Available, Place::Leader, Way::Pipelined, AVAILABLE),
+    (ExecutionPath::FollowerRead, Place::Follower, Way::FollowerRead, EVENTS),
+    (ExecutionPath::AcrossGroups, Place::Groups, Way::WideMulti, PLAIN),
+    (ExecutionPath::SoleReplica, Place::SoleReplica, Way::WideMulti, EVENTS),
+];
+
+#[test]
+fn a_difference_on_any_execution_path_is_noticed() {
+    for searches in SEARCHES.chunk_by(|first, second| first.1 == second.1) {
+        let mut comparison = Comparison::start(searches[0].1);
+        for &(mutation, place, way, settings) in searches {
+            let retries = matches!(way, Way::Plain | Way::WideMulti);
+            let path = Path { place, way, settings, retries };
+            assert!((0..10).any(|round| paths(place, round).contains(&path)), "{path:?} is never compared");
+            let commands = || {
+                cases::commands_on_keys().filter(|spec| {
+                    matches!(spec.group, Group::String | Group::List) || cases::is_divisible(spec)
+                })
+            };
+            // The calls are random, and not every fixture is large enough for the paths of large collections.
+            let is_noticed =
+                (0..20).any(|_| !comparison.disagreements(path, commands(), Some(mutation)).is_empty());
+            assert!(is_noticed, "{mutation:?}");
+        }
+    }
+}
