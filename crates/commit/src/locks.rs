@@ -140,7 +140,7 @@ impl Locks {
     }
 
     /// Replaces a lock with one that a log item backs, and that covers only the keys which the batch has used.
-    pub(crate) fn set_logged(&mut self, id: GrantId, (scope, written): (Scope, Scope), now: Moment) {
+    pub(crate) fn set_logged(&mut self, id: GrantId, scope: Scope, written: Scope, now: Moment) {
         self.locks.retain(|lock| lock.id != id);
         self.locks.push(Lock { id, scope, state: State::Logged(written), renewed: now });
         self.grant_queued();

@@ -68,7 +68,8 @@ pub struct Participant<S, R> {
 impl<S: Copy + Ord, R> Participant<S, R> {
     /// Returns the state of a new leader whose shards store these records.
     pub fn recover(
-        (epoch, rules): (Epoch, Rules),
+        epoch: Epoch,
+        rules: Rules,
         prepared: BTreeMap<BatchId<S>, Vec<PrepareRecord<S, R>>>,
         decisions: Vec<Decision<S, R>>,
         now: Moment,
@@ -110,7 +111,7 @@ impl<S: Copy + Ord, R> Participant<S, R> {
             used.extend(&record.used);
             written.extend(&record.written);
         }
-        self.locks.set_logged(lock, (used, written), now);
+        self.locks.set_logged(lock, used, written, now);
         self.prepared.insert(batch, Prepared { records, since: now, lock, resolving: None });
         self.prepares += 1;
     }
@@ -138,7 +139,7 @@ impl<S: Copy + Ord, R> Participant<S, R> {
     /// batch has used in this group. Reads need not wait for them, because they depend on the item as usual.
     pub fn decide(&mut self, decision: Decision<S, R>, used: Scope) {
         let BatchId { home, grant } = decision.batch;
-        self.locks.set_logged(grant, (used, Scope::default()), decision.since);
+        self.locks.set_logged(grant, used, Scope::default(), decision.since);
         if !self.rules.holds(Rule::LockUntilCommitted) {
             self.locks.remove(grant);
         }

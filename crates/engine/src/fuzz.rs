@@ -46,7 +46,7 @@ fn device(path: &str, bytes: &[u8]) -> Result<SimFs> {
 fn wal(bytes: &[u8]) -> Result<u64> {
     let (fs, dir) = (device("/wal/000000000001.wal", bytes)?, Path::new("/wal"));
     let mut records = 0;
-    read_intact_records(&fs, dir, (1, 0), &mut |_, _| records += 1)?;
+    read_intact_records(&fs, dir, 1, 0, &mut |_, _| records += 1)?;
     let settings = LogSettings {
         segment_bytes: 8192,
         buffer_bytes_max: 1024,

@@ -167,7 +167,7 @@ impl Shared {
         // generation while the tree is being emptied, ingested into or dropped, and warming is not worth
         // waiting for that.
         let Some(era) = tree.era.now() else { return Ok(false) };
-        let mut walk = Walk::new(self, (tree, era), rows, behind.clone())?;
+        let mut walk = Walk::new(self, tree, era, rows, behind.clone())?;
         for _ in 0..TURN_PORTIONS {
             let portion = walk.read()?;
             let Some((last, _)) = portion.last() else { return Ok(false) };
@@ -203,7 +203,8 @@ struct Walk<'s> {
 impl<'s> Walk<'s> {
     fn new(
         shared: &'s Shared,
-        (tree, era): (&'s TreeState, u64),
+        tree: &'s TreeState,
+        era: u64,
         rows: &'s Rows,
         behind: Option<Bytes>,
     ) -> Result<Walk<'s>> {

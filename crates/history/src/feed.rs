@@ -94,7 +94,8 @@ pub struct FeedPage {
 /// Each shard comes with its index.
 pub fn feed(
     shards: &[(u16, ShardHistory<'_>)],
-    (after, upto): (Position, Stamp),
+    after: Position,
+    upto: Stamp,
     prefix: &[u8],
     query: &FeedQuery,
 ) -> Result<FeedPage> {

@@ -83,7 +83,7 @@ impl<'s> ShardHistory<'s> {
     pub fn recover(tree: &Tree, snapshot: &Snapshot) -> Result<Option<Window>> {
         let Some(history) = ShardHistory::open(tree, snapshot)? else { return Ok(None) };
         let window = history.window;
-        let last = history.scan(history.top, (window.reserved, Stamp::MAX), Direction::Backward)?.next();
+        let last = history.scan(history.top, window.reserved, Stamp::MAX, Direction::Backward)?.next();
         Ok(Some(Window {
             reserved: last.transpose()?.map_or(window.reserved, |last| last.commit.stamp),
             ..window
@@ -149,10 +149,10 @@ impl<'s> ShardHistory<'s> {
 
     /// Iterates over the records of a segment with stamps above `after` and up to `upto`.
     pub(crate) fn records(&self, segment: Segment, after: Stamp, upto: Stamp) -> Result<Records> {
-        self.scan(segment.top, (after.max(segment.after), upto.min(segment.upto)), Direction::Forward)
+        self.scan(segment.top, after.max(segment.after), upto.min(segment.upto), Direction::Forward)
     }
 
-    fn scan(&self, top: Version, (after, upto): (Stamp, Stamp), direction: Direction) -> Result<Records> {
+    fn scan(&self, top: Version, after: Stamp, upto: Stamp, direction: Direction) -> Result<Records> {
         let (low, high, view) =
             (first_key(after.next()), first_key(upto.next()), View::at(top).of(self.snapshot));
         let range = (after < upto).then(|| self.tree.range(&low[..]..&high[..], &view, direction));

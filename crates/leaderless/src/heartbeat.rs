@@ -162,7 +162,8 @@ impl LeaderlessService {
         host: &Arc<dyn Host>,
         from: StoreId,
         namespace: u16,
-        (now_ms, seen_ms): (u64, u64),
+        now_ms: u64,
+        seen_ms: u64,
     ) -> Result<ReplicaResponse> {
         if !is_served(host, namespace) {
             return Err(Error::NoNamespace(namespace.to_string()));

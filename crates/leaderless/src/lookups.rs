@@ -48,7 +48,8 @@ impl LeaderlessService {
         self: &Arc<Self>,
         namespace: u16,
         key: &[u8],
-        (ack, from): (u8, u8),
+        ack: u8,
+        from: u8,
     ) -> Result<Option<u64>> {
         if !self.host().is_some_and(|host| keeps_siblings(&host, namespace)) {
             return Ok(None);

@@ -70,7 +70,7 @@ impl LeaderlessService {
         let Some(host) = self.host() else { return };
         let (placement, mut builder) = (self.placement(), BatchBuilder::answers());
         for (number, bytes) in asks {
-            if let Reply::Now(answer) = self.reply(&host, &placement, (from, lane), number, bytes) {
+            if let Reply::Now(answer) = self.reply(&host, &placement, from, lane, number, bytes) {
                 builder.put(number, &answer);
             }
             if builder.bytes() >= MESSAGE_BYTES {
@@ -90,7 +90,8 @@ impl LeaderlessService {
         self: &Arc<Self>,
         host: &Arc<dyn Host>,
         placement: &Arc<Placement>,
-        (from, lane): (StoreId, Lane),
+        from: StoreId,
+        lane: Lane,
         number: u64,
         ask: Bytes,
     ) -> Reply {

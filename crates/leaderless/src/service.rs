@@ -303,7 +303,7 @@ impl LeaderlessService {
             return Ok(ReplicaResponse::StrongDigest { checkpoint, digest });
         }
         if let ReplicaRequest::Heartbeat { now_ms, seen_ms } = ask {
-            return self.handle_heartbeat(&host, from, namespace, (now_ms, seen_ms));
+            return self.handle_heartbeat(&host, from, namespace, now_ms, seen_ms);
         }
         if let Some(cached_cursor) = self.cached_cursor(namespace, &ask) {
             return Ok(cached_cursor);

@@ -48,7 +48,8 @@ impl NotificationSettings<'_> {
     pub fn add_to(
         &self,
         reply: Reply,
-        (spec, args): (&'static CommandSpec, Args<'_>),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
         view: &dyn View,
         now_ms: u64,
         effects: &mut Effects<'_>,
@@ -57,7 +58,7 @@ impl NotificationSettings<'_> {
         if reply.is_error() || spec.runs_scripts() {
             return Ok(reply);
         }
-        let messages = self.messages((spec, args), view, now_ms, effects);
+        let messages = self.messages(spec, args, view, now_ms, effects);
         if messages.is_err() {
             effects.clear();
         }
@@ -66,7 +67,8 @@ impl NotificationSettings<'_> {
 
     fn messages(
         &self,
-        (spec, args): (&'static CommandSpec, Args<'_>),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
         view: &dyn View,
         now_ms: u64,
         effects: &Effects<'_>,

@@ -291,7 +291,7 @@ impl Node {
         form: &StringEncoding,
     ) -> StringsRead {
         let Some(guard) = self.inner.standalone() else { return StringsRead::default() };
-        evaluate::read_strings(&self.inner.local, session, requests, (buffer, form), &guard)
+        evaluate::read_strings(&self.inner.local, session, requests, buffer, form, &guard)
     }
 
     /// Executes `requests` atomically and in isolation, as one durable batch, unless a watched key has

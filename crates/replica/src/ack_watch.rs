@@ -29,7 +29,8 @@ impl ShardReplica {
         &mut self,
         now: Moment,
         token: Token,
-        (op, wanted): (OpId, Holders),
+        op: OpId,
+        wanted: Holders,
         until: Moment,
         out: &mut Outbox,
     ) {

@@ -50,7 +50,7 @@ impl ShardReplica {
             }
             Effect::EndServing { transfer } => self.sources.end(transfer),
             Effect::Ingest { transfer, number, transfer_kind, ceiling } => {
-                self.ingest((transfer, number), transfer_kind, ceiling, attached, out);
+                self.ingest(transfer, number, transfer_kind, ceiling, attached, out);
             }
             Effect::DropTransfer { transfer } => self.receiver.drop_transfer(transfer),
             Effect::Lead { epoch } => {
@@ -126,7 +126,7 @@ impl ShardReplica {
                     return;
                 };
                 let bytes = payload.bytes().clone();
-                if !self.large_items.is_due(now, (to, item.op), bytes.len()) {
+                if !self.large_items.is_due(now, to, item.op, bytes.len()) {
                     return;
                 }
                 bytes

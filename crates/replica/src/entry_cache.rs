@@ -31,7 +31,7 @@ impl EntryCache {
 
     /// Records the commit index, and evicts the oldest committed items until the cache is within the limits.
     /// Items in flight are never evicted.
-    pub(super) fn committed(&mut self, commit_index: OpId, (items_max, bytes_max): (usize, usize)) {
+    pub(super) fn committed(&mut self, commit_index: OpId, items_max: usize, bytes_max: usize) {
         if commit_index > self.commit_index {
             use std::ops::Bound::{Excluded, Included};
             let landed = self.payloads.range((Excluded(self.commit_index), Included(commit_index)));
@@ -68,13 +68,13 @@ mod tests {
         for version in 1..=4 {
             recent.add(OpId::from_version(version), payload());
         }
-        recent.committed(OpId::ZERO, (0, 0));
+        recent.committed(OpId::ZERO, 0, 0);
         assert_eq!(recent.flight_bytes(), 4 * each, "nothing is committed");
-        recent.committed(OpId::from_version(3), (4, 2 * each));
+        recent.committed(OpId::from_version(3), 4, 2 * each);
         assert_eq!(recent.flight_bytes(), each);
         let held: Vec<bool> = (1..=4).map(|v| recent.get(OpId::from_version(v)).is_some()).collect();
         assert_eq!(held, [false, false, true, true]);
-        recent.committed(OpId::from_version(3), (1, usize::MAX));
+        recent.committed(OpId::from_version(3), 1, usize::MAX);
         assert!(recent.get(OpId::from_version(3)).is_none() && recent.get(OpId::from_version(4)).is_some());
     }
 }

@@ -106,7 +106,7 @@ impl HardState {
     /// Returns the state of a replica whose trees hold data that is committed but has no log entries, as if
     /// `epoch` had begun with that data. `manager` (the nominated leader) and its boot `nonce` are recorded
     /// in the replica's promise, the equivalent of a Raft vote.
-    pub(super) fn of_committed_data(epoch: Epoch, (manager, nonce): (StoreId, u64), time: u64) -> HardState {
+    pub(super) fn of_committed_data(epoch: Epoch, manager: StoreId, nonce: u64, time: u64) -> HardState {
         let op = OpId::new(epoch, 0);
         HardState {
             promise: Promise { epoch, manager, nonce },

@@ -36,7 +36,7 @@ struct InTransit {
 impl LargeItems {
     /// Returns whether an item with `bytes` bytes of values should be sent now, which is the case unless it
     /// is large and may still be in flight.
-    pub(super) fn is_due(&mut self, now: Moment, (to, op): (StoreId, OpId), bytes: usize) -> bool {
+    pub(super) fn is_due(&mut self, now: Moment, to: StoreId, op: OpId, bytes: usize) -> bool {
         if bytes <= SMALL_BYTES_MAX {
             return true;
         }
@@ -72,7 +72,7 @@ mod tests {
     /// Returns how often a log item is sent within five seconds if a resend is requested every 100 ms.
     fn sent(items: &mut LargeItems, to: StoreId, version: u64, bytes: usize) -> usize {
         let op = OpId::from_version(version);
-        (0..50).filter(|tick| items.is_due(Moment(tick * 100_000), (to, op), bytes)).count()
+        (0..50).filter(|tick| items.is_due(Moment(tick * 100_000), to, op, bytes)).count()
     }
 
     // Regression: in a debug build, a `ZADD` of 24,000 members failed with `UNKNOWN`, because resending its 1
@@ -89,13 +89,13 @@ mod tests {
     fn a_large_item_is_sent_immediately_to_each_node_and_after_a_reconnect() {
         let mut items = LargeItems::default();
         let (now, op) = (Moment(7), OpId::from_version(1));
-        let is_due = |items: &mut LargeItems, to| items.is_due(now, (to, op), 1 << 20);
+        let is_due = |items: &mut LargeItems, to| items.is_due(now, to, op, 1 << 20);
         assert!(is_due(&mut items, A) && is_due(&mut items, B));
         assert!(!is_due(&mut items, A) && !is_due(&mut items, B));
         items.forget(A);
         assert!(is_due(&mut items, A) && !is_due(&mut items, B));
         for version in 2..2 + KNOWN_MAX as u64 {
-            items.is_due(now, (A, OpId::from_version(version)), 1 << 20);
+            items.is_due(now, A, OpId::from_version(version), 1 << 20);
         }
         assert_eq!(items.0.len(), KNOWN_MAX);
     }

@@ -157,7 +157,7 @@ impl ShardReplica {
         let row = HardState {
             trees,
             origin,
-            ..HardState::of_committed_data(epoch, (parts.me, parts.nonce), time_ms)
+            ..HardState::of_committed_data(epoch, parts.me, parts.nonce, time_ms)
         };
         parts.rows.put(batch, shards.first, &row);
         Ok(Some(row.applied.op))

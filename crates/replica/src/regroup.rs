@@ -76,7 +76,7 @@ fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> 
     let time = former.iter().map(|(_, row)| row.applied.time).max()?;
     // No replica leads the epoch in which a split or merge creates a group, so the initial promise (like a
     // Raft vote) names no store.
-    let first = HardState::of_committed_data(group.origin, (StoreId(0), 0), time);
+    let first = HardState::of_committed_data(group.origin, StoreId(0), 0, time);
     Some(HardState { trees, origin: group.origin, ..first })
 }
 

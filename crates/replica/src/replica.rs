@@ -210,7 +210,7 @@ impl ShardReplica {
 
     fn after_feeding(&mut self, now: Moment, out: &mut Outbox) {
         let commit_index = self.replica.commit_index();
-        self.recent.committed(commit_index, (self.replica.items_in_memory(), self.config.recent_bytes));
+        self.recent.committed(commit_index, self.replica.items_in_memory(), self.config.recent_bytes);
         if self.wants_bytes && self.recent.flight_bytes() < self.config.window_bytes {
             self.wants_bytes = false;
             out.capacity = true;

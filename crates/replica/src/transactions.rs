@@ -46,7 +46,7 @@ impl ShardReplica {
         let has_none = self.history.is_some()
             && self.trees.as_slice().iter().all(|tree| tree.entries_with(KeyKind::Transaction as u8) == 0);
         let empty =
-            || Box::new(Participant::recover((epoch, Rules::default()), BTreeMap::new(), Vec::new(), now));
+            || Box::new(Participant::recover(epoch, Rules::default(), BTreeMap::new(), Vec::new(), now));
         self.transactions = has_none.then(empty);
     }
 

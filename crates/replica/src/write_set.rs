@@ -154,7 +154,7 @@ impl WriteSet {
     }
 
     fn head(&mut self, kind: u8, tree_key: &[u8], Attributes { expires_at, tag }: Attributes) {
-        push_head(&mut self.bytes, kind, (self.shard, tree_key), expires_at, tag);
+        push_head(&mut self.bytes, kind, self.shard, tree_key, expires_at, tag);
         self.hashes.push(key_hash(tree_key));
         self.key_bytes += tree_key.len();
     }
@@ -197,7 +197,7 @@ fn read_head(reader: &mut Reader<'_>) -> Result<Vec<u16>, Expected> {
     }
 }
 
-fn push_head(out: &mut Vec<u8>, kind: u8, (shard, tree_key): (u16, &[u8]), expires_at: Option<u64>, tag: u8) {
+fn push_head(out: &mut Vec<u8>, kind: u8, shard: u16, tree_key: &[u8], expires_at: Option<u64>, tag: u8) {
     let kind = if shard > 0 { kind | HAS_SHARD } else { kind };
     out.push(if expires_at.is_some() { kind | EXPIRES } else { kind });
     out.push(tag);
@@ -213,7 +213,7 @@ fn push_head(out: &mut Vec<u8>, kind: u8, (shard, tree_key): (u16, &[u8]), expir
 /// Appends one encoded write.
 pub(super) fn push_write<B: AsRef<[u8]>>(out: &mut Vec<u8>, write: &Write<B>) {
     let kind = if write.value.is_some() { PUT } else { DELETE };
-    push_head(out, kind, (write.shard, write.key.as_ref()), write.expires_at, write.tag);
+    push_head(out, kind, write.shard, write.key.as_ref(), write.expires_at, write.tag);
     if let Some(value) = &write.value {
         put_counted(out, value.as_ref());
     }

@@ -327,7 +327,7 @@ impl Clients {
             Reply::Done { version } => self.finish(client, ClientResult::Done { version }, scene),
             Reply::Conflict { version } => self.finish(client, ClientResult::Conflict { version }, scene),
             Reply::Stale { value, version, age } => {
-                self.check_age(deeds.key, (version, value), age, scene);
+                self.check_age(deeds.key, version, value, age, scene);
                 self.next_operation(client, scene);
             }
             Reply::Labelled => self.next_operation(client, scene),
@@ -423,7 +423,7 @@ impl Clients {
     }
 
     /// Checks that a stale read reflects every write that was acknowledged more than its age ago.
-    fn check_age(&self, key: Key, (version, value): (u64, Value), age: u64, scene: &mut ClientContext<'_>) {
+    fn check_age(&self, key: Key, version: u64, value: Value, age: u64, scene: &mut ClientContext<'_>) {
         // Extend the reported age of the stale read, to allow for clock drift and for the reply's travel
         // time.
         let before = scene.now.saturating_sub(age + age / 10 + 2_000);

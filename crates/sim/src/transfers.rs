@@ -26,7 +26,7 @@ impl World {
     ) {
         match effect {
             Effect::ReadPiece { transfer, number, transfer_kind, want, cursor, .. } => {
-                again.push(self.read_piece(node, (transfer, number), transfer_kind, &want, &cursor));
+                again.push(self.read_piece(node, transfer, number, transfer_kind, &want, &cursor));
             }
             Effect::EndServing { transfer } => {
                 if let Some(process) = &mut self.nodes[node].process {
@@ -34,7 +34,7 @@ impl World {
                 }
             }
             Effect::Ingest { transfer, number, ceiling, transfer_kind } => {
-                again.extend(self.ingest(node, (transfer, number), transfer_kind, ceiling, payload));
+                again.extend(self.ingest(node, transfer, number, transfer_kind, ceiling, payload));
             }
             Effect::DropTransfer { .. } => {
                 if let Some(process) = &mut self.nodes[node].process {
@@ -49,7 +49,8 @@ impl World {
     fn read_piece(
         &mut self,
         node: usize,
-        (transfer, number): (TransferId, u64),
+        transfer: TransferId,
+        number: u64,
         transfer_kind: TransferKind,
         want: &Want,
         cursor: &Arc<[u8]>,
@@ -101,7 +102,8 @@ impl World {
     fn ingest(
         &mut self,
         node: usize,
-        (transfer, number): (TransferId, u64),
+        transfer: TransferId,
+        number: u64,
         transfer_kind: TransferKind,
         ceiling: Option<OpId>,
         payload: &Payload,

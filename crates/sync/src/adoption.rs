@@ -3,6 +3,7 @@
 //!
 //! S is the applied index that the epoch starts from, as in `docs/strong.md`.
 
+use crate::item::Item;
 use std::collections::BTreeSet;
 
 use crate::core::Core;
@@ -13,7 +14,7 @@ use crate::message::{Adopt, Message, Piece, TransferKind, Want};
 use crate::mutations::Rule;
 use crate::records::Pending;
 use crate::transfer::Incoming;
-use crate::types::{Applied, Moment, OpId, ReplicaState, StoreId, TransferId};
+use crate::types::{Moment, OpId, ReplicaState, StoreId, TransferId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct AdoptionProgress {
@@ -222,7 +223,10 @@ impl AdoptionProgress {
             }
             _ => ReplicaState::Complete,
         };
-        self.enter(core, applied, (retract, put, items, replica_state), out);
+        let basis_end = self.adopt.basis_end.max(applied.op);
+        let adoption =
+            Adoption { promise: self.adopt.promise, retract, put, applied, basis_end, replica_state };
+        self.enter(core, adoption, items, out);
     }
 
     /// Returns the outcome of a deposed leader's item, assuming that this epoch gets a leader.
@@ -241,21 +245,8 @@ impl AdoptionProgress {
         }
     }
 
-    fn enter(
-        &self,
-        core: &mut Core,
-        applied: Applied,
-        (retract, put, items, replica_state): (
-            Vec<OpId>,
-            Vec<crate::item::Item>,
-            Vec<crate::item::Item>,
-            ReplicaState,
-        ),
-        out: &mut Effects,
-    ) {
-        let promise = self.adopt.promise;
-        let basis_end = self.adopt.basis_end.max(applied.op);
-        let adoption = Adoption { promise, retract, put, applied, basis_end, replica_state };
+    fn enter(&self, core: &mut Core, adoption: Adoption, items: Vec<Item>, out: &mut Effects) {
+        let Adoption { promise, applied, basis_end, replica_state, .. } = adoption;
         let pending = Pending::Adoption(applied.op);
         core.adopted_record =
             core.persist(Record::Adopt(Box::new(adoption)), Durability::Synced, pending, out);

@@ -54,7 +54,8 @@ impl Digests {
         commit_index: OpId,
         position: usize,
         digest: Digest,
-        (voters, need): (usize, usize),
+        voters: usize,
+        need: usize,
         needs_majority: bool,
     ) -> Verdict {
         let Some(vote) = self.announced.iter_mut().find(|vote| vote.commit_index == commit_index) else {
@@ -89,7 +90,7 @@ mod tests {
         let commit_index = OpId::from_version(9);
         let mut digests = Digests::default();
         digests.announced(commit_index, Digest(1));
-        let mut vote = |position, digest| digests.vote(commit_index, position, Digest(digest), (3, 2), true);
+        let mut vote = |position, digest| digests.vote(commit_index, position, Digest(digest), 3, 2, true);
         assert_eq!(vote(0, 7), Verdict::Fine);
         assert_eq!(vote(1, 8), Verdict::Fine);
         assert_eq!(vote(1, 7), Verdict::Fine, "one voice each");
@@ -101,7 +102,7 @@ mod tests {
         let commit_index = OpId::from_version(9);
         let mut digests = Digests::default();
         digests.announced(commit_index, Digest(1));
-        assert_eq!(digests.vote(commit_index, 0, Digest(1), (2, 2), true), Verdict::Fine);
-        assert_eq!(digests.vote(commit_index, 1, Digest(2), (2, 2), true), Verdict::NoMajority);
+        assert_eq!(digests.vote(commit_index, 0, Digest(1), 2, 2, true), Verdict::Fine);
+        assert_eq!(digests.vote(commit_index, 1, Digest(2), 2, 2, true), Verdict::NoMajority);
     }
 }

@@ -165,7 +165,9 @@ impl Replica {
         &mut self,
         now: Moment,
         from: StoreId,
-        (epoch, applied, replica_state): (Epoch, OpId, ReplicaState),
+        epoch: Epoch,
+        applied: OpId,
+        replica_state: ReplicaState,
         out: &mut Effects,
     ) {
         let leads = match &mut self.role {
@@ -174,7 +176,7 @@ impl Replica {
             }
             Role::Leader(leader) if leader.promise.epoch == epoch => {
                 if let Some(position) = leader.position(from) {
-                    leader.adopted(&mut self.core, now, position, (applied, replica_state), out);
+                    leader.adopted(&mut self.core, now, position, applied, replica_state, out);
                 }
                 false
             }

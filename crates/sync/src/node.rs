@@ -172,11 +172,11 @@ impl Replica {
         let adopted = self.core.in_epoch(epoch)
             || (self.core.promise.epoch == epoch && !self.core.config.holds(Rule::StoreNeedsAdoption));
         if adopted {
-            self.core.ack(self.core.promise.manager, epoch, (first, last), out);
+            self.core.ack(self.core.promise.manager, epoch, first, last, out);
         } else if !self.core.config.holds(Rule::AckNeedsPromise) {
             // With `Rule::AckNeedsPromise` disabled, send the acknowledgement to the leader of the previous
             // epoch.
-            self.core.ack(self.core.former_manager, epoch, (first, last), out);
+            self.core.ack(self.core.former_manager, epoch, first, last, out);
         }
     }
 
@@ -236,7 +236,7 @@ impl Replica {
             Message::Refused { epoch, promised } => self.refused(now, epoch, promised, out),
             Message::Adopt(adopt) => self.adopt(now, from, *adopt, out),
             Message::Adopted { epoch, applied, replica_state } => {
-                self.peer_adopted(now, from, (epoch, applied, replica_state), out);
+                self.peer_adopted(now, from, epoch, applied, replica_state, out);
             }
             Message::Fetch(fetch) => self.servings.fetch(&self.core, now, from, *fetch, out),
             Message::Piece(piece) => self.piece(now, &piece, out),
@@ -258,7 +258,7 @@ impl Replica {
                 self.epoch_leads(epoch, out);
                 self.after_applied(out);
                 if self.core.in_epoch(epoch) && self.core.counts() {
-                    self.core.ack(from, epoch, (1, self.core.log.durable_serial()), out);
+                    self.core.ack(from, epoch, 1, self.core.log.durable_serial(), out);
                 } else if self.core.promise.epoch > epoch {
                     self.core.refuse(from, epoch, out);
                 }

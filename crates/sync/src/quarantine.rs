@@ -21,12 +21,25 @@ impl Replica {
         let needs_majority = self.holds(crate::mutations::Rule::QuarantineNeedsMajority);
         let Role::Leader(leader) = &mut self.role else { return };
         let voters = leader.membership.new.as_slice().len();
-        let quorum = (voters, leader.membership.new.majority());
-        let mut verdict = leader.digests.vote(commit_index, position, digest, quorum, needs_majority);
+        let mut verdict = leader.digests.vote(
+            commit_index,
+            position,
+            digest,
+            voters,
+            leader.membership.new.majority(),
+            needs_majority,
+        );
         if verdict == Verdict::Fine
             && let Some(own) = leader.digests.own(commit_index)
         {
-            verdict = leader.digests.vote(commit_index, leader.me, own, quorum, needs_majority);
+            verdict = leader.digests.vote(
+                commit_index,
+                leader.me,
+                own,
+                voters,
+                leader.membership.new.majority(),
+                needs_majority,
+            );
         }
         match verdict {
             Verdict::Fine => {}

@@ -82,8 +82,14 @@ impl Transport {
         listener.set_nonblocking(true).map_err(io)?;
         let runtimes = Runtimes::new(settings.shared_threads).map_err(io)?;
         let control = runtimes.control().clone();
-        let handles = (control.clone(), runtimes.data());
-        let sessions = Sessions::new(settings, certificates.clone(), identity, handler, handles);
+        let sessions = Sessions::new(
+            settings,
+            certificates.clone(),
+            identity,
+            handler,
+            control.clone(),
+            runtimes.data(),
+        );
         let listener = {
             let _on = control.enter();
             tokio::net::TcpListener::from_std(listener).map_err(io)?

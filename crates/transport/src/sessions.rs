@@ -61,7 +61,8 @@ impl Sessions {
         certificates: Option<Arc<Certificates<Tls>>>,
         identity: Identity,
         handler: Arc<dyn Handler>,
-        (control, data): (Handle, Vec<Handle>),
+        control: Handle,
+        data: Vec<Handle>,
     ) -> Arc<Sessions> {
         Arc::new(Sessions {
             settings,

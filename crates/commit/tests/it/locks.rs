@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const START: Moment = Moment(0);
 
 fn leader() -> Participant<u8, ()> {
-    Participant::recover((Epoch::new(3).unwrap(), Rules::default()), BTreeMap::new(), Vec::new(), START)
+    Participant::recover(Epoch::new(3).unwrap(), Rules::default(), BTreeMap::new(), Vec::new(), START)
 }
 
 fn keys(keys: &[u64]) -> Scope {

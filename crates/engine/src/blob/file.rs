@@ -82,7 +82,7 @@ impl BlobStore {
             }
             _ => return Ok(None),
         }
-        let value = open_record(&path, pointer.offset, (key, version), pointer.value_bytes, record)?;
+        let value = open_record(&path, pointer.offset, key, version, pointer.value_bytes, record)?;
         if cached {
             cache.keep_value(self.key, pointer.offset, value.clone());
         }

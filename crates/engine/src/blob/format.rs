@@ -127,7 +127,8 @@ impl RecordSealer {
 pub(crate) fn open_record(
     path: &Path,
     offset: u64,
-    (key, version): (&[u8], Version),
+    key: &[u8],
+    version: Version,
     value_bytes: u64,
     mut record: Vec<u8>,
 ) -> Result<Bytes> {

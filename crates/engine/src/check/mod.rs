@@ -150,7 +150,7 @@ impl Source {
     fn open(path: &Path, settings: &Settings, parts: &Parts) -> Result<Source> {
         let lock = recovery::lock_closed(&*parts.fs, path)?;
         let (state, damage) = state_around_damage(&*parts.fs, path)?;
-        let source = Source::of(path, settings, parts, (lock, state), settings.log_dir(path));
+        let source = Source::of(path, settings, parts, lock, state, settings.log_dir(path));
         Ok(Source { damage, ..source })
     }
 
@@ -159,14 +159,15 @@ impl Source {
         let lock = recovery::lock_closed(&*parts.fs, wal_dir)?;
         let mut state = wal::read_catalog(&*parts.fs, wal_dir)?;
         state.needed_from = 1;
-        Ok(Source::of(wal_dir, settings, parts, (lock, state), wal_dir.to_owned()))
+        Ok(Source::of(wal_dir, settings, parts, lock, state, wal_dir.to_owned()))
     }
 
     fn of(
         path: &Path,
         settings: &Settings,
         parts: &Parts,
-        (lock, state): (Option<Box<dyn Send + Sync>>, StoreState),
+        lock: Option<Box<dyn Send + Sync>>,
+        state: StoreState,
         wal_dir: PathBuf,
     ) -> Source {
         let cache = CacheSettings { bytes_max: CACHE_BYTES, open_files_max: OPEN_FILES_MAX };
@@ -239,7 +240,7 @@ impl Source {
                     replayed = replay(first, record);
                 }
             };
-            let damages = wal::read_intact_records(fs, dir, (log.needed_from, log.reaches), &mut each)?;
+            let damages = wal::read_intact_records(fs, dir, log.needed_from, log.reaches, &mut each)?;
             damages.into_iter().for_each(|damage| checked.damaged(damage));
         }
         replayed?;

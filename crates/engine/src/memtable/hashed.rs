@@ -211,7 +211,7 @@ impl Memtable for HashMemtable {
     }
 
     fn stretch(&self, keys: Keys, backward: bool, access: Access) -> Option<RangeCursor> {
-        RangeCursor::new((&self.entries, &self.order), keys, backward, access)
+        RangeCursor::new(&self.entries, &self.order, keys, backward, access)
     }
 
     fn survivors(&self, hides: ShadowPredicate<'_>) -> RangeCursor {

@@ -39,7 +39,8 @@ impl RangeCursor {
     /// Creates a cursor over a key range. Returns `None` if sorting its entries would take longer than
     /// `access` allows.
     pub(super) fn new(
-        (entries, order): (&Entries, &Order),
+        entries: &Entries,
+        order: &Order,
         keys: Keys,
         backward: bool,
         access: Access,
@@ -217,7 +218,7 @@ mod tests {
             if backward {
                 expected.reverse();
             }
-            let mut stretch = RangeCursor::new((&entries, &order), range, backward, Access::Wait).unwrap();
+            let mut stretch = RangeCursor::new(&entries, &order, range, backward, Access::Wait).unwrap();
             let mut later = later.into_iter();
             let found = std::iter::from_fn(|| {
                 if let Some((key, is_read)) = later.next() {

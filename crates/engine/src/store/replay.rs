@@ -58,7 +58,7 @@ impl Shared {
             if sequence > state.flushed.load(Acquire) {
                 let hash = if operation.space == Space::Data { key_hash(operation.key) } else { 0 };
                 let memtable = state.writable(self.settings.sections);
-                added += insert_operation(state, &*memtable, &operation, hash, (first, sequence)).0;
+                added += insert_operation(state, &*memtable, &operation, hash, first, sequence).0;
                 count += 1;
             }
         }

@@ -282,7 +282,7 @@ impl Shared {
             };
             let hash = if operation.space == Space::Data { hashes.next() } else { None };
             let hash = hash.copied().unwrap_or(0);
-            let (bytes, late) = insert_operation(state, &**memtable, &operation, hash, (first, sequence));
+            let (bytes, late) = insert_operation(state, &**memtable, &operation, hash, first, sequence);
             added += bytes;
             self.counters.operation(operation.kind, late);
         }
@@ -313,7 +313,8 @@ pub(super) fn insert_operation(
     memtable: &dyn Memtable,
     operation: &Operation<'_>,
     hash: u64,
-    (batch, sequence): (Sequence, Sequence),
+    batch: Sequence,
+    sequence: Sequence,
 ) -> (u64, bool) {
     let late = operation.space == Space::Data && operation.version <= state.sealed_largest.load(Relaxed);
     let &Operation { space, kind, version, expires_at, tag, key, payload, .. } = operation;

@@ -13,7 +13,8 @@ use std::path::Path;
 pub(crate) fn read_intact_records(
     fs: &dyn Fs,
     dir: &Path,
-    (needed_from, reaches): (Sequence, Sequence),
+    needed_from: Sequence,
+    reaches: Sequence,
     replay: &mut dyn FnMut(Sequence, &[u8]),
 ) -> Result<Vec<Error>> {
     let mut damages = Vec::new();
@@ -26,7 +27,7 @@ pub(crate) fn read_intact_records(
         let end = next.filter(|next| next.previous_id == segment.header.id).map(|next| next.previous_end);
         // If the next segment does not link to this one, this one was cut off or a segment is missing. Its
         // end is then unknown, so all intact groups are read.
-        read_segment(fs, segment, (end, reaches), &mut damages, replay)?;
+        read_segment(fs, segment, end, reaches, &mut damages, replay)?;
     }
     Ok(damages)
 }
@@ -34,7 +35,8 @@ pub(crate) fn read_intact_records(
 fn read_segment(
     fs: &dyn Fs,
     segment: &Segment,
-    (end, reaches): (Option<u64>, Sequence),
+    end: Option<u64>,
+    reaches: Sequence,
     damages: &mut Vec<Error>,
     replay: &mut dyn FnMut(Sequence, &[u8]),
 ) -> Result<()> {

@@ -79,7 +79,7 @@ fn a_concurrent_write_is_seen(begin: impl FnOnce()) -> bool {
     put(&store, &tree, 10..20, 1);
     let (shared, state) = (&*store.shared, &**tree.state());
     let rows = shared.rows.as_ref().unwrap();
-    let mut walk = Walk::new(shared, (state, state.era.now().unwrap()), rows, None).unwrap();
+    let mut walk = Walk::new(shared, state, state.era.now().unwrap(), rows, None).unwrap();
     let portion = walk.read().unwrap();
     assert_eq!(portion.len(), 20);
     put(&store, &tree, [3, 13].into_iter(), 2);
@@ -112,7 +112,7 @@ fn a_writer_sees_its_own_writes_during_warming() {
             let (shared, state) = (&*store.shared, &**tree.state());
             let rows = shared.rows.as_ref().unwrap();
             while !done.load(Relaxed) {
-                let mut walk = Walk::new(shared, (state, state.era.now().unwrap()), rows, None).unwrap();
+                let mut walk = Walk::new(shared, state, state.era.now().unwrap(), rows, None).unwrap();
                 let portion = walk.read().unwrap();
                 walk.keep(&portion);
             }

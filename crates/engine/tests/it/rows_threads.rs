@@ -150,7 +150,9 @@ fn export(fs: &SimFs, steps: &[Step]) -> Vec<Vec<PathBuf>> {
 
 fn carry_out(
     step: &Step,
-    (fs, store, tree): (&SimFs, &Store, &Tree),
+    fs: &SimFs,
+    store: &Store,
+    tree: &Tree,
     files: &mut impl Iterator<Item = Vec<PathBuf>>,
 ) {
     match step {
@@ -209,7 +211,7 @@ fn run(seed: u64) {
             // fails.
             let state = if at == steps.len() { states.len() - 1 } else { at };
             begun.store(state, Release);
-            carry_out(step, (&fs, &store, &tree), &mut files);
+            carry_out(step, &fs, &store, &tree, &mut files);
             done.store(state, Release);
             if dice.one_in(10) {
                 store.lend_memory(dice.below(1 << 20));

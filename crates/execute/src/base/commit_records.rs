@@ -162,5 +162,5 @@ pub fn recover(shards: ShardRange, trees: &[Tree], epoch: Epoch, now: Moment) ->
             }
         }
     }
-    Ok(Participant::recover((epoch, Rules::default()), prepared, decisions, now))
+    Ok(Participant::recover(epoch, Rules::default(), prepared, decisions, now))
 }

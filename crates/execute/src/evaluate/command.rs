@@ -59,7 +59,7 @@ impl CommandEnv<'_> {
             spec.keys_of(args).for_each(|key| self.local.pubsub.group_streams.insert(key));
         }
         if let Some(notices) = self.local.pubsub.notices(self.namespace, !effects.is_empty()) {
-            reply = notices.add_to(reply, (spec, args), view, self.now_ms, effects)?;
+            reply = notices.add_to(reply, spec, args, view, self.now_ms, effects)?;
         }
         if !effects.is_empty() {
             let fits = self.local.namespaces.take_space(self.namespace, spec, || effects_bytes(effects));

@@ -31,7 +31,8 @@ impl<'s> SnapshotView<'s> {
     /// keys.
     pub(crate) fn new(
         local: &'s LocalStore,
-        (snapshot, tree): (&'s Snapshot, Option<&'s Tree>),
+        snapshot: &'s Snapshot,
+        tree: Option<&'s Tree>,
         namespace: NamespaceId,
         now_ms: u64,
     ) -> SnapshotView<'s> {

@@ -76,7 +76,7 @@ impl View for StagedView<'_, '_> {
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        merge_changes((self.shard(range.owner()), range), self.effects.elements(), each, |range, each| {
+        merge_changes(self.shard(range.owner()), range, self.effects.elements(), each, |range, each| {
             match range.is_requested() {
                 true => Ok(()),
                 false => self.below.elements(range, each),
@@ -133,11 +133,11 @@ impl Hints for StagedView<'_, '_> {
 
     fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
         let before = if range.is_requested() { 0 } else { self.below.count(range)? };
-        Ok(Some(self.effects.elements().count_after((self.shard(range.owner()), range), before)))
+        Ok(Some(self.effects.elements().count_after(self.shard(range.owner()), range, before)))
     }
 
     fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
-        self.effects.elements().anchor_after((self.shard(range.owner()), range), rank, |rank| {
+        self.effects.elements().anchor_after(self.shard(range.owner()), range, rank, |rank| {
             if range.is_requested() { Ok(None) } else { self.below.anchor(range, rank) }
         })
     }

@@ -68,7 +68,7 @@ impl ClosedShards {
         let ((index, first), tree) = shards.first().zip(self.trees.first()).ok_or_else(invalid)?;
         Ok(match &request.work {
             HistoryWork::Feed { after, prefix, query } => {
-                HistoryReply::Feed { page: feed(&shards, (*after, stamp), prefix, query)? }
+                HistoryReply::Feed { page: feed(&shards, *after, stamp, prefix, query)? }
             }
             HistoryWork::Versions { key, query } => {
                 HistoryReply::Versions { changes: first.changes_of(*index, key, stamp, query)? }
@@ -79,9 +79,17 @@ impl ClosedShards {
                 };
                 let states = shards.iter().zip(&self.trees).map(state).collect::<Result<_>>()?;
                 let past = PastTrees { snapshot: &self.snapshot, first: *index, states };
-                let (shards, command) =
-                    ((self.namespace, request.shards), (&words[..], &hidden[..], *now_ms));
-                HistoryReply::Read { result: scan_group(local, shards, command, Some(&past))? }
+                HistoryReply::Read {
+                    result: scan_group(
+                        local,
+                        self.namespace,
+                        request.shards,
+                        words,
+                        hidden,
+                        *now_ms,
+                        Some(&past),
+                    )?,
+                }
             }
             HistoryWork::Read { query } => {
                 let state = first.state_at(stamp)?;

@@ -71,7 +71,7 @@ impl Consumer {
         let open = |tree| ShardHistory::open(tree, &snapshot).unwrap().unwrap();
         let shards: Vec<_> = (0..).zip(namespace.trees.iter().map(open)).collect();
         while self.position < Position::end_of(closed) {
-            let page = feed(&shards, (self.position, closed), b"", &query(namespace.dice.u64(1..6))).unwrap();
+            let page = feed(&shards, self.position, closed, b"", &query(namespace.dice.u64(1..6))).unwrap();
             for change in &page.changes {
                 assert!(self.position < change.position, "{change:?} is not after {:?}", self.position);
                 self.position = change.position;

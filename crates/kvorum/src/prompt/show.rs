@@ -90,14 +90,14 @@ fn typed(reply: &Reply, indent: &str, to: &mut Vec<u8>) {
         Reply::Boolean(truth) => to.extend(format!("({truth})").bytes()),
         Reply::Nil => to.extend(b"(nil)"),
         Reply::Bulk(bytes) => quote(bytes, to),
-        Reply::Array(items) | Reply::Push(items) => return list(items, ("(empty array)", ')'), indent, to),
-        Reply::Set(items) => return list(items, ("(empty set)", '~'), indent, to),
+        Reply::Array(items) | Reply::Push(items) => return list(items, "(empty array)", ')', indent, to),
+        Reply::Set(items) => return list(items, "(empty set)", '~', indent, to),
         Reply::Map(pairs) => return map(pairs, indent, to),
     }
     to.push(b'\n');
 }
 
-fn list(items: &[Reply], (empty, mark): (&str, char), indent: &str, to: &mut Vec<u8>) {
+fn list(items: &[Reply], empty: &str, mark: char, indent: &str, to: &mut Vec<u8>) {
     if items.is_empty() {
         to.extend(format!("{empty}\n").bytes());
     }

@@ -54,7 +54,8 @@ fn is_down(down: usize, at: usize) -> bool {
 fn until_return(
     story: Scenario,
     key: &Bytes,
-    (ack, from): (u8, u8),
+    ack: u8,
+    from: u8,
     down: usize,
 ) -> (World, Option<Option<Bytes>>) {
     let mut world = World::new(1, 3, false);
@@ -103,7 +104,7 @@ fn a_node_that_was_down_misses_nothing_that_a_quorum_sees() {
 
 fn returns(story: Scenario, key: &Bytes, (ack, from): (u8, u8), down: usize) {
     let name = format!("{story:?} {ack}/{from}, {down:03b} down, {key:?}");
-    let (mut world, answered) = until_return(story, key, (ack, from), down);
+    let (mut world, answered) = until_return(story, key, ack, from, down);
     // Nodes that were down come back with old data; nothing was repaired yet.
     for at in (0..3).filter(|at| is_down(down, *at)) {
         world.up(at);
@@ -134,16 +135,16 @@ fn a_node_with_an_empty_disk_serves_no_reads_before_it_is_rebuilt() {
         for (ack, from) in QUORUMS {
             for down in 1..7_usize {
                 for key in keys_for(down + story as usize) {
-                    wiped(story, &key, (ack, from), down);
+                    wiped(story, &key, ack, from, down);
                 }
             }
         }
     }
 }
 
-fn wiped(story: Scenario, key: &Bytes, (ack, from): (u8, u8), down: usize) {
+fn wiped(story: Scenario, key: &Bytes, ack: u8, from: u8, down: usize) {
     let name = format!("{story:?} {ack}/{from}, {down:03b} down and one of them wiped, {key:?}");
-    let (mut world, answered) = until_return(story, key, (ack, from), down);
+    let (mut world, answered) = until_return(story, key, ack, from, down);
     let victim = (0..3).find(|at| is_down(down, *at)).expect("a node is down");
     for at in (0..3).filter(|at| is_down(down, *at)) {
         world.up(at);

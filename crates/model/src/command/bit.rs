@@ -165,14 +165,15 @@ fn bitcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
         Some((start, end, unit)) => unit.range(text.length, start, end),
     };
     let Some(range) = range else { return Ok(Reply::Integer(0)) };
-    let (bytes, range) = bytes_with(context, (args.at(1), &text), range)?;
+    let (bytes, range) = bytes_with(context, args.at(1), &text, range)?;
     Ok(Reply::Integer(count(&bytes, range)))
 }
 
 /// Reads the bytes that contain a range of bits, and returns them with the range relative to them.
 fn bytes_with(
     context: &Context<'_, '_>,
-    (key, text): (&[u8], &Text),
+    key: &[u8],
+    text: &Text,
     bits: Range<u64>,
 ) -> Result<(Bytes, Range<u64>), Stop> {
     let bytes = context.text_part(key, text, byte_of(bits.start)..byte_of(bits.end - 1) + 1)?;
@@ -217,7 +218,7 @@ fn bitpos<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
     let mut step = SEARCHED_FIRST_BITS;
     while !left.is_empty() {
         let part = left.start..left.end.min(left.start + step);
-        let (bytes, range) = bytes_with(context, (args.at(1), &text), part.clone())?;
+        let (bytes, range) = bytes_with(context, args.at(1), &text, part.clone())?;
         if let Some(at) = first(&bytes, wanted, range) {
             return Ok(Reply::Integer((part.start / 8 * 8 + at).cast_signed()));
         }

@@ -45,7 +45,7 @@ pub(super) fn scan(
     if context.size(args.at(1), tag)?.1 {
         let options = ScanOptions::parse_inside(args, tag)?;
         let count = usize::try_from(options.count.min(COUNT_MAX)).unwrap_or(1);
-        if let Some((part, next)) = context.scanned(args.at(1), tag, (from, count))? {
+        if let Some((part, next)) = context.scanned(args.at(1), tag, from, count)? {
             let found = Reply::Array(items(&part, &options));
             return Ok(Reply::Array(vec![Reply::bulk(next.to_string()), found]));
         }

@@ -162,11 +162,11 @@ pub fn with_caller_rules<'r>(
 }
 
 fn run_bound(context: &mut Context<'_, '_>, args: Args<'_>) -> Result<Reply, Stop> {
-    run_with(context, Args::new(args.from(2)), bound_name(args), (false, Some(args.at(1))))
+    run_with(context, Args::new(args.from(2)), bound_name(args), false, Some(args.at(1)))
 }
 
 fn run_bound_ro(context: &mut Context<'_, '_>, args: Args<'_>) -> Result<Reply, Stop> {
-    run_with(context, Args::new(args.from(2)), bound_name(args), (true, Some(args.at(1))))
+    run_with(context, Args::new(args.from(2)), bound_name(args), true, Some(args.at(1)))
 }
 
 fn bound_name(args: Args<'_>) -> ScriptName<'_> {
@@ -188,14 +188,15 @@ pub(super) fn run(
     name: ScriptName<'_>,
     read_only: bool,
 ) -> Result<Reply, Stop> {
-    run_with(context, args, name, (read_only, None))
+    run_with(context, args, name, read_only, None)
 }
 
 fn run_with(
     context: &mut Context<'_, '_>,
     args: Args<'_>,
     name: ScriptName<'_>,
-    (read_only, rules): (bool, Option<&[u8]>),
+    read_only: bool,
+    rules: Option<&[u8]>,
 ) -> Result<Reply, Stop> {
     let count = parse_i64(args.at(2)).ok_or_else(|| match name {
         ScriptName::Function(_) => ErrorReply::new("ERR Bad number of keys provided"),

@@ -102,8 +102,10 @@ impl<'r> Context<'_, 'r> {
     pub(crate) fn purge_range(
         &mut self,
         key: &'r [u8],
-        (incarnation, space): (Incarnation, Space),
-        (from, end): (&[u8], Option<&[u8]>),
+        incarnation: Incarnation,
+        space: Space,
+        from: &[u8],
+        end: Option<&[u8]>,
         count: u64,
     ) {
         self.end_staging(incarnation);

@@ -54,7 +54,7 @@ impl<'r> Builder<'r> {
             }
         };
         for (name, value) in self.buffered.drain(..) {
-            members.set(context, &Packed::default(), (&name, &value), None);
+            members.set(context, &Packed::default(), &name, &value, None);
         }
         context.check_staging()
     }
@@ -64,7 +64,8 @@ impl<'r> Builder<'r> {
     pub(super) fn add_range(
         &mut self,
         context: &mut Context<'_, 'r>,
-        (source, range): (&Members<'_>, &ElementRange<'_>),
+        source: &Members<'_>,
+        range: &ElementRange<'_>,
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<u64, Stop> {
         let (mut cursor, mut count) = (Cursor::new(range.clone()), 0);

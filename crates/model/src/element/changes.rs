@@ -151,7 +151,7 @@ impl<'r> ElementChanges<'r> {
         shard: u16,
         incarnation: Incarnation,
     ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
-        self.in_spaces(shard, incarnation, (Space::SCORES, Space::SCORES))
+        self.in_spaces(shard, incarnation, Space::SCORES, Space::SCORES)
     }
 
     /// Returns the changes to the pending entries lists of a stream's consumer groups, with their tree keys.
@@ -160,14 +160,15 @@ impl<'r> ElementChanges<'r> {
         shard: u16,
         incarnation: Incarnation,
     ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
-        self.in_spaces(shard, incarnation, (Space::PENDING, Space::PENDING_BY_CONSUMER))
+        self.in_spaces(shard, incarnation, Space::PENDING, Space::PENDING_BY_CONSUMER)
     }
 
     fn in_spaces(
         &self,
         shard: u16,
         incarnation: Incarnation,
-        (first, last): (Space, Space),
+        first: Space,
+        last: Space,
     ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
         let key = |space| in_shard(shard, &first_key(incarnation, space));
         let (low, high) = (key(first), key(Space(last.0 + 1)));
@@ -177,7 +178,7 @@ impl<'r> ElementChanges<'r> {
 
     /// Returns the number of sorted set members in the score range `range` after these changes, given that
     /// there were `before`.
-    pub fn count_after(&self, (shard, range): (u16, &ElementRange<'_>), before: u64) -> u64 {
+    pub fn count_after(&self, shard: u16, range: &ElementRange<'_>, before: u64) -> u64 {
         let (low, high) = range.bounds();
         if self.is_empty() || low >= high {
             return before;
@@ -198,7 +199,8 @@ impl<'r> ElementChanges<'r> {
     /// Returns the error of `below`.
     pub fn anchor_after(
         &self,
-        (shard, range): (u16, &ElementRange<'_>),
+        shard: u16,
+        range: &ElementRange<'_>,
         rank: u64,
         below: impl FnOnce(u64) -> Result<Option<Anchor>, Stop>,
     ) -> Result<Option<Anchor>, Stop> {
@@ -208,7 +210,7 @@ impl<'r> ElementChanges<'r> {
         // number.
         let changed = if self.is_empty() { 0 } else { self.range(&low, &high).count() as u64 };
         let Some((rest, before)) = below(rank.saturating_sub(changed))? else { return Ok(None) };
-        let before = self.count_after((shard, &range.clone().before(&rest)), before);
+        let before = self.count_after(shard, &range.clone().before(&rest), before);
         Ok(Some((rest, before)))
     }
 
@@ -403,7 +405,7 @@ mod tests {
                 .unwrap();
                 seen
             };
-            let merged = gather(&|each| merge_changes((7, &range), &changes, each, |range, each| visit(&before, range, each)));
+            let merged = gather(&|each| merge_changes(7, &range, &changes, each, |range, each| visit(&before, range, each)));
             prop_assert_eq!(merged, gather(&|each| visit(&after, &range, each)));
         }
     }

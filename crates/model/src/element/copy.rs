@@ -30,7 +30,7 @@ impl<'r> Context<'_, 'r> {
         for (space, is_counted) in spaces {
             let range = ElementRange::all(from, all.incarnation, *space);
             // `RENAME` deletes the original, so a read that missed elements must not go unnoticed.
-            if self.copy_range(range, (to, incarnation, *space))? != all.count && *is_counted {
+            if self.copy_range(range, to, incarnation, *space)? != all.count && *is_counted {
                 return Err(damaged(from, "has lost elements"));
             }
         }
@@ -42,7 +42,9 @@ impl<'r> Context<'_, 'r> {
     pub(crate) fn copy_range(
         &mut self,
         range: ElementRange<'_>,
-        (key, incarnation, space): (&'r [u8], Incarnation, Space),
+        key: &'r [u8],
+        incarnation: Incarnation,
+        space: Space,
     ) -> Result<u64, Stop> {
         let (mut cursor, mut count) = (Cursor::new(range), 0);
         while let Some((rest, value)) = cursor.next(self)? {

@@ -15,7 +15,7 @@ pub(super) struct EmptyRanges(Mutex<Vec<(TreeKey, TreeKey)>>);
 
 impl EmptyRanges {
     /// Returns the bounds without the empty range, if any, at which a scan in this direction would begin.
-    pub(super) fn skip(&self, (low, high): (&TreeKey, &TreeKey), is_backward: bool) -> (TreeKey, TreeKey) {
+    pub(super) fn skip(&self, low: &TreeKey, high: &TreeKey, is_backward: bool) -> (TreeKey, TreeKey) {
         let ranges = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if is_backward {
             let lowest =

@@ -139,7 +139,8 @@ impl<'r> Context<'_, 'r> {
     /// Returns up to `limit` fields that have expired but are still stored, ordered by expiry time.
     fn due_fields(
         &self,
-        (key, incarnation): (&[u8], Incarnation),
+        key: &[u8],
+        incarnation: Incarnation,
         limit: usize,
     ) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
         let (mut found, mut is_damaged) = (Vec::new(), false);
@@ -181,7 +182,7 @@ impl<'r> Context<'_, 'r> {
                 })
                 .collect());
         }
-        let due = self.due_fields((members.key, all.incarnation), usize::MAX)?;
+        let due = self.due_fields(members.key, all.incarnation, usize::MAX)?;
         Ok(due.into_iter().map(|(name, _)| name).collect())
     }
 
@@ -208,8 +209,7 @@ impl<'r> Context<'_, 'r> {
         let (mut found, mut is_cold) = (DueTimes::new(), false);
         let names: BTreeSet<&[u8]> = names.collect();
         for name in names {
-            let place = (members.incarnation, Space::FIELD_TIMES);
-            match self.element(&name::by_name(members.key, place, name)) {
+            match self.element(&name::by_name(members.key, members.incarnation, Space::FIELD_TIMES, name)) {
                 Ok(None) => {}
                 Ok(Some(stored)) => {
                     let at = time_in(name, &stored).ok_or_else(|| damaged(members.key, "is damaged"))?;
@@ -278,16 +278,16 @@ impl<'r> Context<'_, 'r> {
         if let Some((old, incarnation, count)) = self.part_of(key) {
             let times = seen.map_or(Ok(None), |all| self.field_times(key, &all))?;
             let times = times.unwrap_or(FieldTimes::none(expires_at));
-            let hash = TimedHash::new((key, incarnation), count, times);
-            return hash.write(self, (&old, &new), due, REMOVED_MAX);
+            let hash = TimedHash::new(key, incarnation, count, times);
+            return hash.write(self, &old, &new, due, REMOVED_MAX);
         }
         if new.is_empty() {
             self.delete(key);
             return Ok(());
         }
         let incarnation = self.new_incarnation(key)?;
-        let hash = TimedHash::new((key, incarnation), 0, FieldTimes::none(expires_at));
-        hash.write(self, (&Packed::default(), &new), due, 0)
+        let hash = TimedHash::new(key, incarnation, 0, FieldTimes::none(expires_at));
+        hash.write(self, &Packed::default(), &new, due, 0)
     }
 
     /// Copies a hash that the command has read to `to`, including the expiry times of its fields.
@@ -307,7 +307,7 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<(), Stop> {
         let Some(times) = self.field_times(key, all)? else { return Ok(()) };
         let times = FieldTimes { key_expires_at: expires_at, ..times };
-        TimedHash::new((key, all.incarnation), all.count, times).save(self)
+        TimedHash::new(key, all.incarnation, all.count, times).save(self)
     }
 
     /// Returns whether a hash that has expired but is still stored expired with its last field, rather than
@@ -328,9 +328,9 @@ impl<'r> Context<'_, 'r> {
         else {
             return Ok(0);
         };
-        let gone = self.due_fields((key, all.incarnation), limit)?.len();
-        let (hash, none) = (TimedHash::new((key, all.incarnation), all.count, times), Packed::default());
-        hash.write(self, (&none, &none), &Due::Kept, limit)?;
+        let gone = self.due_fields(key, all.incarnation, limit)?.len();
+        let (hash, none) = (TimedHash::new(key, all.incarnation, all.count, times), Packed::default());
+        hash.write(self, &none, &none, &Due::Kept, limit)?;
         Ok(gone)
     }
 }
@@ -344,7 +344,7 @@ struct TimedHash<'r> {
 }
 
 impl<'r> TimedHash<'r> {
-    fn new((key, incarnation): (&'r [u8], Incarnation), count: u64, times: FieldTimes) -> TimedHash<'r> {
+    fn new(key: &'r [u8], incarnation: Incarnation, count: u64, times: FieldTimes) -> TimedHash<'r> {
         TimedHash { members: Members { key, shape: Shape::Hash, incarnation }, count, times }
     }
 
@@ -353,7 +353,8 @@ impl<'r> TimedHash<'r> {
     fn write(
         mut self,
         context: &mut Context<'_, 'r>,
-        (old, new): (&Packed, &Packed),
+        old: &Packed,
+        new: &Packed,
         due: &Due<'_>,
         removed_max: usize,
     ) -> Result<(), Stop> {
@@ -364,7 +365,7 @@ impl<'r> TimedHash<'r> {
             times = context.times_of(&self.members, names)?;
         }
         if self.times.earliest < context.expiry_ms() {
-            gone = context.due_fields((self.members.key, self.members.incarnation), removed_max)?;
+            gone = context.due_fields(self.members.key, self.members.incarnation, removed_max)?;
         }
         for (name, value) in new.pairs() {
             let (before, mut at) = (former.remove(name), times.remove(name));
@@ -377,7 +378,7 @@ impl<'r> TimedHash<'r> {
                 }
             }
             if before != Some(value) {
-                self.members.set(context, new, (name, value), before);
+                self.members.set(context, new, name, value, before);
             }
             let wanted = match due {
                 Due::Kept => at,
@@ -406,8 +407,13 @@ impl<'r> TimedHash<'r> {
     }
 
     fn by_time(&self, at: u64, name: &[u8]) -> ElementKey<'r> {
-        let place = (self.members.incarnation, Space::DUE_FIELDS);
-        name::with_name(self.members.key, place, &at.to_be_bytes(), name)
+        name::with_name(
+            self.members.key,
+            self.members.incarnation,
+            Space::DUE_FIELDS,
+            &at.to_be_bytes(),
+            name,
+        )
     }
 
     fn set_time(
@@ -420,7 +426,7 @@ impl<'r> TimedHash<'r> {
         if before == after {
             return;
         }
-        let by_name = name::by_name(self.members.key, (self.members.incarnation, Space::FIELD_TIMES), name);
+        let by_name = name::by_name(self.members.key, self.members.incarnation, Space::FIELD_TIMES, name);
         if let Some(at) = before {
             context.delete_element(&self.by_time(at, name));
             self.times.count = self.times.count.saturating_sub(1);
@@ -446,10 +452,13 @@ impl<'r> TimedHash<'r> {
             found = rest.get(..TIME_BYTES).and_then(time);
             ControlFlow::Break(())
         };
-        let place = (context.view().shard(key), &range);
-        merge_changes(place, context.changed_elements(), &mut note, |range, each| {
-            context.elements(range, each)
-        })?;
+        merge_changes(
+            context.view().shard(key),
+            &range,
+            context.changed_elements(),
+            &mut note,
+            |range, each| context.elements(range, each),
+        )?;
         found.ok_or_else(|| damaged(key, "is damaged"))
     }
 

@@ -244,7 +244,8 @@ impl<'k> LongList<'k> {
         context: &Context<'_, '_>,
         wanted: &[u8],
         is_backward: bool,
-        (length, enough): (usize, usize),
+        length: usize,
+        enough: usize,
     ) -> Result<Vec<usize>, Stop> {
         let length = length.min(self.len());
         let (mut seen, mut step, mut found) = (0, SEARCHED_FIRST, Vec::new());
@@ -402,9 +403,8 @@ impl<'r> LongList<'r> {
         }
         let first = match &mut self.layout {
             Layout::Dense(first) => first,
-            Layout::Sparse(sparse) => return sparse.cut(context, entries, (end, count as u64)),
+            Layout::Sparse(sparse) => return sparse.cut(context, entries, end, count as u64),
         };
-        let space = (self.all.incarnation, Space::LIST);
         let (from, behind) = (first.wrapping_add(ranks.start), first.wrapping_add(ranks.end));
         match end {
             _ if count < PURGED_MIN => {
@@ -413,9 +413,23 @@ impl<'r> LongList<'r> {
             // Each purge marker (range deletion) extends to the lowest or highest possible position, so that
             // a later marker at the same end of the list supersedes an earlier one.
             End::Left => {
-                context.purge_range(self.key, space, (&[], Some(&behind.to_be_bytes())), count as u64);
+                context.purge_range(
+                    self.key,
+                    self.all.incarnation,
+                    Space::LIST,
+                    &[],
+                    Some(&behind.to_be_bytes()),
+                    count as u64,
+                );
             }
-            End::Right => context.purge_range(self.key, space, (&from.to_be_bytes(), None), count as u64),
+            End::Right => context.purge_range(
+                self.key,
+                self.all.incarnation,
+                Space::LIST,
+                &from.to_be_bytes(),
+                None,
+                count as u64,
+            ),
         }
         if end == End::Left {
             *first = behind;
@@ -486,7 +500,7 @@ impl<'r> LongList<'r> {
             Layout::Dense(first) if rank.min(length - rank) <= MOVED_MAX => first,
             layout => {
                 let mut sparse = layout.into_sparse(self.all.count);
-                sparse.insert(context, entries, (rank as u64, element))?;
+                sparse.insert(context, entries, rank as u64, element)?;
                 sparse.join(context, entries)?;
                 (self.layout, self.all.count) = (Layout::Sparse(sparse), self.all.count + 1);
                 self.store(context);

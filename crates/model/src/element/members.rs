@@ -91,18 +91,17 @@ pub(crate) struct Members<'k> {
 }
 
 impl<'k> Members<'k> {
-    fn place(&self) -> (Incarnation, Space) {
-        (self.incarnation, if self.shape == Shape::Hash { Space::FIELDS } else { Space::MEMBERS })
+    fn space(&self) -> Space {
+        if self.shape == Shape::Hash { Space::FIELDS } else { Space::MEMBERS }
     }
 
     pub(super) fn key_of(&self, name: &[u8]) -> ElementKey<'k> {
-        name::by_name(self.key, self.place(), name)
+        name::by_name(self.key, self.incarnation, self.space(), name)
     }
 
     /// All elements in the order of the hashes of their names.
     pub(super) fn by_name(&self) -> ElementRange<'k> {
-        let (incarnation, space) = self.place();
-        ElementRange::all(self.key, incarnation, space)
+        ElementRange::all(self.key, self.incarnation, self.space())
     }
 
     /// All members of a sorted set in the order of their scores.
@@ -146,7 +145,8 @@ impl<'k> Members<'k> {
         &self,
         context: &mut Context<'_, 'r>,
         new: &Packed,
-        (name, value): (&[u8], &[u8]),
+        name: &[u8],
+        value: &[u8],
         before: Option<&[u8]>,
     ) where
         'k: 'r,

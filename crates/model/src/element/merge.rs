@@ -17,7 +17,8 @@ pub type Visit<'v> = &'v mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>;
 /// Visits a range of a collection's elements in one shard, with the pending `changes` applied. `below` visits
 /// the range passed to it in the state before the changes, which must be the same in all calls.
 pub fn merge_changes(
-    (shard, range): (u16, &ElementRange<'_>),
+    shard: u16,
+    range: &ElementRange<'_>,
     changes: &ElementChanges<'_>,
     each: Visit<'_>,
     mut below: impl FnMut(&ElementRange<'_>, Visit<'_>) -> Result<(), Stop>,
@@ -32,16 +33,16 @@ pub fn merge_changes(
     let (low, high) = (in_shard(shard, low), in_shard(shard, high));
     match changes.range(&low, &high).take(COUNTED_MAX).count() {
         0 => below(range, each),
-        changed @ ..COUNTED_MAX => merge((shard, range), (changes, changed + 1), each, &mut below),
+        changed @ ..COUNTED_MAX => merge(shard, range, changes, changed + 1, each, &mut below),
         _ => {
-            let (from, to) = changes.empty_ranges.skip((&low, &high), range.is_backward());
+            let (from, to) = changes.empty_ranges.skip(&low, &high, range.is_backward());
             let (rest, mut first) = (range.within(tree_key(&from), tree_key(&to)), None);
             let mut note_first = |suffix: &[u8], value: &Bytes| {
                 first.get_or_insert_with(|| in_shard(shard, &range.key(suffix)));
                 each(suffix, value)
             };
             if from < to {
-                merge((shard, &rest), (changes, 1), &mut note_first, &mut below)?;
+                merge(shard, &rest, changes, 1, &mut note_first, &mut below)?;
             }
             match (first, range.is_backward()) {
                 (None, _) => changes.empty_ranges.add(low, high),
@@ -56,8 +57,10 @@ pub fn merge_changes(
 /// Merges the changes in `range` with the stored elements. Changes may delete stored elements, so the first
 /// read asks for `extra` more than the range wants, and each further read for four times as many.
 fn merge(
-    (shard, range): (u16, &ElementRange<'_>),
-    (changes, mut extra): (&ElementChanges<'_>, usize),
+    shard: u16,
+    range: &ElementRange<'_>,
+    changes: &ElementChanges<'_>,
+    mut extra: usize,
     each: Visit<'_>,
     below: &mut impl FnMut(&ElementRange<'_>, Visit<'_>) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
@@ -164,7 +167,7 @@ mod tests {
                 found.push(u16::from_be_bytes(rest.try_into().unwrap()));
                 ControlFlow::Continue(())
             };
-            merge_changes((0, range), &self.changes, &mut each, |range, each| {
+            merge_changes(0, range, &self.changes, &mut each, |range, each| {
                 let (low, high) = range.bounds();
                 let mut stored: Vec<_> = (0..self.stored).map(u16::to_be_bytes).collect();
                 stored.retain(|rest| (low..high).contains(&&range.key(rest)[..]));

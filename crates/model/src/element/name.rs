@@ -41,10 +41,11 @@ pub(super) fn hash(name: &[u8]) -> [u8; HASH_BYTES] {
 /// Returns the storage key under which a hash field or a member is found by its name.
 pub(super) fn by_name<'k>(
     owner: &'k [u8],
-    (incarnation, space): (Incarnation, Space),
+    incarnation: Incarnation,
+    space: Space,
     name: &[u8],
 ) -> ElementKey<'k> {
-    with_name(owner, (incarnation, space), &hash(name), name)
+    with_name(owner, incarnation, space, &hash(name), name)
 }
 
 /// The key of a member of a sorted set in the order of scores.
@@ -54,13 +55,14 @@ pub(super) fn by_score<'k>(
     score: f64,
     name: &[u8],
 ) -> ElementKey<'k> {
-    with_name(owner, (incarnation, Space::SCORES), &ordered(score), name)
+    with_name(owner, incarnation, Space::SCORES, &ordered(score), name)
 }
 
 /// Returns the key of an element whose suffix consists of `before` followed by the name.
 pub(super) fn with_name<'k>(
     owner: &'k [u8],
-    (incarnation, space): (Incarnation, Space),
+    incarnation: Incarnation,
+    space: Space,
     before: &[u8],
     name: &[u8],
 ) -> ElementKey<'k> {
@@ -125,12 +127,11 @@ mod tests {
 
     #[test]
     fn the_encoding_of_keys_and_values_is_stable() {
-        let place = (Incarnation::new(1, 0), Space::FIELDS);
-        let key = by_name(b"hash", place, b"field");
+        let key = by_name(b"hash", Incarnation::new(1, 0), Space::FIELDS, b"field");
         assert_eq!(rest_of(key.tree_key()), [&hash(b"field")[..], b"field"].concat());
         assert_eq!(hash(b"field"), [0x7c, 0xc9, 0x8a, 0x39]);
         let long = [b'x'; 300];
-        let key = by_name(b"hash", place, &long);
+        let key = by_name(b"hash", Incarnation::new(1, 0), Space::FIELDS, &long);
         let in_key = &rest_of(key.tree_key())[HASH_BYTES..];
         assert_eq!((in_key.len(), &in_key[..256]), (272, &long[..256]));
         let stored = value(&long, Value::Borrowed(b"value")).to_bytes();

@@ -54,7 +54,8 @@ impl Context<'_, '_> {
     /// it has been read, and can abort by returning an error.
     pub(crate) fn operands(
         &self,
-        (keys, tags): (&[&[u8]], &[u8]),
+        keys: &[&[u8]],
+        tags: &[u8],
         within: ResultBound,
         admit: &mut dyn FnMut(&Operand) -> Result<(), ErrorReply>,
     ) -> Result<Vec<Operand>, Stop> {
@@ -95,7 +96,7 @@ impl Context<'_, '_> {
         let [(key, Operand { tag: Some(tag), size, .. }), others @ ..] = &sets[..] else { return Ok(false) };
         let (mut cursor, mut count, mut found) = (0, wanted.max(SEARCHED_FIRST), 0);
         while count <= size / LOOKUP_MEMBERS {
-            let Some((page, next)) = self.scanned(key, *tag, (cursor, count))? else { break };
+            let Some((page, next)) = self.scanned(key, *tag, cursor, count)? else { break };
             let mut common: Vec<&[u8]> = names(&page, Some(*tag)).collect();
             for (key, set) in others {
                 let Some(tag) = set.tag else { return Ok(false) };

@@ -140,7 +140,8 @@ impl<'r> Context<'_, 'r> {
         &self,
         key: &[u8],
         tag: u8,
-        (cursor, count): (u64, usize),
+        cursor: u64,
+        count: usize,
     ) -> Result<Option<(Packed, u64)>, Stop> {
         let found = self.record(key)?.filter(|record| record.tag == tag);
         let all = found.and_then(|record| Expanded::read(&record.value, record.expires_at));
@@ -181,7 +182,7 @@ impl<'r> Context<'_, 'r> {
 
     /// Returns the number of members that precede the given one in an expanded sorted set, and the total
     /// number of members.
-    pub(crate) fn rank(&self, key: &[u8], (score, name): (f64, &[u8])) -> Result<(usize, usize), Stop> {
+    pub(crate) fn rank(&self, key: &[u8], score: f64, name: &[u8]) -> Result<(usize, usize), Stop> {
         let Some((_, incarnation, count)) = self.part_of(key) else { return Ok((0, 0)) };
         let members = Members { key, shape: Shape::Sorted, incarnation };
         let own = by_score(key, incarnation, score, name);
@@ -301,7 +302,7 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<Vec<Member>, Stop> {
         let range = range.clone().limit(skip.saturating_add(count).min(range.elements_max()));
         let mut found = Vec::new();
-        self.visit_members(members, &range, (skip, size_of::<Member>()), &mut |member| found.push(member))?;
+        self.visit_members(members, &range, skip, size_of::<Member>(), &mut |member| found.push(member))?;
         Ok(found)
     }
 
@@ -311,7 +312,8 @@ impl<'r> Context<'_, 'r> {
         &self,
         members: &Members<'_>,
         range: &ElementRange<'_>,
-        (skip, overhead_bytes): (usize, usize),
+        skip: usize,
+        overhead_bytes: usize,
         each: &mut dyn FnMut(Member),
     ) -> Result<(), Stop> {
         let (mut seen, mut is_damaged, mut bytes) = (0, false, 0);
@@ -362,14 +364,14 @@ impl<'r> Context<'_, 'r> {
         let bytes = || expanded_bytes_min(tag, old).max(expanded_bytes_min(tag, new));
         if self.is_long() && self.should_rebuild(size(old).max(size(new)), count, bytes()) {
             let is_kept = |name: &[u8]| former.binary_search_by_key(&name, |(name, _)| *name).is_err();
-            return self.rebuild((&members, count), is_kept, new);
+            return self.rebuild(&members, count, is_kept, new);
         }
         let count = count + size(new) - size(old);
         for (name, value) in shape.unpack(new) {
             let place = former.binary_search_by_key(&name, |(name, _)| *name).ok();
             let before = place.and_then(|place| former.get_mut(place)?.1.take());
             if before != Some(value) {
-                members.set(self, new, (name, value), before);
+                members.set(self, new, name, value, before);
                 self.check_written(0)?;
             }
         }
@@ -391,12 +393,13 @@ impl<'r> Context<'_, 'r> {
     /// the elements of `new`.
     fn rebuild(
         &mut self,
-        (members, count): (&Members<'r>, u64),
+        members: &Members<'r>,
+        count: u64,
         is_kept: impl Fn(&[u8]) -> bool,
         new: &Packed,
     ) -> Result<(), Stop> {
         let mut builder = Builder::new(members.key, members.shape);
-        if builder.add_range(self, (members, &members.by_name()), is_kept)? != count {
+        if builder.add_range(self, members, &members.by_name(), is_kept)? != count {
             return Err(damaged(members.key, "has lost elements"));
         }
         for (name, value) in members.shape.unpack(new) {

@@ -43,7 +43,8 @@ impl<'k> SetMerge<'k> {
     /// Opens the sets under `keys`, which must have one of `tags`.
     pub(crate) fn new(
         context: &Context<'_, '_>,
-        (keys, tags): (&[&'k [u8]], &[u8]),
+        keys: &[&'k [u8]],
+        tags: &[u8],
         bound: ResultBound,
     ) -> Result<SetMerge<'k>, Stop> {
         let sets = keys.iter().map(|key| context.unread(key, tags)).collect::<Result<Vec<_>, _>>()?;
@@ -130,9 +131,11 @@ impl<'k> Input<'k> {
             });
         }
         // Only the part of a key after the incarnation is compared, so any incarnation will do.
-        let place = (Incarnation::new(0, 0), Space::MEMBERS);
         let with_key = |(name, value): (&[u8], &[u8])| {
-            (rest_of(name::by_name(key, place, name).tree_key()).into(), (name.to_vec(), value.to_vec()))
+            (
+                rest_of(name::by_name(key, Incarnation::new(0, 0), Space::MEMBERS, name).tree_key()).into(),
+                (name.to_vec(), value.to_vec()),
+            )
         };
         let mut all: Vec<(TreeKey, Member)> =
             shape.unpack(&context.elements_of(key, record)?).map(with_key).collect();

@@ -63,7 +63,7 @@ impl<'r> Span<'r> {
     /// Stores the members as a new sorted set under `key`, and returns their number.
     pub(crate) fn store(&self, context: &mut Context<'_, 'r>, key: &'r [u8]) -> Result<usize, Stop> {
         let mut builder = Builder::sorted_set(key);
-        builder.add_range(context, (&self.members, &self.range), |_| true)?;
+        builder.add_range(context, &self.members, &self.range, |_| true)?;
         builder.finish(context, None)
     }
 
@@ -78,7 +78,7 @@ impl<'r> Span<'r> {
         let ((lowest, highest), (low, high)) = (whole.bounds(), self.range.bounds());
         let mut count = self.count;
         for range in [whole.within(lowest, low), whole.within(high, highest)] {
-            count += builder.add_range(context, (&self.members, &range), |_| true)?;
+            count += builder.add_range(context, &self.members, &range, |_| true)?;
         }
         if count != self.all.count {
             return Err(damaged(self.members.key, "has lost elements"));

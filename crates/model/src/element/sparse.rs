@@ -230,7 +230,8 @@ impl Sparse {
         &mut self,
         context: &mut Context<'_, 'r>,
         entries: Entries<'r>,
-        (end, count): (End, u64),
+        end: End,
+        count: u64,
     ) -> Result<(), Stop> {
         let (mut left, mut gone) = (count, BTreeMap::<u64, Vec<Run>>::new());
         while left > 0 && !self.leaves.is_empty() {
@@ -256,8 +257,14 @@ impl Sparse {
                 (End::Right, (_, end)) => (first.start, end),
             };
             let end = end.map(u64::to_be_bytes);
-            let range = (&from.to_be_bytes()[..], end.as_ref().map(|end| &end[..]));
-            context.purge_range(entries.key, (entries.incarnation, Space::LIST), range, count);
+            context.purge_range(
+                entries.key,
+                entries.incarnation,
+                Space::LIST,
+                &from.to_be_bytes()[..],
+                end.as_ref().map(|end| &end[..]),
+                count,
+            );
         }
         Ok(())
     }
@@ -297,7 +304,8 @@ impl Sparse {
         &mut self,
         context: &mut Context<'_, 'r>,
         entries: Entries<'r>,
-        (rank, element): (u64, Value<'r>),
+        rank: u64,
+        element: Value<'r>,
     ) -> Result<(), Stop> {
         let (at, rank) = self.leaf_of(rank);
         let position = self
@@ -327,7 +335,7 @@ impl Sparse {
                 if former.touches(&run) {
                     joined.push(former.with(run));
                 } else if former.count < short && run.count < short {
-                    joined.push(self.join_two(context, entries, (former, run))?);
+                    joined.push(self.join_two(context, entries, former, run)?);
                 } else {
                     joined.extend([former, run]);
                 }
@@ -343,7 +351,8 @@ impl Sparse {
         &mut self,
         context: &mut Context<'_, 'r>,
         entries: Entries<'r>,
-        (one, next): (Run, Run),
+        one: Run,
+        next: Run,
     ) -> Result<Run, Stop> {
         if one.is_near(&next) {
             // No other list elements are stored between the two runs (ranges of consecutive positions), so
@@ -427,7 +436,7 @@ impl<'r> Entries<'r> {
             ControlFlow::Continue(())
         };
         let shard = context.view().shard(self.key);
-        merge_changes((shard, &range), context.changed_elements(), &mut each, |range, each| {
+        merge_changes(shard, &range, context.changed_elements(), &mut each, |range, each| {
             context.elements(range, each)
         })?;
         if found.len() == count { Ok(found) } else { Err(self.has_lost()) }

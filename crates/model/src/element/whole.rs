@@ -41,7 +41,7 @@ impl<'r> Context<'_, 'r> {
     fn gather_members(&self, members: &Members<'_>, all: &Expanded) -> Result<Packed, Stop> {
         let (gone, range) = (self.expired_field_names(members, all, None)?, members.in_order());
         let (mut packer, mut count, mut has_long_names) = (Packer::new(0), 0, false);
-        self.visit_members(members, &range, (0, 0), &mut |member| {
+        self.visit_members(members, &range, 0, 0, &mut |member| {
             count += 1;
             has_long_names |= member.0.len() > NAME_BYTES_MAX;
             if gone.is_empty() || !gone.contains(&member.0) {
@@ -115,7 +115,7 @@ impl<'r> Context<'_, 'r> {
         let incarnation = self.new_incarnation(key)?;
         if let Some(shape) = Shape::of(tag) {
             let members = Members { key, shape, incarnation };
-            shape.unpack(elements).for_each(|element| members.set(self, elements, element, None));
+            shape.unpack(elements).for_each(|(name, value)| members.set(self, elements, name, value, None));
             let (count, state) = ((elements.len() / shape.width()) as u64, Bytes::new());
             self.put_expanded(
                 key,

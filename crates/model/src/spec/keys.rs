@@ -145,7 +145,9 @@ impl<'r> Keys<'r> {
     #[inline]
     pub(super) fn new(
         args: Args<'r>,
-        (first, last, step): (i32, i32, i32),
+        first: i32,
+        last: i32,
+        step: i32,
         specs: &'static [KeySpec],
     ) -> Keys<'r> {
         let (first, end) = range(args.len(), first, last);

@@ -415,7 +415,7 @@ impl CommandSpec {
     /// the command itself reports that error.
     #[inline]
     pub fn keys_of<'r>(&self, args: Args<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
-        Keys::new(args, (self.first_key, self.last_key, self.key_step), self.key_specs)
+        Keys::new(args, self.first_key, self.last_key, self.key_step, self.key_specs)
     }
 
     /// Returns the same keys as [`keys_of`](CommandSpec::keys_of), each with its access flags as named in key

@@ -68,7 +68,7 @@ impl View for Overlay<'_, '_> {
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        merge_changes((self.shard(range.owner()), range), &self.elements, each, |range, each| {
+        merge_changes(self.shard(range.owner()), range, &self.elements, each, |range, each| {
             self.base.elements(range, each)
         })
     }

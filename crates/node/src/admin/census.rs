@@ -99,7 +99,7 @@ fn census(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Re
     let trees: Vec<&Tree> = local.trees(namespace).map(|(_, tree)| tree).collect();
     let mut all = KeyCounts::default();
     for tree in &trees {
-        all.count(tree, (&user_key(b""), USER_KEYS_END), snapshot, now_ms)?;
+        all.count(tree, &user_key(b""), USER_KEYS_END, snapshot, now_ms)?;
         if all.keys > COUNTED_MAX {
             return sampled(&trees, snapshot, now_ms, local.cursors.lock().draw());
         }
@@ -112,7 +112,8 @@ impl KeyCounts {
     fn count(
         &mut self,
         tree: &Tree,
-        (from, end): (&[u8], &[u8]),
+        from: &[u8],
+        end: &[u8],
         snapshot: &Snapshot,
         now_ms: u64,
     ) -> Result<()> {
@@ -165,7 +166,7 @@ fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Resu
     for (index, from, end) in &parts {
         let mut part = KeyCounts::default();
         if let Some(tree) = trees.get(*index) {
-            part.count(tree, (from, end), snapshot, now_ms)?;
+            part.count(tree, from, end, snapshot, now_ms)?;
         }
         all.keys += part.keys;
         all.expires += part.expires;

@@ -140,7 +140,7 @@ impl Inner {
                     tree.set_tombstone_floor(self.hybrid.floor(grace))?;
                 }
             } else if by_itself {
-                self.upkeep_of_standalone((shard, tree), synced, history_ms, passed)?;
+                self.upkeep_of_standalone(shard, tree, synced, history_ms, passed)?;
             } else {
                 let kept = self.upkeep_of_group_history(id, trusted_ms);
                 kept.unwrap_or_else(|error| tracing::debug!(?id, "cannot read the history: {error}"));
@@ -153,7 +153,8 @@ impl Inner {
     /// Raises the GC watermarks of a shard that has no other replica.
     fn upkeep_of_standalone(
         &self,
-        (shard, tree): (&Shard, &Tree),
+        shard: &Shard,
+        tree: &Tree,
         synced: Sequence,
         history_ms: u64,
         passed: u64,

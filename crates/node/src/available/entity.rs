@@ -234,7 +234,7 @@ impl Entity {
         let namespace = NamespaceId::ENTITY.id();
         // `base` is the version that this write is based on. Entries found to be newer than it are concurrent
         // writes.
-        let base = service.base(namespace, id, (ack, from)).await?;
+        let base = service.base(namespace, id, ack, from).await?;
         let from = stored_from(&self.node, NamespaceId::ENTITY, quorum, from);
         for left in (0..TRIES).rev() {
             if !inner.hybrid.is_bounded(inner.time.now()) {

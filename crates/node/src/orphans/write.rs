@@ -39,7 +39,7 @@ fn purge_standalone(local: &LocalStore, shard: ShardId, orphans: &[Orphan]) -> R
         return Ok(0);
     }
     let now_ms = local.time.now();
-    let still = still((local, shard, tree), orphans, (now_ms, writer.window), &|_| true)?;
+    let still = still(local, shard, tree, orphans, now_ms, writer.window, &|_| true)?;
     if still.is_empty() {
         return Ok(0);
     }
@@ -88,7 +88,7 @@ fn purge_as_leader(
         let now_ms = replica.time_ms(wall_ms);
         let window = replica.history().and_then(|history| *history.windows().get(usize::from(offset))?);
         let mut still =
-            still((local, shard, tree), orphans, (now_ms, window), &|version| !replica.is_pending(version))?;
+            still(local, shard, tree, orphans, now_ms, window, &|version| !replica.is_pending(version))?;
         // A transaction across groups may be about to publish the collection, or to remove its key's expiry.
         let is_free =
             |key| replica.transactions().is_some_and(|all| all.locks.contact(Some(key)) == Contact::Free);
@@ -110,9 +110,12 @@ fn purge_as_leader(
 }
 
 fn still<'o>(
-    (local, shard, tree): (&LocalStore, ShardId, &Tree),
+    local: &LocalStore,
+    shard: ShardId,
+    tree: &Tree,
     orphans: &'o [Orphan],
-    (now_ms, window): (u64, Option<Window>),
+    now_ms: u64,
+    window: Option<Window>,
     is_final: &dyn Fn(u64) -> bool,
 ) -> Result<Vec<&'o Orphan>> {
     // An expired collection stays readable for as long as the history includes a moment at which it existed.

@@ -72,7 +72,7 @@ impl Router<'_> {
         } else {
             let Some(first) = of_node().next() else { return Vec::new() };
             let body = self.encode(of_node(), &calls);
-            let replies = call_leader(self.cluster, (*to, first.shard), body, places.len()).await;
+            let replies = call_leader(self.cluster, *to, first.shard, body, places.len()).await;
             self.waits.forwarded(begun);
             replies
         };
@@ -165,7 +165,8 @@ pub(super) async fn execute_here(
 /// Sends a batch of `parts` parts, of which the first is for `shard`, to the node `to`.
 pub(super) async fn call_leader(
     cluster: &Cluster,
-    (to, shard): (StoreId, ShardId),
+    to: StoreId,
+    shard: ShardId,
     body: Bytes,
     parts: usize,
 ) -> Result<Vec<ForwardReply>, RetryReason> {

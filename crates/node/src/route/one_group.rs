@@ -157,5 +157,5 @@ async fn call(
     let Some(cluster) = node.inner.cluster.get() else { return Vec::new() };
     let (epoch, count) = (if writes { Epoch::ZERO } else { confirmed_epoch(cluster, shard) }, lists.len());
     let body = forward_batch::encode_lists(TIMEOUT_MS as u32, shard, epoch, lists);
-    each_part(call_leader(cluster, (leader, shard), body, count).await, count)
+    each_part(call_leader(cluster, leader, shard, body, count).await, count)
 }

@@ -64,8 +64,7 @@ impl Router<'_> {
         let pieces: Vec<&Piece<'_>> = left.iter().filter_map(|at| part.pieces.get(*at)).collect();
         // Only commands at the end of the group's list can be left for a later call.
         let may_stop = left.first().is_some_and(|first| first + left.len() == part.pieces.len());
-        let rerouted =
-            self.reroute((namespace, &pieces), options, (may_be_done, may_stop), &mut session).await;
+        let rerouted = self.reroute(namespace, &pieces, options, may_be_done, may_stop, &mut session).await;
         let answered = rerouted.len();
         left.iter().zip(rerouted).for_each(|(at, outcome)| set(&mut outcomes, *at, outcome));
         if let Some(next) = left.get(answered) {
@@ -80,9 +79,11 @@ impl Router<'_> {
     /// executed already.
     fn reroute<'f>(
         &'f self,
-        (namespace, pieces): (NamespaceId, &'f [&'f Piece<'_>]),
+        namespace: NamespaceId,
+        pieces: &'f [&'f Piece<'_>],
         options: ReadOptions<'f>,
-        (may_be_done, may_stop): (bool, bool),
+        may_be_done: bool,
+        may_stop: bool,
         session: &'f mut Session,
     ) -> Boxed<'f, Vec<CommandOutcome>> {
         Box::pin(async move {

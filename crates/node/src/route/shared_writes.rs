@@ -71,7 +71,7 @@ async fn call(node: Node, (leader, shard): (StoreId, ShardId), lists: Vec<Bytes>
     let list = (open.as_ref().map(|open| open.call), commands);
     let body = forward_batch::encode_lists(TIMEOUT_MS as u32, shard, Epoch::ZERO, vec![list]);
     let replies = if leader != cluster.me {
-        call_leader(cluster, (leader, shard), body, 1).await
+        call_leader(cluster, leader, shard, body, 1).await
     } else if let Ok(batch) = forward_batch::decode(body) {
         execute_here(&node, leader, batch, router.waits).await
     } else {

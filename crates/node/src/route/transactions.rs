@@ -184,7 +184,7 @@ impl Router<'_> {
         match place(&self.layout(), requests, watched) {
             Ok(Place::Nowhere) => serve_without_keys(requests),
             Ok(Place::Group(namespace, shards)) => {
-                self.transact((namespace, shards), session, requests, watched).await
+                self.transact(namespace, shards, session, requests, watched).await
             }
             Ok(Place::SeveralGroups) => self.transact_in_several(session, requests, watched).await,
             Err(error) => TransactionOutcome::Error(error),
@@ -194,7 +194,8 @@ impl Router<'_> {
     /// Executes a transaction on the leader of the replica group that contains `shards`.
     async fn transact(
         &self,
-        (namespace, shards): (NamespaceId, ShardRange),
+        namespace: NamespaceId,
+        shards: ShardRange,
         session: &mut Session,
         requests: &[Request<'_>],
         watched: &Watched,

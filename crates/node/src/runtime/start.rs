@@ -11,9 +11,7 @@ use super::{Cluster, event_loop};
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
 use kvorum_catalog::{Error, Result};
-use kvorum_control::{
-    Bootstrap as ControlBootstrap, Control, ControlParts, NamespaceRow, NodeInfo, PROTOCOL,
-};
+use kvorum_control::{Bootstrap as ControlBootstrap, Control, ControlParts, NodeInfo, PROTOCOL};
 use kvorum_execute::local_store::LocalStore;
 use kvorum_execute::settings::{Bootstrap, ClusterSettings, PeerTls};
 use kvorum_leaderless::{Host, LeaderlessService};
@@ -22,7 +20,6 @@ use kvorum_sync::{Epoch, StoreId};
 use kvorum_transport::Pending;
 use kvorum_transport::{Identity, Secret, TlsSettings, Transport, TransportSettings};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -110,19 +107,13 @@ impl Cluster {
             .map_err(|error| Error::Invalid(error.to_string()))?;
         let stopped = watch::Sender::new(false);
         let control_links = ControlLinks::new(transport.clone(), identity);
-        // Only an empty store takes the configured number of shards; existing data keeps its layout.
-        let bootstrap = bootstrap(local, settings, begun);
-        let is_founder =
-            is_empty && matches!(bootstrap, ControlBootstrap::Alone | ControlBootstrap::Peers(_));
-        let rows = founding_rows(&local.namespaces, is_founder.then_some(local.settings.database_shards));
-        let parts =
-            control_parts(local, settings, control_links, bootstrap, is_empty, (boot, synced_at_open, rows));
+        let parts = control_parts(local, settings, control_links, begun, is_empty, boot, synced_at_open);
         let started = start_control(parts, transport.control_thread(), stopped.subscribe());
         let (control, control_ended) = started.map_err(|error| {
             transport.stop();
             refused_start(local, &error)
         })?;
-        let cluster = Cluster::assemble(local, host, (transport, control), stopped, control_ended)?;
+        let cluster = Cluster::assemble(local, host, transport, control, stopped, control_ended)?;
         inbound.open(&cluster);
         cluster.start_threads(local, inbound.answering.recover_transactions(Arc::clone(&cluster)))?;
         Ok(cluster)
@@ -131,7 +122,8 @@ impl Cluster {
     fn assemble(
         local: &Arc<LocalStore>,
         host: &Arc<dyn Host>,
-        (transport, control): (Transport, Control),
+        transport: Transport,
+        control: Control,
         stopped: watch::Sender<bool>,
         control_ended: mpsc::Receiver<()>,
     ) -> Result<Arc<Cluster>> {
@@ -316,10 +308,15 @@ fn control_parts(
     local: &LocalStore,
     settings: &ClusterSettings,
     control_links: ControlLinks,
-    bootstrap: ControlBootstrap,
+    begun: bool,
     is_empty: bool,
-    (boot, synced_at_open, namespaces): (u64, u64, BTreeMap<u16, NamespaceRow>),
+    boot: u64,
+    synced_at_open: u64,
 ) -> ControlParts {
+    // Only an empty store takes the configured number of shards; existing data keeps its layout.
+    let bootstrap = bootstrap(local, settings, begun);
+    let is_founder = is_empty && matches!(bootstrap, ControlBootstrap::Alone | ControlBootstrap::Peers(_));
+    let namespaces = founding_rows(&local.namespaces, is_founder.then_some(local.settings.database_shards));
     let info = NodeInfo {
         name: settings.name.clone(),
         peer: settings.advertise.clone().unwrap_or_else(|| settings.listener.address().to_string()),

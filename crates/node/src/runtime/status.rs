@@ -234,7 +234,7 @@ impl Cluster {
         nodes.retain(|node| node.state != state_word(NodeState::Left));
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let of_group =
-            |(first, row): (&ShardId, &GroupRow)| self.shard_status(&map, (&writable, &health), *first, row);
+            |(first, row): (&ShardId, &GroupRow)| self.shard_status(&map, &writable, &health, *first, row);
         let (groups, shards) = list_groups(&map, map.groups.iter().map(of_group));
         ClusterStatus {
             cluster: map.cluster.to_string(),
@@ -364,7 +364,8 @@ impl Cluster {
     fn shard_status(
         &self,
         map: &Map,
-        (writable, health): (&BTreeSet<StoreId>, &Health),
+        writable: &BTreeSet<StoreId>,
+        health: &Health,
         shard: ShardId,
         row: &GroupRow,
     ) -> ShardStatus {

@@ -213,7 +213,8 @@ fn script(dice: &mut fastrand::Rng) -> Words {
 /// transactions and scripts, and the node is occasionally flushed or restarted.
 fn replies(
     seed: u64,
-    (packed, ranks): (Option<PackedLimits>, RankSettings),
+    packed: Option<PackedLimits>,
+    ranks: RankSettings,
     command: fn(&mut fastrand::Rng) -> String,
 ) -> Vec<String> {
     let mut world = World::new();
@@ -253,9 +254,9 @@ fn replies_do_not_depend_on_the_encoding_in_memory_or_on_disk() {
     for seed in seeds {
         println!("SEED={seed}");
         for command in [command, command_on_long_lists, command_on_members, command_on_parts] {
-            let expected = replies(seed, (None, RankSettings::default()), command);
+            let expected = replies(seed, None, RankSettings::default(), command);
             for elements_max in [0, 3, 128] {
-                let found = replies(seed, (limits(elements_max), RankSettings::default()), command);
+                let found = replies(seed, limits(elements_max), RankSettings::default(), command);
                 for (at, (found, expected)) in found.iter().zip(&expected).enumerate() {
                     assert_eq!(found, expected, "seed {seed}, {elements_max} elements, buffer {at}");
                 }
@@ -271,12 +272,12 @@ fn replies_do_not_depend_on_the_caches_of_sorted_sets() {
     let seeds = number("SEED").map_or(0..number("SEEDS").unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         println!("SEED={seed}");
-        let expected = replies(seed, (None, RankSettings::default()), command_on_sorted_sets);
+        let expected = replies(seed, None, RankSettings::default(), command_on_sorted_sets);
         for (every, bytes_max) in
             [(0, None), (1, None), (4, None), (4, Some(3_000)), (1, Some(12_000)), (64, None)]
         {
             let ranks = RankSettings { every, bytes_max };
-            let found = replies(seed, (limits(3), ranks), command_on_sorted_sets);
+            let found = replies(seed, limits(3), ranks, command_on_sorted_sets);
             for (at, (found, expected)) in found.iter().zip(&expected).enumerate() {
                 assert_eq!(found, expected, "seed {seed}, {ranks:?}, buffer {at}");
             }

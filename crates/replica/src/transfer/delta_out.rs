@@ -42,7 +42,8 @@ impl OutgoingDelta {
     pub(super) fn new(
         trees: &Trees,
         snapshot: &Snapshot,
-        (since, upto): (OpId, OpId),
+        since: OpId,
+        upto: OpId,
         doubtful: &[OpId],
         cursor: Option<&[u8]>,
         with_history: bool,

@@ -43,9 +43,13 @@ impl IncomingFiles {
     /// Creates the directory that receives the files, and the empty tree into which they will be ingested.
     /// Blocks.
     pub(super) fn begin(
-        (fs, store): (&Arc<dyn Fs>, &Store),
-        (dir, shards, suffix): (&Path, ShardRange, &str),
-        (transfer, ceiling): (TransferId, OpId),
+        fs: &Arc<dyn Fs>,
+        store: &Store,
+        dir: &Path,
+        shards: ShardRange,
+        suffix: &str,
+        transfer: TransferId,
+        ceiling: OpId,
     ) -> Result<IncomingFiles> {
         for dir in (0..shards.count).map(|shard| folder_of_tree(dir, shard)) {
             fs.create_dir_all(&dir).map_err(|error| disk::failed("create", &dir, error))?;

@@ -15,7 +15,8 @@ impl ShardReplica {
     /// data is buffered in memory until the new epoch is adopted.
     pub(crate) fn ingest(
         &mut self,
-        (transfer, number): (TransferId, u64),
+        transfer: TransferId,
+        number: u64,
         transfer_kind: TransferKind,
         ceiling: Option<OpId>,
         attached: &Attachment,
@@ -130,7 +131,7 @@ impl ShardReplica {
                     }
                     Ok(()) if last => {
                         self.receiver.built = Some(files);
-                        self.shipped(now, (ceiling, ceiling), out);
+                        self.shipped(now, ceiling, ceiling, out);
                         self.feed(now, Input::Ingested { transfer, number }, Attachment::Nothing, out);
                     }
                     Ok(()) => {
@@ -149,7 +150,7 @@ impl ShardReplica {
                         // A delta transfer lacks the versions that its source has dropped, so older log items
                         // may lack some of their writes. Mark the history up to `upto` as unavailable.
                         self.row.floor = self.row.floor.max(upto);
-                        self.shipped(now, (upto, OpId::ZERO), out);
+                        self.shipped(now, upto, OpId::ZERO, out);
                     }
                     for number in numbers {
                         self.feed(now, Input::Ingested { transfer, number }, Attachment::Nothing, out);
@@ -161,7 +162,7 @@ impl ShardReplica {
 
     /// Notifies the replication core that, after a transfer, the replica lacks history up to `floor` and
     /// tombstones up to `gc_floor`. Must precede the `Ingested` input for the transfer's last piece.
-    fn shipped(&mut self, now: Moment, (floor, gc_floor): (OpId, OpId), out: &mut Outbox) {
+    fn shipped(&mut self, now: Moment, floor: OpId, gc_floor: OpId, out: &mut Outbox) {
         self.feed(now, Input::GcWatermarks { floor, gc_floor }, Attachment::Nothing, out);
     }
 

@@ -130,18 +130,18 @@ impl ReceiveJob {
         match self {
             ReceiveJob::Empty { shards, suffix } => Received::Empty(Trees::create(store, shards, &suffix)),
             ReceiveJob::Begin { fs, dir, shards, suffix, transfer, ceiling } => {
-                let files = IncomingFiles::begin((&fs, store), (&dir, shards, &suffix), (transfer, ceiling));
+                let files = IncomingFiles::begin(&fs, store, &dir, shards, &suffix, transfer, ceiling);
                 Received::Began { transfer, files: files.map(Box::new).map_err(|error| error.to_string()) }
             }
             ReceiveJob::Files { mut files, number, payload, own, tail } => {
                 let last = is_last(&payload);
-                let result = take_files(&mut files, store, &payload, (&own, &tail));
+                let result = take_files(&mut files, store, &payload, &own, &tail);
                 Received::Files { files, number, last, result }
             }
             ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, own } => {
                 let ends = pieces.last().is_some_and(|(_, payload)| is_last(payload));
                 let upto = (ends && transfer_kind == TransferKind::Delta).then_some(ceiling);
-                let result = take_data(store, &trees, (transfer_kind, ceiling), &pieces, &own);
+                let result = take_data(store, &trees, transfer_kind, ceiling, &pieces, &own);
                 let number = |piece: Option<&(u64, Bytes)>| piece.map_or(0, |(number, _)| *number);
                 let numbers = number(pieces.first())..=number(pieces.last());
                 Received::Data { transfer, numbers, upto, result }
@@ -166,7 +166,8 @@ fn take_files(
     files: &mut IncomingFiles,
     store: &Store,
     payload: &Bytes,
-    (own, tail): (&Trees, &[OpId]),
+    own: &Trees,
+    tail: &[OpId],
 ) -> Result<(), String> {
     let taken = files.take(chunk::files(payload)?);
     let done = taken.and_then(|()| if is_last(payload) { files.finish(store, own, tail) } else { Ok(()) });
@@ -176,13 +177,14 @@ fn take_files(
 fn take_data(
     store: &Store,
     trees: &Trees,
-    (transfer_kind, ceiling): (TransferKind, OpId),
+    transfer_kind: TransferKind,
+    ceiling: OpId,
     pieces: &[(u64, Bytes)],
     own: &[OpId],
 ) -> kvorum_engine::Result<()> {
     let mut floor = OpId::ZERO;
     loop {
-        let batch = data_batch(trees, (transfer_kind, floor, ceiling), pieces, own)?;
+        let batch = data_batch(trees, transfer_kind, floor, ceiling, pieces, own)?;
         if batch.is_empty() {
             return Ok(());
         }
@@ -200,7 +202,9 @@ fn take_data(
 /// Builds a batch from the data in `pieces` that is above `floor` and at or below `ceiling`.
 fn data_batch(
     trees: &Trees,
-    (transfer_kind, floor, ceiling): (TransferKind, OpId, OpId),
+    transfer_kind: TransferKind,
+    floor: OpId,
+    ceiling: OpId,
     pieces: &[(u64, Bytes)],
     own: &[OpId],
 ) -> kvorum_engine::Result<Batch> {
@@ -269,9 +273,15 @@ mod tests {
 
         let mut piece = PieceBuilder::new();
         piece.clears(&[(0, 5)]);
-        let delta = (TransferKind::Delta, OpId::from_version(9));
-        take_data(&store, &Trees::new(vec![tree.clone()]).unwrap(), delta, &[(0, piece.finish(false))], &[])
-            .unwrap();
+        take_data(
+            &store,
+            &Trees::new(vec![tree.clone()]).unwrap(),
+            TransferKind::Delta,
+            OpId::from_version(9),
+            &[(0, piece.finish(false))],
+            &[],
+        )
+        .unwrap();
 
         let entries = tree.range(.., &View::newest(), Direction::Forward).unwrap();
         let keys: Vec<Bytes> = entries.map(|entry| entry.unwrap().0).collect();

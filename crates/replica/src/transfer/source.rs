@@ -142,11 +142,11 @@ impl Source {
                 State::Items(behind_op(self.items_between(*since, *upto)?, behind))
             }
             (Want::Final { since, upto, doubtful }, TransferKind::Delta) => {
-                let range = (*since, *upto);
                 State::Delta(Box::new(OutgoingDelta::new(
                     &self.trees,
                     &self.snapshot,
-                    range,
+                    *since,
+                    *upto,
                     doubtful,
                     behind,
                     self.sends_history,

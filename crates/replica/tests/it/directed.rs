@@ -389,7 +389,7 @@ fn a_waiting_read_is_answered_when_the_replica_halts() {
     process.member.stored(commit.sequence(), &mut out);
     process.member.read(Moment(9), Token(2), &[op], &mut out);
     let wanted = Holders { leader: true, others: 0 };
-    process.member.watch(Moment(9), Token(3), (op, wanted), Moment(u64::MAX), &mut out);
+    process.member.watch(Moment(9), Token(3), op, wanted, Moment(u64::MAX), &mut out);
     assert!(out.done.is_empty(), "all three wait for the disk");
     let error = kvorum_engine::Error::Invalid("no disk".to_owned());
     process.member.lost(error, &mut out);

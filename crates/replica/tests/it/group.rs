@@ -432,7 +432,7 @@ impl Group {
         let mut out = Outbox::default();
         let wanted = Holders { leader: true, others };
         let member = &mut self.nodes[at].process.as_mut().unwrap().member;
-        member.watch(Moment(self.now), token, (op, wanted), Moment(until), &mut out);
+        member.watch(Moment(self.now), token, op, wanted, Moment(until), &mut out);
         self.carry_out(at, out);
     }
 

@@ -51,7 +51,7 @@ fn changes(member: &ShardReplica, snapshot: &Snapshot, after: Stamp, upto: Stamp
     let open = |tree| ShardHistory::open(tree, snapshot).unwrap().unwrap();
     let shards: Vec<_> = (0..).zip(member.trees().as_slice().iter().map(open)).collect();
     let query = FeedQuery { count: u64::MAX, bytes_max: u64::MAX, value_tag: Some(0) };
-    feed(&shards, (Position::end_of(after), upto), b"", &query).unwrap().changes
+    feed(&shards, Position::end_of(after), upto, b"", &query).unwrap().changes
 }
 
 /// Does for a replica what a node does in the background.
@@ -59,7 +59,7 @@ fn maintain(process: &mut Process, now: Moment, out: &mut Outbox) {
     let (member, snapshot) = (&mut process.member, process.store.snapshot());
     if let Some(next) = member.next_op().filter(|_| member.leads() && member.history().is_none()) {
         let history = RecoveredHistory::read(member.trees().as_slice(), &snapshot).unwrap();
-        let locks = Participant::recover((next.epoch(), Rules::default()), BTreeMap::new(), Vec::new(), now);
+        let locks = Participant::recover(next.epoch(), Rules::default(), BTreeMap::new(), Vec::new(), now);
         member.recover(locks, history, out);
     }
     if member.is_readable() {

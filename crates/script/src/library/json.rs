@@ -53,23 +53,23 @@ fn settings_functions(library: &Library<'_>, config: &Rc<Config>) -> mlua::Resul
     library.function("encode_sparse_array", move |arguments, _| {
         at_most(arguments, 3)?;
         let convert = switch(arguments, 1, &settings.sparse_convert)?;
-        let ratio = whole(arguments, 2, &settings.sparse_ratio, (0, i32::MAX), i32::MAX)?;
-        Ok((convert, ratio, whole(arguments, 3, &settings.sparse_safe, (0, i32::MAX), i32::MAX)?))
+        let ratio = whole(arguments, 2, &settings.sparse_ratio, 0, i32::MAX, i32::MAX)?;
+        Ok((convert, ratio, whole(arguments, 3, &settings.sparse_safe, 0, i32::MAX, i32::MAX)?))
     })?;
     let settings = Rc::clone(config);
     library.function("encode_max_depth", move |arguments, _| {
         at_most(arguments, 1)?;
-        whole(arguments, 1, &settings.encode_depth_max, (1, i32::MAX), DEPTH_MAX)
+        whole(arguments, 1, &settings.encode_depth_max, 1, i32::MAX, DEPTH_MAX)
     })?;
     let settings = Rc::clone(config);
     library.function("decode_max_depth", move |arguments, _| {
         at_most(arguments, 1)?;
-        whole(arguments, 1, &settings.decode_depth_max, (1, i32::MAX), DEPTH_MAX)
+        whole(arguments, 1, &settings.decode_depth_max, 1, i32::MAX, DEPTH_MAX)
     })?;
     let settings = Rc::clone(config);
     library.function("encode_number_precision", move |arguments, _| {
         at_most(arguments, 1)?;
-        whole(arguments, 1, &settings.precision, (1, 14), 14)
+        whole(arguments, 1, &settings.precision, 1, 14, 14)
     })?;
     let settings = Rc::clone(config);
     library.function("encode_keep_buffer", move |arguments, _| {
@@ -113,7 +113,8 @@ fn whole(
     arguments: &Arguments<'_>,
     place: usize,
     setting: &Cell<i32>,
-    (low, high): (i32, i32),
+    low: i32,
+    high: i32,
     most: i32,
 ) -> mlua::Result<i32> {
     if !arguments.lacks(place) {

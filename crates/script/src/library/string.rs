@@ -64,7 +64,8 @@ fn all_captures(
     lua: &Lua,
     text: &[u8],
     matcher: &Matcher<'_>,
-    (from, to): (usize, usize),
+    from: usize,
+    to: usize,
     whole: bool,
 ) -> mlua::Result<Vec<Value>> {
     let count = if whole { matcher.captures().max(1) } else { matcher.captures() };
@@ -111,7 +112,7 @@ fn find(arguments: &Arguments<'_>, meter: &Rc<Meter>, places: bool) -> mlua::Res
         for at in from..=text.len() {
             if let Some(end) = matcher.at(at)? {
                 let mut results = if places { vec![place(at + 1), place(end)] } else { Vec::new() };
-                results.extend(all_captures(lua, &text, &matcher, (at, end), !places)?);
+                results.extend(all_captures(lua, &text, &matcher, at, end, !places)?);
                 return Ok(results);
             }
             if anchored {
@@ -133,7 +134,7 @@ fn each_match(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Func
             for at in next.get()..=text.len() {
                 if let Some(end) = matcher.at(at)? {
                     next.set(if end == at { end + 1 } else { end });
-                    return all_captures(lua, &text, &matcher, (at, end), true);
+                    return all_captures(lua, &text, &matcher, at, end, true);
                 }
             }
             next.set(text.len() + 1);
@@ -168,14 +169,14 @@ fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> 
                 let whole = text.get(at..end).expect_or_default();
                 let value = match &replacement {
                     Value::String(template) => {
-                        expand(&template.as_bytes(), &text, &matcher, (at, end), &mut output)?;
+                        expand(&template.as_bytes(), &text, &matcher, at, end, &mut output)?;
                         None
                     }
                     Value::Table(table) => {
                         Some(table.get::<Value>(captured(lua, &text, matcher.capture(0, at, end)?)?)?)
                     }
                     function => {
-                        let captures = all_captures(lua, &text, &matcher, (at, end), true)?;
+                        let captures = all_captures(lua, &text, &matcher, at, end, true)?;
                         Some(call_back(meter, call, function.clone(), captures)?)
                     }
                 };
@@ -218,7 +219,8 @@ fn expand(
     template: &[u8],
     text: &[u8],
     matcher: &Matcher<'_>,
-    (from, to): (usize, usize),
+    from: usize,
+    to: usize,
     output: &mut Output,
 ) -> mlua::Result<()> {
     let mut bytes = template.iter().copied();

@@ -198,7 +198,7 @@ impl RequestOrigin<'_> {
         let header = self.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
         let found = match self.token {
             Some(TokenLogin(login)) => login.as_ref().and_then(|login| self.named(&login.user)),
-            None => log_in((self.settings, self.users), (&self.access.visitor, self.generation), header),
+            None => log_in(self.settings, self.users, &self.access.visitor, self.generation, header),
         };
         let Some(login) = found else { return Err(self.unauthorized()) };
         if login.is_open {

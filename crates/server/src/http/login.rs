@@ -67,8 +67,10 @@ impl ClientIdentity {
 
 /// Authenticates a request. Returns `None` if the credentials match no user.
 pub(super) fn log_in(
-    (settings, users): (&ServerSettings, &UserTable),
-    (visitor, generation): (&ClientIdentity, u64),
+    settings: &ServerSettings,
+    users: &UserTable,
+    visitor: &ClientIdentity,
+    generation: u64,
     header: Option<&[u8]>,
 ) -> Option<Login> {
     if let Some(login) = visitor.find(generation, header) {
@@ -108,7 +110,7 @@ mod tests {
         let secret = |text: &str| ServerSettings { requirepass: Some(text.into()), ..Default::default() };
         let (visitor, users) = (ClientIdentity::default(), UserTable::default());
         let ask = |settings: &ServerSettings, generation, header: &str| {
-            let found = log_in((settings, &users), (&visitor, generation), Some(header.as_bytes()));
+            let found = log_in(settings, &users, &visitor, generation, Some(header.as_bytes()));
             found.inspect(|login| visitor.keep(generation, Some(header.as_bytes()), login))
         };
         let (first, second) = (secret("first"), secret("second"));
@@ -118,7 +120,7 @@ mod tests {
         assert!(!ask(&second, 1, "Bearer first").unwrap().is_new);
         assert!(ask(&second, 2, "Bearer first").is_none());
         assert!(ask(&first, 1, "Bearer firsu").is_none() && ask(&first, 1, "Bearer").is_none());
-        assert!(log_in((&first, &users), (&visitor, 1), None).is_none(), "without a header nothing is known");
+        assert!(log_in(&first, &users, &visitor, 1, None).is_none(), "without a header nothing is known");
     }
 
     #[test]
@@ -126,7 +128,7 @@ mod tests {
         let users = UserTable::default();
         let ask = |name: &str, header: Option<&[u8]>| {
             let visitor = ClientIdentity::new(Some(vec![name.to_owned()]));
-            log_in((&ServerSettings::default(), &users), (&visitor, 0), header).is_some()
+            log_in(&ServerSettings::default(), &users, &visitor, 0, header).is_some()
         };
         assert!(ask("default", None) && !ask("ann", None));
         assert!(ask("ann", Some(b"Basic ZGVmYXVsdDo=")), "a password counts before the certificate");

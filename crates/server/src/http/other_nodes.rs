@@ -46,7 +46,8 @@ pub(super) fn is_for_cluster(query: &Query) -> Result<bool, ShortResponse> {
 pub(super) fn number_within(
     query: &Query,
     name: &str,
-    (least, most): (u64, u64),
+    least: u64,
+    most: u64,
     default: u64,
 ) -> Result<u64, ShortResponse> {
     let Some(text) = query.get(name) else { return Ok(default) };

@@ -87,7 +87,8 @@ impl SlowLog {
     pub(crate) fn requests(
         &self,
         requests: &[Request<'_>],
-        (each, waited): (Duration, Waited),
+        each: Duration,
+        waited: Waited,
         client: &Client,
         settings: &ServerSettings,
     ) -> Option<i64> {
@@ -261,11 +262,20 @@ mod tests {
         let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
         let settings = ServerSettings::default();
         let (slow, kept_max) = (Duration::from_millis(10), settings.slow_log_entries_max);
-        let quick = (slow - Duration::from_nanos(1), Waited::default());
-        assert_eq!(log.requests(&[request; 3], quick, &client, &settings), None, "each was quick");
+        assert_eq!(
+            log.requests(
+                &[request; 3],
+                slow - Duration::from_nanos(1),
+                Waited::default(),
+                &client,
+                &settings
+            ),
+            None,
+            "each was quick"
+        );
         assert_eq!(log.len(|_| true), Reply::Integer(0));
         for _ in 0..kept_max {
-            log.requests(&[request; 2], (slow, Waited::default()), &client, &settings);
+            log.requests(&[request; 2], slow, Waited::default(), &client, &settings);
         }
         assert_eq!(log.len(|_| true), Reply::Integer(kept_max as i64));
         let get = |words: &[&[u8]]| log.get(Args::new(words), |_| true);

@@ -263,7 +263,7 @@ impl Pipeline {
                 }
             }
             place.block();
-            let event = self.until_event(&place, (until, paused), &mut tries, wire).await;
+            let event = self.until_event(&place, until, paused, &mut tries, wire).await;
             if matches!(event, Event::Gone) {
                 return self.leave();
             }
@@ -289,7 +289,8 @@ impl Pipeline {
     async fn until_event(
         &self,
         place: &QueueMembership,
-        (until, paused): (Option<Instant>, Option<Instant>),
+        until: Option<Instant>,
+        paused: Option<Instant>,
         tries: &mut RetryState,
         wire: &mut ClientSocket,
     ) -> Event {

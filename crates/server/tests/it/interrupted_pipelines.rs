@@ -41,7 +41,7 @@ fn pipeline(client: &mut Client, lines: &[String]) -> Vec<String> {
 }
 
 /// Sends commands of which the first writes to the lost group, and checks that none has written the key `%`.
-fn check_prefix(cluster: &Cluster, (lost, witness): (&str, &str), commands: &str) {
+fn check_prefix(cluster: &Cluster, lost: &str, witness: &str, commands: &str) {
     let mut client = cluster.connect(0);
     client.script(&[("SELECT lone", "+OK|")]);
     let lines: Vec<_> =
@@ -54,7 +54,7 @@ fn check_prefix(cluster: &Cluster, (lost, witness): (&str, &str), commands: &str
 }
 
 /// Like [`check_prefix`], with the commands in one HTTP request.
-fn check_prefix_over_http(cluster: &Cluster, (lost, witness): (&str, &str), commands: &str) {
+fn check_prefix_over_http(cluster: &Cluster, lost: &str, witness: &str, commands: &str) {
     let text = commands.replace('#', lost).replace('%', witness);
     let body: Vec<Vec<&str>> = text.split(", ").map(|line| line.split(' ').collect()).collect();
     let (headers, body) = ("Content-Type: application/json\r\n", serde_json::to_vec(&body).unwrap());
@@ -95,13 +95,13 @@ fn nothing_takes_effect_after_an_interrupted_write() {
     std::thread::scope(|scope| {
         for (at, commands) in cases.into_iter().enumerate() {
             let (cluster, lost, witness) = (&cluster, &lost, format!("{{{alive}}}{at}"));
-            scope.spawn(move || check_prefix(cluster, (lost, &witness), commands));
+            scope.spawn(move || check_prefix(cluster, lost, &witness, commands));
         }
         for (at, commands) in
             cases.into_iter().enumerate().filter(|(_, commands)| !needs_connection(commands))
         {
             let (cluster, lost, witness) = (&cluster, &lost, format!("{{{alive}}}http{at}"));
-            scope.spawn(move || check_prefix_over_http(cluster, (lost, &witness), commands));
+            scope.spawn(move || check_prefix_over_http(cluster, lost, &witness, commands));
         }
     });
     let mut client = cluster.connect(0);

@@ -94,7 +94,7 @@ impl Core {
         let slot = self.log.slot(serial).filter(|slot| slot.item.op == op);
         let held = slot.map(|slot| slot.is(DURABLE)).or(self.log.has_in_tail(op).then_some(false));
         if done || held == Some(true) {
-            self.ack(from, epoch, (serial, serial), out);
+            self.ack(from, epoch, serial, serial, out);
         } else if held.is_none() {
             let ahead = serial.saturating_sub(self.log.base());
             if ahead > self.config.window_items as u64 * 2 {
@@ -107,13 +107,13 @@ impl Core {
             }
             self.persist(Record::Item(item), Durability::Synced, Pending::Item(op), out);
             if !self.config.holds(Rule::AckAfterDurable) {
-                self.ack(from, epoch, (serial, serial), out);
+                self.ack(from, epoch, serial, serial, out);
             }
         }
         self.commit_index(epoch, commit_index, out);
     }
 
-    pub(crate) fn ack(&self, to: StoreId, epoch: Epoch, (first, last): (u64, u64), out: &mut Effects) {
+    pub(crate) fn ack(&self, to: StoreId, epoch: Epoch, first: u64, last: u64, out: &mut Effects) {
         if self.counts() {
             out.send(to, Message::Ack { epoch, first, last, applied: self.log.applied.op });
         }

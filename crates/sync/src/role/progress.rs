@@ -102,7 +102,8 @@ impl Leader {
         core: &mut Core,
         now: Moment,
         position: usize,
-        (applied, replica_state): (OpId, ReplicaState),
+        applied: OpId,
+        replica_state: ReplicaState,
         out: &mut Effects,
     ) {
         let peer = &mut self.peers[position];

@@ -39,7 +39,7 @@ impl Leader {
             }
         }
         let participant =
-            Participant::recover((Epoch::new(epoch).unwrap(), scenario.rules), prepared, decisions, NOW);
+            Participant::recover(Epoch::new(epoch).unwrap(), scenario.rules, prepared, decisions, NOW);
         let is_late = trees.data.is_late;
         Leader { shards, participant, log: Log::new(trees), is_late, is_paused: false, is_deposed: false }
     }

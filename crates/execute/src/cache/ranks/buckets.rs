@@ -219,14 +219,14 @@ impl Buckets {
         let Some(left) = found.checked_sub(1) else { return false };
         (*found, head.count, self.count) = (left, head.count - 1, self.count - 1);
         if left == 0 {
-            self.remove((at, bucket));
+            self.remove(at, bucket);
         }
         true
     }
 
     /// Removes an empty bucket. Its range goes to the previous bucket, or to the next one if it was the
     /// first.
-    fn remove(&mut self, (at, bucket): (usize, usize)) {
+    fn remove(&mut self, at: usize, bucket: usize) {
         let is_only = self.chunks.len() == 1 && self.chunks.iter().all(|chunk| chunk.len() == 1);
         let Some(chunk) = self.chunks.get_mut(at).filter(|_| !is_only) else { return };
         if let Some(removed) = chunk.remove(bucket) {

@@ -50,9 +50,11 @@ impl RankChanges {
     pub fn add(
         &mut self,
         ranks: &Ranks,
-        (tree, version): (&Tree, Version),
+        tree: &Tree,
+        version: Version,
         effect: &Effect<'_>,
-        (shard, elements): (u16, &ElementChanges<'_>),
+        shard: u16,
+        elements: &ElementChanges<'_>,
     ) {
         let Effect::Put { key, value, tag: tag @ (TAG_SORTED_SET | TAG_STREAM), .. } = effect else { return };
         let Some(incarnation) = incarnation_in(value.as_slice()).filter(|_| ranks.every().is_some()) else {

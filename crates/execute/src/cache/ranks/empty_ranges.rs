@@ -76,7 +76,7 @@ impl EmptyRanges {
 
     /// Returns the first part of a range that may contain members, or the last part if `is_backward`. Returns
     /// `None` if the whole range is empty.
-    pub(super) fn next_part(&self, (low, high): (&[u8], &[u8]), is_backward: bool) -> Option<(Key, Key)> {
+    pub(super) fn next_part(&self, low: &[u8], high: &[u8], is_backward: bool) -> Option<(Key, Key)> {
         let (mut low, mut high) = (low, high);
         if is_backward {
             let mut before = self.0.partition_point(|void| *void.from < *high);
@@ -116,12 +116,13 @@ mod tests {
     fn found(
         empty_ranges: &EmptyRanges,
         members: &BTreeSet<Key>,
-        (low, high): (u8, u8),
+        low: u8,
+        high: u8,
         is_backward: bool,
     ) -> Vec<Key> {
         let (mut low, mut high, mut found) = (key(low), key(high), Vec::new());
         while low < high
-            && let Some((from, to)) = empty_ranges.next_part((&low, &high), is_backward)
+            && let Some((from, to)) = empty_ranges.next_part(&low, &high, is_backward)
         {
             assert!(low <= from && from < to && to <= high);
             let part = members.range(from.clone()..to.clone()).cloned();
@@ -159,9 +160,9 @@ mod tests {
                 );
                 let (low, high) = (one.min(other), one.max(other));
                 let mut expected: Vec<_> = members.range(key(low)..key(high)).cloned().collect();
-                assert_eq!(found(&empty_ranges, &members, (low, high), false), expected);
+                assert_eq!(found(&empty_ranges, &members, low, high, false), expected);
                 expected.reverse();
-                assert_eq!(found(&empty_ranges, &members, (low, high), true), expected);
+                assert_eq!(found(&empty_ranges, &members, low, high, true), expected);
             }
         }
     }

@@ -213,8 +213,7 @@ impl Ranks {
         (low, high): (&[u8], &[u8]),
         is_backward: bool,
     ) -> Option<(Key, Key)> {
-        let found =
-            self.with(set, false, |known| Some(known.empty_ranges.next_part((low, high), is_backward)));
+        let found = self.with(set, false, |known| Some(known.empty_ranges.next_part(low, high, is_backward)));
         found.unwrap_or_else(|| Some((low.into(), high.into())))
     }
 

@@ -40,19 +40,19 @@ pub(super) fn divide(
     for (key, change) in effects.elements().iter().rev() {
         let runs = &mut shards.entry(shard_of(namespace, change.owner.as_slice())).or_default().elements;
         match runs.last_mut().filter(|(owner, _)| owner == change.owner.as_slice()) {
-            Some((_, run)) => run.push(element_write((key, change))),
-            None => runs.push((change.owner.to_bytes(), vec![element_write((key, change))])),
+            Some((_, run)) => run.push(element_write(key, change)),
+            None => runs.push((change.owner.to_bytes(), vec![element_write(key, change)])),
         }
     }
 }
 
-pub(super) fn element_write((key, change): (&[u8], &ElementChange<'_>)) -> ElementWrite {
+pub(super) fn element_write(key: &[u8], change: &ElementChange<'_>) -> ElementWrite {
     let value = change.value.as_ref().map(Value::to_bytes);
     ElementWrite { key: Bytes::copy_from_slice(key), value, was_there: change.was_there }
 }
 
 /// Adds writes to the elements of the collection `owner` in the shard with this index.
-pub fn add_elements(to: &mut ElementChanges<'static>, (shard, owner): (u16, &Bytes), run: &[ElementWrite]) {
+pub fn add_elements(to: &mut ElementChanges<'static>, shard: u16, owner: &Bytes, run: &[ElementWrite]) {
     for ElementWrite { key, value, was_there } in run {
         let (owner, value) = (Value::Owned(owner.clone()), value.clone().map(Value::Owned));
         to.set(shard, key, ElementChange { owner, value, was_there: *was_there });
@@ -74,7 +74,7 @@ impl Item<'static> {
             }
         }));
         for (owner, run) in &changes.elements {
-            add_elements(&mut self.elements, (shard.index, owner), run);
+            add_elements(&mut self.elements, shard.index, owner, run);
         }
         for KeyChange { key, value, expires_at, .. } in &changes.requests {
             let (value, expires_at) =

@@ -27,7 +27,7 @@ pub(super) fn read_all(
         let hidden =
             changed.values().filter(|effect| !command.is_page() || matches!(effect, Effect::Delete { .. }));
         let hidden: Vec<Bytes> = hidden.map(|effect| Bytes::copy_from_slice(effect.key())).collect();
-        read_stored(groups, request, &hidden, (command.first_shard(), &mut answer))?;
+        read_stored(groups, request, &hidden, command.first_shard(), &mut answer)?;
     }
     for effect in changed.values() {
         if let Effect::Put { key, tag, expires_at, .. } = effect
@@ -44,7 +44,8 @@ fn read_stored(
     groups: &Groups<'_>,
     request: &Request<'_>,
     hidden: &[Bytes],
-    (first, answer): (u16, &mut Answer),
+    first: u16,
+    answer: &mut Answer,
 ) -> Result<(), Stop> {
     let is_wanted =
         |shards: &ShardRange| shards.first.namespace == request.namespace.id() && shards.end() > first;

@@ -120,11 +120,9 @@ impl LockedTree<'_> {
                 self.entry(key, *with_value).map(|entry| QueryResult::Entry { entry })
             }
             Query::Elements { low, high, is_backward, limit } => {
-                self.elements((low, high), *is_backward, *limit)
+                self.elements(low, high, *is_backward, *limit)
             }
-            Query::Count { low, high } => {
-                self.count((low, high)).map(|number| QueryResult::Number { number })
-            }
+            Query::Count { low, high } => self.count(low, high).map(|number| QueryResult::Number { number }),
             Query::Keyspace { .. } | Query::Stage { .. } => return None,
         })
     }
@@ -146,7 +144,7 @@ impl LockedTree<'_> {
         StoredEntry { version: found.map_or(0, |found| found.version).max(unknown), ..StoredEntry::default() }
     }
 
-    fn elements(&self, (low, high): (&[u8], &[u8]), is_backward: bool, limit: u64) -> Result<QueryResult> {
+    fn elements(&self, low: &[u8], high: &[u8], is_backward: bool, limit: u64) -> Result<QueryResult> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         for entry in self.tree.range(low..high, &self.view, direction(is_backward))? {
             let (key, found) = entry?;
@@ -159,7 +157,7 @@ impl LockedTree<'_> {
         Ok(QueryResult::Elements { entries, is_complete: true })
     }
 
-    fn count(&self, (low, high): (&[u8], &[u8])) -> Result<u64> {
+    fn count(&self, low: &[u8], high: &[u8]) -> Result<u64> {
         let mut all = self.tree.range(low..high, &self.view, Direction::Forward)?.keys_only();
         Ok(all.try_fold(0, |count, entry| entry.map(|_| count + 1))?)
     }
@@ -168,8 +166,11 @@ impl LockedTree<'_> {
 /// Answers [`Query::Keyspace`] from the newest state, or from `past`. Blocks.
 pub fn scan_group(
     local: &LocalStore,
-    (namespace, shards): (NamespaceId, ShardRange),
-    (words, hidden, now_ms): (&[Bytes], &[Bytes], u64),
+    namespace: NamespaceId,
+    shards: ShardRange,
+    words: &[Bytes],
+    hidden: &[Bytes],
+    now_ms: u64,
     past: Option<&PastTrees<'_>>,
 ) -> Result<QueryResult> {
     let invalid = |error: ErrorReply| Error::Invalid(error.text().to_owned());

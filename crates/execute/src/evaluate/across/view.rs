@@ -120,7 +120,7 @@ impl Staging for GroupsView<'_> {
     fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
         self.settings().write_limits.check_batch(piece.batch_bytes())?;
         self.memory.staged(piece.batch_bytes());
-        self.stage(owner, piece.iter().map(element_write).collect()).map(drop)
+        self.stage(owner, piece.iter().map(|(key, change)| element_write(key, change)).collect()).map(drop)
     }
 }
 

@@ -128,7 +128,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     pub(crate) fn stored_elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         let none = ElementChanges::default();
         let changes = self.overlay.elements(self.namespace).unwrap_or(&none);
-        merge_changes((self.shard(range.owner()), range), changes, each, |range, each| {
+        merge_changes(self.shard(range.owner()), range, changes, each, |range, each| {
             if self.visit_front(range, &mut *each)? { Ok(()) } else { self.visit_together(range, each) }
         })
     }

@@ -28,14 +28,15 @@ impl<S: Site> BufferView<'_, '_, S> {
         let no_value = Bytes::new();
         let mut visit = || ranks.visit_front(set, range, |member| each(member, &no_value));
         let may_extend = !range.is_backward() && range.elements_max() <= ASKED_MEMBERS_MAX;
-        Ok(visit() || may_extend && self.extend_front((tree, set), range)? && visit())
+        Ok(visit() || may_extend && self.extend_front(tree, set, range)? && visit())
     }
 
     /// Extends the cached first members of a sorted set with members that are in memory, if the range starts
     /// among them. Only a write, such as a pop, starts caching a set's first members.
     fn extend_front(
         &self,
-        (tree, set): (&Tree, VersionedSet<'_>),
+        tree: &Tree,
+        set: VersionedSet<'_>,
         range: &ElementRange<'_>,
     ) -> Result<bool, Stop> {
         let (ranks, whole) = (&self.local.ranks, range.whole());

@@ -144,7 +144,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     pub(crate) fn count_stored(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
         let before = self.count_in_tree(range)?;
         let changes = self.overlay.elements(self.namespace);
-        Ok(changes.map_or(before, |all| all.count_after((self.shard(range.owner()), range), before)))
+        Ok(changes.map_or(before, |all| all.count_after(self.shard(range.owner()), range, before)))
     }
 
     fn count_in_tree(&self, range: &ElementRange<'_>) -> Result<u64, Stop> {
@@ -163,7 +163,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         if let Some(all) = ranks.count(set) {
             let rank = |key: &[u8], open| match rest_of(key) {
                 [] => Ok(open),
-                _ => self.rank_in_tree((tree, set), range, key),
+                _ => self.rank_in_tree(tree, set, range, key),
             };
             return Ok(rank(high, all)?.saturating_sub(rank(low, 0)?));
         }
@@ -212,7 +212,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Returns the number of stored members before `key`, in a set that has a rank index.
     fn rank_in_tree(
         &self,
-        (tree, set): (&Tree, VersionedSet<'_>),
+        tree: &Tree,
+        set: VersionedSet<'_>,
         range: &ElementRange<'_>,
         key: &[u8],
     ) -> Result<u64, Stop> {
@@ -263,8 +264,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     pub(crate) fn anchor_stored(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
         let none = ElementChanges::default();
         let changes = self.overlay.elements(self.namespace).unwrap_or(&none);
-        changes
-            .anchor_after((self.shard(range.owner()), range), rank, |rank| self.anchor_in_tree(range, rank))
+        changes.anchor_after(self.shard(range.owner()), range, rank, |rank| self.anchor_in_tree(range, rank))
     }
 
     fn anchor_in_tree(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {

@@ -84,7 +84,8 @@ pub(crate) fn put_element(
     batch: &mut Batch,
     tree: &Tree,
     version: u64,
-    (key, change): (&[u8], &ElementChange<'_>),
+    key: &[u8],
+    change: &ElementChange<'_>,
 ) {
     match &change.value {
         Some(value) => batch.put(tree, key, version, value.as_slice(), Attributes::default()),
@@ -93,7 +94,7 @@ pub(crate) fn put_element(
 }
 
 /// Adds a change of an element to an item's write set.
-pub fn add_element(writes: &mut WriteSet, (key, change): (&[u8], &ElementChange<'_>)) {
+pub fn add_element(writes: &mut WriteSet, key: &[u8], change: &ElementChange<'_>) {
     match &change.value {
         Some(value) => writes.put(key, value.as_slice(), Attributes::default()),
         None => writes.delete(key, Attributes::default()),

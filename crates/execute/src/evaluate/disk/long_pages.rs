@@ -92,7 +92,7 @@ impl Pages {
 
 impl State {
     fn view(&self, namespace: NamespaceId) -> SnapshotView<'_> {
-        SnapshotView::new(&self.local, (&self.snapshot, self.tree.as_ref()), namespace, self.now_ms)
+        SnapshotView::new(&self.local, &self.snapshot, self.tree.as_ref(), namespace, self.now_ms)
     }
 }
 

@@ -123,7 +123,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             let (record, stored) = (view.get(key)?, self.stored_version(key)?);
             let collection = record.as_ref().filter(|record| record.tag != TAG_STRING);
             if let Some(incarnation) = collection.and_then(|record| incarnation_in(&record.value))
-                && !self.add_changes(&mut input.changes, (key, incarnation), call)
+                && !self.add_changes(&mut input.changes, key, incarnation, call)
             {
                 return Ok(None);
             }
@@ -137,7 +137,8 @@ impl<S: Site> BufferView<'_, '_, S> {
     fn add_changes(
         &self,
         changes: &mut ElementChanges<'static>,
-        (key, incarnation): (&[u8], Incarnation),
+        key: &[u8],
+        incarnation: Incarnation,
         call: &Call<'_, '_>,
     ) -> bool {
         let is_of_transaction = self.overlay.version(self.namespace, key) == Some(incarnation.op_id());

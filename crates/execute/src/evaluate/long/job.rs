@@ -107,7 +107,7 @@ impl JobView<'_> {
 
     /// Visits a range of elements, including the changes of earlier commands.
     fn visit(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        merge_changes((self.shard(range.owner()), range), &self.call.input.changes, each, |range, each| {
+        merge_changes(self.shard(range.owner()), range, &self.call.input.changes, each, |range, each| {
             let Some(tree) = self.tree(range.owner())? else { return Ok(()) };
             let direction = if range.is_backward() { Direction::Backward } else { Direction::Forward };
             let (low, high) = range.bounds();

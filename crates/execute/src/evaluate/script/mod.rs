@@ -96,7 +96,7 @@ pub(super) fn run_briefly(
         cpu_time_max: LATCHED_CPU_TIME_MAX,
         is_killed: &|| false,
     };
-    let running = Running::new(env, effects, (now_ms, env.view.seed()), &bounds);
+    let running = Running::new(env, effects, now_ms, env.view.seed(), &bounds);
     match INTERPRETER.with_borrow_mut(|interpreter| running.execute(interpreter, code, call)) {
         Ok(reply) => Ok(Some(reply)),
         Err(Ended::WouldRead) if !env.must_leave_latches() => Err(Stop::WouldRead),
@@ -123,7 +123,7 @@ pub(super) fn run_to_end(
         cpu_time_max: Duration::from_millis(limit_ms),
         is_killed: &|| shown.is_killed(),
     };
-    let running = Running::new(env, effects, (now_ms, env.view.seed()), &bounds);
+    let running = Running::new(env, effects, now_ms, env.view.seed(), &bounds);
     match running.execute(&mut Interpreter::new(lua_limits(&env.local.limits)), code, call) {
         Ok(reply) => Ok(Some(reply)),
         Err(Ended::WouldRead) if env.must_leave_latches() => Ok(None),
@@ -171,7 +171,8 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
     pub(super) fn new(
         env: &'s ScriptEnv<'s>,
         effects: &'e mut Effects<'r>,
-        (now_ms, seed): (u64, u64),
+        now_ms: u64,
+        seed: u64,
         bounds: &'s ScriptBudget<'s>,
     ) -> Running<'s, 'e, 'r> {
         Running {

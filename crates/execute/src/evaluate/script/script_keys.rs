@@ -60,7 +60,9 @@ impl LongScript {
         &self,
         local: &LocalStore,
         seen: &Cell<KeyspaceSnapshot>,
-        (kind, spec, args): (Keyspace, &'static CommandSpec, Args<'_>),
+        kind: Keyspace,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
         effects: &Effects<'_>,
     ) -> Result<Reply, Stop> {
         let request = Request { namespace: self.namespace, spec, args };

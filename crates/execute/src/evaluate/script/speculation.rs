@@ -95,7 +95,7 @@ impl LongScript {
         let _turn = local.long_scripts.turn.lock();
         let snapshot = local.store.snapshot();
         let namespace = self.namespace;
-        let stored = SnapshotView::new(local, (&snapshot, None), namespace, self.now_ms);
+        let stored = SnapshotView::new(local, &snapshot, None, namespace, self.now_ms);
         let view = RecordingView::new(local, &self, &stored);
         // Stopping the script makes the gateway node run it again across groups.
         let leaves =
@@ -115,7 +115,7 @@ impl LongScript {
         let has_read_all = Cell::new(false);
         let all_keys = |kind, spec, words: Args<'_>, effects: &Effects<'_>| {
             has_read_all.set(true);
-            self.read_all(local, &seen, (kind, spec, words), effects)
+            self.read_all(local, &seen, kind, spec, words, effects)
         };
         let env = ScriptEnv {
             view: &view,

@@ -39,7 +39,7 @@ pub fn answer(
     let tree_of = |key: &[u8]| {
         local.tree(shard_of(namespace, key)).filter(|_| !local.mutation.is(ExecutionPath::DirectRead))
     };
-    let lengths = read(local, alike, (tree_of, 0), strings, capacity, |found| {
+    let lengths = read(local, alike, tree_of, 0, strings, capacity, |found| {
         depends_on = depends_on.max(found.sequence);
     });
     if !lengths.is_empty() {
@@ -66,7 +66,8 @@ pub(super) fn durability(
 pub fn read<'t>(
     local: &LocalStore,
     requests: &[Request<'_>],
-    (tree_of, group_ms): (impl Fn(&[u8]) -> Option<&'t Tree>, u64),
+    tree_of: impl Fn(&[u8]) -> Option<&'t Tree>,
+    group_ms: u64,
     strings: &mut impl StringSink,
     capacity: &mut u64,
     mut depend_on: impl FnMut(FoundVersion),

@@ -110,7 +110,8 @@ impl<'f> LocalEvaluation<'f, '_> {
         local: &'f Arc<LocalStore>,
         plan: &'f Plan,
         isolation: Isolation,
-        (fetched, seeds): (&'f Fetched, &'f Seeds),
+        fetched: &'f Fetched,
+        seeds: &'f Seeds,
         idempotency_key: Option<&'f [u8]>,
     ) -> Self {
         let mut latches = Latches::take(&local.namespaces, &plan.latches);
@@ -253,8 +254,8 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
                 Mode::Strong => writer.write(),
             };
             if let Some(tree) = site.local.tree(shard) {
-                let changes = (shard.index, self.effects.elements());
-                site.rank_changes.add(&site.local.ranks, (tree, version), effect, changes);
+                let elements = self.effects.elements();
+                site.rank_changes.add(&site.local.ranks, tree, version, effect, shard.index, elements);
             }
             // Hold the write in the overlay instead of adding it to the batch now. A key that is written
             // repeatedly, such as that of a large list, then appears only once in the batch.
@@ -270,7 +271,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
             if let (Some(tree), Some(writer)) = (site.local.tree(shard), site.latches.get_mut(shard)) {
                 // The elements of a collection are written at the same version (op id) as the entry under the
                 // collection's key.
-                put_element(&mut site.batch, tree, writer.write(), (key, change));
+                put_element(&mut site.batch, tree, writer.write(), key, change);
             }
         }
         if !last {
@@ -471,8 +472,8 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                     put(site.local, &mut site.batch, tree, version, change.namespace, &change.effect);
                     site.changed_keys(shard).into_iter().for_each(|keys| keys.add(change.effect.key()));
                     if let Some(elements) = overlay.elements(change.namespace) {
-                        let (ranks, elements) = (&site.local.ranks, (shard.index, elements));
-                        site.rank_changes.add(ranks, (tree, version), &change.effect, elements);
+                        let ranks = &site.local.ranks;
+                        site.rank_changes.add(ranks, tree, version, &change.effect, shard.index, elements);
                     }
                 }
             }
@@ -484,8 +485,8 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                     continue;
                 };
                 match &mut site.replicated {
-                    Some(replicated) => add_element(replicated.writes(shard), (key, change)),
-                    None => put_element(&mut site.batch, tree, writer.write(), (key, change)),
+                    Some(replicated) => add_element(replicated.writes(shard), key, change),
+                    None => put_element(&mut site.batch, tree, writer.write(), key, change),
                 }
             }
         }

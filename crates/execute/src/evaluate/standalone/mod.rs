@@ -52,7 +52,8 @@ pub fn read_strings(
     local: &LocalStore,
     session: &mut Session,
     requests: &[Request<'_>],
-    (buffer, form): (&mut Vec<u8>, &StringEncoding),
+    buffer: &mut Vec<u8>,
+    form: &StringEncoding,
     guard: &StandaloneGuard<'_>,
 ) -> StringsRead {
     let (mut written, mut capacity) = (BufferSink::new(buffer, form), STRINGS_BYTES);
@@ -176,7 +177,7 @@ fn execute_round(
     early_loads::load(&local.store, || reads().flat_map(|request| request.spec.keys_of(request.args)));
     early_loads::load_to_write(local, ready, &plan);
     let mut evaluation =
-        LocalEvaluation::local(local, &plan, Isolation::Each, (&fetched, &seeds), key.as_deref());
+        LocalEvaluation::local(local, &plan, Isolation::Each, &fetched, &seeds, key.as_deref());
     let first = replies.len();
     let (mut executed, mut needs) = (ready.len(), None);
     for (at, request) in ready.iter().enumerate() {

@@ -78,7 +78,7 @@ fn execute(
     let key = session.request_id.as_deref().map(idempotency_record_key);
     let seeds = Seeds::from(fetched.seed);
     let mut evaluation =
-        LocalEvaluation::local(local, &plan, Isolation::All, (&fetched, &seeds), key.as_deref());
+        LocalEvaluation::local(local, &plan, Isolation::All, &fetched, &seeds, key.as_deref());
     if guard.is_none() && evaluation.replicate(&plan.latches).is_err() {
         return Step::Elsewhere;
     }
@@ -136,7 +136,7 @@ pub fn watch(
     let mut plan = Plan::new(Some(guard));
     keys.iter().for_each(|key| plan.latches.insert(shard_of(namespace, key)));
     let seeds = Seeds::default();
-    let mut evaluation = LocalEvaluation::local(local, &plan, Isolation::All, (&fetched, &seeds), None);
+    let mut evaluation = LocalEvaluation::local(local, &plan, Isolation::All, &fetched, &seeds, None);
     let watches = match evaluation.watch(namespace, keys)? {
         Ok(watches) => watches,
         Err(needs) => {

@@ -53,7 +53,8 @@ impl Condition {
 fn expire_at<'r>(
     context: &mut Context<'_, 'r>,
     args: Args<'r>,
-    (unit, since_ms): (Unit, Option<u64>),
+    unit: Unit,
+    since_ms: Option<u64>,
     name: &str,
 ) -> Result<Reply, Stop> {
     let wanted = due_time(args.at(2), unit, since_ms, name)?;
@@ -106,20 +107,20 @@ fn expire_at<'r>(
 
 pub(super) fn hexpire<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let now_ms = context.now_ms();
-    expire_at(context, args, (Unit::Seconds, Some(now_ms)), "hexpire")
+    expire_at(context, args, Unit::Seconds, Some(now_ms), "hexpire")
 }
 
 pub(super) fn hpexpire<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let now_ms = context.now_ms();
-    expire_at(context, args, (Unit::Milliseconds, Some(now_ms)), "hpexpire")
+    expire_at(context, args, Unit::Milliseconds, Some(now_ms), "hpexpire")
 }
 
 pub(super) fn hexpireat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    expire_at(context, args, (Unit::Seconds, None), "hexpireat")
+    expire_at(context, args, Unit::Seconds, None, "hexpireat")
 }
 
 pub(super) fn hpexpireat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    expire_at(context, args, (Unit::Milliseconds, None), "hpexpireat")
+    expire_at(context, args, Unit::Milliseconds, None, "hpexpireat")
 }
 
 pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

@@ -31,9 +31,12 @@ enum Lifetime {
 /// is none of these.
 fn take<'r>(
     lifetime: &mut Option<Lifetime>,
-    (word, behind): (&[u8], &mut std::slice::Iter<'r, &'r [u8]>),
-    (other, means): (&'static str, Lifetime),
-    (now_ms, name): (u64, &str),
+    word: &[u8],
+    behind: &mut std::slice::Iter<'r, &'r [u8]>,
+    other: &'static str,
+    means: Lifetime,
+    now_ms: u64,
+    name: &str,
 ) -> Result<bool, ErrorReply> {
     let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
     let (unit, since_ms) = match () {
@@ -60,7 +63,7 @@ fn take<'r>(
 pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, mut lifetime, now_ms) = (args.at(1), None, context.now_ms());
     let fields = fields_among(args.from(2), 1, BAD_COUNT, |word, behind| {
-        take(&mut lifetime, (word, behind), ("PERSIST", Lifetime::Endless), (now_ms, "hgetex"))
+        take(&mut lifetime, word, behind, "PERSIST", Lifetime::Endless, now_ms, "hgetex")
     })?;
     let hash = context.part(key, TAG_HASH, &Part::Named(fields))?;
     let is_past = matches!(lifetime, Some(Lifetime::Until(at)) if context.is_past(Some(at)));
@@ -103,7 +106,7 @@ pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
             }
             return Ok(true);
         }
-        take(&mut lifetime, (word, behind), ("KEEPTTL", Lifetime::Kept), (now_ms, "hsetex"))
+        take(&mut lifetime, word, behind, "KEEPTTL", Lifetime::Kept, now_ms, "hsetex")
     })?;
     let names = fields_of(pairs);
     let hash = context.part(key, TAG_HASH, &Part::Named(&names))?;

@@ -51,7 +51,7 @@ pub(super) fn linsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     let list = match context.list(key)? {
         List::Packed(list) => list,
         List::Long(list) => {
-            let found = list.search(context, pivot, false, (usize::MAX, 1))?;
+            let found = list.search(context, pivot, false, usize::MAX, 1)?;
             let Some(found) = found.first() else { return Ok(Reply::Integer(-1)) };
             let rank = found + usize::from(is_behind);
             return Ok(Reply::count(list.insert(context, rank, Value::Borrowed(element))?));
@@ -79,7 +79,7 @@ pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         List::Long(list) => {
             let enough = usize::try_from(count.unsigned_abs()).ok().filter(|most| *most > 0);
             let enough = enough.unwrap_or(usize::MAX);
-            let mut found = list.search(context, wanted, count < 0, (usize::MAX, enough))?;
+            let mut found = list.search(context, wanted, count < 0, usize::MAX, enough)?;
             found.sort_unstable();
             list.remove(context, &found)?;
             return Ok(Reply::count(found.len()));

@@ -99,10 +99,10 @@ impl Search {
             Some(count) => count,
         };
         match list {
-            List::Packed(list) => Ok(self.packed_places(list, wanted, looked_at, (skipped, count))),
+            List::Packed(list) => Ok(self.packed_places(list, wanted, looked_at, skipped, count)),
             List::Long(list) => {
-                let bounds = (looked_at, skipped.saturating_add(count));
-                let mut found = list.search(context, wanted, self.rank < 0, bounds)?;
+                let mut found =
+                    list.search(context, wanted, self.rank < 0, looked_at, skipped.saturating_add(count))?;
                 found.drain(..skipped.min(found.len()));
                 Ok(found)
             }
@@ -114,7 +114,8 @@ impl Search {
         list: &Packed,
         wanted: &[u8],
         looked_at: usize,
-        (skipped, count): (usize, usize),
+        skipped: usize,
+        count: usize,
     ) -> Vec<usize> {
         let first = if self.rank > 0 { 0 } else { list.len() - looked_at };
         let elements = from(list, first).take(looked_at).enumerate();

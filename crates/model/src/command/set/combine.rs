@@ -25,7 +25,7 @@ const DIFFERENCE: Combine = (difference, ResultBound::First);
 /// their total size is bounded by the reply limit.
 fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: ResultBound) -> Result<Vec<Packed>, Stop> {
     let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
-    let all = context.operands((keys, &[TAG_SET]), within, &mut |set| {
+    let all = context.operands(keys, &[TAG_SET], within, &mut |set| {
         bytes = bytes.saturating_add(set.elements.bytes() as u64);
         if bytes > bytes_max {
             let text =
@@ -86,7 +86,7 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
 
 fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
     if context.is_long() {
-        let mut merge = SetMerge::new(context, (args.from(1), &[TAG_SET]), within)?;
+        let mut merge = SetMerge::new(context, args.from(1), &[TAG_SET], within)?;
         let (mut result, mut room) = (Packer::new(0), context.room());
         while let Some(member) = merge.next(context)? {
             room.take(member.name.len())?;
@@ -107,7 +107,7 @@ fn store<'r>(
     (combine, within): Combine,
 ) -> Result<Reply, Stop> {
     if context.is_long() {
-        let mut merge = SetMerge::new(context, (args.from(2), &[TAG_SET]), within)?;
+        let mut merge = SetMerge::new(context, args.from(2), &[TAG_SET], within)?;
         let mut result = Builder::set(args.at(1));
         while let Some(member) = merge.next(context)? {
             result.add(context, (member.name, Vec::new()))?;
@@ -161,7 +161,7 @@ pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     };
     let limit = intersection_limit(options)?;
     if context.is_long() {
-        let merge = SetMerge::new(context, (keys, &[TAG_SET]), ResultBound::Smallest)?;
+        let merge = SetMerge::new(context, keys, &[TAG_SET], ResultBound::Smallest)?;
         return merge.count(context, limit).map(Reply::count);
     }
     if context.finds_common_members(keys, &[TAG_SET], limit)? {

@@ -130,7 +130,7 @@ struct Input<'r> {
 }
 
 impl<'r> Input<'r> {
-    fn of((key, operand): (&&'r [u8], Operand)) -> Input<'r> {
+    fn of(key: &&'r [u8], operand: Operand) -> Input<'r> {
         let is_set = operand.tag == Some(TAG_SET);
         Input { key, elements: operand.elements, is_set, size: operand.size, weight: 1.0 }
     }
@@ -234,7 +234,7 @@ impl<'r> Request<'r> {
     fn merge(&mut self, context: &Context<'_, '_>, operation: Operation) -> Result<SetMerge<'r>, Stop> {
         self.order_inputs(operation);
         let keys: Vec<&[u8]> = self.inputs.iter().map(|input| input.key).collect();
-        SetMerge::new(context, (&keys, TAGS), operation.bound())
+        SetMerge::new(context, &keys, TAGS, operation.bound())
     }
 
     /// Returns the score of a member that [`merge`](Self::merge) has found.
@@ -311,10 +311,10 @@ fn read_inputs<'r>(
     operation: Operation,
 ) -> Result<Vec<Input<'r>>, Stop> {
     if context.is_long() {
-        return keys.iter().map(|key| Ok(Input::of((key, context.unread(key, TAGS)?)))).collect();
+        return keys.iter().map(|key| Ok(Input::of(key, context.unread(key, TAGS)?))).collect();
     }
     let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
-    let all = context.operands((keys, TAGS), operation.bound(), &mut |set| {
+    let all = context.operands(keys, TAGS, operation.bound(), &mut |set| {
         let members = set.elements.len() / if set.tag == Some(TAG_SET) { 1 } else { 2 };
         bytes = bytes.saturating_add(set.elements.bytes() as u64 + ITEM_BYTES * members as u64);
         if bytes > bytes_max {
@@ -323,7 +323,7 @@ fn read_inputs<'r>(
         }
         Ok(())
     })?;
-    Ok(keys.iter().zip(all).map(Input::of).collect())
+    Ok(keys.iter().zip(all).map(|(key, operand)| Input::of(key, operand)).collect())
 }
 
 fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -> Result<Reply, Stop> {
@@ -376,7 +376,7 @@ fn zintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply
     // As in Redis, a key of the wrong type is reported before an invalid option.
     let limit = intersection_limit(args.from(2 + keys.len()));
     if context.is_long() {
-        let merge = SetMerge::new(context, (keys, TAGS), ResultBound::Smallest)?;
+        let merge = SetMerge::new(context, keys, TAGS, ResultBound::Smallest)?;
         return merge.count(context, limit?).map(Reply::count);
     }
     if let Ok(limit) = limit

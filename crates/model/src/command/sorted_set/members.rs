@@ -104,7 +104,7 @@ fn rank_of<'r>(
     let found = entries(&set).enumerate().find(|(_, entry)| entry.member == args.at(2));
     let found = match found {
         Some((_, entry)) if context.is_part(args.at(1)) => {
-            let (below, all) = context.rank(args.at(1), (entry.score, entry.member))?;
+            let (below, all) = context.rank(args.at(1), entry.score, entry.member)?;
             Some((below, entry.score, all))
         }
         found => found.map(|(below, entry)| (below, entry.score, count(&set))),

@@ -85,7 +85,7 @@ impl<'r> Claim<'r> {
         let before = former.as_ref().map_or(1, |former| former.deliveries);
         let deliveries = self.deliveries.unwrap_or(before.saturating_add(u64::from(!self.only_ids)));
         let now = Pending { consumer: self.consumer.to_vec(), delivered_at: self.delivered_at, deliveries };
-        self.stream.assign(context, &mut self.group, (id, former.as_ref()), &now);
+        self.stream.assign(context, &mut self.group, id, former.as_ref(), &now);
         self.group.activate(self.consumer, true);
         if self.only_ids {
             self.room.take_items(1)?;
@@ -190,8 +190,8 @@ pub(super) fn xautoclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     (claim.idle_ms_min, claim.only_ids) = (idle_ms_min, only_ids);
     let (mut claimed, mut deleted, mut attempts) = (Vec::new(), Vec::new(), count.saturating_mul(ATTEMPTS));
     while let Some(first) = next.filter(|_| attempts > 0 && claimed.len() + deleted.len() < count) {
-        let (group, limit) = ((&claim.group, None), attempts.min(READ_TOGETHER));
-        let found = claim.stream.all_pending(context, group, (first, StreamId::MAX), limit)?;
+        let limit = attempts.min(READ_TOGETHER);
+        let found = claim.stream.all_pending(context, &claim.group, None, first, StreamId::MAX, limit)?;
         next = None;
         for (id, _) in found {
             attempts -= 1;
@@ -208,7 +208,7 @@ pub(super) fn xautoclaim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     }
     // Find the cursor for the next call, which is 0-0 at the end.
     let rest = match next {
-        Some(next) => claim.stream.all_pending(context, (&claim.group, None), (next, StreamId::MAX), 1)?,
+        Some(next) => claim.stream.all_pending(context, &claim.group, None, next, StreamId::MAX, 1)?,
         None => Vec::new(),
     };
     let cursor = rest.first().map_or(StreamId::ZERO, |(id, _)| *id);

@@ -43,7 +43,7 @@ fn dumped_group<'r>(
     group: &Group,
 ) -> Result<DumpedGroup, Stop> {
     let consumers = stream.consumers(context, group)?;
-    let all = stream.all_pending(context, (group, None), (StreamId::ZERO, StreamId::MAX), usize::MAX)?;
+    let all = stream.all_pending(context, group, None, StreamId::ZERO, StreamId::MAX, usize::MAX)?;
     let mut pending = Vec::with_capacity(all.len());
     for (id, Pending { consumer, delivered_at, deliveries }) in all {
         // The consumers are sorted by name.

@@ -143,7 +143,8 @@ impl<'r> Stream<'r> {
             })
         };
         merge_changes(
-            (context.view().shard(self.key), range),
+            context.view().shard(self.key),
+            range,
             context.changed_elements(),
             &mut checked,
             |range, each| context.elements(range, each),
@@ -169,7 +170,7 @@ impl<'r> Stream<'r> {
         space: Space,
         range: ElementRange<'_>,
     ) -> Result<(), Stop> {
-        context.copy_range(range, (self.key, self.incarnation, space)).map(drop)
+        context.copy_range(range, self.key, self.incarnation, space).map(drop)
     }
 
     pub(super) fn remove(&mut self, context: &mut Context<'_, 'r>, space: Space, rest: &[&[u8]]) {
@@ -329,7 +330,7 @@ impl<'r> Stream<'r> {
         if count >= PURGED_MIN {
             let end = first.map(StreamId::to_bytes);
             let end = end.as_ref().map(<[u8; ID_BYTES]>::as_slice);
-            context.purge_range(self.key, (self.incarnation, ENTRIES), (&[], end), count);
+            context.purge_range(self.key, self.incarnation, ENTRIES, &[], end, count);
         }
         let state = self.state_mut();
         (state.length, state.first_id) = (left, first.unwrap_or(StreamId::ZERO));

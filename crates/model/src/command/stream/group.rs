@@ -330,8 +330,10 @@ impl<'r> Stream<'r> {
     pub(super) fn all_pending(
         &self,
         context: &Context<'_, 'r>,
-        (group, consumer): (&Group, Option<&[u8]>),
-        (first, last): (StreamId, StreamId),
+        group: &Group,
+        consumer: Option<&[u8]>,
+        first: StreamId,
+        last: StreamId,
         limit: usize,
     ) -> Result<Vec<(StreamId, Pending)>, Stop> {
         let (space, prefix) = match consumer {
@@ -380,7 +382,8 @@ impl<'r> Stream<'r> {
         &mut self,
         context: &mut Context<'_, 'r>,
         group: &mut Group,
-        (id, former): (StreamId, Option<&Pending>),
+        id: StreamId,
+        former: Option<&Pending>,
         now: &Pending,
     ) {
         let id_bytes = id.to_bytes();
@@ -435,8 +438,14 @@ impl<'r> Stream<'r> {
         group: &mut Group,
         consumer: &Consumer,
     ) -> Result<u64, Stop> {
-        let all = (StreamId::ZERO, StreamId::MAX);
-        let pending = self.all_pending(context, (group, Some(&consumer.name)), all, usize::MAX)?;
+        let pending = self.all_pending(
+            context,
+            group,
+            Some(&consumer.name),
+            StreamId::ZERO,
+            StreamId::MAX,
+            usize::MAX,
+        )?;
         for (id, pending) in &pending {
             self.release(context, group, *id, pending);
         }

@@ -91,17 +91,15 @@ fn whole_group<'r>(
     group: &Group,
     limit: usize,
 ) -> Result<Reply, Stop> {
-    let all = (StreamId::ZERO, StreamId::MAX);
     let entry = |(id, pending): (StreamId, Pending)| {
         let Pending { consumer, delivered_at, deliveries } = pending;
         let parts = vec![id.reply(), Reply::Bulk(consumer.into()), number(delivered_at), number(deliveries)];
         Reply::Array(parts)
     };
-    let pending = stream.all_pending(context, (group, None), all, limit)?;
+    let pending = stream.all_pending(context, group, None, StreamId::ZERO, StreamId::MAX, limit)?;
     room.take_items(5 * pending.len())?;
     let consumers = stream.consumers(context, group)?.into_iter();
-    let consumers =
-        consumers.map(|consumer| whole_consumer(context, room, stream, (group, &consumer), limit));
+    let consumers = consumers.map(|consumer| whole_consumer(context, room, stream, group, &consumer, limit));
     let consumers = consumers.collect::<Result<_, _>>()?;
     Ok(Reply::Map(vec![
         field("name", Reply::bulk(&group.name)),
@@ -118,11 +116,12 @@ fn whole_consumer<'r>(
     context: &Context<'_, 'r>,
     room: &mut ReplyBudget,
     stream: &Stream<'r>,
-    (group, consumer): (&Group, &Consumer),
+    group: &Group,
+    consumer: &Consumer,
     limit: usize,
 ) -> Result<Reply, Stop> {
-    let all = (StreamId::ZERO, StreamId::MAX);
-    let pending = stream.all_pending(context, (group, Some(&consumer.name)), all, limit)?;
+    let pending =
+        stream.all_pending(context, group, Some(&consumer.name), StreamId::ZERO, StreamId::MAX, limit)?;
     room.take_items(4 * pending.len() + 10)?;
     let entry = |(id, pending): (StreamId, Pending)| {
         Reply::Array(vec![id.reply(), number(pending.delivered_at), number(pending.deliveries)])

@@ -66,8 +66,7 @@ pub(super) fn xpending<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
 }
 
 fn summary<'r>(context: &Context<'_, 'r>, stream: &Stream<'r>, group: &Group) -> Result<Reply, Stop> {
-    let all = (StreamId::ZERO, StreamId::MAX);
-    let first = stream.all_pending(context, (group, None), all, 1)?;
+    let first = stream.all_pending(context, group, None, StreamId::ZERO, StreamId::MAX, 1)?;
     let (Some((first, _)), Some(last)) = (first.first(), stream.last_pending(context, group)?) else {
         return Ok(Reply::Array(vec![Reply::Integer(0), Reply::Nil, Reply::Nil, Reply::NilArray]));
     };
@@ -95,7 +94,7 @@ fn list<'r>(
     let mut next = Some(first);
     while let Some(first) = next.filter(|_| replies.len() < listed.count) {
         let limit = if listed.idle_ms_min == 0 { listed.count } else { READ_TOGETHER };
-        let found = stream.all_pending(context, (group, listed.consumer), (first, last), limit)?;
+        let found = stream.all_pending(context, group, listed.consumer, first, last, limit)?;
         next = found.last().filter(|_| found.len() == limit).and_then(|(id, _)| id.next());
         let old = found.into_iter().filter(|(_, pending)| pending.idle_ms(now_ms) >= listed.idle_ms_min);
         for (id, pending) in old.take(listed.count - replies.len()) {

@@ -104,9 +104,9 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         let Some(Opened { stream, group }) = opened.get_mut(key) else { continue };
         group.see(consumer);
         let entries = match part {
-            GroupReadStart::New => new_entries(context, &mut room, (stream, group), &call, consumer)?,
+            GroupReadStart::New => new_entries(context, &mut room, stream, group, &call, consumer)?,
             GroupReadStart::History(after) => {
-                Some(history(context, &mut room, (stream, group), &call, (consumer, after))?)
+                Some(history(context, &mut room, stream, group, &call, consumer, after)?)
             }
         };
         replies.extend(entries.map(|entries| (Reply::bulk(key), Reply::Array(entries))));
@@ -129,7 +129,8 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 fn new_entries<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut ReplyBudget,
-    (stream, group): (&mut Stream<'r>, &mut Group),
+    stream: &mut Stream<'r>,
+    group: &mut Group,
     call: &ReadCall<'r>,
     consumer: &[u8],
 ) -> Result<Option<Vec<Reply>>, Stop> {
@@ -148,7 +149,7 @@ fn new_entries<'r>(
         if !call.no_ack {
             // After `XGROUP SETID`, the entry may already be pending.
             let former = stream.pending(context, group, *id)?;
-            stream.assign(context, group, (*id, former.as_ref()), &now);
+            stream.assign(context, group, *id, former.as_ref(), &now);
         }
     }
     if ids.is_empty() {
@@ -162,12 +163,20 @@ fn new_entries<'r>(
 fn history<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut ReplyBudget,
-    (stream, group): (&mut Stream<'r>, &mut Group),
+    stream: &mut Stream<'r>,
+    group: &mut Group,
     call: &ReadCall<'r>,
-    (consumer, after): (&[u8], StreamId),
+    consumer: &[u8],
+    after: StreamId,
 ) -> Result<Vec<Reply>, Stop> {
-    let range = (after.next().unwrap_or(StreamId::MAX), StreamId::MAX);
-    let pending = stream.all_pending(context, (group, Some(consumer)), range, call.limit)?;
+    let pending = stream.all_pending(
+        context,
+        group,
+        Some(consumer),
+        after.next().unwrap_or(StreamId::MAX),
+        StreamId::MAX,
+        call.limit,
+    )?;
     let mut replies = Vec::with_capacity(pending.len());
     for (id, former) in pending {
         let Some(fields) = stream.entry(context, id)? else {
@@ -178,7 +187,7 @@ fn history<'r>(
         replies.push(stream.reply(room, id, &fields)?);
         let deliveries = former.deliveries.saturating_add(1);
         let now = Pending { delivered_at: context.now_ms(), deliveries, ..former.clone() };
-        stream.assign(context, group, (id, Some(&former)), &now);
+        stream.assign(context, group, id, Some(&former), &now);
     }
     group.activate(consumer, false);
     Ok(replies)

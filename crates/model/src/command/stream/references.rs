@@ -38,9 +38,15 @@ impl<'r> Stream<'r> {
     ) -> Result<(), Stop> {
         let first = EntrySelection::from(StreamId::ZERO).limit(usize::try_from(count).unwrap_or(usize::MAX));
         let removed = self.ids(context, first)?;
-        let range = (StreamId::ZERO, removed.last().copied().unwrap_or(StreamId::ZERO));
         for mut group in self.groups(context)? {
-            let mut pending = self.all_pending(context, (&group, None), range, usize::MAX)?;
+            let mut pending = self.all_pending(
+                context,
+                &group,
+                None,
+                StreamId::ZERO,
+                removed.last().copied().unwrap_or(StreamId::ZERO),
+                usize::MAX,
+            )?;
             // References to entries that were deleted earlier remain, as in Redis.
             pending.retain(|(id, _)| removed.binary_search(id).is_ok());
             for (id, _) in &pending {

@@ -195,7 +195,8 @@ impl Batch<'_> {
                 self.reply(
                     outcome,
                     coordinator.failed_group(),
-                    (std::mem::take(&mut tasks), std::mem::take(&mut results)),
+                    std::mem::take(&mut tasks),
+                    std::mem::take(&mut results),
                 );
             }
         }
@@ -332,12 +333,7 @@ impl Batch<'_> {
         }
     }
 
-    fn reply(
-        &self,
-        outcome: Outcome,
-        failed: Option<usize>,
-        (tasks, results): (Vec<Queued>, Vec<TaskResult>),
-    ) {
+    fn reply(&self, outcome: Outcome, failed: Option<usize>, tasks: Vec<Queued>, results: Vec<TaskResult>) {
         let items = |group: &Group| {
             let state = group.state.lock();
             GroupItems {

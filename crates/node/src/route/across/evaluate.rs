@@ -45,7 +45,7 @@ impl Router<'_> {
         let (node, (remote, mut queries)) = (self.node.clone(), mpsc::channel(1));
         let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
             let Input { tasks, locked, entries, now_ms, may_take_long } = input;
-            let ask = |grant, shard, query| ask(&node, &remote, (shard, grant), query);
+            let ask = |grant, shard, query| ask(&node, &remote, shard, grant, query);
             batch::evaluate(
                 &Groups::new(&node.inner.local, &locked, &ask, now_ms, entries),
                 &tasks,
@@ -68,7 +68,8 @@ impl Router<'_> {
 fn ask(
     node: &Node,
     remote: &mpsc::Sender<RemoteQuery>,
-    (shard, grant): (ShardId, GrantId),
+    shard: ShardId,
+    grant: GrantId,
     query: Query,
 ) -> Answer {
     let namespaces = &node.inner.namespaces;

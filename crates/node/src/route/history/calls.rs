@@ -96,7 +96,8 @@ impl Node {
     pub(super) async fn ask_groups(
         &self,
         namespace: NamespaceId,
-        (shards, stamp): (ShardRange, Stamp),
+        shards: ShardRange,
+        stamp: Stamp,
         work: impl Fn(usize) -> HistoryWork,
     ) -> Result<Vec<HistoryReply>, ErrorReply> {
         for _ in 0..ATTEMPTS_MAX {
@@ -123,7 +124,7 @@ impl Node {
         max_age_ms: u64,
     ) -> Result<Extent, ErrorReply> {
         let replies =
-            self.ask_groups(namespace, (shards, stamp), |_| HistoryWork::Extent { max_age_ms }).await?;
+            self.ask_groups(namespace, shards, stamp, |_| HistoryWork::Extent { max_age_ms }).await?;
         replies.into_iter().try_fold(Extent::default(), |all, reply| match reply {
             HistoryReply::Extent { extent } => Ok(all.and(extent)),
             _ => Err(unexpected()),
@@ -142,7 +143,7 @@ impl Node {
             HistoryWork::Stop
         };
         let applied = self
-            .ask_groups(namespace, (ShardRange::all_of(namespace), Stamp::default()), |_| work.clone())
+            .ask_groups(namespace, ShardRange::all_of(namespace), Stamp::default(), |_| work.clone())
             .await;
         applied.map(drop).map_err(|error| {
             Error::Unknown(format!(

@@ -135,7 +135,7 @@ impl Node {
     ) -> Result<FeedPage, ErrorReply> {
         let work = |groups| HistoryWork::Feed { after, prefix: prefix.clone(), query: options.query(groups) };
         let (mut changes, mut end) = (Vec::new(), present);
-        for reply in self.ask_groups(namespace, (ShardRange::all_of(namespace), present.stamp), work).await? {
+        for reply in self.ask_groups(namespace, ShardRange::all_of(namespace), present.stamp, work).await? {
             let HistoryReply::Feed { page } = reply else { return Err(unexpected()) };
             changes.extend(page.changes);
             end = end.min(page.end);
@@ -172,7 +172,7 @@ impl Node {
         let upto = before.map_or(extent.clock, |before| before.stamp.previous().min(extent.clock));
         let work = |_| HistoryWork::Versions { key: Bytes::copy_from_slice(key), query: options.query(1) };
         let Some(HistoryReply::Versions { mut changes }) =
-            self.ask_groups(namespace, (shards, upto), work).await?.pop()
+            self.ask_groups(namespace, shards, upto, work).await?.pop()
         else {
             return Err(unexpected());
         };

@@ -79,7 +79,7 @@ impl LeaderExecutor<'_> {
             }
             let item =
                 replica.has_history().then(|| Item { window: Some(WindowChange::Stop), ..Item::default() });
-            self.submit_and_confirm(item, replica, pending_reads, (turn, out))
+            self.submit_and_confirm(item, replica, pending_reads, turn, out)
         })?;
         self.confirmed(in_flight).await
     }
@@ -108,7 +108,7 @@ impl LeaderExecutor<'_> {
                 let confirmed = replica.history().ok_or(NotExecuted::Capacity)?.confirmed();
                 let is_closed = !matches!(request.work, HistoryWork::Start | HistoryWork::Extent { .. })
                     && request.stamp <= confirmed;
-                let close = || self.propose_closing(request, replica, pending_reads, (turn, out));
+                let close = || self.propose_closing(request, replica, pending_reads, turn, out);
                 let in_flight = (!is_closed).then(close).transpose()?;
                 let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
                 let (closed, history) = closed.zip(replica.history()).ok_or(NotExecuted::Capacity)?;
@@ -138,7 +138,8 @@ impl LeaderExecutor<'_> {
         request: &HistoryRequest,
         replica: &mut ShardReplica,
         pending_reads: &mut PendingReads,
-        (turn, out): (BatchContext<'_>, &mut Outbox),
+        turn: BatchContext<'_>,
+        out: &mut Outbox,
     ) -> Result<InFlight, NotExecuted> {
         let history = replica.history().ok_or(NotExecuted::Capacity)?;
         let window = history.windows().contains(&None).then_some(WindowChange::Start);
@@ -160,7 +161,7 @@ impl LeaderExecutor<'_> {
         }
         let is_needed = window.is_some() || history.clock() < stamp;
         let item = is_needed.then(|| Item { stamp: Some(stamp), window, ..Item::default() });
-        self.submit_and_confirm(item, replica, pending_reads, (turn, out))
+        self.submit_and_confirm(item, replica, pending_reads, turn, out)
     }
 
     /// Proposes `item`, if there is one, and asks for the commit of all pending items.
@@ -169,7 +170,8 @@ impl LeaderExecutor<'_> {
         item: Option<Item<'_>>,
         replica: &mut ShardReplica,
         pending_reads: &mut PendingReads,
-        (turn, out): (BatchContext<'_>, &mut Outbox),
+        turn: BatchContext<'_>,
+        out: &mut Outbox,
     ) -> Result<InFlight, NotExecuted> {
         let reads =
             ReadDependencies { wanted: true, ops: pending(replica)?, on_time: item.is_some(), met: None };

@@ -114,7 +114,7 @@ impl LeaderExecutor<'_> {
             match replica.propose(now, draft, &mut batch, out) {
                 Ok(op) => {
                     ops.push(op);
-                    self.note_ranks(&mut rank_changes, replica, (item, op));
+                    self.note_ranks(&mut rank_changes, replica, item, op);
                 }
                 Err(why) => {
                     self.cluster.completions.complete(token, Done::Refused(why));
@@ -144,7 +144,7 @@ impl LeaderExecutor<'_> {
             && met.is_none()
             && self.confirmation.is_some_and(|word| replica.is_confirmed(word, &dependencies.ops));
         let reads = (dependencies.wanted && !is_ready)
-            .then(|| ask_for_reads(replica, &mut wait, dependencies, last, whole, (now, out)));
+            .then(|| ask_for_reads(replica, &mut wait, dependencies, last, whole, now, out));
         InFlight { wait, items: asked, reads, ops, met, whole }
     }
 
@@ -158,11 +158,11 @@ impl LeaderExecutor<'_> {
     }
 
     /// Adds the changes that an item makes to the cached ranks of sorted sets and streams.
-    fn note_ranks(&self, changes: &mut RankChanges, replica: &ShardReplica, (item, op): (&Item<'_>, OpId)) {
+    fn note_ranks(&self, changes: &mut RankChanges, replica: &ShardReplica, item: &Item<'_>, op: OpId) {
         for effect in item.effects.iter().filter(|effect| RankChanges::may_concern(effect)) {
             let shard = shard_of(self.namespace, effect.key());
             let Some(tree) = replica.tree(shard) else { continue };
-            changes.add(&self.node.inner.ranks, (tree, op.version()), effect, (shard.index, &item.elements));
+            changes.add(&self.node.inner.ranks, tree, op.version(), effect, shard.index, &item.elements);
         }
     }
 
@@ -194,7 +194,7 @@ impl LeaderExecutor<'_> {
             add_effect(writes.in_shard(offset), effect);
         }
         for (key, change) in item.elements.iter() {
-            add_element(writes.in_shard(offset_of(change.owner.as_slice())), (key, change));
+            add_element(writes.in_shard(offset_of(change.owner.as_slice())), key, change);
         }
         for (shard, key, content) in &item.commit_records {
             match content {
@@ -309,7 +309,8 @@ fn ask_for_reads(
     dependencies: ReadDependencies,
     last: Option<OpId>,
     whole: bool,
-    (now, out): (Moment, &mut Outbox),
+    now: Moment,
+    out: &mut Outbox,
 ) -> bool {
     let on_time = dependencies.on_time;
     let mut ops = dependencies.ops;

@@ -3,10 +3,10 @@
 
 use super::in_flight::InFlight;
 use super::marks::Mark;
+use super::pipeline::BatchProgress;
 use super::prefetched::{CacheMiss, Prefetched};
 use crate::node::Node;
 use crate::route::calls::Call;
-use crate::route::calls::record::CallRecorder;
 use crate::route::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
@@ -250,7 +250,7 @@ impl<'n> LeaderExecutor<'n> {
         let mut wait = self.cluster.completions.begin();
         let Some(token) = wait.token() else { return NotExecuted::Capacity.answer(1) };
         let asked = self.at_leader(|replica, _, turn, out| {
-            replica.watch(turn.now, token, (op, wanted), self.until, out);
+            replica.watch(turn.now, token, op, wanted, self.until, out);
             Ok(())
         });
         if let Err(not) = asked {
@@ -401,11 +401,11 @@ impl<'n> LeaderExecutor<'n> {
         &self,
         rest: &[Command<'_>],
         marks: &[Mark<'_>],
-        (after, replied_bytes): (Option<OpId>, u64),
-        recorder: &mut CallRecorder,
-        prefetched: &Prefetched,
+        progress: &mut BatchProgress,
         end_of: &dyn Fn(usize) -> usize,
     ) -> Result<Round, NotExecuted> {
+        let BatchProgress { after, reply_bytes: replied_bytes, ref mut recorder, ref prefetched, .. } =
+            *progress;
         let may_write = rest.iter().any(|(spec, _)| spec.is_write());
         let blind =
             marks.iter().all(|mark| mark.record_key.is_none()).then(|| self.blind_writes(rest)).flatten();

@@ -115,7 +115,7 @@ impl LeaderExecutor<'_> {
         }
         let result = match query {
             Query::Keyspace { words, hidden, now_ms } => {
-                scan_group(&self.node.inner, (self.namespace, state.shards), (words, hidden, *now_ms), None)
+                scan_group(&self.node.inner, self.namespace, state.shards, words, hidden, *now_ms, None)
             }
             Query::Stage { owner, elements } => {
                 Ok(QueryResult::Number { number: self.stage(grant, owner, elements)? })
@@ -132,7 +132,7 @@ impl LeaderExecutor<'_> {
         let refused = |error: Error| NotExecuted::Refused(error.resp());
         let (mut changes, mut writer) =
             (ElementChanges::default(), ReplicatedWriter::new(self, grant.epoch()));
-        add_elements(&mut changes, (self.shard.index, owner), elements);
+        add_elements(&mut changes, self.shard.index, owner, elements);
         let piece = if elements.is_empty() { Piece::Owner(owner) } else { Piece::Elements(&changes) };
         loop {
             match writer.write(self.shard, piece).and_then(|version| writer.finish().map(|()| version)) {

@@ -22,13 +22,13 @@ pub(crate) struct BatchProgress {
     /// The number of commands executed.
     done: usize,
     /// The size in bytes of the replies to the commands executed so far.
-    reply_bytes: u64,
+    pub(super) reply_bytes: u64,
     /// The op id of the connection's last log entry, which its later writes must follow.
-    after: Option<OpId>,
+    pub(super) after: Option<OpId>,
     /// The work that the next command needs, and whether the data prefetched earlier was for other commands.
     cache_miss: Option<(CacheMiss, bool)>,
-    prefetched: Prefetched,
-    recorder: CallRecorder,
+    pub(super) prefetched: Prefetched,
+    pub(super) recorder: CallRecorder,
 }
 
 /// The result of a completed pipeline.
@@ -146,9 +146,7 @@ impl LeaderExecutor<'_> {
             let from = begun.done;
             let marks = marks.get(from..).unwrap_or_default();
             let end_of = |at: usize| end_of(from + at) - from;
-            let before = (begun.after, begun.reply_bytes);
-            let round = match self.round(rest, marks, before, &mut begun.recorder, &begun.prefetched, &end_of)
-            {
+            let round = match self.round(rest, marks, begun, &end_of) {
                 Err(_) if from > 0 => return Ok(()),
                 round => round?,
             };

@@ -58,7 +58,7 @@ impl Node {
             (BufferSink::new(buffer, form), STRINGS_BYTES, Ops::new());
         // A key that a clear has deleted is found as a tombstone with the version of that clear.
         let lengths =
-            direct_reads::read(local, requests, (tree_of, time_ms), &mut strings, &mut capacity, |found| {
+            direct_reads::read(local, requests, tree_of, time_ms, &mut strings, &mut capacity, |found| {
                 pending.extend(Some(OpId::from_version(found.version)).filter(|op| *op > committed));
             });
         // If one request needs the general path, all of them take it, and so need only one quorum round.

@@ -75,7 +75,8 @@ pub(crate) async fn feed(
     shared: &Arc<Shared>,
     caller: &Caller<'_>,
     namespace: NamespaceId,
-    (query, headers): (&Query, &HeaderMap),
+    query: &Query,
+    headers: &HeaderMap,
     reservation: Reservation,
 ) -> Result<Response<Body>, ShortResponse> {
     let (options, from) = (options(query, FEED_COUNTS)?, start(shared, namespace, query, headers)?);

@@ -17,7 +17,7 @@ const LIMIT_DEFAULT: u64 = 1000;
 
 /// `GET /v1/clients?limit=N&scope=node|cluster`.
 pub(crate) async fn list(shared: &Shared, query: &Query) -> Result<Response<Body>, ShortResponse> {
-    let limit = number_within(query, "limit", (1, LIMIT_MAX), LIMIT_DEFAULT)?;
+    let limit = number_within(query, "limit", 1, LIMIT_MAX, LIMIT_DEFAULT)?;
     let (mut lists, mut silent) = (vec![own(shared, limit as usize)], Vec::new());
     if is_for_cluster(query)? {
         let others;

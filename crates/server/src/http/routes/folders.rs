@@ -52,7 +52,7 @@ pub(crate) async fn list(
         prefix: owned("prefix"),
         delimiter: owned("delimiter"),
         from: from.map_err(|_| bad("cursor must be the next field of an earlier page"))?.into(),
-        entries_max: number_within(query, "limit", (1, LISTED_MAX), LISTED)? as u32,
+        entries_max: number_within(query, "limit", 1, LISTED_MAX, LISTED)? as u32,
     };
     let job = Job::in_order(namespace, consistency(query)?);
     let (entries, next) = visible_page(caller, namespace, wanted).await?;

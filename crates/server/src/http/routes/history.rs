@@ -15,7 +15,7 @@ const MINUTES_MAX: u64 = 60;
 
 /// `GET /v1/status/history?minutes=M&series=A,B&scope=node|cluster`.
 pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Body>, ShortResponse> {
-    let minutes = number_within(query, "minutes", (1, MINUTES_MAX), MINUTES_MAX)?;
+    let minutes = number_within(query, "minutes", 1, MINUTES_MAX, MINUTES_MAX)?;
     let series = match query.get("series") {
         None => Value::Null,
         Some(names) => {

@@ -15,7 +15,7 @@ const LIMIT_MAX: u64 = 1000;
 
 /// `GET /v1/log?limit=N&node=NAME`.
 pub(crate) async fn answer(shared: &Shared, query: &Query) -> Result<Response<Body>, ShortResponse> {
-    let limit = number_within(query, "limit", (1, LIMIT_MAX), LIMIT_DEFAULT)?;
+    let limit = number_within(query, "limit", 1, LIMIT_MAX, LIMIT_DEFAULT)?;
     let node = query.get("node").map(text).filter(|name| Some(name.as_str()) != shared.node.name());
     let lines = match node {
         None => own(shared, limit as usize),

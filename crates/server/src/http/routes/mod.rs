@@ -216,7 +216,7 @@ async fn handle(
             changes::of_key(shared, namespace()?, name(1), query, body.reservation()).await
         }
         Handler::Changes => {
-            changes::feed(shared, caller, namespace()?, (query, &head.headers), body.reservation()).await
+            changes::feed(shared, caller, namespace()?, query, &head.headers, body.reservation()).await
         }
         Handler::Batch => batch::batch(caller, namespace()?, query, &head.headers, body).await,
         Handler::Commands => {

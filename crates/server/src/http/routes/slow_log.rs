@@ -24,7 +24,7 @@ const LIMIT_DEFAULT: u64 = 128;
 
 /// `GET /v1/slowlog?limit=N&scope=node|cluster`.
 pub(crate) async fn answer(caller: &Caller<'_>, query: &Query) -> Result<Response<Body>, ShortResponse> {
-    let limit = number_within(query, "limit", (1, ENTRIES_MAX as u64), LIMIT_DEFAULT)?;
+    let limit = number_within(query, "limit", 1, ENTRIES_MAX as u64, LIMIT_DEFAULT)?;
     let (shared, limit) = (caller.shared, usize::try_from(limit).unwrap_or(ENTRIES_MAX));
     let fetched = if caller.rights.is_all() { limit } else { ENTRIES_MAX };
     let (mut entries, mut silent) = (own(shared, fetched), Vec::new());

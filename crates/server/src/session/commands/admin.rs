@@ -173,7 +173,7 @@ impl Session {
         if threshold_ms > 0 {
             self.shared.latency.requests(requests, each, threshold_ms);
         }
-        self.shared.slow_log.requests(requests, (each, waited.each(count)), &self.client, &self.settings)
+        self.shared.slow_log.requests(requests, each, waited.each(count), &self.client, &self.settings)
     }
 
     /// `DEBUG SLEEP seconds`.

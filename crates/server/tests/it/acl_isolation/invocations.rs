@@ -9,7 +9,7 @@ type Words = Vec<&'static str>;
 
 /// Returns the shortest invocation, and one for each option and alternative. Each comes with `own` in all key
 /// positions, with `hidden` in all of them, and with `hidden` in each single one.
-pub(super) fn of(spec: &'static CommandSpec, (own, hidden): (&'static str, &'static str)) -> Vec<Words> {
+pub(super) fn of(spec: &'static CommandSpec, own: &'static str, hidden: &'static str) -> Vec<Words> {
     let mut all = Vec::new();
     for form in sequences(spec.arguments) {
         let form: Words = spec.name.split('|').chain(form).collect();

@@ -373,7 +373,7 @@ fn leaks_to(tenant: Tenant) -> Vec<String> {
     for spec in all {
         // The choice of `RANDOMKEY` is among the user's own keys, if it is allowed at all.
         let is_random = spec.name == "randomkey" && tenant.selects == "1";
-        for words in invocations::of(spec, (OWN_KEY, hidden)).iter().filter(|_| !is_random) {
+        for words in invocations::of(spec, OWN_KEY, hidden).iter().filter(|_| !is_random) {
             comparison.command(spec, words);
         }
     }

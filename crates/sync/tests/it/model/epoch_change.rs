@@ -88,7 +88,9 @@ pub(crate) fn promise(
     model: &Sync,
     state: &State,
     message: Message,
-    (epoch, from, answer): (u8, u8, Answer),
+    epoch: u8,
+    from: u8,
+    answer: Answer,
     to: usize,
 ) -> Option<State> {
     let mut next = state.clone();
@@ -173,7 +175,10 @@ pub(crate) fn land(state: &State, to: usize, from: usize) -> Option<State> {
 pub(crate) fn adopt(
     model: &Sync,
     state: &State,
-    (epoch, applied, basis, put): (u8, u8, u8, u8),
+    epoch: u8,
+    applied: u8,
+    basis: u8,
+    put: u8,
     to: usize,
 ) -> Option<State> {
     let member = &state.members[to];
@@ -213,7 +218,8 @@ pub(crate) fn adopted(
     model: &Sync,
     state: &State,
     message: Message,
-    (epoch, from): (u8, u8),
+    epoch: u8,
+    from: u8,
     to: usize,
 ) -> Option<State> {
     let mut next = state.clone();

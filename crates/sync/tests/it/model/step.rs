@@ -110,22 +110,20 @@ impl Sync {
         match message {
             Message::Gather { epoch } => epoch_change::gather(self, state, epoch, to),
             Message::Promise { epoch, from, answer } => {
-                epoch_change::promise(self, state, message, (epoch, from, answer), to)
+                epoch_change::promise(self, state, message, epoch, from, answer, to)
             }
             Message::Adopt { epoch, applied, basis, put } => {
-                epoch_change::adopt(self, state, (epoch, applied, basis, put), to)
+                epoch_change::adopt(self, state, epoch, applied, basis, put, to)
             }
-            Message::Adopted { epoch, from } => {
-                epoch_change::adopted(self, state, message, (epoch, from), to)
-            }
+            Message::Adopted { epoch, from } => epoch_change::adopted(self, state, message, epoch, from, to),
             Message::Store { epoch, slot } => write::store(self, state, epoch, slot, to),
             Message::Acknowledge { epoch, slot, from } => {
-                write::acknowledge(self, state, message, (epoch, slot, from), to)
+                write::acknowledge(self, state, message, epoch, slot, from, to)
             }
             Message::CommitIndex { epoch, point } => write::commit_index(self, state, epoch, point, to),
             Message::Round { epoch, number } => write::round(state, epoch, number, to),
             Message::RoundAnswer { epoch, number, from } => {
-                write::round_answer(self, state, message, (epoch, number, from), to)
+                write::round_answer(self, state, message, epoch, number, from, to)
             }
         }
     }

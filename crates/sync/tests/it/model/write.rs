@@ -107,7 +107,9 @@ pub(crate) fn acknowledge(
     model: &Sync,
     state: &State,
     message: Message,
-    (epoch, slot, from): (u8, u8, u8),
+    epoch: u8,
+    slot: u8,
+    from: u8,
     to: usize,
 ) -> Option<State> {
     if leading(model, state, to)?.epoch != epoch {
@@ -197,7 +199,9 @@ pub(crate) fn round_answer(
     model: &Sync,
     state: &State,
     message: Message,
-    (epoch, number, from): (u8, u8, u8),
+    epoch: u8,
+    number: u8,
+    from: u8,
     to: usize,
 ) -> Option<State> {
     let leadership = leading(model, state, to)?;

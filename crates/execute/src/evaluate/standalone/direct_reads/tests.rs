@@ -128,7 +128,7 @@ fn strings_are_serialized_with_the_framing_of_the_protocol() {
         let mut buffer = b"<".to_vec();
         let guard = side.local.standalone().unwrap();
         let read = with_requests(NamespaceId::ZERO, lines, |requests| {
-            read_strings(&side.local, &mut side.session, requests, (&mut buffer, &form), &guard)
+            read_strings(&side.local, &mut side.session, requests, &mut buffer, &form, &guard)
         });
         (read.answered, read.found, read.commit.is_some(), String::from_utf8(buffer).unwrap())
     };
