@@ -1,8 +1,10 @@
 //! Sends the requests of the commit protocol to the leaders of groups.
 
+use crate::route::gateway::retry::{
+    Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS,
+};
+use crate::route::gateway::router::{Router, millis};
 use crate::route::leader::leader_executor::LeaderExecutor;
-use crate::route::retry::{Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
-use crate::route::router::{Router, millis};
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest};
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use crate::runtime::now;
@@ -129,7 +131,7 @@ impl Router<'_> {
 impl crate::node::Node {
     /// Lets a test act as a coordinator. Returns `None` if the request has no reply.
     pub(crate) async fn send_step(&self, shard: ShardId, request: CommitRequest) -> Option<CommitReply> {
-        let detached = crate::route::detached::DetachedRouting::default();
+        let detached = crate::route::gateway::detached::DetachedRouting::default();
         detached.router(self, self.inner.cluster.get()?).call(shard, request).await.ok()
     }
 }

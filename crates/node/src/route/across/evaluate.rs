@@ -2,9 +2,9 @@
 
 use super::calls::CallFailure;
 use crate::node::Node;
+use crate::route::gateway::retry::TIMEOUT_MS;
+use crate::route::gateway::router::Router;
 use crate::route::leader::leader_executor::{LeaderExecutor, NotExecuted};
-use crate::route::retry::TIMEOUT_MS;
-use crate::route::router::Router;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest};
 use kvorum_catalog::ShardId;
 use kvorum_commit::GrantId;

@@ -3,11 +3,11 @@
 //! The first round watches all keys, and the second reads each group on condition that its keys are unchanged. All
 //! values were then current between the two rounds.
 
-use crate::route::layout::{Layout, shards_used};
-use crate::route::retry::RetrySafety;
-use crate::route::router::{Router, ShardResponse};
-use crate::route::split::{ShardPart, SplitRequests, is_divisible};
-use crate::route::transactions::transaction_replies;
+use crate::route::gateway::layout::{Layout, shards_used};
+use crate::route::gateway::retry::RetrySafety;
+use crate::route::gateway::router::{Router, ShardResponse};
+use crate::route::gateway::split::{ShardPart, SplitRequests, is_divisible};
+use crate::route::gateway::transactions::transaction_replies;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;

@@ -1,9 +1,9 @@
 //! Divides a pipeline into steps, so that its commands take effect in order whatever their groups.
 
 use super::queue::{BYTES_MAX, TASKS_MAX};
-use crate::route::layout::{Layout, shards_used};
-use crate::route::router::{FirstAttempt, ReadOptions, Router};
-use crate::route::split::is_divisible;
+use crate::route::gateway::layout::{Layout, shards_used};
+use crate::route::gateway::router::{FirstAttempt, ReadOptions, Router};
+use crate::route::gateway::split::is_divisible;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};

@@ -1,9 +1,9 @@
 //! Completes the transactions across groups that a failure has interrupted, in the groups that this node leads.
 
 use crate::node::{Inner, Node};
-use crate::route::detached::DetachedRouting;
+use crate::route::gateway::detached::DetachedRouting;
+use crate::route::gateway::router::Router;
 use crate::route::leader::leader_executor::LeaderExecutor;
-use crate::route::router::Router;
 use crate::route::wire::commit_messages::CommitRequest;
 use crate::runtime::{Cluster, now};
 use bytes::Bytes;

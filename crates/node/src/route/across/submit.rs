@@ -2,10 +2,12 @@
 
 use super::batch::start_batches;
 use super::queue::{Attempted, GroupItems, Obstacle, Queued, SLOW_MICROS, Scopes, Sharing};
-use crate::route::databases::is_flush_all;
-use crate::route::retry::{Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
-use crate::route::router::{Router, millis};
-use crate::route::split::{unknown, unknown_transaction};
+use crate::route::gateway::databases::is_flush_all;
+use crate::route::gateway::retry::{
+    Attempt, LONG_TIMEOUT_MS, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS,
+};
+use crate::route::gateway::router::{Router, millis};
+use crate::route::gateway::split::{unknown, unknown_transaction};
 use crate::runtime::now;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::{Mode, NamespaceId};

@@ -2,8 +2,8 @@
 
 use super::Call;
 use crate::node::Node;
-use crate::route::retry::{RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
-use crate::route::router::{Router, ShardResponse};
+use crate::route::gateway::retry::{RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
+use crate::route::gateway::router::{Router, ShardResponse};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use crate::runtime::now;
 use kvorum_catalog::tasks::Boxed;
@@ -157,7 +157,7 @@ impl Router<'_> {
 impl Node {
     /// Closes a call in database 0 as if its reply was lost, and returns whether it is known not to have run.
     pub(crate) async fn knows_outcome_of_lost_call(&self) -> bool {
-        let detached = crate::route::detached::DetachedRouting::default();
+        let detached = crate::route::gateway::detached::DetachedRouting::default();
         let router = detached.router(self, self.inner.cluster.get().unwrap());
         let open = router.begin_call(
             ShardId { namespace: 0, index: 0 },

@@ -1,11 +1,11 @@
 //! Sends requests about the history to the nodes that have the shards.
 
 use crate::node::Node;
-use crate::route::detached::DetachedRouting;
-use crate::route::layout::Layout;
-use crate::route::retry::RetrySafety;
-use crate::route::router::ShardResponse;
-use crate::route::single_member::ExecutionSite;
+use crate::route::gateway::detached::DetachedRouting;
+use crate::route::gateway::layout::Layout;
+use crate::route::gateway::retry::RetrySafety;
+use crate::route::gateway::router::ShardResponse;
+use crate::route::gateway::single_member::ExecutionSite;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::{Boxed, join};

@@ -7,7 +7,7 @@ use super::marks::{Mark, add_marks};
 use super::pipeline::{BatchProgress, BatchResult, Rounds};
 use super::waiting::{BatchReplies, QueuedBatch};
 use crate::node::Node;
-use crate::route::retry::TIMEOUT_MS;
+use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::wire::forward_batch::{self, ForwardBatch, Words};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;

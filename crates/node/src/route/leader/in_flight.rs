@@ -1,7 +1,7 @@
 //! Tracks the items proposed and the reads submitted under a group's latch until their outcome is known.
 
 use super::leader_executor::{BatchContext, LeaderExecutor};
-use crate::route::retry::TIMEOUT_MS;
+use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::wire::forward_codec::CommandOutcome;
 use crate::runtime::{Completion, now};
 use kvorum_catalog::keys::shard_of;

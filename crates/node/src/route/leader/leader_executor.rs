@@ -7,7 +7,7 @@ use super::pipeline::BatchProgress;
 use super::prefetched::{CacheMiss, Prefetched};
 use crate::node::Node;
 use crate::route::calls::Call;
-use crate::route::layout::shards_used;
+use crate::route::gateway::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::Error;

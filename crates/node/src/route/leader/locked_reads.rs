@@ -3,7 +3,7 @@
 
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::pieces::ReplicatedWriter;
-use crate::route::retry::TIMEOUT_MS;
+use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::wire::commit_messages::CommitReply;
 use bytes::Bytes;
 use kvorum_catalog::keys::KeyKind;

@@ -4,7 +4,7 @@
 use super::leader_executor::LeaderExecutor;
 use super::waiting::KeyStates;
 use crate::node::Node;
-use crate::route::retry::TIMEOUT_MS;
+use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::runtime::now;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::NamespaceId;

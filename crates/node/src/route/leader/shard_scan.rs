@@ -4,7 +4,7 @@
 
 use super::in_flight::InFlight;
 use super::leader_executor::{LeaderExecutor, NotExecuted, check_shards};
-use crate::route::retry::is_long_timeout;
+use crate::route::gateway::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use bytes::Bytes;

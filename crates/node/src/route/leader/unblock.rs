@@ -3,7 +3,7 @@
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::pieces::ReplicatedWriter;
 use super::prefetched::{CacheMiss, Prefetched};
-use crate::route::retry::is_long_timeout;
+use crate::route::gateway::retry::is_long_timeout;
 use crate::route::wire::forward_codec::CommandOutcome;
 use crate::runtime::now;
 use kvorum_catalog::Error;

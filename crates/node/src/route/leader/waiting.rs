@@ -3,8 +3,8 @@
 use super::cancellations::Cancellations;
 use crate::route::calls::closed::ClosedCalls;
 use crate::route::calls::slots::CallSlots;
+use crate::route::gateway::retry::RetryReason;
 use crate::route::gatherer::Gatherer;
-use crate::route::retry::RetryReason;
 use crate::route::wire::forward_batch::{EncodedList, ForwardBatch};
 use crate::route::wire::forward_codec::ForwardReply;
 use bytes::Bytes;

@@ -13,7 +13,7 @@
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::route::calls::Call;
-use crate::route::split::ShardPart;
+use crate::route::gateway::split::ShardPart;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_execute::base::codec::{DecodeError, Field, Reader, put_bytes, put_count};
@@ -321,7 +321,7 @@ pub(crate) fn decode_replies(body: Bytes, parts: usize) -> Result<Vec<ForwardRep
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::split::SplitRequests;
+    use crate::route::gateway::split::SplitRequests;
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_execute::session::Request;
     use kvorum_model::{Args, resolve};

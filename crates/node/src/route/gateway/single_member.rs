@@ -1,9 +1,9 @@
 //! Execution without other nodes: all commands in standalone mode, and atomic multi-shard commands when this
 //! node has the only replica of each shard and the cluster version does not allow transactions across groups yet.
 
-use super::driver::drive_to_commit;
 use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
 use super::router::{Router, millis};
+use crate::route::driver::drive_to_commit;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::{ShardId, ShardRange};
@@ -25,7 +25,7 @@ enum Members {
 }
 
 /// Where the commands of a namespace are executed.
-pub(super) enum ExecutionSite {
+pub(crate) enum ExecutionSite {
     /// On this node, in standalone mode. The mode may change before execution starts.
     Standalone,
     /// The commands are executed through the replicas of their shards.
@@ -35,7 +35,7 @@ pub(super) enum ExecutionSite {
 }
 
 /// Returns the distinct shards of the requests and the watched keys.
-pub(super) fn shards_of(databases: &Databases, requests: &[Request<'_>], watched: &Watched) -> Vec<ShardId> {
+pub(crate) fn shards_of(databases: &Databases, requests: &[Request<'_>], watched: &Watched) -> Vec<ShardId> {
     let mut shards = Vec::new();
     for request in requests {
         match request.spec.run {
@@ -56,7 +56,7 @@ pub(super) fn shards_of(databases: &Databases, requests: &[Request<'_>], watched
 impl Router<'_> {
     /// Where the commands of a namespace are executed. Waits until that is known, and activates the
     /// namespace at its first use.
-    pub(super) async fn execution_site(&self, namespace: NamespaceId) -> ExecutionSite {
+    pub(crate) async fn execution_site(&self, namespace: NamespaceId) -> ExecutionSite {
         let mut attempt = Attempt::new(millis(), TIMEOUT_MS, RetrySafety::Read);
         let first = ShardId { namespace: namespace.id(), index: 0 };
         loop {
@@ -84,7 +84,7 @@ impl Router<'_> {
 
     /// Like [`Router::execution_site`], for all namespaces of a transaction. The result is standalone only if all of
     /// them are.
-    pub(super) async fn execution_site_of_all(
+    pub(crate) async fn execution_site_of_all(
         &self,
         requests: &[Request<'_>],
         watched: &Watched,
@@ -104,7 +104,7 @@ impl Router<'_> {
 
     /// Returns whether a request spans several replica groups, none of which is known to have a replica on another
     /// node.
-    pub(super) fn spans_own(&self, request: &Request<'_>) -> bool {
+    pub(crate) fn spans_own(&self, request: &Request<'_>) -> bool {
         if !matches!(request.spec.run, Run::Data(_)) {
             return false;
         }
@@ -145,7 +145,7 @@ impl Router<'_> {
     }
 
     /// Executes requests atomically, or returns `None` if other nodes have replicas of these shards.
-    pub(super) async fn execute_as_sole_replica(
+    pub(crate) async fn execute_as_sole_replica(
         &self,
         session: &mut Session,
         requests: &[Request<'_>],

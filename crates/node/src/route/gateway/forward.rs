@@ -1,9 +1,9 @@
 //! Sends one request to the node that leads its group.
 
-use super::calls::Call;
 use super::retry::{RetryReason, is_long_timeout};
 use super::router::{ANSWER_WITHIN, Router};
-use super::wire::forward_codec::{ForwardReply, Sender, Work, decode_reply, encode_request};
+use crate::route::calls::Call;
+use crate::route::wire::forward_codec::{ForwardReply, Sender, Work, decode_reply, encode_request};
 use crate::runtime::{Exchange, now, with_data};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, ShardId, offload};
@@ -16,7 +16,7 @@ const UNKNOWN_WORK: &str = "forwarded commands lack a kind of work";
 
 impl Router<'_> {
     /// Sends a request that is not a call.
-    pub(super) async fn forward<B: AsRef<[u8]>>(
+    pub(crate) async fn forward<B: AsRef<[u8]>>(
         &self,
         to: StoreId,
         shard: ShardId,
@@ -28,7 +28,7 @@ impl Router<'_> {
     }
 
     /// Sends a request once, and returns the reply.
-    pub(super) async fn forward_call<B: AsRef<[u8]>>(
+    pub(crate) async fn forward_call<B: AsRef<[u8]>>(
         &self,
         to: StoreId,
         shard: ShardId,

@@ -1,14 +1,14 @@
 //! The first attempt at a pipeline that was split by group: the commands for all groups that one node leads
 //! are sent to it in a single request.
 
-use super::calls::Call;
-use super::leader::batcher;
 use super::retry::{RetryReason, TIMEOUT_MS};
 use super::router::{ANSWER_WITHIN, ReadOptions, Router, set};
 use super::split::ShardPart;
-use super::wire::forward_batch::{self, ForwardBatch};
-use super::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::node::Node;
+use crate::route::calls::Call;
+use crate::route::leader::batcher;
+use crate::route::wire::forward_batch::{self, ForwardBatch};
+use crate::route::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, Exchange, now, with_data};
 use bytes::Bytes;
 use kvorum_catalog::tasks::{Boxed, join};
@@ -30,7 +30,7 @@ impl Router<'_> {
     /// Sends each group's commands once to its leader and returns the outcomes. Returns an empty list if the
     /// groups must be tried individually, because a leader is unknown, a request has an idempotency key, or
     /// followers may serve reads.
-    pub(super) async fn first_attempt(
+    pub(crate) async fn first_attempt(
         &self,
         parts: &[ShardPart<'_>],
         options: ReadOptions<'_>,
@@ -130,7 +130,7 @@ impl Router<'_> {
 }
 
 /// Returns the outcome for each of the `count` parts of a batch.
-pub(super) fn each_part(
+pub(crate) fn each_part(
     answers: Result<Vec<ForwardReply>, RetryReason>,
     count: usize,
 ) -> Vec<Result<ForwardReply, RetryReason>> {
@@ -143,12 +143,12 @@ pub(super) fn each_part(
 }
 
 /// Returns the epoch that this node's replica of a group follows, or zero.
-pub(super) fn confirmed_epoch(cluster: &Cluster, shard: ShardId) -> Epoch {
+pub(crate) fn confirmed_epoch(cluster: &Cluster, shard: ShardId) -> Epoch {
     cluster.confirmation(shard).map_or(Epoch::ZERO, |confirmation| confirmation.epoch)
 }
 
 /// Executes a batch on this node, whose store is `me`.
-pub(super) async fn execute_here(
+pub(crate) async fn execute_here(
     node: &Node,
     me: StoreId,
     asked: ForwardBatch,
@@ -163,7 +163,7 @@ pub(super) async fn execute_here(
 }
 
 /// Sends a batch of `parts` parts, of which the first is for `shard`, to the node `to`.
-pub(super) async fn call_leader(
+pub(crate) async fn call_leader(
     cluster: &Cluster,
     to: StoreId,
     shard: ShardId,
@@ -194,7 +194,7 @@ pub(super) async fn call_leader(
 }
 
 /// Returns whether every command for one group has a final outcome.
-pub(super) fn is_whole(part: &ShardPart<'_>, all: &[CommandOutcome]) -> bool {
+pub(crate) fn is_whole(part: &ShardPart<'_>, all: &[CommandOutcome]) -> bool {
     let is_open = |outcome: &CommandOutcome| {
         matches!(outcome, CommandOutcome::Again | CommandOutcome::NeedsTime | CommandOutcome::OtherGroups)
     };

@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The wait times and the lost-reply flag for a router that has no session.
 #[derive(Default)]
-pub(super) struct DetachedRouting {
+pub(crate) struct DetachedRouting {
     lost_answer: AtomicBool,
     waits: Waits,
 }
 
 impl DetachedRouting {
     /// Returns whether a reply was lost.
-    pub(super) fn has_lost_answer(&self) -> bool {
+    pub(crate) fn has_lost_answer(&self) -> bool {
         self.lost_answer.load(Relaxed)
     }
 
-    pub(super) fn router<'n>(&'n self, node: &'n Node, cluster: &'n Arc<Cluster>) -> Router<'n> {
+    pub(crate) fn router<'n>(&'n self, node: &'n Node, cluster: &'n Arc<Cluster>) -> Router<'n> {
         Router { node, cluster, own_shards: false, lost_answer: &self.lost_answer, waits: &self.waits }
     }
 }

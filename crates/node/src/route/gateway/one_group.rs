@@ -6,9 +6,9 @@ use super::layout::Layout;
 use super::retry::{RetryReason, TIMEOUT_MS};
 use super::router::{FirstAttempt, Router};
 use super::shared_writes::can_share_call;
-use super::wire::forward_batch::{self, EncodedList};
-use super::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::node::Node;
+use crate::route::wire::forward_batch::{self, EncodedList};
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::namespace::Mode;
@@ -27,7 +27,7 @@ const BYTES_MAX: usize = 128 << 10;
 const SHARED_BYTES_MAX: usize = 16 << 10;
 
 /// The group and the leader to which all requests of a pipeline go.
-pub(super) struct ShortRoute {
+pub(crate) struct ShortRoute {
     layout: Layout,
     shard: ShardId,
     leader: StoreId,
@@ -36,7 +36,7 @@ pub(super) struct ShortRoute {
 
 impl Node {
     /// Returns the route if the router would send all `requests` unchanged to one leader.
-    pub(super) fn short_route(
+    pub(crate) fn short_route(
         &self,
         cluster: &Cluster,
         session: &Session,
@@ -75,7 +75,7 @@ impl Node {
     }
 
     /// Sends the requests once. Returns their replies if all have one, and otherwise the outcome of this attempt.
-    pub(super) async fn try_short_route(
+    pub(crate) async fn try_short_route(
         &self,
         cluster: &Arc<Cluster>,
         route: ShortRoute,

@@ -265,7 +265,7 @@ impl Node {
     }
 
     /// Counts the requests that need a leader, for the planner. `watched` is set for a transaction.
-    pub(super) fn count_for_leader(
+    pub(crate) fn count_for_leader(
         &self,
         session: &Session,
         requests: &[Request<'_>],
@@ -282,7 +282,7 @@ impl Node {
     }
 
     /// Returns whether a namespace still exists.
-    pub(super) fn has(&self, namespace: NamespaceId) -> bool {
+    pub(crate) fn has(&self, namespace: NamespaceId) -> bool {
         self.inner.namespaces.get(namespace.id()).is_some_and(|kept| !kept.is_dropped())
     }
 
@@ -290,7 +290,7 @@ impl Node {
     ///
     /// A numbered database always does, but may have got another id while the request was waiting. That is usual on
     /// a node that is joining. The connection's next request uses the new id.
-    pub(super) fn absence_of(&self, namespace: NamespaceId) -> ErrorReply {
+    pub(crate) fn absence_of(&self, namespace: NamespaceId) -> ErrorReply {
         match namespace.number().filter(|_| self.is_clustered()) {
             Some(number) => ErrorReply::new(format!(
                 "UNAVAILABLE database {number} was replaced while the command was waiting: nothing was executed"
@@ -299,7 +299,7 @@ impl Node {
         }
     }
 
-    pub(super) fn read_mode(&self, session: &Session, namespace: NamespaceId) -> ReadMode {
+    pub(crate) fn read_mode(&self, session: &Session, namespace: NamespaceId) -> ReadMode {
         let of_namespace = || self.inner.namespaces.get(namespace.id()).map(|kept| kept.settings().read);
         session.consistency.read.or_else(of_namespace).unwrap_or_default()
     }

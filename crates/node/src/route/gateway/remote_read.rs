@@ -1,11 +1,11 @@
 //! Fetches a paged reply from the leader of a group, one page at a time.
 
 use super::detached::DetachedRouting;
-use super::leader::pages::{RemotePage, next_page};
 use super::retry::{RetrySafety, TIMEOUT_MS};
 use super::router::ShardResponse;
-use super::wire::forward_codec::Work;
 use crate::node::Node;
+use crate::route::leader::pages::{RemotePage, next_page};
+use crate::route::wire::forward_codec::Work;
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 /// The requests that name a script by digest, with their scripts. The text is sent to the group, whose leader
 /// may not know the script.
-pub(super) struct ResolvedScripts(Vec<(usize, &'static CommandSpec, Arc<Script>)>);
+pub(crate) struct ResolvedScripts(Vec<(usize, &'static CommandSpec, Arc<Script>)>);
 
 impl ResolvedScripts {
     /// Returns the name and arguments of each request that names a script by digest, with the script's text
     /// in place of the digest.
-    pub(super) fn words<'w>(&'w self, requests: &[Request<'w>]) -> Vec<Vec<&'w [u8]>> {
+    pub(crate) fn words<'w>(&'w self, requests: &[Request<'w>]) -> Vec<Vec<&'w [u8]>> {
         let words = |(at, spec, script): &'w (usize, &'static CommandSpec, Arc<Script>)| {
             let mut words = vec![spec.name.as_bytes(), script.text()];
             words.extend(requests.get(*at).map(|request| request.args.from(2)).unwrap_or_default());
@@ -24,7 +24,7 @@ impl ResolvedScripts {
     }
 
     /// Returns `requests` with the rewritten ones substituted.
-    pub(super) fn requests<'w>(
+    pub(crate) fn requests<'w>(
         &self,
         requests: &[Request<'w>],
         words: &'w [Vec<&'w [u8]>],
@@ -97,7 +97,7 @@ impl Node {
 
     /// Looks up the scripts that requests name by digest, and caches those given as text, which clients will
     /// later name by digest. Returns `None` if no request needs rewriting.
-    pub(super) fn resolve_scripts(&self, requests: &[Request<'_>]) -> Option<ResolvedScripts> {
+    pub(crate) fn resolve_scripts(&self, requests: &[Request<'_>]) -> Option<ResolvedScripts> {
         let mut resolved_scripts = Vec::new();
         for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.spec.runs_scripts()) {
             let by_text = match request.spec.name {

@@ -1,7 +1,7 @@
 //! Splits the commands of a buffer into one part per group, and merges the parts' replies.
 
 use super::layout::{Layout, without_keys};
-use super::wire::forward_codec::CommandOutcome;
+use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_execute::base::limits::ATOMIC_KEYS_MAX;

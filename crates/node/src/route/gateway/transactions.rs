@@ -2,15 +2,15 @@
 
 use super::cancel::Losses;
 use super::detached::DetachedRouting;
-use super::driver::{drive, drive_to_commit};
 use super::layout::{Layout, shards_used, without_keys};
 use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
 use super::single_member::{ExecutionSite, shards_of};
 use super::split::{cross_group, unknown_transaction, without_key};
-use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
-use super::wire::transaction_mode;
 use crate::node::Node;
+use crate::route::driver::{drive, drive_to_commit};
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use crate::route::wire::transaction_mode;
 use crate::runtime::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
@@ -175,7 +175,7 @@ impl Router<'_> {
     }
 
     /// Executes a transaction in replicated namespaces.
-    pub(super) async fn route_transaction(
+    pub(crate) async fn route_transaction(
         &self,
         session: &mut Session,
         requests: &[Request<'_>],

@@ -10,13 +10,13 @@ use kvorum_execute::session::{Request, Session};
 use kvorum_model::{ErrorReply, Invariant, Reply};
 
 /// Returns whether an error leaves open whether the request was executed.
-pub(super) fn is_unknown(error: &ErrorReply) -> bool {
+pub(crate) fn is_unknown(error: &ErrorReply) -> bool {
     error.code() == "UNKNOWN"
 }
 
 /// Returns the error for the commands that follow a write which has failed with `error`, unless that is an error of
 /// the write itself.
-pub(super) fn refusal_after(error: &ErrorReply) -> Option<ErrorReply> {
+pub(crate) fn refusal_after(error: &ErrorReply) -> Option<ErrorReply> {
     // After `TRYAGAIN`, some clients repeat the whole pipeline.
     let code = match error.code() {
         "UNKNOWN" => "UNAVAILABLE",
@@ -29,7 +29,7 @@ pub(super) fn refusal_after(error: &ErrorReply) -> Option<ErrorReply> {
 }
 
 /// Like [`refusal_after`], for any request and its reply.
-pub(super) fn refusal_after_reply(request: &Request<'_>, reply: &Reply) -> Option<ErrorReply> {
+pub(crate) fn refusal_after_reply(request: &Request<'_>, reply: &Reply) -> Option<ErrorReply> {
     // A script can return any code, so only the router's own wording counts.
     let is_routing = |error: &&ErrorReply| {
         !request.spec.runs_scripts()
@@ -66,7 +66,7 @@ impl Node {
 
     /// Gives the requests that have no reply yet an error, if one of the replies from index `from` on has
     /// interrupted the pipeline.
-    pub(super) fn refuse_after_interruption(
+    pub(crate) fn refuse_after_interruption(
         &self,
         session: &mut Session,
         requests: &[Request<'_>],

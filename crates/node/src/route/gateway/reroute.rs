@@ -4,7 +4,7 @@ use super::interruption::refusal_after_reply;
 use super::layout::Layout;
 use super::router::{PartResult, ReadOptions, Router, set};
 use super::split::{Piece, ShardPart, unknown};
-use super::wire::forward_codec::CommandOutcome;
+use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::Boxed;
@@ -15,13 +15,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 impl Router<'_> {
     /// Returns the groups according to the newest cluster map.
-    pub(super) fn layout(&self) -> Layout {
+    pub(crate) fn layout(&self) -> Layout {
         Layout(self.cluster.control.map())
     }
 
     /// Returns whether the group of `part` cannot execute the commands at the indexes `left`, because it has been
     /// split or the next one uses an undeclared key of another group.
-    pub(super) fn must_reroute(&self, part: &ShardPart<'_>, namespace: NamespaceId, left: &[usize]) -> bool {
+    pub(crate) fn must_reroute(&self, part: &ShardPart<'_>, namespace: NamespaceId, left: &[usize]) -> bool {
         let (layout, next) = (self.layout(), left.first().and_then(|at| part.pieces.get(*at)));
         let is_wide = |piece: &Piece<'_>| {
             self.node.inner.across.expects_undeclared(&Request {
@@ -37,7 +37,7 @@ impl Router<'_> {
     }
 
     /// Remembers the commands of `list` that a leader has returned because they use keys of other groups.
-    pub(super) fn note_undeclared(
+    pub(crate) fn note_undeclared(
         &self,
         namespace: NamespaceId,
         list: &[Command<'_>],
@@ -52,7 +52,7 @@ impl Router<'_> {
 
     /// Executes the unfinished commands of `part`, at the indexes `left`, after their replica group was
     /// split. `outcomes` and `wrote` are the outcomes and the highest log position written so far.
-    pub(super) async fn finish_in_new_groups(
+    pub(crate) async fn finish_in_new_groups(
         &self,
         part: &ShardPart<'_>,
         (namespace, left, may_be_done): (NamespaceId, &[usize], bool),

@@ -71,19 +71,19 @@ impl Node {
 }
 
 /// Finds out whether a reply is lost during one request. The connection's flag may be set from earlier ones.
-pub(super) struct Losses<'l> {
+pub(crate) struct Losses<'l> {
     flag: &'l AtomicBool,
     was_set: bool,
 }
 
 impl<'l> Losses<'l> {
-    pub(super) fn begin(flag: &'l AtomicBool) -> Losses<'l> {
+    pub(crate) fn begin(flag: &'l AtomicBool) -> Losses<'l> {
         Losses { flag, was_set: flag.load(Relaxed) && flag.swap(false, Relaxed) }
     }
 
     /// Returns `id` if an attempt under it was given up and must be cancelled. An id that a client has chosen is
     /// never cancelled, because the client may repeat the request.
-    pub(super) fn end(self, id: Option<&[u8]>) -> Option<&[u8]> {
+    pub(crate) fn end(self, id: Option<&[u8]>) -> Option<&[u8]> {
         id.filter(|id| self.flag.load(Relaxed) && id.starts_with(OWN_KEYS))
     }
 }
@@ -109,7 +109,7 @@ fn is_recorded(reply: &Reply, recorded: &Reply) -> bool {
 
 impl Router<'_> {
     /// Makes `reply` final, which the retry of a write got after an attempt under `id` was given up.
-    pub(super) async fn confirm_command(
+    pub(crate) async fn confirm_command(
         &self,
         request: &Request<'_>,
         id: &[u8],
@@ -136,7 +136,7 @@ impl Router<'_> {
     }
 
     /// Like [`Router::confirm_command`], for a transaction.
-    pub(super) async fn confirm_transaction(
+    pub(crate) async fn confirm_transaction(
         &self,
         session: &mut Session,
         requests: &[Request<'_>],

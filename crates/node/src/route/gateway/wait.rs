@@ -3,8 +3,8 @@
 use super::detached::DetachedRouting;
 use super::retry::{RetrySafety, TIMEOUT_MS};
 use super::router::{Router, ShardResponse, millis};
-use super::wire::forward_codec::{ForwardReply, Work};
 use crate::node::Node;
+use crate::route::wire::forward_codec::{ForwardReply, Work};
 use crate::runtime::Cluster;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::{Boxed, join};

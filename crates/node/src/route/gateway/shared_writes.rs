@@ -5,12 +5,12 @@
 
 use super::detached::DetachedRouting;
 use super::fan_out::{call_leader, each_part, execute_here};
-use super::leader::waiting::SharedOutcome;
 use super::retry::{RetryReason, TIMEOUT_MS};
-use super::wire::forward_batch;
-use super::wire::forward_codec::{COMMANDS_MAX, ForwardReply};
 use crate::node::Node;
 use crate::route::gatherer::MEMBERS_MAX;
+use crate::route::leader::waiting::SharedOutcome;
+use crate::route::wire::forward_batch;
+use crate::route::wire::forward_codec::{COMMANDS_MAX, ForwardReply};
 use crate::runtime::{Cluster, now};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
@@ -25,7 +25,7 @@ const BYTES_MAX: usize = 4 << 10;
 const _: () = assert!(MEMBERS_MAX * WRITES_MAX <= COMMANDS_MAX);
 
 /// Returns whether requests may share a call. Its commands run in order, so none may need the disk or have a long reply.
-pub(super) fn can_share_call(session: &Session, requests: &[Request<'_>]) -> bool {
+pub(crate) fn can_share_call(session: &Session, requests: &[Request<'_>]) -> bool {
     let is_blind = |request: &Request<'_>| {
         request.spec.writes_string.is_some_and(|write| write(request.args, 0).is_some())
     };
@@ -38,7 +38,7 @@ pub(super) fn can_share_call(session: &Session, requests: &[Request<'_>]) -> boo
 
 impl Node {
     /// Makes one attempt at writes for which [`can_share_call`] holds.
-    pub(super) async fn write_in_shared_call(
+    pub(crate) async fn write_in_shared_call(
         &self,
         cluster: &Cluster,
         leader: StoreId,

@@ -8,14 +8,14 @@ use super::interruption::refusal_after;
 use super::retry::RetryReason;
 use super::router::set;
 use super::split::{ShardPart, unknown};
-use super::wire::forward_codec::CommandOutcome;
+use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_model::{ErrorReply, Reply};
 
 const OVERTAKEN: &str = "TRYAGAIN the command was interrupted, and cannot be retried after a later write of this connection: nothing was executed";
 
 /// Fails the unfinished commands, at the indexes `left`, that precede a write which has been executed or may
 /// have been. Retrying them would reorder the pipeline.
-pub(super) fn fail(
+pub(crate) fn fail(
     part: &ShardPart<'_>,
     retry_reason: RetryReason,
     left: &mut Vec<usize>,
@@ -39,7 +39,7 @@ pub(super) fn fail(
 }
 
 /// Fails the unfinished commands, at the indexes `left`, that follow a write whose outcome is unknown.
-pub(super) fn fail_after_unknown(
+pub(crate) fn fail_after_unknown(
     part: &ShardPart<'_>,
     left: &mut Vec<usize>,
     outcomes: &mut [CommandOutcome],
@@ -60,8 +60,8 @@ pub(super) fn fail_after_unknown(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::layout::Layout;
-    use crate::route::split::SplitRequests;
+    use crate::route::gateway::layout::Layout;
+    use crate::route::gateway::split::SplitRequests;
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_execute::session::Request;
     use kvorum_model::{Args, resolve};

@@ -2,7 +2,7 @@
 
 use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
-use super::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -24,7 +24,7 @@ const SCAN_REQUESTS_MAX: usize = 16;
 type Outcome = Result<Reply, ErrorReply>;
 
 impl Router<'_> {
-    pub(super) async fn keyspace(
+    pub(crate) async fn keyspace(
         &self,
         kind: Keyspace,
         request: &Request<'_>,
@@ -70,7 +70,7 @@ impl Router<'_> {
     }
 
     /// Sends a request to each shard of a namespace, and returns the results in shard order.
-    pub(super) async fn ask_each_shard(
+    pub(crate) async fn ask_each_shard(
         &self,
         namespace: NamespaceId,
         work: &Work<Bytes>,
@@ -202,7 +202,7 @@ impl Router<'_> {
         Ok(Reply::Nil)
     }
 
-    pub(super) fn read(&self, shard: ShardId, asked: ShardResponse) -> Result<ForwardReply, ErrorReply> {
+    pub(crate) fn read(&self, shard: ShardId, asked: ShardResponse) -> Result<ForwardReply, ErrorReply> {
         match asked {
             ShardResponse::ForwardReply(answer) => Ok(answer),
             ShardResponse::Refused(error) => Err(error),
@@ -320,7 +320,7 @@ impl Router<'_> {
     }
 }
 
-pub(super) fn unexpected_reply(answer: &ForwardReply) -> ErrorReply {
+pub(crate) fn unexpected_reply(answer: &ForwardReply) -> ErrorReply {
     tracing::warn!(?answer, "the response does not match the request");
     ErrorReply::new("ERR the nodes of this cluster do not agree on the request type")
 }

@@ -7,13 +7,13 @@ use kvorum_catalog::namespace::NamespaceId;
 use kvorum_execute::session::Request;
 use kvorum_model::{ErrorReply, Keyspace, Run};
 
-pub(super) fn is_flush_all(request: &Request<'_>) -> bool {
+pub(crate) fn is_flush_all(request: &Request<'_>) -> bool {
     matches!(request.spec.run, Run::Keyspace(Keyspace::FlushAll))
 }
 
 impl Router<'_> {
     /// Returns database 0, and every other that was in use at some moment during this call.
-    pub(super) async fn databases_in_use(&self) -> Result<Vec<NamespaceId>, ErrorReply> {
+    pub(crate) async fn databases_in_use(&self) -> Result<Vec<NamespaceId>, ErrorReply> {
         let map = if is_mutated!("flush-by-old-map") {
             self.cluster.control.map()
         } else {

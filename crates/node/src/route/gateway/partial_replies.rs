@@ -3,7 +3,7 @@
 
 use super::layout::Layout;
 use super::split::{ReplyMerger, ShardPart, SplitRequests};
-use super::wire::forward_codec::CommandOutcome;
+use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::ShardId;
 use kvorum_execute::base::limits::REPLIES_BYTES;
 use kvorum_execute::session::{HeldReplies, Request, Session};
@@ -14,7 +14,7 @@ use std::any::Any;
 /// of these requests may have been executed before earlier ones.
 pub(crate) struct PartialReplies {
     /// The groups by which the requests were split. They must be split in the same way until all are answered.
-    pub(super) layout: Layout,
+    pub(crate) layout: Layout,
     merging: ReplyMerger,
     /// The number of pieces (commands, or their per-group portions) that each group has executed.
     done: Vec<(ShardId, usize)>,
@@ -33,13 +33,13 @@ impl HeldReplies for PartialReplies {
 }
 
 impl PartialReplies {
-    pub(super) fn take_from(session: &mut Session) -> Option<PartialReplies> {
+    pub(crate) fn take_from(session: &mut Session) -> Option<PartialReplies> {
         let held: Box<dyn Any> = session.partial_replies.take()?;
         held.downcast().ok().map(|replies| *replies)
     }
 
     /// Returns the per-group command lists to execute next, with the replies and progress so far.
-    pub(super) fn resume<'r>(
+    pub(crate) fn resume<'r>(
         self,
         requests: &[Request<'r>],
     ) -> (Vec<ShardPart<'r>>, ReplyMerger, Vec<(ShardId, usize)>) {
@@ -55,7 +55,7 @@ impl PartialReplies {
 
     /// Takes the leading replies that are known, and returns the remaining state if any. `mean_bytes` is the
     /// mean size of the latest replies.
-    pub(super) fn take_ready(
+    pub(crate) fn take_ready(
         layout: Layout,
         requests: &[Request<'_>],
         mut merging: ReplyMerger,
@@ -78,7 +78,7 @@ impl PartialReplies {
 }
 
 /// Records that a group has executed `pieces` more commands, or per-group portions of commands.
-pub(super) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usize) {
+pub(crate) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usize) {
     match done.iter_mut().find(|(other, _)| *other == shard) {
         Some((_, done)) => *done += pieces,
         None => done.push((shard, pieces)),
@@ -86,7 +86,7 @@ pub(super) fn note(done: &mut Vec<(ShardId, usize)>, shard: ShardId, pieces: usi
 }
 
 /// Returns the total size of the replies in `all`, in bytes.
-pub(super) fn outcome_bytes(all: &[CommandOutcome]) -> u64 {
+pub(crate) fn outcome_bytes(all: &[CommandOutcome]) -> u64 {
     let bytes = |outcome: &CommandOutcome| match outcome {
         CommandOutcome::Reply(reply) => reply.value_bytes(),
         _ => 0,

@@ -3,14 +3,14 @@
 
 use super::fan_out::is_whole;
 use super::layout::Layout;
-use super::leader::batcher::execute_list;
-use super::leader::leader_executor::LeaderExecutor;
-use super::leader::work::execute;
 use super::partial_replies::{self, PartialReplies, outcome_bytes};
 use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
 use super::split::{Piece, ShardPart, SplitRequests};
-use super::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply, Work};
 use crate::node::Node;
+use crate::route::leader::batcher::execute_list;
+use crate::route::leader::leader_executor::LeaderExecutor;
+use crate::route::leader::work::execute;
+use crate::route::wire::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply, Work};
 use crate::runtime::{Cluster, now};
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
@@ -31,44 +31,44 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The maximum wait for one reply from another node. A commit there may span a leader change.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_millis(TIMEOUT_MS);
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_millis(TIMEOUT_MS);
 
 /// Routes requests from this node to the leaders of their groups.
 #[derive(Clone, Copy)]
-pub(super) struct Router<'n> {
-    pub(super) node: &'n Node,
-    pub(super) cluster: &'n Arc<Cluster>,
+pub(crate) struct Router<'n> {
+    pub(crate) node: &'n Node,
+    pub(crate) cluster: &'n Arc<Cluster>,
     /// Whether keyspace commands cover only the shards that this node leads. A cluster client queries the
     /// other nodes itself.
-    pub(super) own_shards: bool,
+    pub(crate) own_shards: bool,
     /// Set when a reply is lost and the request is retried.
-    pub(super) lost_answer: &'n AtomicBool,
+    pub(crate) lost_answer: &'n AtomicBool,
     /// The wait times of the connection.
-    pub(super) waits: &'n Waits,
+    pub(crate) waits: &'n Waits,
 }
 
 /// How a connection wants its commands executed.
 #[derive(Clone, Copy)]
-pub(super) struct ReadOptions<'w> {
-    pub(super) read: ReadMode,
+pub(crate) struct ReadOptions<'w> {
+    pub(crate) read: ReadMode,
     /// The index of the request that has an idempotency key, and that key.
-    pub(super) id: Option<(usize, &'w [u8])>,
+    pub(crate) id: Option<(usize, &'w [u8])>,
     /// An output: the maximum age of the stale reads that were served, in milliseconds.
-    pub(super) age_ms: &'w AtomicU64,
+    pub(crate) age_ms: &'w AtomicU64,
     /// The total size in bytes of the replies received so far.
-    pub(super) replied: &'w AtomicU64,
+    pub(crate) replied: &'w AtomicU64,
 }
 
 impl ReadOptions<'_> {
     /// Returns whether the replies so far should be sent before more is executed. Never true with an
     /// idempotency key, which applies to the whole call.
-    pub(super) fn has_enough(&self) -> bool {
+    pub(crate) fn has_enough(&self) -> bool {
         self.id.is_none() && self.replied.load(Relaxed) >= REPLIES_BYTES
     }
 }
 
 /// The result of a request to a group, after retries.
-pub(super) enum ShardResponse {
+pub(crate) enum ShardResponse {
     ForwardReply(ForwardReply),
     /// The request failed with this error and was certainly not executed.
     Refused(ErrorReply),
@@ -83,15 +83,15 @@ pub(super) enum ShardResponse {
 
 /// The outcomes of the commands that were routed to one replica group, and the highest log position that they
 /// wrote in each group. There are several groups if that group was split meanwhile.
-pub(super) type PartResult = (Vec<CommandOutcome>, SmallVec<[(ShardId, u64); 1]>);
+pub(crate) type PartResult = (Vec<CommandOutcome>, SmallVec<[(ShardId, u64); 1]>);
 
 /// The outcome of sending all requests to their one group, and the layout by which they were routed.
-pub(super) type FirstAttempt = (Layout, Result<ForwardReply, RetryReason>);
+pub(crate) type FirstAttempt = (Layout, Result<ForwardReply, RetryReason>);
 
 impl Router<'_> {
     /// Like [`Router::requests`], but the groups execute their commands concurrently. Some of the requests that get
     /// no reply yet may already be executed. `tried` is the outcome of a first attempt in a single group.
-    pub(super) async fn at_leaders(
+    pub(crate) async fn at_leaders(
         &self,
         layout: Layout,
         requests: &[Request<'_>],
@@ -321,7 +321,7 @@ impl Router<'_> {
     }
 
     /// Sends a request to the leader of a group, retrying until it has a result.
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         &self,
         shards: ShardRange,
         namespace: NamespaceId,
@@ -333,7 +333,7 @@ impl Router<'_> {
     }
 
     /// Like [`Router::ask`], but with a timeout of `timeout_ms`, which also limits the work on the leader.
-    pub(super) async fn ask_within(
+    pub(crate) async fn ask_within(
         &self,
         timeout_ms: u64,
         shards: ShardRange,
@@ -388,7 +388,7 @@ impl Router<'_> {
     }
 
     /// The group's leader in the cluster map; if there is none, requests one.
-    pub(super) async fn leader(&self, shard: ShardId, hint: Option<StoreId>) -> Result<StoreId, RetryReason> {
+    pub(crate) async fn leader(&self, shard: ShardId, hint: Option<StoreId>) -> Result<StoreId, RetryReason> {
         if let Some(leader) = hint {
             return Ok(leader);
         }
@@ -411,7 +411,7 @@ impl Router<'_> {
 
     /// Waits for `pause_ms` before a retry, or until a group's leader may have changed or a leader can accept
     /// more writes.
-    pub(super) async fn pause(&self, pause_ms: u64) {
+    pub(crate) async fn pause(&self, pause_ms: u64) {
         if pause_ms == 0 {
             return;
         }
@@ -427,7 +427,7 @@ impl Router<'_> {
     }
 
     /// Returns the error for a request that timed out and was certainly not executed.
-    pub(super) fn refusal(&self, shard: ShardId) -> ErrorReply {
+    pub(crate) fn refusal(&self, shard: ShardId) -> ErrorReply {
         let map = self.cluster.control.map();
         let (namespace, shards) = (map.namespace_name(shard.namespace), self.layout().group(shard));
         let noun = if shards.count == 1 { "shard" } else { "shards" };
@@ -474,7 +474,7 @@ fn mark_for_retry(all: &mut [CommandOutcome], is_remembered: bool) -> RetryReaso
     reason
 }
 
-pub(super) fn set<T>(outcomes: &mut [T], at: usize, one: T) {
+pub(crate) fn set<T>(outcomes: &mut [T], at: usize, one: T) {
     if let Some(index) = outcomes.get_mut(at) {
         *index = one;
     }
@@ -484,6 +484,6 @@ fn namespace_of(part: &ShardPart<'_>, requests: &[Request<'_>]) -> Option<Namesp
     requests.get(part.pieces.first()?.at).map(|request| request.namespace)
 }
 
-pub(super) fn millis() -> u64 {
+pub(crate) fn millis() -> u64 {
     now().0 / 1000
 }

@@ -12,7 +12,7 @@ use super::retry::RetrySafety;
 use super::router::{Router, ShardResponse};
 use super::scan::unexpected_reply;
 use super::split::{SplitRequests, is_divisible, unknown};
-use super::wire::forward_codec::{ForwardReply, Work};
+use crate::route::wire::forward_codec::{ForwardReply, Work};
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::namespace::{Mode, NamespaceId};
@@ -26,7 +26,7 @@ const DIVIDED_DIFFERENTLY: &str = "UNKNOWN this request id was used before the r
 
 impl Router<'_> {
     /// Returns whether [`Router::recall_command`] must run before `request` is routed with the request id `id`.
-    pub(super) fn needs_recall(&self, request: &Request<'_>, id: &[u8]) -> bool {
+    pub(crate) fn needs_recall(&self, request: &Request<'_>, id: &[u8]) -> bool {
         // The server retries its own ids within one call of the router, which notices a split itself.
         if id.starts_with(OWN_KEYS) {
             return false;
@@ -37,7 +37,7 @@ impl Router<'_> {
 
     /// Returns the reply to a command that must not be executed because of an earlier attempt, or `None` if
     /// it can be routed as usual.
-    pub(super) async fn recall_command(&self, request: &Request<'_>, id: &[u8]) -> Option<Reply> {
+    pub(crate) async fn recall_command(&self, request: &Request<'_>, id: &[u8]) -> Option<Reply> {
         let whole = std::slice::from_ref(request);
         let shards = shards_used(request.namespace, request.spec, request.args)?;
         let records = match self.records(request.namespace, shards, id).await {
@@ -59,7 +59,7 @@ impl Router<'_> {
     }
 
     /// Executes `FLUSHDB` or `FLUSHALL`, unless that has already been done under the request id `id`.
-    pub(super) async fn flush_once(&self, request: &Request<'_>, id: &[u8], written: &mut Written) -> Reply {
+    pub(crate) async fn flush_once(&self, request: &Request<'_>, id: &[u8], written: &mut Written) -> Reply {
         let request = with_record_namespace(self.node.inner.namespaces.databases(), request);
         let refusal = if request.namespace.mode() != Mode::Strong {
             "ERR request ids need a strong namespace"
