@@ -4,19 +4,12 @@
 use super::message::BootstrapState;
 use super::test_network::{Machine, TestNetwork, peers};
 use super::{Bootstrap, Map};
+use kvorum_testkit::seeds;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The number of seeds if `SEEDS` is not set.
 const SEEDS: u64 = 6;
-
-fn seeds() -> std::ops::Range<u64> {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    match number("SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(SEEDS),
-    }
-}
 
 fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
@@ -88,7 +81,7 @@ async fn found(seed: u64) {
 
 #[test]
 fn bootstrap_under_faults_always_yields_exactly_one_cluster() {
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         run(found(seed));
     }
 }

@@ -169,7 +169,7 @@ mod tests {
         lives.record_shutdown(&log_tree, true).unwrap();
         drop(log_tree);
         store.close().unwrap();
-        crate::test_network::copy_folder(first.path(), copy.path());
+        kvorum_testkit::copy_directory(first.path(), copy.path());
         let (store, _, lives) = read(copy.path(), 7);
         assert!(lives.is_copy && lives.is_whole);
         // Regression test: a directory had forgotten the process run with id 5. While replaying the log it

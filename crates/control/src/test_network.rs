@@ -13,9 +13,9 @@ use kvorum_catalog::system::Found;
 use kvorum_catalog::users::Users;
 use kvorum_engine::{Clock, Parts, Store};
 use kvorum_sync::StoreId;
+use kvorum_testkit::copy_directory;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -208,20 +208,6 @@ impl TestNetwork {
     }
 }
 
-/// Copies a store's directory, as an operator would.
-pub(super) fn copy_folder(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_folder(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
-
 /// Waits for a reply, and fails if the node stops first.
 async fn answered(
     mut ends: watch::Receiver<()>,
@@ -314,7 +300,7 @@ impl Machine {
     /// Returns another machine with a copy of this one's directory.
     pub(super) fn copy(&self, name: &'static str) -> Machine {
         let copy = self.network.machine(name, self.store_id.0);
-        copy_folder(self.dir.path(), copy.dir.path());
+        copy_directory(self.dir.path(), copy.dir.path());
         Machine { boots: 1000 * (self.boots + 1), ..copy }
     }
 
@@ -324,7 +310,7 @@ impl Machine {
             let path = entry.unwrap().path();
             if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }.unwrap();
         }
-        copy_folder(snapshot.dir.path(), self.dir.path());
+        copy_directory(snapshot.dir.path(), self.dir.path());
     }
 
     pub(super) fn runs(&self) -> bool {

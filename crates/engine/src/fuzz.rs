@@ -120,47 +120,14 @@ fn blob(bytes: &[u8]) -> Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::sim::Dice;
+
     use crate::{Attributes, Batch, Durability, Parts, Settings, Store, SystemClock, TreeSettings};
-    use std::path::PathBuf;
-
-    /// The number of mutations tried for each corpus file. `SEEDS=n` overrides it.
-    const CHANGES: u64 = 1000;
-
-    fn corpus(target: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target)
-    }
-
-    /// Applies a few random mutations: bit flips, overwrites, truncations and duplications.
-    fn change(bytes: &mut Vec<u8>, dice: &mut Dice) {
-        for _ in 0..=dice.below(4) {
-            let at = dice.index(bytes.len());
-            match dice.below(5) {
-                0 => bytes.truncate(at),
-                1 => bytes.extend_from_within(at..),
-                2 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][dice.index(5)],
-                _ if at < bytes.len() => bytes[at] ^= 1 << dice.below(8),
-                _ => bytes.push(dice.next_u64() as u8),
-            }
-        }
-    }
+    use kvorum_testkit::{corpus, fuzz_corpus};
 
     #[test]
     fn mutated_corpus_files_never_panic_a_reader() {
-        let changes = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(CHANGES);
-        for (name, run) in TARGETS {
-            let mut seeds: Vec<_> = std::fs::read_dir(corpus(name)).expect("a corpus").collect();
-            assert!(!seeds.is_empty(), "{name} has no corpus");
-            seeds.sort_by_key(|seed| seed.as_ref().map(std::fs::DirEntry::path).ok());
-            for seed in seeds {
-                let bytes = std::fs::read(seed.expect("a name").path()).expect("a file");
-                run(&bytes);
-                for number in 0..changes {
-                    let mut changed = bytes.clone();
-                    change(&mut changed, &mut Dice::new(number));
-                    run(&changed);
-                }
-            }
+        for (target, run) in TARGETS {
+            fuzz_corpus(target, &[0, 1, 0x7f, 0x80, 0xff], run);
         }
     }
 

@@ -8,6 +8,7 @@
 //! and a tombstone has no payload.
 #![warn(clippy::indexing_slicing)]
 
+use crate::codec::put_varint;
 use crate::types::TreeId;
 use crate::types::{KEY_BYTES_MAX, Kind, Space, Version};
 
@@ -169,14 +170,6 @@ impl<'a> Iterator for Operations<'a> {
         }
         Some(operation)
     }
-}
-
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 pub(crate) fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {

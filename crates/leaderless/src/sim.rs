@@ -30,6 +30,7 @@ use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::{Dice, SimFs};
 use kvorum_engine::{Durability, Parts, Store, TreeSettings};
 use kvorum_sync::StoreId;
+use kvorum_testkit::seeds;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use world::World;
@@ -43,16 +44,11 @@ const MUTATION_SEEDS: u64 = 60;
 /// The number of simulation steps before fault injection ends.
 const STEPS: u64 = 2500;
 
-fn seeds() -> Vec<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text: String| text.parse().ok());
-    number("SEED").map_or_else(|| (0..number("SEEDS").unwrap_or(SEEDS)).collect(), |seed| vec![seed])
-}
-
 #[test]
 fn acknowledged_writes_survive_and_replicas_become_equal() {
     let mut moved = 0;
     let mut delivered = 0;
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         println!("seed {seed}");
         let mut world = World::new(seed, 3 + (seed % 3) as usize, seed % 4 == 3);
         for _ in 0..STEPS {
@@ -64,7 +60,7 @@ fn acknowledged_writes_survive_and_replicas_become_equal() {
         delivered += world.delivered;
         assert!(world.acknowledged > 30, "seed {seed}: the cluster hardly ever answered");
     }
-    if seeds().len() > 1 {
+    if seeds(SEEDS).count() > 1 {
         assert!(moved > 0 && delivered > 0, "the faults left nothing to repair: {moved} {delivered}");
     }
 }
@@ -76,7 +72,7 @@ fn acknowledged_writes_survive_and_replicas_become_equal() {
 #[test]
 fn acknowledged_writes_survive_while_nodes_join_lose_their_disks_leave_and_are_suspended() {
     let mut grown = 0;
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         println!("seed {seed}");
         let mut world = World::changing(seed);
         (0..STEPS).for_each(|_| world.step());
@@ -85,7 +81,7 @@ fn acknowledged_writes_survive_while_nodes_join_lose_their_disks_leave_and_are_s
         assert!(world.acknowledged > 10, "seed {seed}: the cluster hardly ever answered");
         grown += world.nodes.len() - 3;
     }
-    if seeds().len() > 1 {
+    if seeds(SEEDS).count() > 1 {
         assert!(grown > 0, "no node came");
     }
 }
@@ -93,7 +89,7 @@ fn acknowledged_writes_survive_while_nodes_join_lose_their_disks_leave_and_are_s
 #[test]
 fn acknowledged_writes_survive_while_nodes_change_their_zones() {
     let mut zoned = 0;
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         println!("seed {seed}");
         let mut world = World::zoned(seed);
         (0..STEPS).for_each(|_| world.step());
@@ -101,7 +97,7 @@ fn acknowledged_writes_survive_while_nodes_change_their_zones() {
         world.check();
         zoned += world.maps.iter().filter(|map| map.placement.roster().has_zones()).count();
     }
-    assert!(zoned > 0 || seeds().len() == 1, "no two nodes shared a zone");
+    assert!(zoned > 0 || seeds(SEEDS).count() == 1, "no two nodes shared a zone");
 }
 
 /// Regression test: a node that had never held the liveness lease since its first start counted as new at
@@ -109,7 +105,7 @@ fn acknowledged_writes_survive_while_nodes_change_their_zones() {
 #[test]
 fn acknowledged_writes_survive_partitions_longer_than_the_grace_period() {
     let (mut cut, mut expired_leases) = (0, 0);
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         println!("seed {seed}");
         let mut world = World::parting(seed);
         (0..STEPS).for_each(|_| world.step());
@@ -118,7 +114,7 @@ fn acknowledged_writes_survive_partitions_longer_than_the_grace_period() {
         world.check();
         expired_leases += world.expired_leases;
     }
-    if seeds().len() > 1 {
+    if seeds(SEEDS).count() > 1 {
         assert!(cut > 0 && expired_leases > 0, "no partition was that long: {cut} {expired_leases}");
     }
 }

@@ -55,34 +55,13 @@ fn rdb(body: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::{Path, PathBuf};
-
-    /// Random changes per file of the corpus; `SEEDS=n` sets another number.
-    const CHANGES: u64 = 1000;
-
-    fn corpus() -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/rdb")
-    }
-
-    /// Flips, overwrites, truncates or duplicates bytes, a few at once.
-    fn change(bytes: &mut Vec<u8>, dice: &mut fastrand::Rng) {
-        for _ in 0..dice.u8(1..5) {
-            let at = dice.usize(..=bytes.len());
-            match dice.u8(..5) {
-                0 => bytes.truncate(at),
-                1 => bytes.extend_from_within(at..),
-                2 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xc3, 0xfe, 0xff][dice.usize(..7)],
-                _ if at < bytes.len() => bytes[at] ^= 1 << dice.u8(..8),
-                _ => bytes.push(dice.u8(..)),
-            }
-        }
-    }
+    use kvorum_testkit::{corpus, fuzz_corpus};
 
     #[test]
     fn no_bytes_make_the_reader_panic() {
-        let changes = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(CHANGES);
+        fuzz_corpus("rdb", &[0, 1, 0x7f, 0x80, 0xc3, 0xfe, 0xff], |bytes| run("rdb", bytes));
         let mut files = 0;
-        for file in std::fs::read_dir(corpus()).expect("a corpus") {
+        for file in std::fs::read_dir(corpus("rdb")).expect("a corpus") {
             let (path, name) = file.map(|file| (file.path(), file.file_name())).expect("a name");
             let bytes = std::fs::read(path).expect("a file");
             assert_eq!(
@@ -90,12 +69,6 @@ mod tests {
                 name != "libraries",
                 "{name:?}"
             );
-            run("rdb", &bytes);
-            for number in 0..changes {
-                let mut changed = bytes.clone();
-                change(&mut changed, &mut fastrand::Rng::with_seed(number));
-                run("rdb", &changed);
-            }
             files += 1;
         }
         assert!(files > 15, "only {files} kinds of payloads");

@@ -37,42 +37,12 @@ pub fn run(name: &str, bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::{Path, PathBuf};
-
-    /// The number of mutations tried per corpus file. `SEEDS=n` overrides it.
-    const CHANGES: u64 = 500;
-
-    fn corpus(target: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target)
-    }
-
-    /// Applies a few random mutations: flips, overwrites, truncations and duplications.
-    fn change(bytes: &mut Vec<u8>, dice: &mut fastrand::Rng) {
-        for _ in 0..dice.u8(1..5) {
-            let at = dice.usize(..=bytes.len());
-            match dice.u8(..5) {
-                0 => bytes.truncate(at),
-                1 => bytes.extend_from_within(at..),
-                2 if at < bytes.len() => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][dice.usize(..5)],
-                _ if at < bytes.len() => bytes[at] ^= 1 << dice.u8(..8),
-                _ => bytes.push(dice.u8(..)),
-            }
-        }
-    }
+    use kvorum_testkit::{corpus, fuzz_corpus};
 
     #[test]
     fn decoders_do_not_panic_on_mutated_corpus_files() {
-        let changes = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(CHANGES);
-        for (name, run) in TARGETS {
-            for file in std::fs::read_dir(corpus(name)).expect("every target has a corpus") {
-                let bytes = std::fs::read(file.expect("a name").path()).expect("a file");
-                run(&bytes);
-                for number in 0..changes {
-                    let mut changed = bytes.clone();
-                    change(&mut changed, &mut fastrand::Rng::with_seed(number));
-                    run(&changed);
-                }
-            }
+        for (target, run) in TARGETS {
+            fuzz_corpus(target, &[0, 1, 0x7f, 0x80, 0xff], run);
         }
     }
 

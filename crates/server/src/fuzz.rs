@@ -72,42 +72,12 @@ pub(crate) fn feed<'p>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::{Path, PathBuf};
-
-    /// The number of random mutations per corpus file. `SEEDS=n` overrides it.
-    const CHANGES: u64 = 1000;
-
-    fn corpus(target: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target)
-    }
-
-    /// Flips, overwrites, truncates or duplicates bytes, a few at once.
-    fn change(bytes: &mut Vec<u8>, dice: &mut fastrand::Rng) {
-        for _ in 0..dice.u8(1..5) {
-            let at = dice.usize(..=bytes.len());
-            match dice.u8(..5) {
-                0 => bytes.truncate(at),
-                1 => bytes.extend_from_within(at..),
-                2 if at < bytes.len() => bytes[at] = *b"*$-09\r\n\"".get(dice.usize(..8)).expect("a byte"),
-                _ if at < bytes.len() => bytes[at] ^= 1 << dice.u8(..8),
-                _ => bytes.push(dice.u8(..)),
-            }
-        }
-    }
+    use kvorum_testkit::{corpus, fuzz_corpus};
 
     #[test]
     fn fuzz_targets_pass_on_mutated_corpus_files() {
-        let changes = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(CHANGES);
         for (target, _) in TARGETS {
-            for file in std::fs::read_dir(corpus(target)).expect("a corpus") {
-                let bytes = std::fs::read(file.expect("a name").path()).expect("a file");
-                run(target, &bytes);
-                for number in 0..changes {
-                    let mut changed = bytes.clone();
-                    change(&mut changed, &mut fastrand::Rng::with_seed(number));
-                    run(target, &changed);
-                }
-            }
+            fuzz_corpus(target, b"*$-09\r\n\"", |bytes| run(target, bytes));
         }
     }
 

@@ -6,20 +6,13 @@ use crate::error::{Error, Result};
 use crate::fs::sim::{Dice, Fault, Operation, SimFs};
 use crate::options::WalRetention;
 use crate::types::{Durability, Sequence};
+use kvorum_testkit::seeds;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 const LIVES: usize = 6;
-
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text: String| text.parse::<u64>().ok());
-    match number("SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(default),
-    }
-}
 
 struct PushedRecord {
     first: Sequence,

@@ -3,12 +3,12 @@
 //! background work, and lookups and scans are compared after each step. `SEED=n` replays one seed, `SEEDS=n`
 //! runs more.
 
-use crate::crash::seeds;
 use crate::settings::{PURGE, server_settings};
 use kvorum_engine::fs::sim::{Dice, SimFs};
 use kvorum_engine::{
     Attributes, Batch, Direction, Durability, Error, Found, Parts, PurgeKeys, Store, Tree, TreeSettings, View,
 };
+use kvorum_testkit::seeds;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

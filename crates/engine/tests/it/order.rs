@@ -6,6 +6,7 @@ use kvorum_engine::{
     Attributes, Batch, Direction, Durability, Parts, PurgeKeys, Settings, Store, SystemClock, Tree,
     TreeSettings, View, check,
 };
+use kvorum_testkit::copy_directory;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -107,19 +108,6 @@ fn a_table_flushed_after_a_power_failure_is_newer_than_ingested_ones() {
     flush(&store, |batch| batch.retract(&copy, b"key", 1));
     assert_eq!(read(&copy, b"key"), None);
     assert_eq!(read(&tree(&open(&fs.after_kill()), "copy"), b"key"), None, "after a restart");
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        let target = to.join(path.file_name().expect("a name"));
-        if path.is_dir() {
-            copy_directory(&path, &target);
-        } else {
-            std::fs::copy(&path, target).expect("a copy");
-        }
-    }
 }
 
 /// The fixture is a checkpoint that release 0.2.0 wrote after the steps of [`ingest_and_purge`], once for each

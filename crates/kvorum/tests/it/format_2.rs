@@ -7,7 +7,8 @@
 
 use crate::backup::{restore, succeeded};
 use crate::process::{Node, Reply, run};
-use crate::released::{call_with_retry, copy};
+use crate::released::call_with_retry;
+use kvorum_testkit::copy_directory;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
@@ -24,7 +25,7 @@ fn unpack(name: &str, data: &Path) {
 
 /// Copies a store, restores the zeros at the end of its log files, and checks it.
 pub(crate) fn unpack_from(fixture: &Path, data: &Path) {
-    copy(fixture, data);
+    copy_directory(fixture, data);
     for entry in std::fs::read_dir(data.join("wal")).expect("a log") {
         let path = entry.expect("an entry").path();
         if path.extension().is_some_and(|extension| extension == "wal") {

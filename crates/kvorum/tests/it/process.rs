@@ -242,11 +242,7 @@ impl<S: Read + Write> Client<S> {
 
 /// Encodes a command in RESP.
 pub(crate) fn encode(words: &[&str]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
-    }
-    bytes
+    kvorum_testkit::encode_command(words)
 }
 
 /// An HTTP response.

@@ -8,6 +8,7 @@
 
 use crate::backup::{restore, succeeded};
 use crate::process::{Client, Node, Reply};
+use kvorum_testkit::copy_directory;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -17,19 +18,6 @@ const NODES: [&str; 3] = ["127.91.7.1", "127.91.7.2", "127.91.7.3"];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released").join(name)
-}
-
-pub(crate) fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a folder");
-    for entry in std::fs::read_dir(from).expect("a folder") {
-        let path = entry.expect("an entry").path();
-        let target = to.join(path.file_name().expect("a name"));
-        if path.is_dir() {
-            copy(&path, &target);
-        } else {
-            std::fs::copy(&path, target).expect("a copy");
-        }
-    }
 }
 
 /// Returns the value that is large enough to be stored separately from its key.
@@ -79,7 +67,7 @@ fn assert_writes_work(client: &mut Client) {
 #[test]
 fn the_directory_of_a_standalone_node_opens() {
     let dir = TempDir::new().expect("a folder");
-    copy(&fixture("node"), dir.path());
+    copy_directory(&fixture("node"), dir.path());
     let node = Node::start(dir.path(), &["--memory", "16MiB"]);
     has_all(&mut node.connect(), "node.tsv");
     assert_writes_work(&mut node.connect());
@@ -104,7 +92,7 @@ fn the_directories_of_a_cluster_open() {
     let peers = [1, 2, 3].map(|number| format!("n{number}={}:7379", NODES[number - 1])).join(",");
     let start = |number: usize| {
         let (name, data) = (format!("n{number}"), dir.path().join(number.to_string()));
-        copy(&fixture(&name), &data);
+        copy_directory(&fixture(&name), &data);
         Node::start(&data, &["--memory", "16MiB", "--name", &name, "--peers", &peers])
     };
     let nodes: Vec<Node> = std::thread::scope(|scope| {

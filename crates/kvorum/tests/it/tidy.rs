@@ -61,6 +61,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("kvorum-transport", &["kvorum-sync"]),
     ("kvorum-catalog", &["kvorum-sync", "kvorum-engine", "kvorum-model"]),
+    ("kvorum-testkit", &[]),
     ("kvorum-load", &[]),
     ("kvorum-sim", &["kvorum-sync"]),
     ("kvorum-trial", &["kvorum-world", "kvorum-guest"]),

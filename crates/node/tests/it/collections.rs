@@ -1,10 +1,11 @@
 //! Expanded collections: each element has an entry of its own.
 
-use crate::support::{self, Client, Words, World, copy};
+use crate::support::{self, Client, Words, World};
 use crate::world::{self, run};
 use kvorum_engine::{Clock, SystemClock};
 use kvorum_model::{PackedLimits, Reply};
 use kvorum_node::{Durability, Node, RankSettings, TransactionOutcome, Watched};
+use kvorum_testkit::copy_directory;
 
 fn limits(elements_max: usize) -> Option<PackedLimits> {
     Some(PackedLimits { bytes_max: 1024, elements_max })
@@ -305,7 +306,7 @@ fn a_list_is_consistent_after_a_kill() {
         left += 4;
         if round % 10 == 9 {
             let dir = tempfile::TempDir::new().unwrap();
-            copy(&world.settings.data_dir, &dir.path().join("data"));
+            copy_directory(&world.settings.data_dir, &dir.path().join("data"));
             let mut settings = world.settings.clone();
             settings.data_dir = dir.path().join("data");
             let after = support::open(&settings, &world.clock);
@@ -339,7 +340,7 @@ fn a_sparse_list_is_consistent_after_a_kill() {
         assert_eq!(replies, format!("1 {} {round} {}", 1_000 - round, 999 - round));
         if round % 10 == 9 {
             let dir = tempfile::TempDir::new().unwrap();
-            copy(&world.settings.data_dir, &dir.path().join("data"));
+            copy_directory(&world.settings.data_dir, &dir.path().join("data"));
             let mut settings = world.settings.clone();
             settings.data_dir = dir.path().join("data");
             let after = support::open(&settings, &world.clock);

@@ -5,8 +5,9 @@
 //! it fixture -- --ignored`.
 
 use crate::available::{ANY, wait};
-use crate::support::{Client, NOW, World, copy, open};
+use crate::support::{Client, NOW, World, open};
 use kvorum_node::NodeSettings;
+use kvorum_testkit::copy_directory;
 use std::path::{Path, PathBuf};
 
 fn fixture_dir() -> PathBuf {
@@ -52,7 +53,7 @@ fn regenerate_the_fixture() {
 #[test]
 fn a_data_directory_of_the_first_release_opens() {
     let world = World::new();
-    copy(&fixture_dir(), &world.settings.data_dir);
+    copy_directory(&fixture_dir(), &world.settings.data_dir);
     world.clock.add(1001);
     let node = world.open();
     assert_eq!(node.stats().epoch, 2);
@@ -81,7 +82,7 @@ fn a_data_directory_of_the_first_release_opens() {
 fn a_future_time_stored_by_the_first_release_is_corrected_at_startup() {
     const DAY: u64 = 86_400_000;
     let world = World::new();
-    copy(&fixture_dir(), &world.settings.data_dir);
+    copy_directory(&fixture_dir(), &world.settings.data_dir);
     // Set the clock back, so that the stored time is 30 days ahead.
     world.clock.set(NOW - 30 * DAY);
     let node = world.open();

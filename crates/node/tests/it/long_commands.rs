@@ -270,7 +270,7 @@ fn a_crash_before_the_end_leaves_the_old_value_and_the_sweep_removes_the_pieces(
     client.run("SET later 1");
     let mut crashed = world.settings.clone();
     crashed.data_dir = crashed.data_dir.with_file_name("crashed");
-    support::copy(&world.settings.data_dir, &crashed.data_dir);
+    kvorum_testkit::copy_directory(&world.settings.data_dir, &crashed.data_dir);
     let node = support::open(&crashed, &world.clock);
     assert_eq!((node.sweep_orphans().unwrap(), node.sweep_orphans().unwrap()), (1, 0));
     assert_eq!(Client::new(&node).text("ZCOUNT target -inf +inf; ZCOUNT source -inf +inf"), "200 3000");

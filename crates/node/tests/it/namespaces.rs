@@ -102,7 +102,7 @@ fn a_drop_interrupted_by_a_crash_is_completed_at_startup() {
     let with = trees(&node);
     // Simulate a crash after the namespace was recorded as dropped, but before its trees were removed.
     let copied = world.settings.data_dir.with_extension("copy");
-    crate::support::copy(&world.settings.data_dir, &copied);
+    kvorum_testkit::copy_directory(&world.settings.data_dir, &copied);
     wait(node.namespaces().drop("users")).unwrap();
     assert_eq!(trees(&node), with - 16);
     drop(node);

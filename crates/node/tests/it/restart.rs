@@ -1,8 +1,9 @@
 //! Restarts preserve data and never reuse op ids or versions.
 
 use crate::available::{ANY, wait};
-use crate::support::{Client, NOW, World, copy, open};
+use crate::support::{Client, NOW, World, open};
 use kvorum_node::{Durability, NodeSettings};
+use kvorum_testkit::copy_directory;
 use std::collections::HashSet;
 
 #[test]
@@ -56,7 +57,7 @@ fn a_copy_of_a_running_nodes_directory_holds_every_acknowledged_write() {
         client.run(&format!("SET k{i} {i}; INCR n"));
     }
     let elsewhere = world.settings.data_dir.with_file_name("copy");
-    copy(&world.settings.data_dir, &elsewhere);
+    copy_directory(&world.settings.data_dir, &elsewhere);
     let mut settings = NodeSettings::new(&elsewhere);
     settings.memory_bytes = world.settings.memory_bytes;
     let mut copied = Client::new(&open(&settings, &world.clock));

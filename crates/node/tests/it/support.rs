@@ -7,7 +7,6 @@ use kvorum_node::{
     Commit, Durability, NamespaceId, Node, NodeParts, NodeSettings, Request, Result, Session, Step,
     TransactionOutcome, Watched,
 };
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -71,20 +70,6 @@ pub(crate) fn open(settings: &NodeSettings, clock: &Arc<TestClock>) -> Node {
 pub(crate) fn try_open(settings: &NodeSettings, clock: &Arc<TestClock>, fs: Arc<dyn Fs>) -> Result<Node> {
     let storage = Parts::new(fs, Arc::clone(clock) as Arc<dyn Clock>);
     Node::open_with(settings.clone(), NodeParts { storage, seed: 7, background_threads: false })
-}
-
-/// Copies a data directory in the state in which a process crash would leave it.
-pub(crate) fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
 }
 
 /// A connection.

@@ -1,20 +1,11 @@
 use super::*;
 use crate::fuzz::{OPEN, Words, feed};
+use kvorum_testkit::encode_command as encode;
 use proptest::prelude::*;
 
 fn whole(input: &[u8]) -> (Vec<Words>, Option<String>) {
     let (commands, error) = feed([input], OPEN);
     (commands, error.map(|error| error.to_string()))
-}
-
-fn encode(words: &[Vec<u8>]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
-    out
 }
 
 fn error_of(input: &[u8]) -> String {

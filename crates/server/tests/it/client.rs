@@ -221,11 +221,5 @@ impl Client {
 
 /// A command in the protocol.
 pub(crate) fn encode(words: &[&[u8]]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
-    out
+    kvorum_testkit::encode_command(words)
 }

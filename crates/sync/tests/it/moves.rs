@@ -1,12 +1,13 @@
 //! Membership changes under random faults. There are five stores, and the control plane's register determines
 //! which of them are members.
 
+use kvorum_testkit::seeds;
 use std::collections::BTreeSet;
 
 use kvorum_sync::{Config, Effect, Input, Members, OpId, Register, RoleName, StoreId};
 
 use crate::group::{Group, config, epoch, store};
-use crate::random::{Dice, propose, seeds, shuffle_network};
+use crate::random::{Dice, propose, shuffle_network};
 
 const STORES: u64 = 5;
 

@@ -5,6 +5,7 @@
 //! test is the first to fail.
 
 use kvorum_sync::{Alarm, Config, Effect, Input, OpId, Outcome, Rule, ShortList, Token};
+use kvorum_testkit::seeds;
 
 use crate::group::{Group, config, without};
 
@@ -153,14 +154,6 @@ fn judge(group: &Group) -> Result<(), String> {
         return Err(format!("the trees differ: {trees:?}"));
     }
     Ok(())
-}
-
-pub(crate) fn seeds(default: u64) -> Vec<u64> {
-    let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    match number("SEED") {
-        Some(seed) => vec![seed],
-        None => (0..number("SEEDS").unwrap_or(default)).collect(),
-    }
 }
 
 /// Regression for two bugs. A replica that joined an epoch late assumed that its own items below the leader's

@@ -15,7 +15,7 @@ mod slow;
 mod world;
 
 use kvorum_engine::fs::sim::Dice;
-use std::ops::Range;
+use kvorum_testkit::seeds;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::World;
 
@@ -23,15 +23,6 @@ use world::World;
 const SEEDS: u64 = 100;
 /// The number of runs per seed. The last has no faults.
 const LIVES: usize = 5;
-
-/// Returns the seeds to run, according to the environment.
-pub(crate) fn seeds(default: u64) -> Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|text: String| text.parse::<u64>().ok());
-    match number("SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(default),
-    }
-}
 
 /// Performs all runs of a seed. Panics if a guarantee is violated.
 pub(crate) fn run(seed: u64) {

@@ -12,6 +12,7 @@ use kvorum_execute::base::codec::DecodeError;
 use kvorum_execute::evaluate::leader::{Evaluated, Item};
 use kvorum_model::Reply;
 use kvorum_sync::Epoch;
+use kvorum_testkit::seeds;
 use std::collections::BTreeMap;
 
 const COMMANDS: usize = 24;
@@ -227,19 +228,15 @@ fn is_correct(seed: u64, bug: Option<Bug>) -> bool {
     world.executed.iter().copied().eq((0..COMMANDS).filter(|command| world.commands[*command].1))
 }
 
-fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("SEEDS").map_or(1_000, |seeds| seeds.parse().unwrap())
-}
-
 #[test]
 fn each_write_runs_exactly_once_and_in_order() {
-    assert_eq!(seeds().find(|seed| !is_correct(*seed, None)), None);
+    assert_eq!(seeds(1_000).find(|seed| !is_correct(*seed, None)), None);
 }
 
 #[test]
 fn each_rule_is_needed() {
     use Bug::{AnyShardIsAsked, ClosedCallsRun, EarlierEpochsClose, LaterEpochsRun, PendingItemsAreIgnored};
     for bug in [ClosedCallsRun, LaterEpochsRun, EarlierEpochsClose, PendingItemsAreIgnored, AnyShardIsAsked] {
-        assert!(seeds().any(|seed| !is_correct(seed, Some(bug))), "{bug:?} goes unnoticed");
+        assert!(seeds(1_000).any(|seed| !is_correct(seed, Some(bug))), "{bug:?} goes unnoticed");
     }
 }

@@ -5,14 +5,6 @@ use crate::TransactionOutcome;
 use kvorum_execute::session::Watched;
 use kvorum_model::Reply;
 
-fn requests<'w>(commands: &'w [Vec<&'w [u8]>]) -> Vec<Request<'w>> {
-    let one = |words: &'w Vec<&'w [u8]>| {
-        let args = Args::new(words);
-        Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-    };
-    commands.iter().map(one).collect()
-}
-
 /// Regression: the halted leader's "outcome unknown" error was passed to the client, although the next leader
 /// had a record of the request.
 #[test]
@@ -25,7 +17,7 @@ fn the_next_leader_resolves_a_request_after_the_leaders_log_fails() {
             world.wait_for_leaders().await;
             let faulty = world.leader(b"counter").unwrap();
             let commands = [vec![&b"INCR"[..], b"counter"]];
-            let (requests, mut session) = (requests(&commands), Session::new());
+            let (requests, mut session) = (super::requests(NamespaceId::ZERO, &commands), Session::new());
             let node = world.node((faulty + 1) % 3);
             let first = within("the first one", node, node.serve(&mut session, &requests)).await;
             assert_eq!(first, [Reply::Integer(1)]);
@@ -57,7 +49,7 @@ fn a_call_is_not_repeated_after_a_flush_has_dropped_records() {
         let serve = async |id: Option<String>, words: Vec<&[u8]>| {
             let mut session = Session::new();
             session.request_id = id.map(Into::into);
-            let replies = node.serve(&mut session, &requests(&[words])).await;
+            let replies = node.serve(&mut session, &super::requests(NamespaceId::ZERO, &[words])).await;
             assert!(!replies[0].is_error(), "{replies:?}");
         };
         let value = vec![b'v'; 300_000];

@@ -2,6 +2,7 @@
 
 use super::*;
 use kvorum_model::Reply;
+use kvorum_testkit::seeds;
 
 /// Writes a key as a connection does, until it is acknowledged.
 pub(super) async fn set(node: &Node, key: &[u8], value: &[u8]) {
@@ -19,14 +20,6 @@ async fn version(node: &Node, key: &[u8]) -> u64 {
         if let Reply::Bulk(version) = serve(node, &[b"SETV", key, b"again"]).await {
             return std::str::from_utf8(&version).unwrap().parse().unwrap();
         }
-    }
-}
-
-fn seeds(default: u64) -> std::ops::Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse().ok());
-    match number("SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(default),
     }
 }
 
