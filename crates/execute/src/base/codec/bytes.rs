@@ -18,6 +18,7 @@ impl Reader {
         Reader(bytes)
     }
 
+    #[inline]
     pub fn byte(&mut self) -> Result<u8> {
         self.0.try_get_u8().map_err(|_| DecodeError("one more byte"))
     }
@@ -34,6 +35,7 @@ impl Reader {
         self.0.try_get_u16_le().map_err(|_| DecodeError("two more bytes"))
     }
 
+    #[inline]
     pub fn word(&mut self) -> Result<u32> {
         self.0.try_get_u32_le().map_err(|_| DecodeError("four more bytes"))
     }
@@ -43,6 +45,7 @@ impl Reader {
     }
 
     /// Reads a count of elements that take at least `least` bytes each.
+    #[inline]
     pub fn count(&mut self, least: usize) -> Result<usize> {
         let count = self.word()? as usize;
         if count.saturating_mul(least) > self.0.len() {
@@ -57,6 +60,7 @@ impl Reader {
     }
 
     /// Skips `length` bytes.
+    #[inline]
     pub fn skip(&mut self, length: usize) -> Result<()> {
         if length > self.0.len() {
             return Err(DecodeError("the declared number of bytes"));
@@ -87,10 +91,12 @@ impl Reader {
 }
 
 /// Appends a count of elements. Senders keep their messages far below the limit of 32 bits.
+#[inline]
 pub fn put_count(count: usize, to: &mut BytesMut) {
     to.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
 }
 
+#[inline]
 pub fn put_bytes(bytes: &[u8], to: &mut BytesMut) {
     put_count(bytes.len(), to);
     to.put_slice(bytes);

@@ -1,11 +1,13 @@
 //! Encodes messages and records that are plain sequences of fields.
 
 use super::bytes::{DecodeError, Reader, Result, put_bytes, put_count, put_maybe};
+use super::reply;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, Scope};
 use kvorum_history::Stamp;
-use kvorum_sync::{Epoch, OpId};
+use kvorum_model::Reply;
+use kvorum_sync::{Epoch, Holders, OpId, StoreId};
 
 /// A value with a binary encoding of at least one byte.
 pub trait Field: Sized {
@@ -35,20 +37,24 @@ macro_rules! fields {
             }
         }
     };
-    (enum $name:ty { $($tag:literal => $variant:ident { $($field:ident),* },)* }) => {
+    (enum $name:ty { $($tag:literal => $variant:ident $({ $($field:ident),* })? $(($value:ident))?,)* }) => {
         impl Field for $name {
             fn put(&self, to: &mut BytesMut) {
                 match self {
-                    $(Self::$variant { $($field),* } => {
+                    $(Self::$variant $({ $($field),* })? $(($value))? => {
                         <u8 as Field>::put(&$tag, to);
-                        $(Field::put($field, to);)*
+                        $($(Field::put($field, to);)*)?
+                        $(Field::put($value, to);)?
                     })*
                 }
             }
 
             fn get(from: &mut Reader) -> std::result::Result<Self, DecodeError> {
                 match from.byte()? {
-                    $($tag => Ok(Self::$variant { $($field: Field::get(from)?),* }),)*
+                    $($tag => {
+                        $(let $value = Field::get(from)?;)?
+                        Ok(Self::$variant $({ $($field: Field::get(from)?),* })? $(($value))?)
+                    })*
                     _ => Err(DecodeError(concat!("a kind of ", stringify!($name)))),
                 }
             }
@@ -60,11 +66,13 @@ pub use fields;
 macro_rules! primitive {
     ($name:ty, $put:expr, $get:expr) => {
         impl Field for $name {
+            #[inline]
             fn put(&self, to: &mut BytesMut) {
                 let put: fn(&Self, &mut BytesMut) = $put;
                 put(self, to);
             }
 
+            #[inline]
             fn get(from: &mut Reader) -> Result<Self> {
                 let get: fn(&mut Reader) -> Result<Self> = $get;
                 get(from)
@@ -83,6 +91,10 @@ primitive!(OpId, |op, to| to.put_u64_le(op.version()), |from| from.number().map(
 primitive!(Epoch, |epoch, to| to.put_u32_le(epoch.get()), |from| Epoch::new(from.word()?)
     .ok_or(DecodeError("an epoch")));
 primitive!(Stamp, |stamp, to| to.put_u64_le(stamp.0), |from| from.number().map(Stamp));
+primitive!(String, |text, to| put_bytes(text.as_bytes(), to), Reader::text);
+primitive!(StoreId, |store, to| to.put_u64_le(store.0), |from| from.number().map(StoreId));
+primitive!(Reply, reply::put, reply::get);
+primitive!(Holders, put_holders, |from| Ok(Holders { leader: from.flag()?, others: from.byte()?.into() }));
 fields!(struct ShardId { namespace, index });
 fields!(struct ShardRange { first, count });
 fields!(struct BatchId<ShardId> { home, grant });
@@ -94,6 +106,16 @@ impl<T: Field> Field for Option<T> {
 
     fn get(from: &mut Reader) -> Result<Self> {
         from.maybe(T::get)
+    }
+}
+
+impl<T: Field> Field for Box<T> {
+    fn put(&self, to: &mut BytesMut) {
+        T::put(self, to);
+    }
+
+    fn get(from: &mut Reader) -> Result<Self> {
+        T::get(from).map(Box::new)
     }
 }
 
@@ -131,4 +153,9 @@ impl Field for Scope {
     fn get(from: &mut Reader) -> Result<Self> {
         Ok(Option::<Vec<u64>>::get(from)?.map_or(Scope::All, Scope::from_iter))
     }
+}
+
+/// Encodes `holders`. The count saturates at 255, which no group's replicas reach.
+fn put_holders(holders: &Holders, to: &mut BytesMut) {
+    to.put_slice(&[u8::from(holders.leader), u8::try_from(holders.others).unwrap_or(u8::MAX)]);
 }

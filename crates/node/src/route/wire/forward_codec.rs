@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_execute::base::codec::Field;
 use kvorum_execute::base::codec::{
-    DecodeError, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes,
+    DecodeError, Reader, Result, fields, put_bytes, put_count, put_maybe, reply, reply_bytes,
 };
 use kvorum_execute::evaluate::keyspace::folders::FolderQuery;
 use kvorum_execute::history::messages::{HistoryReply, HistoryRequest};
@@ -269,8 +269,8 @@ impl<B: AsRef<[u8]>> Work<B> {
                 put_field(RECORDS_OF_SHARDS, shards, to);
                 put_bytes(id.as_ref(), to);
             }
-            Work::Commit(request) => put_field(COMMIT, &**request, to),
-            Work::History(request) => put_field(HISTORY, &**request, to),
+            Work::Commit(request) => put_field(COMMIT, request, to),
+            Work::History(request) => put_field(HISTORY, request, to),
             Work::CloseCall(call) => put_field(CLOSE_CALL, call, to),
             Work::RandomKey => to.put_u8(RANDOM_KEY),
             Work::Scan(words) => {
@@ -278,11 +278,7 @@ impl<B: AsRef<[u8]>> Work<B> {
                 put_words(words, to);
             }
             Work::ResolveCursor(cursor) => put_field(BEHIND, cursor, to),
-            Work::Held { op, wanted } => {
-                to.put_u8(HELD);
-                to.put_u64_le(*op);
-                put_holders(*wanted, to);
-            }
+            Work::Held { op, wanted } => put_field(HELD, &(*op, *wanted), to),
         }
     }
 }
@@ -300,15 +296,6 @@ fn put_folder_query(query: &FolderQuery, to: &mut BytesMut) {
 fn put_field(kind: u8, field: &impl Field, to: &mut BytesMut) {
     to.put_u8(kind);
     field.put(to);
-}
-
-/// Encodes `holders`. The count saturates at 255, which no group's replicas reach.
-fn put_holders(holders: Holders, to: &mut BytesMut) {
-    to.put_slice(&[u8::from(holders.leader), u8::try_from(holders.others).unwrap_or(u8::MAX)]);
-}
-
-fn get_holders(from: &mut Reader) -> Result<Holders> {
-    Ok(Holders { leader: from.flag()?, others: from.byte()?.into() })
 }
 
 fn put_words<B: AsRef<[u8]>>(words: &[B], to: &mut BytesMut) {
@@ -376,11 +363,9 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
     Ok(match from.byte()? {
         COMMANDS => Work::Commands(get_commands(from, Reader::bytes)?),
         TRANSACTION => {
-            let count = from.count(12)?;
-            let watched = (0..count).map(|_| Ok((from.bytes()?, from.number()?))).collect::<Result<_>>()?;
-            Work::Transaction { watched, commands: get_commands(from, Reader::bytes)? }
+            Work::Transaction { watched: Field::get(from)?, commands: get_commands(from, Reader::bytes)? }
         }
-        VERSIONS => Work::Versions(get_words(from)?),
+        VERSIONS => Work::Versions(Field::get(from)?),
         CLEAR => Work::Clear,
         kind @ (PAGE | PAGE_OF_SHARDS) => Work::Page {
             shards: if kind == PAGE {
@@ -398,27 +383,22 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
             let (prefix, delimiter, from_key) = (from.bytes()?, from.bytes()?, from.bytes()?);
             Work::Folders(FolderQuery { prefix, delimiter, from: from_key, entries_max: from.word()? })
         }
-        LONG_READ => Work::LongRead(get_words(from)?),
+        LONG_READ => Work::LongRead(Field::get(from)?),
         NEXT_PAGE => Work::NextPage(from.number()?),
         COUNT => Work::Count,
         CLEAR_SHARDS => Work::ClearShards(from.short()?),
         COUNT_SHARDS => Work::CountShards(from.short()?),
         KEYS_OF_SHARDS => Work::KeysOfShards(from.short()?, from.bytes()?),
         RECORDS_OF_SHARDS => Work::RecordsOfShards(from.short()?, from.bytes()?),
-        COMMIT => Work::Commit(Box::new(Field::get(from)?)),
-        HISTORY => Work::History(Box::new(Field::get(from)?)),
+        COMMIT => Work::Commit(Field::get(from)?),
+        HISTORY => Work::History(Field::get(from)?),
         CLOSE_CALL => Work::CloseCall(Field::get(from)?),
         RANDOM_KEY => Work::RandomKey,
-        SCAN => Work::Scan(get_words(from)?),
+        SCAN => Work::Scan(Field::get(from)?),
         BEHIND => Work::ResolveCursor(from.number()?),
-        HELD => Work::Held { op: from.number()?, wanted: get_holders(from)? },
+        HELD => Work::Held { op: from.number()?, wanted: Field::get(from)? },
         _ => return Err(DecodeError("a kind of work")),
     })
-}
-
-fn get_words(from: &mut Reader) -> Result<Vec<Bytes>> {
-    let count = from.count(4)?;
-    (0..count).map(|_| from.bytes()).collect()
 }
 
 fn get_commands<W>(from: &mut Reader, word: impl Fn(&mut Reader) -> Result<W>) -> Result<Vec<Vec<W>>> {
@@ -429,24 +409,28 @@ fn get_commands<W>(from: &mut Reader, word: impl Fn(&mut Reader) -> Result<W>) -
     (0..count).map(|_| (0..from.count(4)?).map(|_| word(from)).collect()).collect()
 }
 
-const OUTCOMES: u8 = 1;
-const CHANGED: u8 = 2;
-const VERSIONS_ARE: u8 = 3;
-const PAGE_IS: u8 = 4;
-const COUNT_IS: u8 = 5;
-const NOT_HERE: u8 = 6;
-const REFUSED: u8 = 7;
-const HELD_IS: u8 = 8;
-const COMMIT_REPLY: u8 = 9;
-const HISTORY_REPLY: u8 = 10;
-const LATER_EPOCH: u8 = 11;
-const RECORDED: u8 = 12;
+fields!(enum ForwardReply {
+    1 => CommandOutcome { last, all },
+    2 => Changed,
+    3 => Versions(versions),
+    4 => Page { next, keys },
+    5 => Count(count),
+    6 => NotHere(leader),
+    7 => Refused(text),
+    8 => Held(holders),
+    9 => Commit(reply),
+    10 => History(reply),
+    11 => LaterEpoch(epoch),
+    12 => Recorded { last, all },
+});
 
-const OUTCOME_REPLY: u8 = 0;
-const OUTCOME_AGAIN: u8 = 1;
-const OUTCOME_UNKNOWN: u8 = 2;
-const OUTCOME_NEEDS_TIME: u8 = 3;
-const OUTCOME_OTHER_GROUPS: u8 = 4;
+fields!(enum CommandOutcome {
+    0 => Reply(reply),
+    1 => Again,
+    2 => Unknown,
+    3 => NeedsTime,
+    4 => OtherGroups,
+});
 
 impl ForwardReply {
     /// The outcome of one command, or of a transaction, and the highest op id that it wrote.
@@ -469,104 +453,11 @@ impl ForwardReply {
         };
         size_of::<u8>() + size_of::<u64>() + size_of::<u32>() + all.iter().map(bytes_of).sum::<usize>()
     }
-
-    pub(crate) fn put(&self, to: &mut BytesMut) {
-        match self {
-            ForwardReply::CommandOutcome { last, all } => {
-                put_field(OUTCOMES, last, to);
-                all.put(to);
-            }
-            ForwardReply::Recorded { last, all } => {
-                put_field(RECORDED, last, to);
-                all.put(to);
-            }
-            ForwardReply::LaterEpoch(epoch) => put_field(LATER_EPOCH, epoch, to),
-            ForwardReply::Commit(reply) => put_field(COMMIT_REPLY, &**reply, to),
-            ForwardReply::History(reply) => put_field(HISTORY_REPLY, &**reply, to),
-            ForwardReply::Changed => to.put_u8(CHANGED),
-            ForwardReply::Versions(versions) => {
-                to.put_u8(VERSIONS_ARE);
-                put_count(versions.len(), to);
-                versions.iter().for_each(|version| to.put_u64_le(*version));
-            }
-            ForwardReply::Page { next, keys } => {
-                to.put_u8(PAGE_IS);
-                put_maybe(next.as_ref(), to, |next, to| put_bytes(next, to));
-                put_words(keys, to);
-            }
-            ForwardReply::Count(count) => {
-                to.put_u8(COUNT_IS);
-                to.put_u64_le(*count);
-            }
-            ForwardReply::Held(holders) => {
-                to.put_u8(HELD_IS);
-                put_holders(*holders, to);
-            }
-            ForwardReply::NotHere(leader) => {
-                to.put_u8(NOT_HERE);
-                put_maybe(*leader, to, |leader, to| to.put_u64_le(leader.0));
-            }
-            ForwardReply::Refused(text) => {
-                to.put_u8(REFUSED);
-                put_bytes(text.as_bytes(), to);
-            }
-        }
-    }
-
-    pub(crate) fn get(from: &mut Reader) -> Result<ForwardReply> {
-        Ok(match from.byte()? {
-            OUTCOMES => ForwardReply::CommandOutcome { last: from.number()?, all: Field::get(from)? },
-            RECORDED => ForwardReply::Recorded { last: from.number()?, all: Field::get(from)? },
-            LATER_EPOCH => ForwardReply::LaterEpoch(Field::get(from)?),
-            COMMIT_REPLY => ForwardReply::Commit(Box::new(Field::get(from)?)),
-            HISTORY_REPLY => ForwardReply::History(Box::new(Field::get(from)?)),
-            CHANGED => ForwardReply::Changed,
-            VERSIONS_ARE => {
-                let count = from.count(8)?;
-                ForwardReply::Versions((0..count).map(|_| from.number()).collect::<Result<_>>()?)
-            }
-            PAGE_IS => ForwardReply::Page { next: from.maybe(Reader::bytes)?, keys: get_words(from)? },
-            COUNT_IS => ForwardReply::Count(from.number()?),
-            HELD_IS => ForwardReply::Held(get_holders(from)?),
-            NOT_HERE => ForwardReply::NotHere(from.maybe(|from| from.number().map(StoreId))?),
-            REFUSED => ForwardReply::Refused(from.text()?),
-            _ => return Err(DecodeError("a kind of answer")),
-        })
-    }
-}
-
-impl Field for CommandOutcome {
-    fn put(&self, to: &mut BytesMut) {
-        match self {
-            CommandOutcome::Reply(reply) => {
-                to.put_u8(OUTCOME_REPLY);
-                reply::put(reply, to);
-            }
-            CommandOutcome::Again => to.put_u8(OUTCOME_AGAIN),
-            CommandOutcome::Unknown => to.put_u8(OUTCOME_UNKNOWN),
-            CommandOutcome::OtherGroups => to.put_u8(OUTCOME_OTHER_GROUPS),
-            CommandOutcome::NeedsTime => to.put_u8(OUTCOME_NEEDS_TIME),
-        }
-    }
-
-    fn get(from: &mut Reader) -> Result<CommandOutcome> {
-        Ok(match from.byte()? {
-            OUTCOME_REPLY => CommandOutcome::Reply(reply::get(from)?),
-            OUTCOME_AGAIN => CommandOutcome::Again,
-            OUTCOME_UNKNOWN => CommandOutcome::Unknown,
-            OUTCOME_OTHER_GROUPS => CommandOutcome::OtherGroups,
-            OUTCOME_NEEDS_TIME => CommandOutcome::NeedsTime,
-            _ => return Err(DecodeError("a command outcome")),
-        })
-    }
 }
 
 /// Decodes a reply from another node.
 pub(crate) fn decode_reply(body: Bytes) -> Result<ForwardReply> {
-    let mut from = Reader::new(body);
-    let answer = ForwardReply::get(&mut from)?;
-    from.end()?;
-    Ok(answer)
+    ForwardReply::decode(body)
 }
 
 #[cfg(test)]

@@ -292,7 +292,8 @@ fn counts_are_checked_before_memory_is_allocated() {
         decode_request(Bytes::copy_from_slice(&huge)),
         Err(DecodeError("a count that fits into the rest"))
     );
-    let mut nested = vec![OUTCOMES, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, OUTCOME_REPLY];
+    let mut nested = ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil)).encode().to_vec();
+    nested.pop();
     nested.extend([8, 1, 0, 0, 0].repeat(10_000));
     nested.push(1);
     assert_eq!(decode_reply(nested.into()), Err(DecodeError("replies nested at most 136 deep")));
