@@ -5,8 +5,9 @@ use super::interrupt;
 use super::tls::Tls;
 use kvorum_node::certificates::with_advice;
 use kvorum_transfer::reply::Reply;
+use kvorum_transfer::{Endpoint, Stream};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs as _};
+use std::net::TcpStream;
 use std::time::Duration;
 
 /// The connect timeout.
@@ -30,11 +31,6 @@ pub(crate) struct Target {
     /// Whether `MOVED` and `ASK` errors are followed to another server.
     pub(crate) follows_redirects: bool,
 }
-
-/// A plain or encrypted stream.
-trait Stream: Read + Write {}
-
-impl<S: Read + Write> Stream for S {}
 
 pub(crate) struct Connection {
     stream: BufReader<Box<dyn Stream>>,
@@ -70,20 +66,7 @@ impl Connection {
         let address = &target.address;
         let failed =
             |error: &dyn std::fmt::Display| format!("could not connect to {address}: {}", with_advice(error));
-        let resolved = address.to_socket_addrs().map_err(|error| failed(&error))?;
-        let mut refused = "the name has no address".to_owned();
-        let mut connected = None;
-        for one in resolved {
-            match TcpStream::connect_timeout(&one, within.unwrap_or(CONNECT_TIMEOUT)) {
-                Ok(stream) => {
-                    connected = Some(stream);
-                    break;
-                }
-                Err(error) => refused = error.to_string(),
-            }
-        }
-        let socket = connected.ok_or_else(|| failed(&refused))?;
-        let mut connection = Connection::over(socket, target, within).map_err(|error| failed(&error))?;
+        let mut connection = Connection::connect(target, within).map_err(|error| failed(&error))?;
         for words in target.greeting() {
             let reply = connection.call(&words).map_err(|error| failed(&error))?;
             if let Reply::Error(error) = reply {
@@ -95,13 +78,10 @@ impl Connection {
         Ok(connection)
     }
 
-    fn over(socket: TcpStream, target: &Target, within: Option<Duration>) -> io::Result<Connection> {
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(within.or(Some(CONNECT_TIMEOUT)))?;
-        let stream: Box<dyn Stream> = match &target.tls {
-            Some(tls) => Box::new(tls.connect(&target.address, socket.try_clone()?)?),
-            None => Box::new(socket.try_clone()?),
-        };
+    fn connect(target: &Target, within: Option<Duration>) -> io::Result<Connection> {
+        let endpoint =
+            Endpoint { tls: target.tls.clone().map(Tls::into_handshake), ..Endpoint::new(&target.address) };
+        let (socket, stream) = endpoint.connect(within.unwrap_or(CONNECT_TIMEOUT))?;
         socket.set_read_timeout(within)?;
         let is_interruptible = within.is_none() && interrupt::is_caught();
         Ok(Connection { stream: BufReader::new(stream), socket, is_interruptible })

@@ -1,5 +1,6 @@
 //! TLS connections of `kvorum cli`.
 
+use kvorum_transfer::Handshake;
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -21,8 +22,12 @@ impl PartialEq for Tls {
 }
 
 impl Tls {
+    pub(crate) fn into_handshake(self) -> Handshake {
+        Arc::new(move |address, socket| Ok(Box::new(self.connect(address, socket)?)))
+    }
+
     /// Performs the handshake on a socket that is connected to `address`.
-    pub(crate) fn connect(
+    fn connect(
         &self,
         address: &str,
         mut socket: TcpStream,

@@ -9,7 +9,6 @@ use kvorum_node::text_file::{decode, read_at_most};
 use kvorum_transfer::{Endpoint, Handshake};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 
@@ -55,5 +54,5 @@ fn read_password(path: &Path) -> Result<String, String> {
 
 fn handshake(settings: &Settings) -> Result<Handshake, String> {
     let tls = Tls { config: ClientCertificates::of(settings)?.config()?, server_name: None };
-    Ok(Arc::new(move |address, socket| Ok(Box::new(tls.connect(address, socket)?))))
+    Ok(tls.into_handshake())
 }

@@ -44,14 +44,15 @@ impl Endpoint {
         Endpoint { address: address.into(), user: None, password: None, tls: None }
     }
 
-    fn connect(&self) -> io::Result<(TcpStream, Box<dyn Stream>)> {
+    /// Opens a stream without logging in, and also returns the socket under it. `timeout` applies to each step.
+    pub fn connect(&self, timeout: Duration) -> io::Result<(TcpStream, Box<dyn Stream>)> {
         let mut socket = Err(io::Error::other("the name has no address"));
         for address in self.address.to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
         }
         let socket = socket?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        socket.set_read_timeout(Some(timeout))?;
         let stream = match &self.tls {
             Some(handshake) => handshake(&self.address, socket.try_clone()?)?,
             None => Box::new(socket.try_clone()?),
@@ -76,7 +77,7 @@ impl Connection {
     pub(crate) fn open(endpoint: &Endpoint) -> Result<Connection> {
         let address = endpoint.address.clone();
         let (socket, stream) = endpoint
-            .connect()
+            .connect(CONNECT_TIMEOUT)
             .map_err(|error| Error::Transient(format!("cannot connect to {address}: {error}")))?;
         let stream = BufReader::with_capacity(64 << 10, stream);
         let mut connection = Connection { stream, socket, address, namespace: "0".to_owned(), moment: None };
