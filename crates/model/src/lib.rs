@@ -37,6 +37,7 @@ mod reply;
 mod room;
 mod slot;
 mod spec;
+mod staged_view;
 mod string_view;
 mod table;
 mod view;
@@ -81,6 +82,7 @@ pub use spec::{
     AnswerFn, Available, CommandSpec, DataFn, KeyAccessFn, Keyspace, Run, SessionCommand, StringWrite,
     StringWriteFn,
 };
+pub use staged_view::StagedView;
 pub use string_view::StringView;
 pub use table::{find, lookup, place, resolve, resolve_forwarded, table};
 pub use view::{

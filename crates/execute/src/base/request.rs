@@ -1,7 +1,7 @@
 //! A command as passed to the node.
 
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::{Args, CommandSpec, Run};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Run};
 
 /// One command to be executed.
 #[derive(Clone, Copy)]
@@ -42,6 +42,12 @@ pub(crate) fn is_composite(requests: &[Request<'_>]) -> bool {
 }
 
 impl<'r> Request<'r> {
+    /// Looks up the command that `words` call.
+    pub fn resolve(namespace: NamespaceId, words: &'r [&'r [u8]]) -> Result<Request<'r>, ErrorReply> {
+        let args = Args::new(words);
+        Ok(Request { namespace, spec: kvorum_model::resolve(args)?, args })
+    }
+
     /// Returns the command without its namespace.
     #[inline]
     pub fn command(&self) -> (&'static CommandSpec, Args<'r>) {

@@ -3,14 +3,14 @@
 
 use super::long::call::{Call, LongHost};
 use super::seeds::seed_of;
-use super::staged_view::StagedView;
 use crate::base::limits::{check_size, check_totals, effects_bytes};
 use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
-    DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, Stop, View, commands_of_block,
+    DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, StagedView, Stop, View,
+    commands_of_block,
 };
 
 /// The state of the node that a data command depends on, apart from the data.

@@ -230,14 +230,10 @@ fn decode(record: &Bytes, fingerprint: u128) -> Option<Reply> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_model::{Args, resolve};
 
     #[test]
     fn a_record_matches_only_the_fingerprint_of_its_command() {
-        let of = |words: &[&[u8]]| {
-            let args = Args::new(words);
-            fingerprint(&[Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }])
-        };
+        let of = |words: &[&[u8]]| fingerprint(&[Request::resolve(NamespaceId::ZERO, words).unwrap()]);
         let incr = of(&[b"INCR", b"k"]);
         assert_eq!(incr, of(&[b"incr", b"k"]));
         assert_ne!(incr, of(&[b"INCR", b"K"]));

@@ -20,7 +20,6 @@ mod script;
 mod seeds;
 mod site;
 mod snapshot_view;
-mod staged_view;
 pub mod standalone;
 mod transaction;
 mod transaction_steps;

@@ -18,7 +18,6 @@ mod field_expiry;
 mod limits;
 mod lists;
 mod long_strings;
-mod overlay;
 mod page;
 mod random;
 mod sorted_sets;

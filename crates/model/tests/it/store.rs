@@ -1,11 +1,10 @@
 //! An in-memory namespace that runs commands as a shard does.
 
 use crate::elements::Elements;
-use crate::overlay::Overlay;
 use kvorum_model::{
     Args, DataFn, Effect, Effects, ElementKey, ElementRange, Hints, Label, LongReply, LongReplyFn, Meta,
-    PackedLimits, Record, Reply, Run, ScriptCall, Stop, StringWrite, TAG_STRING, Value, View, ViewSettings,
-    Visit, WRITE_OVERHEAD_BYTES, WriteLimits, evaluate, no_scripts, resolve, slot,
+    PackedLimits, Record, Reply, Run, ScriptCall, StagedView, Stop, StringWrite, TAG_STRING, Value, View,
+    ViewSettings, Visit, WRITE_OVERHEAD_BYTES, WriteLimits, evaluate, no_scripts, resolve, slot,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,17 +162,17 @@ impl Store {
     /// Runs commands as one transaction: each sees the ones before it, and only a key's last effect is stored.
     pub(crate) fn transaction(&mut self, commands: &[Vec<&[u8]>]) -> (Vec<Reply>, Vec<String>) {
         let (mut replies, mut all, mut incarnations) = (Vec::new(), Effects::new(), 0);
-        {
-            let mut overlay = Overlay::new(self);
-            for words in commands {
-                let (reply, mut effects) = self.checked(words, &overlay);
-                let before = incarnations;
-                incarnations += effects.requested_incarnations();
-                effects.settle_incarnations(before, |key| self.next_version(key));
-                overlay.apply(&effects);
-                all.extend(effects);
-                replies.push(reply);
-            }
+        for words in commands {
+            // `checked` advances the store's seed before it runs the command.
+            let seed = self.seed() + 1;
+            let overlay =
+                StagedView { below: self, effects: &all, seed, scripts: Some(&|_, _, _| Err(no_scripts())) };
+            let (reply, mut effects) = self.checked(words, &overlay);
+            let before = incarnations;
+            incarnations += effects.requested_incarnations();
+            effects.settle_incarnations(before, |key| self.next_version(key));
+            all.extend(effects);
+            replies.push(reply);
         }
         let shown = all.as_slice().iter().map(show_effect).collect();
         self.store(&all);

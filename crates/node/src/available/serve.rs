@@ -334,7 +334,6 @@ pub(super) fn stored_from(node: &Node, namespace: NamespaceId, quorum: Quorum, f
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_model::{Args, resolve};
 
     #[test]
     fn commands_with_a_key_in_common_run_one_after_the_other() {
@@ -345,13 +344,8 @@ mod tests {
             &[b"GET", b"c"],
             &[b"GET", b"d"],
         ];
-        let requests: Vec<Request<'_>> = lines
-            .iter()
-            .map(|words| {
-                let args = Args::new(words);
-                Request { namespace: NamespaceId::ENTITY, spec: resolve(args).unwrap(), args }
-            })
-            .collect();
+        let requests: Vec<Request<'_>> =
+            lines.iter().map(|words| Request::resolve(NamespaceId::ENTITY, words).unwrap()).collect();
         assert_eq!((apart(&requests), apart(&requests[3..]), apart(&requests[4..])), (3, 2, 1));
     }
 }

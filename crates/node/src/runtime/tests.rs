@@ -33,7 +33,7 @@ use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
 use kvorum_engine::{Attributes, Batch, Clock, Durability, SystemClock, View};
 use kvorum_execute::session::{Request, Session};
 use kvorum_execute::settings::{Bootstrap, NodeSettings, PeerListener};
-use kvorum_model::{Args, resolve};
+use kvorum_model::Args;
 use kvorum_replica::{Done, Draft, Outbox, WriteSet};
 use kvorum_sync::Refusal;
 use std::collections::BTreeMap;
@@ -157,10 +157,7 @@ fn words<'l>(lines: impl IntoIterator<Item = &'l str>) -> Vec<Vec<&'l [u8]>> {
 
 /// Builds a buffer of requests from the words of each command.
 fn requests<'w>(namespace: NamespaceId, words: &'w [Vec<&'w [u8]>]) -> Vec<Request<'w>> {
-    let request = |words: &'w Vec<&'w [u8]>| {
-        let args = Args::new(words);
-        Request { namespace, spec: resolve(args).unwrap(), args }
-    };
+    let request = |words: &'w Vec<&'w [u8]>| Request::resolve(namespace, words).unwrap();
     words.iter().map(request).collect()
 }
 
@@ -269,8 +266,7 @@ fn a_cluster_recovers_after_all_nodes_restart() {
 /// Writes a key at a standalone node, as a connection does.
 fn set_standalone(node: &Node, key: &[u8], value: &[u8]) {
     let words: [&[u8]; 3] = [b"SET", key, value];
-    let args = Args::new(&words);
-    let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
+    let request = Request::resolve(NamespaceId::ZERO, &words).unwrap();
     let (mut session, mut replies) = (Session::new(), Vec::new());
     while replies.is_empty() {
         let progress = node.execute(&mut session, &[request], &mut replies);

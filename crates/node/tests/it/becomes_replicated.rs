@@ -4,7 +4,7 @@
 use crate::cluster::{count, number_at};
 use crate::world::{Client, TIMEOUT, World, code, list, run, text};
 use kvorum_history::{Position, Stamp};
-use kvorum_model::{Args, Reply, resolve};
+use kvorum_model::Reply;
 use kvorum_node::{
     Bootstrap, ClusterStatus, Durability, Held, Mode, NamespaceSettings, Node, PeerListener, Request,
     Session, TransactionOutcome, Watched,
@@ -188,8 +188,7 @@ fn a_store_that_was_replicated_once_stays_replicated() {
 
 fn execute(node: &Node, line: &str) -> Progress {
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    let args = Args::new(&words);
-    let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
+    let request = Request::resolve(NamespaceId::ZERO, &words).unwrap();
     node.execute(&mut Session::new(), &[request], &mut Vec::new())
 }
 

@@ -2,7 +2,7 @@
 
 use kvorum_engine::fs::{Fs, StdFs};
 use kvorum_engine::{Clock, Parts};
-use kvorum_model::{Args, ErrorReply, Reply, resolve};
+use kvorum_model::{ErrorReply, Reply};
 use kvorum_node::{
     Commit, Durability, NamespaceId, Node, NodeParts, NodeSettings, Request, Result, Session, Step,
     TransactionOutcome, Watched,
@@ -208,8 +208,7 @@ impl Client {
 }
 
 pub(crate) fn request<'a>(namespace: NamespaceId, words: &'a [&'a [u8]]) -> Request<'a> {
-    let args = Args::new(words);
-    Request { namespace, spec: resolve(args).unwrap(), args }
+    Request::resolve(namespace, words).unwrap()
 }
 
 /// Converts packed strings to an ordinary array, which is what a client sees.

@@ -2,7 +2,7 @@
 
 pub(crate) use crate::cluster_fixture::{TIMEOUT, World};
 use crate::support::unpacked;
-use kvorum_model::{Args, PackedLimits, Reply, resolve};
+use kvorum_model::{PackedLimits, Reply};
 use kvorum_node::version::{NEWEST, OLDEST};
 use kvorum_node::{NamespaceId, Node, Request, SHARDS_DEFAULT, Session, TransactionOutcome, Watched};
 
@@ -69,8 +69,7 @@ pub(crate) fn words(line: &str) -> Vec<&[u8]> {
 }
 
 pub(crate) fn request<'r>(namespace: NamespaceId, words: &'r [&'r [u8]]) -> Request<'r> {
-    let args = Args::new(words);
-    Request { namespace, spec: resolve(args).unwrap(), args }
+    Request::resolve(namespace, words).unwrap()
 }
 
 impl Client {

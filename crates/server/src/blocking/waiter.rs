@@ -256,12 +256,11 @@ mod tests {
     use crate::base::endpoint::Endpoint;
     use crate::blocking::wait_queues::{QueueMembership, WaitKind};
     use crate::shared::Shared;
-    use kvorum_model::{TAG_LIST, resolve};
+    use kvorum_model::TAG_LIST;
 
     fn call(shared: &Shared, line: &str) -> Reply {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let args = Args::new(&words);
-        let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
+        let request = Request::resolve(NamespaceId::ZERO, &words).unwrap();
         let (mut session, mut replies) = (Session::new(), Vec::new());
         while replies.is_empty() {
             if let Some(prefetch) = shared.node.execute(&mut session, &[request], &mut replies).blocked {

@@ -87,7 +87,7 @@ impl RequestIds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_model::{Args, resolve};
+
     use kvorum_node::NamespaceId;
 
     /// Regression: `HGETDEL` was not flagged as a command that removes the data it returns, so in a pipeline
@@ -96,10 +96,7 @@ mod tests {
     fn a_pipelined_hgetdel_gets_an_idempotency_key() {
         for (line, gets_key) in [("HGETDEL h FIELDS 1 f", true), ("LPOP l", true), ("HDEL h f", false)] {
             let lines = [line, "GET k"].map(|line| line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-            let requests = lines.each_ref().map(|words| {
-                let args = Args::new(words);
-                Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-            });
+            let requests = lines.each_ref().map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap());
             let mut session = Session::new();
             assert_eq!(RequestIds::default().assign(&mut session, &requests), 2, "{line}");
             assert_eq!(session.request_id.is_some(), gets_key, "{line}");

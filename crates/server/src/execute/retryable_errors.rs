@@ -40,7 +40,7 @@ pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Rep
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_model::{Args, resolve};
+
     use kvorum_node::NamespaceId;
 
     // Regression: go-redis repeated a whole pipeline because its first command was refused, and so
@@ -48,10 +48,7 @@ mod tests {
     #[test]
     fn a_pipeline_with_executed_writes_returns_no_retryable_error() {
         let codes_of = |lines: [&[&[u8]]; 2], replies: [Reply; 2], is_split: bool| {
-            let requests = lines.map(|words| {
-                let args = Args::new(words);
-                Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-            });
+            let requests = lines.map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap());
             let mut replies = replies;
             mask_retryable_errors(&requests, &mut replies, is_split);
             replies.map(|reply| match reply {

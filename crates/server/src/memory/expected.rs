@@ -67,16 +67,13 @@ fn keys_read(requests: &[Request<'_>]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_model::{Args, resolve};
+
     use kvorum_node::NamespaceId;
 
     #[test]
     fn the_estimate_rises_at_once_and_decays_gradually() {
         let (mget, set): (&[&[u8]], &[&[u8]]) = (&[b"MGET", b"a", b"b"], &[b"SET", b"a", b"b"]);
-        let request = |words| {
-            let args = Args::new(words);
-            Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-        };
+        let request = |words| Request::resolve(NamespaceId::ZERO, words).unwrap();
         let (reads, writes) = ([request(mget)], [request(set)]);
         let expected = ReplySizeEstimator::new();
         assert_eq!(expected.of(&reads) as u64, 2 * UNKNOWN_VALUE_BYTES);

@@ -401,10 +401,7 @@ mod tests {
             &[b"EXISTS", b"a", b"b"],
             &[b"GET", b"a"],
         ];
-        let requests = lines.map(|words| {
-            let args = Args::new(words);
-            Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-        });
+        let requests = lines.map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap());
         let value = || Reply::bulk("x");
         let error = Reply::Error(ErrorReply::not_an_integer());
         let replies =

@@ -244,7 +244,7 @@ mod tests {
     use super::*;
     use crate::base::endpoint::Endpoint;
     use crate::memory::Memory;
-    use kvorum_model::resolve;
+
     use std::net::Ipv4Addr;
     use std::sync::Arc;
 
@@ -258,8 +258,7 @@ mod tests {
         let value = vec![b'v'; WORD_BYTES_MAX + 5];
         let mut words: Vec<&[u8]> = vec![b"MSET", b"k", &value];
         words.resize(41, b"x");
-        let args = Args::new(&words);
-        let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
+        let request = Request::resolve(NamespaceId::ZERO, &words).unwrap();
         let settings = ServerSettings::default();
         let (slow, kept_max) = (Duration::from_millis(10), settings.slow_log_entries_max);
         assert_eq!(

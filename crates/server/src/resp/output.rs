@@ -409,7 +409,7 @@ mod tests {
     use super::*;
     use crate::base::endpoint::Endpoint;
     use crate::blocking::wait_queues::WaitKind;
-    use kvorum_model::{Args, TAG_LIST, resolve};
+    use kvorum_model::TAG_LIST;
     use kvorum_node::{NamespaceId, Request, Session};
     use std::pin::Pin;
     use std::task::Poll;
@@ -466,8 +466,7 @@ mod tests {
         let kind = WaitKind { namespace: NamespaceId::ZERO, tag: TAG_LIST, group: None };
         let place = shared.wait_queues.join(&client, kind, vec![Bytes::from("k")]).unwrap();
 
-        let args = Args::new(&[b"RPUSH", b"k", b"1"]);
-        let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
+        let request = Request::resolve(NamespaceId::ZERO, &[b"RPUSH", b"k", b"1"]).unwrap();
         // Repeat the write until it executes: the first command on a shard may have to wait for a disk read.
         let (mut session, mut commit) = (Session::new(), None);
         while commit.is_none() {

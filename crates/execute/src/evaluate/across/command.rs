@@ -7,8 +7,9 @@ use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
 use crate::evaluate::long::call::{Call, LongHost};
 use crate::evaluate::script::{self, ScriptEnv};
-use crate::evaluate::staged_view::StagedView;
-use kvorum_model::{Args, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, Stop, View, evaluate_at};
+use kvorum_model::{
+    Args, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, StagedView, Stop, View, evaluate_at,
+};
 use std::cell::Cell;
 
 /// The state on which a command is evaluated.

@@ -15,7 +15,6 @@ use super::command::CommandEnv;
 use super::keyspace::visible_keys::scan_with_rules;
 use super::long::call::{Call as CommandCall, LongHost};
 use super::seeds::seed_of;
-use super::staged_view::StagedView;
 use crate::base::limits::{Limits, effect_bytes};
 use crate::local_store::LocalStore;
 use code::{Code, INTERPRETER};
@@ -23,8 +22,8 @@ use cpu_time::CpuTimer;
 use guard::ScriptGuard;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{
-    Args, Cause, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, ScriptCall, SessionCommand, Stop,
-    View,
+    Args, Cause, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, ScriptCall, SessionCommand,
+    StagedView, Stop, View,
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel};
 use long_scripts::RunningCode;

@@ -3,14 +3,13 @@
 use super::speculation::LongScript;
 use crate::base::limits::{LONG_SCRIPT_KEYS_MAX, Limits};
 use crate::evaluate::snapshot_view::SnapshotView;
-use crate::evaluate::staged_view::StagedView;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use kvorum_catalog::version::Feature;
 use kvorum_model::{
-    Effect, Effects, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply, ScriptCall, Stop,
-    TAG_STRING, View, ViewSettings, Visit, incarnation_in, no_scripts,
+    Effect, Effects, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply, ScriptCall, StagedView,
+    Stop, TAG_STRING, View, ViewSettings, Visit, incarnation_in, no_scripts,
 };
 use std::cell::{Cell, RefCell};
 

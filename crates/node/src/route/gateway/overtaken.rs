@@ -64,13 +64,11 @@ mod tests {
     use crate::route::gateway::split::SplitRequests;
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_execute::session::Request;
-    use kvorum_model::{Args, resolve};
 
     /// Regression test: a write that the leader had not begun was sent again after one whose commit had timed out.
     #[test]
     fn nothing_is_retried_after_a_write_whose_outcome_is_unknown() {
-        let args = Args::new(&[b"INCR", b"k"]);
-        let requests = [Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }; 3];
+        let requests = [Request::resolve(NamespaceId::ZERO, &[b"INCR", b"k"]).unwrap(); 3];
         let split = SplitRequests::of(&Layout::default(), &requests);
         let mut outcomes =
             [CommandOutcome::Reply(Reply::Integer(1)), CommandOutcome::Unknown, CommandOutcome::Again];

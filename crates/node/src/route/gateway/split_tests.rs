@@ -1,6 +1,5 @@
 use super::*;
 use kvorum_catalog::namespace::NamespaceId;
-use kvorum_model::resolve;
 
 /// Returns the shard of a key. The hash tags `{a}`, `{b}` and `{c}` map to three different shards.
 fn shard(key: &str) -> ShardId {
@@ -8,13 +7,8 @@ fn shard(key: &str) -> ShardId {
 }
 
 fn split_commands<'r>(commands: &'r [Vec<&'r [u8]>]) -> SplitRequests<'r> {
-    let requests: Vec<Request<'r>> = commands
-        .iter()
-        .map(|words| {
-            let args = Args::new(words);
-            Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-        })
-        .collect();
+    let requests: Vec<Request<'r>> =
+        commands.iter().map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap()).collect();
     SplitRequests::of(&Default::default(), &requests)
 }
 

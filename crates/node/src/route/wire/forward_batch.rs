@@ -324,7 +324,7 @@ mod tests {
     use crate::route::gateway::split::SplitRequests;
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_execute::session::Request;
-    use kvorum_model::{Args, resolve};
+
     use proptest::prelude::*;
 
     /// Returns the commands of a batch by shard.
@@ -346,13 +346,8 @@ mod tests {
             &[b"MSET", b"{c}1", b"1", b"{c}2", b"2"],
             &[b"GET", b"{b}1"],
         ];
-        let requests: Vec<Request<'_>> = commands
-            .iter()
-            .map(|words| {
-                let args = Args::new(words);
-                Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args }
-            })
-            .collect();
+        let requests: Vec<Request<'_>> =
+            commands.iter().map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap()).collect();
         let parts = SplitRequests::of(&Default::default(), &requests).parts;
         let expected: Vec<_> = parts
             .iter()

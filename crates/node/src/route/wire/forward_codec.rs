@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_execute::base::codec::Field;
 use kvorum_execute::base::codec::{
-    DecodeError, Reader, Result, fields, put_bytes, put_count, put_maybe, reply, reply_bytes,
+    DecodeError, Reader, Result, fields, put_bytes, put_count, put_maybe, reply_bytes,
 };
 use kvorum_execute::evaluate::keyspace::folders::FolderQuery;
 use kvorum_execute::history::messages::{HistoryReply, HistoryRequest};

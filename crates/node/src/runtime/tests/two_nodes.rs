@@ -10,8 +10,7 @@ pub(super) async fn set(node: &Node, key: &[u8], value: &[u8]) {
 }
 
 pub(super) async fn serve(node: &Node, words: &[&[u8]]) -> Reply {
-    let args = Args::new(words);
-    let request = Request { namespace: NamespaceId::ZERO, spec: resolve(args).unwrap(), args };
+    let request = Request::resolve(NamespaceId::ZERO, words).unwrap();
     node.serve(&mut Session::new(), &[request]).await.remove(0)
 }
 

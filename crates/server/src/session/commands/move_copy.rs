@@ -6,7 +6,7 @@ use crate::execute::retryable_errors::is_retryable;
 use crate::session::Session;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{Args, Audience, ErrorReply, Publication, Reply, resolve};
+use kvorum_model::{Args, Audience, ErrorReply, Publication, Reply};
 use kvorum_node::{NamespaceId, Request, TransactionMode, TransactionOutcome, Watched};
 use std::io;
 
@@ -117,8 +117,7 @@ impl Transfer<'_> {
     /// Returns the approximate size of a value in bytes.
     async fn size_of(&mut self, (namespace, key): DatabaseKey<'_>) -> Result<u64, ErrorReply> {
         let words = [&b"MEMORY"[..], b"USAGE", key];
-        let args = Args::new(&words);
-        let request = [Request { namespace, spec: resolve(args)?, args }];
+        let request = [Request::resolve(namespace, &words)?];
         let (mut replies, _) =
             self.shared.node.run(&mut self.execution, &request).await.map_err(read_failed)?;
         match replies.pop() {
@@ -143,8 +142,7 @@ impl Transfer<'_> {
         for (namespace, words) in
             commands.first().map(|(namespace, _)| (*namespace, echo)).iter().chain(commands)
         {
-            let args = Args::new(words);
-            requests.push(Request { namespace: *namespace, spec: resolve(args)?, args });
+            requests.push(Request::resolve(*namespace, words)?);
         }
         let done = self.shared.node.run_transaction(&mut self.execution, &requests, &Watched::new()).await;
         match done.map_err(read_failed)?.durable().await.map_err(|error| error.error_reply())? {

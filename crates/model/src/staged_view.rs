@@ -1,21 +1,24 @@
 //! A view with effects that are not stored yet, for the commands of a script or of a batch across groups.
 
-use bytes::Bytes;
-use kvorum_model::{
+use crate::{
     Anchor, Effect, Effects, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply, ScriptCall, Stop,
     Value, View, ViewSettings, Visit, merge_changes, no_scripts,
 };
+use bytes::Bytes;
 
 /// Runs a script on a view, and adds its changes to the effects.
 type RunScript<'s> = &'s dyn Fn(&dyn View, &ScriptCall<'_>, &mut Effects<'_>) -> Result<Reply, Stop>;
 
 /// The changes of earlier commands on top of another view.
-pub(super) struct StagedView<'s, 'r> {
-    pub(super) below: &'s dyn View,
-    pub(super) effects: &'s Effects<'r>,
-    pub(super) seed: u64,
+pub struct StagedView<'s, 'r> {
+    /// The stored data.
+    pub below: &'s dyn View,
+    /// The changes of the earlier commands.
+    pub effects: &'s Effects<'r>,
+    /// The seed of the command's random choices.
+    pub seed: u64,
     /// `None` if a script has called the command.
-    pub(super) scripts: Option<RunScript<'s>>,
+    pub scripts: Option<RunScript<'s>>,
 }
 
 impl StagedView<'_, '_> {
