@@ -394,8 +394,8 @@ impl Inner {
         let row = map.nodes.get(&self.me).filter(|row| row.state != NodeState::Left)?;
         let life = self.lives.after(row.info.life);
         let epoch = row.info.epoch.max(self.info.epoch);
-        let is_told = self.leader().is_some() && *self.registered_at.lock() == self.leader();
-        let info = if life == row.info.life || is_told {
+        let is_registered = self.leader().is_some() && *self.registered_at.lock() == self.leader();
+        let info = if life == row.info.life || is_registered {
             NodeInfo { epoch, life: row.info.life, protocol: row.info.protocol, ..map.storable(&self.info) }
         } else {
             NodeInfo { life, ..row.info.clone() }

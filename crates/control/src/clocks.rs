@@ -130,7 +130,7 @@ impl Clocks {
     }
 
     /// Returns the clock readings for this node's next heartbeat.
-    pub(crate) fn told(&self, own: LocalClock) -> ClockReport {
+    pub(crate) fn report(&self, own: LocalClock) -> ClockReport {
         let Reading { boot_ms, unix_ms } = own.reading;
         let echo = |other: &PeerClock| other.last.0 + boot_ms.saturating_sub(other.last.1);
         ClockReport {
@@ -249,7 +249,7 @@ mod tests {
         fn heartbeat(&mut self, times: usize) {
             for _ in 0..times {
                 for from in 0..self.clocks.len() {
-                    let told = self.clocks[from].told(self.own(from));
+                    let told = self.clocks[from].report(self.own(from));
                     self.now_ms += self.delay_ms;
                     for to in (0..self.clocks.len()).filter(|to| *to != from) {
                         let boot_ms = self.reading(to).boot_ms;

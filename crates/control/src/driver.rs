@@ -305,7 +305,7 @@ impl Inner {
         let (map, now) = (self.map(), self.now());
         let hears = self.detector.lock().heard(now);
         self.compare_clocks(&map, now);
-        let clock = self.clocks.lock().told(self.own_clock());
+        let clock = self.clocks.lock().report(self.own_clock());
         let mut heartbeat = {
             let mut reports = self.reports.lock();
             reports.prune(&map, now);
@@ -491,12 +491,12 @@ impl Inner {
                 tracing::info!("could not record a node's protocol version in the cluster map yet: {error}");
             }
             self.migrate_functions(&map).await;
-            let is_told = self.own_row_update(&map).is_none()
+            let is_registered = self.own_row_update(&map).is_none()
                 && !self.needs_function_migration(&map)
                 && !map.has_earlier_releases();
             tokio::select! {
                 changed = maps.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(ROW_EVERY), if !is_told => {}
+                () = tokio::time::sleep(ROW_EVERY), if !is_registered => {}
             }
         }
     }

@@ -65,8 +65,10 @@ impl Inner {
                 let found = self.ask::<Introduction>(address, &Question::Hello, REPLY_TIMEOUT).await;
                 let Some(found) = found.ok().map(|found| found.store) else { continue };
                 self.found(&map, found, address);
-                let is_told = map.nodes.get(&self.me).is_none_or(|row| row.info.peer == self.info.peer);
-                if !is_told && told_at.as_ref() != Some(address) && self.announce_address(&map, address).await
+                let is_registered = map.nodes.get(&self.me).is_none_or(|row| row.info.peer == self.info.peer);
+                if !is_registered
+                    && told_at.as_ref() != Some(address)
+                    && self.announce_address(&map, address).await
                 {
                     told_at = Some(address.clone());
                 }

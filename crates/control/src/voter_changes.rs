@@ -40,7 +40,7 @@ impl Inner {
     }
 
     pub(super) async fn change_voters(self: Arc<Inner>, step: VoterStep) {
-        let told = step.told(&self.map());
+        let told = step.describe(&self.map());
         tracing::info!(event = "voters_changing", "the control plane: {told}");
         let done = match &step {
             VoterStep::Learn(store) => {

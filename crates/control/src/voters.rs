@@ -45,7 +45,7 @@ pub(crate) enum VoterStep {
 
 impl VoterStep {
     /// Describes the step for the log.
-    pub(crate) fn told(&self, map: &Map) -> String {
+    pub(crate) fn describe(&self, map: &Map) -> String {
         match self {
             VoterStep::Learn(store) => format!("{} is added as a learner", name_of(map, *store)),
             VoterStep::Vote(stores) => format!("its voters are {}", names(map, stores.iter().copied())),

@@ -45,7 +45,7 @@ pub(crate) fn check(
             format!("cannot rebuild a store from the log in {}: {error}", dir.display())
         }
     })?;
-    let told = tell(dir, &saved.checked);
+    let told = report(dir, &saved.checked);
     let parts = NodeParts::real().map_err(|error| error.to_string())?;
     let store_id = backup::assign_new_identity(&parts, target).map_err(|error| error.to_string())?;
     print_line!("copied {} operations to {}", saved.operations, target.display());
@@ -61,7 +61,7 @@ fn check_store(engine: &kvorum_engine::Settings, parts: &Parts, dir: &Path) -> R
     let mut show = |at: CheckProgress| meter.show_bytes(at.bytes, at.of_bytes);
     let checked = kvorum_engine::check_showing(dir, engine, parts, &mut show);
     meter.end();
-    tell(dir, &checked.map_err(|error| explain(dir, &error))?)
+    report(dir, &checked.map_err(|error| explain(dir, &error))?)
 }
 
 fn check_backup(source: &Source) -> Result<(), String> {
@@ -73,7 +73,7 @@ fn check_backup(source: &Source) -> Result<(), String> {
     verdict(source, damages.len() as u64)
 }
 
-fn tell(dir: &Path, checked: &Checked) -> Result<(), String> {
+fn report(dir: &Path, checked: &Checked) -> Result<(), String> {
     for damage in &checked.damages {
         print_line!("{damage}");
     }

@@ -26,7 +26,7 @@ struct Running {
     name: String,
     node: Node,
     resp: SocketAddr,
-    door: SocketAddr,
+    cluster_address: SocketAddr,
     http: SocketAddr,
     serving: JoinHandle<Result<(), String>>,
 }
@@ -61,7 +61,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
     let mut running = Vec::with_capacity(nodes);
     for (((name, _), listener), bound) in peers.iter().zip(listeners).zip(bound) {
         let (resp, http) = (bound.resp_address(), bound.http_address().unwrap_or(any));
-        let door = bound.resp_cluster_address().unwrap_or(any);
+        let cluster_address = bound.resp_cluster_address().unwrap_or(any);
         let mut settings = NodeSettings::new(folder.path().join(name));
         settings.memory_bytes = MEMORY_BYTES;
         settings.open_files_max = Some(open_files::open_tables_max(usize::MAX) / nodes);
@@ -69,7 +69,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
         cluster.tidy = Some(allocator::collect);
         cluster.threads = bound.threads();
         (cluster.resp, cluster.resp_cluster, cluster.http) =
-            (resp.to_string(), door.to_string(), http.to_string());
+            (resp.to_string(), cluster_address.to_string(), http.to_string());
         cluster.bootstrap = Bootstrap::Peers(peers.clone());
         settings.cluster = Some(cluster);
         let node = Node::open(settings).map_err(|error| format!("cannot open {name}: {error}"))?;
@@ -86,7 +86,7 @@ pub(crate) fn playground(nodes: usize) -> Result<(), String> {
             }
             outcome
         });
-        running.push(Running { name: name.clone(), node, resp, door, http, serving });
+        running.push(Running { name: name.clone(), node, resp, cluster_address, http, serving });
     }
     if wait_until_led(&running, shutdown_handles.first())? {
         say_ready(&running).map_err(|error| format!("cannot write to standard output: {error}"))?;
@@ -117,7 +117,7 @@ fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Resu
     let waited = runtime.block_on(async {
         tokio::select! {
             () = ends => Ok(false),
-            () = tell(running) => Ok(false),
+            () = print_progress(running) => Ok(false),
             led = tokio::time::timeout(LED_WITHIN, all) => led.map(|()| true),
         }
     });
@@ -126,7 +126,7 @@ fn wait_until_led(running: &[Running], stopped: Option<&ShutdownHandle>) -> Resu
 }
 
 /// Prints the startup progress whenever it changes.
-async fn tell(running: &[Running]) {
+async fn print_progress(running: &[Running]) {
     let mut before = String::new();
     loop {
         tokio::time::sleep(PROGRESS_EVERY).await;
@@ -155,8 +155,8 @@ fn say(text: &str) {
 fn say_ready(running: &[Running]) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "a cluster of {} nodes:", running.len())?;
-    for Running { name, resp, http, door, .. } in running {
-        writeln!(out, "{name}  resp {resp}  resp-cluster {door}  http {http}")?;
+    for Running { name, resp, http, cluster_address, .. } in running {
+        writeln!(out, "{name}  resp {resp}  resp-cluster {cluster_address}  http {http}")?;
     }
     if let ([first, ..], [.., last]) = (running, running) {
         writeln!(out, "any node accepts any command:")?;
@@ -164,7 +164,7 @@ fn say_ready(running: &[Running]) -> std::io::Result<()> {
         writeln!(out, "  redis-cli -p {} GETV greeting", last.resp.port())?;
         writeln!(out, "  curl -X PUT --data-binary 'any bytes' http://{}/v1/ns/0/keys/k1", last.http)?;
         writeln!(out, "  curl http://{}/v1/ns/0/keys/k1", first.http)?;
-        writeln!(out, "  redis-cli -c -p {} CLUSTER SHARDS", first.door.port())?;
+        writeln!(out, "  redis-cli -c -p {} CLUSTER SHARDS", first.cluster_address.port())?;
         writeln!(out, "  kvorum cluster status --http {}", first.http)?;
         writeln!(out, "in a browser: http://{}/console", first.http)?;
     }

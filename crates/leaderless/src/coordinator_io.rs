@@ -201,7 +201,7 @@ impl LeaderlessService {
                             self.ask_peer(request, to, ask)
                         });
                     }
-                    CoordinatorAction::Done(outcome) => request.tell(outcome),
+                    CoordinatorAction::Done(outcome) => request.complete(outcome),
                     CoordinatorAction::Hint(to, entry) => {
                         let (service, wanted) = (Arc::clone(self), &request.wanted);
                         let hint = Hint { to, namespace: wanted.namespace, key: wanted.key.clone(), entry };

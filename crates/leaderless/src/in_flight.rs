@@ -263,7 +263,7 @@ impl InFlight {
 
 impl Request {
     /// Stores the outcome and wakes the waiting client.
-    pub(super) fn tell(&self, outcome: Outcome) {
+    pub(super) fn complete(&self, outcome: Outcome) {
         let mut state = self.state.lock();
         state.outcome = Some(outcome);
         let waits = state.waits.take();

@@ -28,14 +28,16 @@ impl LocalStore {
     /// Scans the keys again if the queue is incomplete. Returns `false` if no namespace needs tracking.
     fn refresh_expiring(&self, led: LedShards<'_>, now_ms: u64) -> Result<bool> {
         let pubsub = &self.pubsub;
-        let is_told = |id: &NamespaceId| {
-            let tells =
+        let is_tracked = |id: &NamespaceId| {
+            let reports_expiry =
                 |events: EventClasses| events.reports_expired_keys() || events.reports_expired_fields();
             !self.namespaces.holds_expiry(id.id())
-                && pubsub.events_of(*id).is_some_and(|(_, events)| pubsub.is_cached() || tells(events))
+                && pubsub
+                    .events_of(*id)
+                    .is_some_and(|(_, events)| pubsub.is_cached() || reports_expiry(events))
         };
         let namespaces: Vec<_> =
-            self.namespaces.all().map(|namespace| namespace.id).filter(is_told).collect();
+            self.namespaces.all().map(|namespace| namespace.id).filter(is_tracked).collect();
         if namespaces.is_empty() {
             pubsub.due.clear();
             return Ok(false);
@@ -53,7 +55,7 @@ impl LocalStore {
         let snapshot = self.store.snapshot();
         for namespace in &scope.namespaces {
             let Some((name, events)) = self.pubsub.events_of(*namespace) else { continue };
-            let tells_all = self.pubsub.is_cached() || events.reports_expired_keys();
+            let tracks_all_types = self.pubsub.is_cached() || events.reports_expired_keys();
             let is_led =
                 |index: u16| scope.led.as_ref().is_none_or(|led| led.contains(&(name.to_string(), index)));
             for (_, tree) in self.trees(*namespace).filter(|(shard, _)| is_led(shard.index)) {
@@ -61,7 +63,7 @@ impl LocalStore {
                 for entry in tree.range(all, &View::newest().of(&snapshot), Direction::Forward)?.keys_only() {
                     let (key, found) = entry?;
                     if let (FoundKind::Value, Some(at)) = (found.kind, found.expires_at)
-                        && (tells_all || found.tag == TAG_HASH)
+                        && (tracks_all_types || found.tag == TAG_HASH)
                     {
                         due.add(&name, key.get(1..).expect_or_default(), at);
                     }

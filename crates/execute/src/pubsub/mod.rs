@@ -207,12 +207,12 @@ impl PubSub {
         send: impl Fn(StoreId, Lane, Bytes) -> Result<(), E>,
     ) {
         let subscriptions = self.subscriptions.read();
-        let mut told = None;
+        let mut encoded = None;
         for (store, other) in subscriptions.within_reach() {
             if Some(*store) == except || other.names.reached_by(publication).next().is_none() {
                 continue;
             }
-            let body = told.get_or_insert_with(|| wire::encode_message(publication)).clone();
+            let body = encoded.get_or_insert_with(|| wire::encode_message(publication)).clone();
             let lane = Lane::Data((xxh3_64(&publication.channel) % LANES) as u8);
             let message = Message { lane, body };
             if publication.audience != Audience::Caches {

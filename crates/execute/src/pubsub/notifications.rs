@@ -85,13 +85,13 @@ impl PubSub {
         let _one = self.enabled.reviewing.lock();
         let is_cached = self.subscribers(Topic::Written, b"") > 0;
         let is_awaited = self.subscribers(Topic::Awaited, b"") > 0;
-        let is_told = self.enabled.namespaces.read().values().any(|(_, events)| events.is_on());
+        let has_notifications = self.enabled.namespaces.read().values().any(|(_, events)| events.is_on());
         let is_missed = self.enabled.namespaces.read().values().any(|(_, events)| events.reports_misses());
         self.enabled.is_missed.store(is_missed, Relaxed);
         self.enabled.is_cached.store(is_cached, Relaxed);
         self.enabled.is_awaited.store(is_awaited, Relaxed);
-        self.enabled.is_any.store(is_cached || is_awaited || is_told, Relaxed);
-        if is_cached || is_told {
+        self.enabled.is_any.store(is_cached || is_awaited || has_notifications, Relaxed);
+        if is_cached || has_notifications {
             self.due.invalidate_scope();
         } else {
             self.due.clear();

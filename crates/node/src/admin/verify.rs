@@ -214,8 +214,8 @@ impl Verifier<'_> {
         if digests.values().collect::<BTreeSet<_>>().len() <= 1 {
             return self.same(shard, &members, &away);
         }
-        let told = |(store, digest): (&StoreId, &u64)| format!("{} {digest:016x}", self.name(*store));
-        let all: Vec<String> = digests.iter().map(told).collect();
+        let describe = |(store, digest): (&StoreId, &u64)| format!("{} {digest:016x}", self.name(*store));
+        let all: Vec<String> = digests.iter().map(describe).collect();
         self.verified(shard, &members, Some(false), format!("at {newest}: {}", all.join(", ")))
     }
 
@@ -286,11 +286,11 @@ impl Verifier<'_> {
         }
         check.is_over = false;
         let pairs: BTreeSet<_> = both.iter().map(|(one, other, _)| (*one, *other)).collect();
-        let told = |(one, other): &(StoreId, StoreId)| {
+        let describe = |(one, other): &(StoreId, StoreId)| {
             let slots = both.iter().filter(|(of, with, _)| (of, with) == (one, other)).count();
             format!("{} and {} in {slots} slots", self.name(*one), self.name(*other))
         };
-        let all: Vec<String> = pairs.iter().map(told).collect();
+        let all: Vec<String> = pairs.iter().map(describe).collect();
         check.differ = Some(both);
         self.verified(shard, &stores, Some(false), all.join(", "))
     }

@@ -257,7 +257,7 @@ impl Entity {
     fn write_now(&self, id: &[u8], value: Option<&[u8]>) -> Result<(u64, Commit)> {
         let inner = &*self.node.inner;
         let shard = shard_of(NamespaceId::ENTITY, id);
-        let (Some(index), Some(tree)) = (inner.shard(shard), inner.tree(shard)) else {
+        let (Some(local_shard), Some(tree)) = (inner.shard(shard), inner.tree(shard)) else {
             return Err(Error::Storage(format!("{} has no trees", inner.settings.entity_namespace)));
         };
         let durability = inner.durability_of(NamespaceId::ENTITY, self.node.durability());
@@ -265,7 +265,7 @@ impl Entity {
         let mut batch = Batch::new();
         // Assign the version and write under the shard's latch, so that no older version of a key is written
         // after a newer one.
-        let mut writer = index.latch();
+        let mut writer = local_shard.latch();
         writer.pending_reads.written(id);
         let version = inner.hybrid.stamp(inner.time.now());
         with_user_key(id, |key| match value {

@@ -433,13 +433,14 @@ impl Drop for ClusterBackup {
         // Send the requests now, before another backup begins. A node that misses its request releases its
         // checkpoint after a timeout.
         let others = self.asked.iter().filter(|store| **store != self.cluster.me);
-        let told: Vec<_> = others.map(|store| self.ask(*store, BackupRequest::End, ENDED_WITHIN)).collect();
-        if told.is_empty() {
+        let replies: Vec<_> =
+            others.map(|store| self.ask(*store, BackupRequest::End, ENDED_WITHIN)).collect();
+        if replies.is_empty() {
             return;
         }
         let wait_for_all = move || {
             wait(async move {
-                for told in told {
+                for told in replies {
                     told.await;
                 }
             })

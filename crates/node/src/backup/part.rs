@@ -131,8 +131,8 @@ pub(super) async fn handle_request(
             let marked = cluster.mark_shards(inner.time.now()).await;
             let marks = marked.iter().filter_map(|(shard, op)| Some((*shard, (*op)?))).collect();
             inner.part(backup, |part| part.marks = marks)?;
-            let told: Vec<_> = marked.iter().map(|(shard, op)| (*shard, op.map(OpId::version))).collect();
-            json(&told)
+            let versions: Vec<_> = marked.iter().map(|(shard, op)| (*shard, op.map(OpId::version))).collect();
+            json(&versions)
         }
         BackupRequest::Take { shards, namespaces } => {
             let node = node.clone();

@@ -148,9 +148,9 @@ impl Namespaces {
     }
 
     fn matches_map(&self, map: &Map, id: u16) -> bool {
-        let here = self.node.inner.namespaces.get(id).filter(|here| !here.is_dropped());
-        match (map.namespaces.get(&id).filter(|row| !row.dropped), here) {
-            (Some(row), Some(here)) => row.settings == here.settings() && row.name == here.name(),
+        let known = self.node.inner.namespaces.get(id).filter(|known| !known.is_dropped());
+        match (map.namespaces.get(&id).filter(|row| !row.dropped), known) {
+            (Some(row), Some(known)) => row.settings == known.settings() && row.name == known.name(),
             (row, here) => row.is_none() && here.is_none(),
         }
     }

@@ -239,8 +239,8 @@ fn store_named(map: &Map, name: &str) -> Result<StoreId> {
 }
 
 fn no_node(map: &Map, name: &str) -> Error {
-    let here = map.nodes.values().filter(|row| row.state != NodeState::Left);
-    let mut names: Vec<&str> = here.map(|row| row.info.name.as_str()).collect();
+    let members = map.nodes.values().filter(|row| row.state != NodeState::Left);
+    let mut names: Vec<&str> = members.map(|row| row.info.name.as_str()).collect();
     names.sort_unstable();
     Error::NoNode(format!("there is no node `{name}` in the cluster; there are {}", names.join(", ")))
 }

@@ -37,7 +37,7 @@ impl Cluster {
             }
         }
         if is_news {
-            self.moved.notify_waiters();
+            self.signals.moved.notify_waiters();
         }
         true
     }
@@ -61,7 +61,7 @@ impl Cluster {
             ReplicationMode::Standalone if !self.has_other_nodes(map) => return Ok(None),
             ReplicationMode::Unknown | ReplicationMode::Standalone => {
                 self.standalone.end();
-                self.moved.notify_waiters();
+                self.signals.moved.notify_waiters();
             }
             ReplicationMode::Replicated => {}
         }
@@ -74,7 +74,7 @@ impl Cluster {
     /// Converts all data written in standalone mode to replicated shards, atomically and durably, before any
     /// replica starts.
     fn replicate_shards(&self, local: &LocalStore, map: &Map) -> Result<()> {
-        if self.transferred.get().is_some() {
+        if self.replicas.standalone_ends.get().is_some() {
             return Ok(());
         }
         reach!("join/becomes-replicated");
@@ -111,8 +111,8 @@ impl Cluster {
                 "the data written in standalone mode is now in replicated shards"
             );
         }
-        let _ = self.transferred.set(shards);
-        self.moved.notify_waiters();
+        let _ = self.replicas.standalone_ends.set(shards);
+        self.signals.moved.notify_waiters();
         Ok(())
     }
 }

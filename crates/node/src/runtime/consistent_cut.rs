@@ -45,7 +45,7 @@ impl Cluster {
         self.locks_refused_until.store(begun.after_micros(PAUSE_MICROS_MAX).0, Relaxed);
         let is_open = |replica: &ShardReplica| replica.leads() && !replica.has_resolved_all();
         loop {
-            let unlocked = self.unlocked.notified();
+            let unlocked = self.signals.unlocked.notified();
             let left = DRAIN_MICROS_MAX.saturating_sub(boot_time::now().micros_since(begun));
             if left == 0
                 || !self

@@ -48,9 +48,9 @@ impl Cluster {
     }
 
     fn leads(&self, shard: ShardId) -> bool {
-        let index = self.table.shard(shard);
-        index.is_some_and(|index| {
-            let writer = index.latch();
+        let local_shard = self.table.shard(shard);
+        local_shard.is_some_and(|local_shard| {
+            let writer = local_shard.latch();
             writer
                 .replica
                 .as_deref()

@@ -87,7 +87,7 @@ async fn follow(cluster: &Arc<Cluster>) {
     while map.changed().await.is_ok() {
         map.mark_unchanged();
         if cluster.follow() {
-            cluster.reconcile.notify_one();
+            cluster.signals.reconcile.notify_one();
         }
     }
 }
@@ -109,7 +109,7 @@ async fn peers(cluster: &Arc<Cluster>) {
 /// must not delay ticks.
 async fn reconcile(cluster: &Arc<Cluster>, local: &Weak<LocalStore>) {
     loop {
-        cluster.reconcile.notified().await;
+        cluster.signals.reconcile.notified().await;
         let again = cluster;
         let (cluster, local) = (Arc::clone(cluster), Weak::clone(local));
         let done = tokio::task::spawn_blocking(move || {
@@ -120,7 +120,7 @@ async fn reconcile(cluster: &Arc<Cluster>, local: &Weak<LocalStore>) {
             tracing::error!(event = "map_not_followed", "cannot apply the cluster map yet: {error}");
             // The store may accept writes again without any change of the map.
             tokio::time::sleep(TRY_AGAIN_AFTER).await;
-            again.reconcile.notify_one();
+            again.signals.reconcile.notify_one();
         }
     }
 }

@@ -269,20 +269,20 @@ mod tests {
         let (first, second) = (shard_id(2), shard_id(1));
         group_commit.wrote(&[(first, write(&store, &tree, 1))]);
         group_commit.wrote(&[(second, write(&store, &tree, 2))]);
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let mut later = 0;
         group_commit.run(&store, &mut |committed| {
             let Committed::Durable(shards, synced) = committed else { panic!("the log failed") };
             assert_eq!(synced, store.synced());
-            told.push(shards.to_vec());
-            if told.len() == 1 {
+            reported.push(shards.to_vec());
+            if reported.len() == 1 {
                 later = write(&store, &tree, 3);
                 group_commit.wrote(&[(second, later)]);
             } else {
                 group_commit.stop();
             }
         });
-        assert_eq!(told, [vec![second, first], vec![second]]);
+        assert_eq!(reported, [vec![second, first], vec![second]]);
         group_commit.took(800_000);
         group_commit.took(0);
         assert_eq!(group_commit.sync_micros(), 700_000);
@@ -301,10 +301,10 @@ mod tests {
         let commit_leader = group_commit.wrote_here(&[(first, write(&store, &tree, 1))]).unwrap();
         assert!(group_commit.wrote_here(&[(second, write(&store, &tree, 2))]).is_none(), "one is enough");
         group_commit.wrote(&[(second, write(&store, &tree, 3))]);
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let commit_leader = commit_leader.lead(&store, &mut |committed| {
             let Committed::Durable(shards, synced) = committed else { panic!("the log failed") };
-            told.push((shards.to_vec(), synced));
+            reported.push((shards.to_vec(), synced));
             assert!(
                 group_commit.wrote_here(&[(first, write(&store, &tree, 4))]).is_none(),
                 "this thread syncs already"
@@ -312,14 +312,14 @@ mod tests {
         });
         let last = commit_leader.unwrap().lead(&store, &mut |committed| {
             let Committed::Durable(shards, synced) = committed else { panic!("the log failed") };
-            told.push((shards.to_vec(), synced));
+            reported.push((shards.to_vec(), synced));
         });
         assert!(last.is_none(), "nothing is left");
         assert_eq!(
-            told.iter().map(|(shards, _)| shards.clone()).collect::<Vec<_>>(),
+            reported.iter().map(|(shards, _)| shards.clone()).collect::<Vec<_>>(),
             [vec![first, second], vec![first]]
         );
-        assert_eq!(told[1].1, store.synced());
+        assert_eq!(reported[1].1, store.synced());
         assert!(
             group_commit.wrote_here(&[(first, write(&store, &tree, 5))]).is_some(),
             "and the next one begins anew"
@@ -331,16 +331,16 @@ mod tests {
         let (store, tree) = open(&SimFs::new(5));
         let group_commit = Arc::new(GroupCommit::default());
         drop(group_commit.wrote_here(&[(shard_id(1), write(&store, &tree, 1))]));
-        let mut told = 0;
+        let mut reported = 0;
         group_commit.run(&store, &mut |_| {
-            told += 1;
-            if told == 2 {
+            reported += 1;
+            if reported == 2 {
                 return group_commit.stop();
             }
             group_commit.took(SLOW_MICROS);
             assert!(group_commit.wrote_here(&[(shard_id(1), write(&store, &tree, 2))]).is_none());
         });
-        assert_eq!(told, 2, "it continues with what came while it synced");
+        assert_eq!(reported, 2, "it continues with what came while it synced");
         let slow = Arc::new(GroupCommit::default());
         slow.took(SLOW_MICROS);
         assert!(slow.wrote_here(&[(shard_id(1), write(&store, &tree, 3))]).is_none());

@@ -14,7 +14,7 @@ const BUSY_HISTORY_MS: u64 = 250;
 impl Cluster {
     /// Returns the first shard of each group that has an open replica on this node.
     pub(crate) fn open_shards(&self) -> Vec<ShardId> {
-        self.open.lock().keys().copied().collect()
+        self.replicas.open.lock().keys().copied().collect()
     }
 
     /// Notifies all replicas that a node has become reachable or unreachable.
@@ -32,7 +32,7 @@ impl Cluster {
     }
 
     fn tick(self: &Arc<Self>, shard: ShardId) -> bool {
-        let Some(index) = self.table.shard(shard) else { return false };
+        let Some(local_shard) = self.table.shard(shard) else { return false };
         let mut out = Outbox::default();
         let version = self.control.map().cluster_version();
         let history_ms = self
@@ -41,7 +41,7 @@ impl Cluster {
             .map_or(u64::MAX, |kept| kept.settings().unrecorded_history_ms(version));
         let history_micros = history_ms.max(BUSY_HISTORY_MS).saturating_mul(1000);
         let is_busy = {
-            let mut writer = index.latch();
+            let mut writer = local_shard.latch();
             let is_busy = writer.replica.as_deref_mut().is_some_and(|replica| {
                 replica.step(super::now(), ReplicaInput::Tick, &mut out);
                 // This fails only if the namespace is being dropped.
@@ -49,7 +49,7 @@ impl Cluster {
                 !replica.is_idle()
             });
             if !is_busy {
-                index.stop_ticking();
+                local_shard.stop_ticking();
             }
             is_busy
         };
@@ -71,8 +71,8 @@ impl Cluster {
             u64::try_from(self.running_syncs.age(&*self.clock).as_micros()).unwrap_or(u64::MAX);
         let sync_micros = self.group_commit.sync_micros().max(running_micros);
         self.control.report(&Report::StoreState { sync_micros, halted });
-        if self.control.is_diverged() && !self.open.lock().is_empty() {
-            self.reconcile.notify_one();
+        if self.control.is_diverged() && !self.replicas.open.lock().is_empty() {
+            self.signals.reconcile.notify_one();
         }
         let map = self.control.map();
         self.retire(&map);
@@ -103,8 +103,8 @@ impl Cluster {
     }
 
     fn report_ready_learners(&self, shard: ShardId, row: &GroupRow) {
-        let Some(index) = self.table.shard(shard) else { return };
-        let writer = index.latch();
+        let Some(local_shard) = self.table.shard(shard) else { return };
+        let writer = local_shard.latch();
         let Some(replica) = writer.replica.as_deref() else { return };
         let ReplicaRole::Leading { epoch } = replica.role() else { return };
         for store in row.learners.as_slice().iter().copied().filter(|store| replica.is_caught_up(*store)) {
@@ -120,7 +120,7 @@ impl Cluster {
             shard = name,
             "the store refused a record of the shard {name}, whose replica is halted here: {error}"
         );
-        self.halted_shards.lock().insert(shard);
+        self.replicas.halted.lock().insert(shard);
         let found = match error {
             kvorum_engine::Error::DiskFull { .. } => Some(Halt::DiskFull(error.to_string())),
             kvorum_engine::Error::Poisoned { .. } => Some(Halt::Poisoned(error.to_string())),
@@ -136,7 +136,7 @@ impl Cluster {
         let takes_writes = found.is_none();
         self.set_halt(found);
         self.step_down();
-        let halted_shards: Vec<ShardId> = self.halted_shards.lock().iter().copied().collect();
+        let halted_shards: Vec<ShardId> = self.replicas.halted.lock().iter().copied().collect();
         if halted_shards.is_empty() {
             return;
         }
@@ -145,7 +145,7 @@ impl Cluster {
             for shard in halted_shards {
                 self.close_replica(shard);
             }
-            self.reconcile.notify_one();
+            self.signals.reconcile.notify_one();
             return;
         }
         // Halted replicas cannot ask to step down, so ask on their behalf.

@@ -83,7 +83,7 @@ impl<A: NodeHandler> Handler for Inbound<A> {
             Channel::Control => Box::pin(async move {
                 let answer = cluster.control.handle_question(&body).await;
                 if cluster.control.is_displaced() {
-                    cluster.reconcile.notify_one();
+                    cluster.signals.reconcile.notify_one();
                 }
                 answer
             }),

@@ -8,7 +8,7 @@ use kvorum_control::{LoadReport, ShardValue};
 impl Cluster {
     /// Reports the load since the last report, if the next one is due.
     pub(super) fn report_load(&self) {
-        let (mut meter, now) = (self.load_meter.lock(), boot_time::now());
+        let (mut meter, now) = (self.checks.load_meter.lock(), boot_time::now());
         let micros = now.micros_since(meter.measured);
         if micros < self.control.load_interval_micros() {
             return;
@@ -19,7 +19,7 @@ impl Cluster {
         let busy_permille = busy_permille(&meter.busy_micros, &busy_micros, micros);
         *meter = LoadMeter { measured: now, busy_micros, busy_permille };
         drop(meter);
-        let (totals, shard_mib) = (self.traffic.take(), self.shard_sizes.lock().each_mib.clone());
+        let (totals, shard_mib) = (self.traffic.take(), self.checks.shard_sizes.lock().each_mib.clone());
         self.control.report_load(LoadReport {
             busy_permille,
             free_bytes: self.fs.free_bytes(self.store.path()).ok(),

@@ -97,50 +97,81 @@ pub(crate) struct Cluster {
     pub(crate) control: Control,
     /// Tracks whether this node is standalone or replicated.
     pub(crate) standalone: Arc<StandaloneMode>,
-    /// The last op id that each shard wrote in standalone mode. Set once the shards have become replicated.
-    pub(crate) transferred: OnceLock<BTreeMap<ShardId, OpId>>,
     /// The leaderless replication service for available namespaces.
     pub(crate) available: Arc<LeaderlessService>,
     pub(crate) pubsub: Arc<PubSub>,
     /// The requests that wait for results from replicas.
     pub(crate) completions: Completions<Done>,
     pub(crate) exchanges: Exchanges,
-    /// Notified when a replica regains capacity, makes more writes visible, or gains or loses leadership.
-    pub(crate) moved: Notify,
-    /// Notified when a lock of a transaction across groups may have become free.
-    pub(crate) unlocked: Notify,
-    /// Notified when a replica has begun to lead, so that its transaction records are read.
-    pub(crate) began_to_lead: Notify,
     /// The moment, in microseconds, until which no lock is granted, because a backup waits for open transactions.
     locks_refused_until: AtomicU64,
+    pub(crate) replicas: LocalReplicas,
+    pub(crate) signals: Signals,
+    stored: StoredVersions,
+    checks: CheckState,
     group_commit: Arc<GroupCommit>,
     ticks: Ticks,
     jobs: Jobs,
-    /// Jobs that did not fit into the queue, to be reported to their replicas. At most a few per group.
-    refused: Mutex<Vec<(ShardId, Box<JobDone>)>>,
+    following: Mutex<()>,
+    halt: Mutex<Option<Halt>>,
+    clock: Arc<dyn kvorum_engine::Clock>,
+    running_syncs: Arc<kvorum_execute::counters::measured_fs::RunningSyncs>,
+    traffic: Arc<kvorum_execute::counters::traffic::Traffic>,
+    reached: PeerEvents,
+    led: LedShards,
+    stopped: watch::Sender<bool>,
+    /// Disconnects when the control plane has stopped.
+    control_ended: Mutex<mpsc::Receiver<()>>,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+/// The replicas that this node has, or has had.
+#[derive(Default)]
+pub(crate) struct LocalReplicas {
     /// The groups with an open replica on this node, by their first shard.
     open: Mutex<BTreeMap<ShardId, Group>>,
     /// Groups whose replicas are halted, because the store refused their records.
-    halted_shards: Mutex<BTreeSet<ShardId>>,
+    halted: Mutex<BTreeSet<ShardId>>,
     /// The disk jobs of closed replicas that may still be running.
     closed_jobs: Mutex<Vec<(ShardRange, RunningJobs)>>,
     /// For shards without an open replica, the op id after which their trees have every tombstone. Without it,
     /// a split, a merge or the end of standalone mode would abort each transaction that watches an absent key.
     tombstones_known_after: Mutex<BTreeMap<ShardId, OpId>>,
     /// The groups that are placed on other nodes and whose local data has been removed, by their first shard.
-    left: Mutex<BTreeMap<ShardId, Group>>,
-    told: Mutex<reconcile::DeliveredToReplicas>,
+    departed: Mutex<BTreeMap<ShardId, Group>>,
+    delivered: Mutex<reconcile::DeliveredToReplicas>,
+    /// Jobs that did not fit into the queue, to be reported to their replicas. At most a few per group.
+    refused_jobs: Mutex<Vec<(ShardId, Box<JobDone>)>>,
+    /// The last op id that each shard wrote in standalone mode. Set once the shards have become replicated.
+    pub(crate) standalone_ends: OnceLock<BTreeMap<ShardId, OpId>>,
+}
+
+/// The events for which requests and background tasks wait.
+#[derive(Default)]
+pub(crate) struct Signals {
+    /// Notified when a replica regains capacity, makes more writes visible, or gains or loses leadership.
+    pub(crate) moved: Notify,
+    /// Notified when a lock of a transaction across groups may have become free.
+    pub(crate) unlocked: Notify,
+    /// Notified when a replica has begun to lead, so that its transaction records are read.
+    pub(crate) began_to_lead: Notify,
+    reconcile: Notify,
+}
+
+/// The parts of the cluster map that have been copied to the store.
+#[derive(Default)]
+struct StoredVersions {
     /// The version of the function libraries that this process has persisted in the store.
-    functions_stored: AtomicU64,
+    functions: AtomicU64,
     /// The version of the users that is persisted in the store.
-    users_stored: AtomicU64,
+    users: AtomicU64,
     /// The cluster version that this process has persisted in the store.
-    version_stored: std::sync::atomic::AtomicU16,
-    following: Mutex<()>,
-    halt: Mutex<Option<Halt>>,
-    clock: Arc<dyn kvorum_engine::Clock>,
-    running_syncs: Arc<kvorum_execute::counters::measured_fs::RunningSyncs>,
-    traffic: Arc<kvorum_execute::counters::traffic::Traffic>,
+    cluster: std::sync::atomic::AtomicU16,
+}
+
+/// The state that the periodic checks keep between their runs.
+#[derive(Default)]
+struct CheckState {
     load_meter: Mutex<check_state::LoadMeter>,
     shard_sizes: Mutex<check_state::ShardSizes>,
     /// The addresses in the file of known peers.
@@ -148,11 +179,4 @@ pub(crate) struct Cluster {
     unreached_writers: Mutex<check_state::UnreachedWriters>,
     /// Set once this node has held all its replicas. Later moves of replicas do not make it unready.
     has_caught_up: std::sync::atomic::AtomicBool,
-    reached: PeerEvents,
-    led: LedShards,
-    reconcile: Notify,
-    stopped: watch::Sender<bool>,
-    /// Disconnects when the control plane has stopped.
-    control_ended: Mutex<mpsc::Receiver<()>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
 }

@@ -14,7 +14,7 @@ impl Cluster {
     /// Opens and closes replicas. Tries all groups and then returns the first error. Blocks.
     pub(super) fn open_and_close(self: &Arc<Self>, map: &Map) -> Result<()> {
         let is_wanted = |row: &GroupRow| row.all_replicas().contains(&self.me);
-        let open: Vec<Group> = self.open.lock().values().copied().collect();
+        let open: Vec<Group> = self.replicas.open.lock().values().copied().collect();
         for group in open {
             let first = group.shards.first;
             let mapped = map.group_of(first);
@@ -24,7 +24,7 @@ impl Cluster {
         }
         let is_done = |(first, row): &(&ShardId, &GroupRow)| match is_wanted(row) {
             true => self.has_replica(group_of(**first, row)),
-            false => self.left.lock().get(first) == Some(&group_of(**first, row)),
+            false => self.replicas.departed.lock().get(first) == Some(&group_of(**first, row)),
         };
         let namespaces: BTreeSet<u16> =
             map.groups.iter().filter(|group| !is_done(group)).map(|(first, _)| first.namespace).collect();
@@ -41,7 +41,7 @@ impl Cluster {
         // Keep the data if this node has been removed from the cluster: after a disaster recovery, a removed
         // node may have the only copy of some writes.
         if map.has_left(self.me) {
-            self.left.lock().extend(groups().map(|(group, _)| (group.shards.first, group)));
+            self.replicas.departed.lock().extend(groups().map(|(group, _)| (group.shards.first, group)));
             return Ok(());
         }
         let is_busy = |group: Group| self.has_closed_jobs(group.shards);
@@ -79,22 +79,28 @@ impl Cluster {
     /// create or rename trees and directories, so the shards are left alone until a health check finds that it
     /// has ended.
     fn has_closed_jobs(&self, shards: ShardRange) -> bool {
-        self.closed_jobs.lock().iter().any(|(other, jobs)| other.overlaps(shards) && !jobs.have_ended())
+        self.replicas
+            .closed_jobs
+            .lock()
+            .iter()
+            .any(|(other, jobs)| other.overlaps(shards) && !jobs.have_ended())
     }
 
     /// Applies the cluster map again once a closed replica's last disk job has ended, because its shards
     /// could not be opened or removed until then.
     pub(super) fn check_closed_jobs(&self) {
-        let ended = self.closed_jobs.lock().extract_if(.., |(_, jobs)| jobs.have_ended()).count();
+        let ended = self.replicas.closed_jobs.lock().extract_if(.., |(_, jobs)| jobs.have_ended()).count();
         if ended > 0 {
-            self.reconcile.notify_one();
+            self.signals.reconcile.notify_one();
         }
     }
 
     /// Removes the local data of a group that is placed on other nodes. Each group is checked once per process.
     fn leave(&self, group: Group, row: &GroupRow) -> Result<()> {
         let first = group.shards.first;
-        if self.left.lock().insert(first, group) == Some(group) || self.table.shard(first).is_none() {
+        if self.replicas.departed.lock().insert(first, group) == Some(group)
+            || self.table.shard(first).is_none()
+        {
             return Ok(());
         }
         let done = ShardReplica::destroy(&self.parts(group), row.register.epoch());
@@ -108,7 +114,7 @@ impl Cluster {
                 );
             }
             Ok(false) => {}
-            Err(_) => _ = self.left.lock().remove(&first),
+            Err(_) => _ = self.replicas.departed.lock().remove(&first),
         }
         done.map(drop)
     }
@@ -136,7 +142,7 @@ impl Cluster {
                 "this node has no namespace {namespace} with the shards {shards}"
             )));
         };
-        self.left.lock().remove(&first);
+        self.replicas.departed.lock().remove(&first);
         let mut out = Outbox::default();
         let mut replica = ShardReplica::open(self.parts(group), boot_time::now(), &mut out)?;
         if let Some(after) = self.take_tombstones_known_after(group.shards) {
@@ -145,7 +151,7 @@ impl Cluster {
         self.publish_trees(first, replica.trees());
         (0..).zip(shards).for_each(|(offset, shard)| shard.set_offset_in_group(offset));
         latched.latch().replica = Some(Box::new(replica));
-        self.open.lock().insert(first, group);
+        self.replicas.open.lock().insert(first, group);
         self.execute_effects(first, out);
         for store in row.all_replicas().into_iter().filter(|store| *store != self.me) {
             self.notify_reachable(first, store);
@@ -156,12 +162,12 @@ impl Cluster {
     /// Records, for the next replica of `shards`, that their trees lack no tombstone after `op` unless they
     /// report it themselves.
     pub(super) fn note_tombstones_known_after(&self, shards: ShardRange, op: OpId) {
-        self.tombstones_known_after.lock().extend(shards.iter().map(|shard| (shard, op)));
+        self.replicas.tombstones_known_after.lock().extend(shards.iter().map(|shard| (shard, op)));
     }
 
     /// Returns and forgets the highest op id that was recorded for `shards`, if there is one for each.
     fn take_tombstones_known_after(&self, shards: ShardRange) -> Option<OpId> {
-        let mut known = self.tombstones_known_after.lock();
+        let mut known = self.replicas.tombstones_known_after.lock();
         let each: Vec<Option<OpId>> = shards.iter().map(|shard| known.remove(&shard)).collect();
         each.into_iter().try_fold(OpId::ZERO, |highest, op| Some(highest.max(op?)))
     }
@@ -198,17 +204,17 @@ impl Cluster {
         // Hold the lock of `follow`, which applies the cluster map, so that it cannot deliver to this replica
         // an update that is meant for the replica opened in its place.
         let _one = self.following.lock();
-        self.open.lock().remove(&first);
-        self.halted_shards.lock().remove(&first);
+        self.replicas.open.lock().remove(&first);
+        self.replicas.halted.lock().remove(&first);
         // Drop the replica after the latch has been released.
         let replica = self.table.shard(first).and_then(|shard| shard.latch().replica.take());
         if let Some(mut replica) = replica {
             let mut out = Outbox::default();
             replica.abandon(&mut out);
             self.note_tombstones_known_after(replica.group().shards, replica.without_tombstones());
-            self.closed_jobs.lock().push((replica.group().shards, replica.running_jobs()));
+            self.replicas.closed_jobs.lock().push((replica.group().shards, replica.running_jobs()));
             out.done.into_iter().for_each(|(token, done)| self.completions.complete(token, done));
         }
-        self.told.lock().forget(first);
+        self.replicas.delivered.lock().forget(first);
     }
 }

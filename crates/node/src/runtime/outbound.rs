@@ -120,7 +120,7 @@ impl Cluster {
             self.completions.complete(token, done);
         }
         if turn.moved {
-            self.moved.notify_waiters();
+            self.signals.moved.notify_waiters();
         }
     }
 

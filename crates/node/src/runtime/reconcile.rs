@@ -67,9 +67,9 @@ impl Cluster {
         if !more {
             self.control.report(&Report::Applied { version: map.version, is_awaited: false });
         }
-        more |= map.functions.version > self.functions_stored.load(Relaxed);
-        more |= map.users.version > self.users_stored.load(Relaxed);
-        more |= map.finalizing > self.version_stored.load(Relaxed);
+        more |= map.functions.version > self.stored.functions.load(Relaxed);
+        more |= map.users.version > self.stored.users.load(Relaxed);
+        more |= map.finalizing > self.stored.cluster.load(Relaxed);
         more |= self.unwritten_peers(&map).is_some();
         match self.standalone.replication_mode() {
             _ if self.control.is_diverged() || self.control.is_displaced() => return more,
@@ -82,9 +82,10 @@ impl Cluster {
             let is_here = self.has_replica(group);
             let wanted = row.all_replicas().contains(&self.me);
             if is_here && wanted {
-                self.tell(*shard, row);
+                self.deliver_changes(*shard, row);
             }
-            more |= is_here != wanted || (!wanted && self.left.lock().get(shard) != Some(&group));
+            more |=
+                is_here != wanted || (!wanted && self.replicas.departed.lock().get(shard) != Some(&group));
         }
         more
     }
@@ -115,14 +116,14 @@ impl Cluster {
     fn unwritten_peers(&self, map: &Map) -> Option<Vec<String>> {
         let others = map.addresses().into_iter().filter(|(store, _)| *store != self.me);
         let addresses: Vec<String> = others.map(|(_, address)| address).collect();
-        (map.nodes.contains_key(&self.me) && self.known_peers.lock().as_ref() != Some(&addresses))
+        (map.nodes.contains_key(&self.me) && self.checks.known_peers.lock().as_ref() != Some(&addresses))
             .then_some(addresses)
     }
 
     fn write_known_peers(&self, map: &Map) {
         let Some(addresses) = self.unwritten_peers(map) else { return };
         match super::known_peers::write(&*self.fs, self.store.path(), &addresses) {
-            Ok(()) => *self.known_peers.lock() = Some(addresses),
+            Ok(()) => *self.checks.known_peers.lock() = Some(addresses),
             // Only log the error: the file of known peers is needed only after damage, so failing to write it
             // must not hold up the replicas.
             Err(error) => tracing::debug!("could not write the addresses of the other nodes: {error}"),
@@ -133,7 +134,7 @@ impl Cluster {
         // Store the cluster version first, so that earlier releases refuse to open the store before it holds
         // anything that they do not understand.
         local.store_version(map.finalizing)?;
-        self.version_stored.fetch_max(map.finalizing, Relaxed);
+        self.stored.cluster.fetch_max(map.finalizing, Relaxed);
         self.control.report(&Report::StoredVersion(local.version()));
         let is_awaited = self.namespaces_differ(map);
         // Install numbered databases first, so that a recreated one replaces its predecessor atomically.
@@ -147,9 +148,9 @@ impl Cluster {
         }
         self.control.report(&Report::Applied { version: map.version, is_awaited });
         local.follow_libraries(&map.functions)?;
-        self.functions_stored.fetch_max(map.functions.version, Relaxed);
+        self.stored.functions.fetch_max(map.functions.version, Relaxed);
         local.follow_users(&map.users)?;
-        self.users_stored.fetch_max(map.users.version, Relaxed);
+        self.stored.users.fetch_max(map.users.version, Relaxed);
         Ok(())
     }
 
@@ -159,8 +160,8 @@ impl Cluster {
     }
 
     fn namespace_differs(&self, id: u16, row: &NamespaceRow) -> bool {
-        let here = self.table.get(id).filter(|here| !here.is_dropped());
-        match here {
+        let known = self.table.get(id).filter(|known| !known.is_dropped());
+        match known {
             Some(here) if !row.dropped => row.settings != here.settings() || row.name != here.name(),
             Some(_) => true,
             None => !row.dropped,
@@ -169,32 +170,33 @@ impl Cluster {
 
     /// Delivers changes in the cluster map to a replica, once each: a seal (the group stops serving for a
     /// split or merge), a new nomination as leader, or a changed set of learners.
-    fn tell(self: &Arc<Self>, shard: ShardId, row: &GroupRow) {
+    fn deliver_changes(self: &Arc<Self>, shard: ShardId, row: &GroupRow) {
         // Deliver the seal (the order to stop serving for a split or merge) before any nomination, so that a
         // replica knows of it before it leads the sealed epoch.
         let is_sealed = row.sealed_in.is_some();
-        let mut told = self.told.lock();
-        let is_news = if is_sealed { told.sealed.insert(shard) } else { told.sealed.remove(&shard) };
-        drop(told);
+        let mut delivered = self.replicas.delivered.lock();
+        let is_news =
+            if is_sealed { delivered.sealed.insert(shard) } else { delivered.sealed.remove(&shard) };
+        drop(delivered);
         if is_news {
             self.with_replica(shard, |replica, _, out| replica.set_sealed(is_sealed, out));
         }
         let Some(last) = row.nomination.as_ref().filter(|last| last.manager == self.me) else {
-            self.told.lock().held.remove(&shard);
+            self.replicas.delivered.lock().held.remove(&shard);
             return;
         };
         let (nominate, learners) = {
-            let mut told = self.told.lock();
-            let is_new = told.nominated.get(&shard).is_none_or(|before| *before < last.epoch);
-            let nominate = is_new && (self.control.knows_clocks() || told.has_waited(shard, last.epoch));
+            let mut delivered = self.replicas.delivered.lock();
+            let is_new = delivered.nominated.get(&shard).is_none_or(|before| *before < last.epoch);
+            let nominate = is_new && (self.control.knows_clocks() || delivered.has_waited(shard, last.epoch));
             if nominate {
-                told.nominated.insert(shard, last.epoch);
-                told.held.remove(&shard);
+                delivered.nominated.insert(shard, last.epoch);
+                delivered.held.remove(&shard);
             }
             let known = (last.epoch, row.learners.clone());
-            let learners = last.led && told.learners.get(&shard) != Some(&known);
+            let learners = last.led && delivered.learners.get(&shard) != Some(&known);
             if learners {
-                told.learners.insert(shard, known);
+                delivered.learners.insert(shard, known);
             }
             (nominate, learners)
         };
@@ -210,7 +212,7 @@ impl Cluster {
     /// Returns whether any nomination of this node as leader is delayed until the clocks have been compared,
     /// in which case the cluster map must be applied again.
     pub(super) fn holds_nominations(&self) -> bool {
-        !self.told.lock().held.is_empty()
+        !self.replicas.delivered.lock().held.is_empty()
     }
 }
 

@@ -16,10 +16,10 @@ impl Cluster {
     pub(super) fn report_replicas(&self, map: &Map) {
         let mut report = ReplicaReport { shard_bytes: self.shard_sizes(), ..ReplicaReport::default() };
         for shard in self.open_shards() {
-            let (Some(row), Some(index)) = (map.groups.get(&shard), self.table.shard(shard)) else {
+            let (Some(row), Some(local_shard)) = (map.groups.get(&shard), self.table.shard(shard)) else {
                 continue;
             };
-            if let Some(replica) = index.latch().replica.as_deref() {
+            if let Some(replica) = local_shard.latch().replica.as_deref() {
                 add_replica(&mut report, replica, row);
             }
         }
@@ -58,14 +58,16 @@ impl Cluster {
     }
 
     fn shard_sizes(&self) -> Vec<(u16, u64)> {
-        let (mut sizes, now) = (self.shard_sizes.lock(), boot_time::now());
-        let shards: Vec<ShardId> = self.open.lock().values().flat_map(|group| group.shards.iter()).collect();
+        let (mut sizes, now) = (self.checks.shard_sizes.lock(), boot_time::now());
+        let shards: Vec<ShardId> =
+            self.replicas.open.lock().values().flat_map(|group| group.shards.iter()).collect();
         // Replicas that have just been opened are measured at once: their size decides whether they are merged.
         if now.micros_since(sizes.measured) >= MEASURE_EVERY_MICROS || sizes.shards != shards.len() {
             let mut sums: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
             let mut each_mib = Vec::new();
             for shard in shards.iter().copied() {
-                let Some(stats) = self.table.shard(shard).and_then(|index| Some(index.tree.get()?.stats()))
+                let Some(stats) =
+                    self.table.shard(shard).and_then(|local_shard| Some(local_shard.tree.get()?.stats()))
                 else {
                     continue;
                 };

@@ -57,10 +57,10 @@ impl Cluster {
         shard: ShardId,
         work: impl FnOnce(&mut ShardReplica, Moment, &mut Outbox) -> T,
     ) -> Option<T> {
-        let (first, index) = self.table.first_of_group(shard)?;
+        let (first, local_shard) = self.table.first_of_group(shard)?;
         let mut out = Outbox::default();
         let answer = {
-            let mut writer = index.latch();
+            let mut writer = local_shard.latch();
             let replica =
                 writer.replica.as_deref_mut().filter(|replica| replica.group().shards.contains(shard))?;
             work(replica, boot_time::now(), &mut out)
@@ -84,7 +84,7 @@ impl Cluster {
 
     /// Returns whether this node has an open replica of exactly this group.
     pub(super) fn has_replica(&self, group: Group) -> bool {
-        self.open.lock().get(&group.shards.first) == Some(&group)
+        self.replicas.open.lock().get(&group.shards.first) == Some(&group)
     }
 
     /// Processes a replica's outputs. Must be called after its latch has been released.
@@ -123,10 +123,10 @@ impl Cluster {
             self.control.mark_diverged();
         }
         if out.unlocked || out.deposed {
-            self.unlocked.notify_waiters();
+            self.signals.unlocked.notify_waiters();
         }
         if out.led {
-            self.began_to_lead.notify_one();
+            self.signals.began_to_lead.notify_one();
             self.led.add(shard);
             self.notify_unreachable(shard);
         }
@@ -182,13 +182,13 @@ impl Cluster {
         if let Err(job) = refused {
             // Report the refusal later. The replica would resubmit the job immediately and be refused again,
             // recursing without end.
-            self.refused.lock().push((shard, Box::new(job.refuse())));
+            self.replicas.refused_jobs.lock().push((shard, Box::new(job.refuse())));
         }
     }
 
     /// Notifies replicas whose jobs were refused.
     pub(super) fn notify_refused(self: &Arc<Self>) {
-        let refused = std::mem::take(&mut *self.refused.lock());
+        let refused = std::mem::take(&mut *self.replicas.refused_jobs.lock());
         for (shard, done) in refused {
             self.step(shard, ReplicaInput::JobDone(done));
         }

@@ -265,20 +265,20 @@ impl Cluster {
             nodes,
             shards,
             groups,
-            planner: PlannerStatus::of(&map, self.load_meter.lock().busy_permille),
+            planner: PlannerStatus::of(&map, self.checks.load_meter.lock().busy_permille),
             upgrade: self.control.upgrade(),
         }
     }
 
     fn catching_up(&self) -> Option<usize> {
-        if self.has_caught_up.load(Relaxed)
+        if self.checks.has_caught_up.load(Relaxed)
             || self.standalone.replication_mode() == ReplicationMode::Standalone
         {
-            self.has_caught_up.store(true, Relaxed);
+            self.checks.has_caught_up.store(true, Relaxed);
             return None;
         }
         let missing = self.control.catching_up();
-        self.has_caught_up.store(missing.is_none(), Relaxed);
+        self.checks.has_caught_up.store(missing.is_none(), Relaxed);
         missing
     }
 

@@ -138,7 +138,7 @@ async fn wait_for_value(node: &Node, key: &[u8], value: &[u8]) {
     let shard = shard_of(NamespaceId::ZERO, key);
     let cluster = node.inner.cluster.get().unwrap();
     loop {
-        let moved = cluster.moved.notified();
+        let moved = cluster.signals.moved.notified();
         let found = node.inner.namespaces.read_replica(shard, |replica| {
             let view = View::at(replica.applied().op.version());
             replica.tree(shard).unwrap().get(&user_key(key), &view).unwrap().map(|found| found.value)

@@ -13,7 +13,7 @@ impl Cluster {
     pub(super) fn invalidate_for_unreached_writers(&self, map: &Map) {
         let is_unreachable = |store| store != self.me && !self.transport.is_up(store);
         let is_any_unreachable = map.addresses().into_iter().any(|(store, _)| is_unreachable(store));
-        let (mut last, now) = (self.unreached_writers.lock(), super::now());
+        let (mut last, now) = (self.checks.unreached_writers.lock(), super::now());
         // If the cluster map has changed, an unreachable node may have been a leader, and accepted writes, in
         // a version of the map that this node never saw.
         let may_have_led =

@@ -291,9 +291,9 @@ impl Pipeline {
         is_split: &mut bool,
         wire: &mut ClientSocket,
     ) -> io::Result<(usize, usize)> {
-        let sure = self.session.shared.assign_request_id(&mut self.session.node, requests);
-        *is_split |= sure < requests.len();
-        let requests = requests.get(..sure).unwrap_or(requests);
+        let protected_count = self.session.shared.assign_request_id(&mut self.session.node, requests);
+        *is_split |= protected_count < requests.len();
+        let requests = requests.get(..protected_count).unwrap_or(requests);
         let blocks = blocks::has_deferred(requests).then(|| Blocks::of(requests));
         let replaced = blocks.as_ref().map(|blocks| blocks.forwarded(requests));
         let forwarded = replaced.as_deref().unwrap_or(requests);

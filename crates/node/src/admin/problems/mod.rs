@@ -94,8 +94,8 @@ impl Inner {
         }
         let mut problems = self.ledger.note(found, now, self.time.now());
         if let Some((cluster, _)) = &cluster {
-            let told = problems.iter().take(own.min(REPORTED_MAX)).cloned().collect();
-            cluster.control.report(&Report::Problems(told));
+            let reported = problems.iter().take(own.min(REPORTED_MAX)).cloned().collect();
+            cluster.control.report(&Report::Problems(reported));
             problems.extend(cluster.problems_of_others());
         }
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));

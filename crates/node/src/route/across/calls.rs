@@ -48,9 +48,9 @@ impl Router<'_> {
                 return self.forward(to, shard, work, None, now().after_micros(timeout_ms * 1000)).await;
             }
             let namespace = self.node.inner.namespaces.get(shard.namespace);
-            let here = namespace
+            let leader = namespace
                 .and_then(|namespace| LeaderExecutor::shared(self.node, namespace.id, shard, timeout_ms));
-            Ok(Box::pin(here.ok_or(RetryReason::NotSent)?.take_part(&request)).await)
+            Ok(Box::pin(leader.ok_or(RetryReason::NotSent)?.take_part(&request)).await)
         };
         let reply = tokio::select! {
             biased;

@@ -74,15 +74,17 @@ fn ask(
 ) -> Answer {
     let namespaces = &node.inner.namespaces;
     if namespaces.read_replica(shard, ShardReplica::leads) == Some(true) {
-        let here = namespaces
+        let leader = namespaces
             .get(shard.namespace)
             .and_then(|known| LeaderExecutor::shared(node, known.id, shard, TIMEOUT_MS));
-        return here.ok_or(QueryError::Interrupted)?.query_blocking(grant, &query).map_err(|not| match not {
-            NotExecuted::Refused(text) => QueryError::Failed(ErrorReply::new(text)),
-            NotExecuted::NotLeader(_) | NotExecuted::Capacity | NotExecuted::LaterEpoch(_) => {
-                QueryError::Interrupted
-            }
-        });
+        return leader.ok_or(QueryError::Interrupted)?.query_blocking(grant, &query).map_err(
+            |not| match not {
+                NotExecuted::Refused(text) => QueryError::Failed(ErrorReply::new(text)),
+                NotExecuted::NotLeader(_) | NotExecuted::Capacity | NotExecuted::LaterEpoch(_) => {
+                    QueryError::Interrupted
+                }
+            },
+        );
     }
     let (answer, answered) = oneshot::channel();
     remote

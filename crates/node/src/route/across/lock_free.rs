@@ -96,7 +96,7 @@ impl Router<'_> {
     ) -> Option<ForwardReply> {
         let shards = ShardRange { first: part.shard, count: part.shards };
         match self.ask_within(ROUND_MS, shards, namespace, RetrySafety::Read, &work, None).await {
-            ShardResponse::ForwardReply(reply) => Some(reply),
+            ShardResponse::Reply(reply) => Some(reply),
             _ => None,
         }
     }

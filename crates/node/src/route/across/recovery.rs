@@ -51,7 +51,7 @@ struct Totals {
 pub(crate) async fn recover_transactions(inner: Weak<Inner>, cluster: Arc<Cluster>) {
     let (mut running, mut published) = (BTreeMap::<_, JoinHandle<()>>::new(), Totals::default());
     loop {
-        _ = tokio::time::timeout(CHECK_EVERY, cluster.began_to_lead.notified()).await;
+        _ = tokio::time::timeout(CHECK_EVERY, cluster.signals.began_to_lead.notified()).await;
         let (repairs, totals) = check_groups(&cluster);
         // An idle node is not referenced from here, so that dropping its last handle stops it at once.
         let Some(inner) = (!repairs.is_empty() || totals != published).then(|| inner.upgrade()).flatten()

@@ -145,9 +145,7 @@ impl Router<'_> {
         // A node that was paused may ask after the records have expired. Their absence then proves nothing.
         let is_in_time = elapsed_ms() < open.timeout_micros / 1000 + OWN_AGE_MS_MAX;
         match asked {
-            ShardResponse::ForwardReply(ForwardReply::Recorded { last, all }) if is_in_time => {
-                Some((last, all))
-            }
+            ShardResponse::Reply(ForwardReply::Recorded { last, all }) if is_in_time => Some((last, all)),
             _ => None,
         }
     }

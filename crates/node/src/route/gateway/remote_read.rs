@@ -38,7 +38,7 @@ impl Node {
         let router = detached.router(self, cluster);
         let work = Work::LongRead(asked.words.clone());
         let part = match router.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await {
-            ShardResponse::ForwardReply(answer) => RemotePage::of(answer)?,
+            ShardResponse::Reply(answer) => RemotePage::of(answer)?,
             // Fall back to normal execution. The leader may run an earlier release that has no paged replies.
             ShardResponse::Refused(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => None,
         };

@@ -69,7 +69,7 @@ impl ReadOptions<'_> {
 
 /// The result of a request to a group, after retries.
 pub(crate) enum ShardResponse {
-    ForwardReply(ForwardReply),
+    Reply(ForwardReply),
     /// The request failed with this error and was certainly not executed.
     Refused(ErrorReply),
     /// The request may or may not have been executed.
@@ -261,8 +261,8 @@ impl Router<'_> {
     }
 
     fn executor(&self, namespace: NamespaceId, shard: ShardId, until: Moment) -> LeaderExecutor<'_> {
-        let here = LeaderExecutor::new(self.node, self.cluster, namespace, shard, until);
-        LeaderExecutor { waits: Some(self.waits), ..here }
+        let executor = LeaderExecutor::new(self.node, self.cluster, namespace, shard, until);
+        LeaderExecutor { waits: Some(self.waits), ..executor }
     }
 
     /// Makes one attempt, locally or on another node.
@@ -275,15 +275,16 @@ impl Router<'_> {
         hint: Option<StoreId>,
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
-        let here = self.executor(namespace, shard, until);
+        let executor = self.executor(namespace, shard, until);
         // A follower cannot know in advance which keys a script reads, and transactions are never stale.
         let only_reads =
             list.iter().all(|(spec, _)| !spec.is_write() && !spec.runs_scripts() && !spec.is_block());
         if only_reads
             && options.read != ReadMode::Leader
             && hint.is_none()
-            && let Some(answer) = here.read_here(list, options.read == ReadMode::Stale, options.age_ms).await
-            && !here.is_damaged()
+            && let Some(answer) =
+                executor.read_here(list, options.read == ReadMode::Stale, options.age_ms).await
+            && !executor.is_damaged()
         {
             return Ok(answer);
         }
@@ -292,7 +293,7 @@ impl Router<'_> {
         let open = writes.then(|| self.begin_call(shard, list.len(), id, until)).flatten();
         let call = open.as_ref().map(|open| &open.call);
         let tried = if to == self.cluster.me {
-            Ok(execute_list(&LeaderExecutor { call, ..here }, list, id).await)
+            Ok(execute_list(&LeaderExecutor { call, ..executor }, list, id).await)
         } else {
             let commands = list.iter().map(|(_, args)| args.words().to_vec()).collect();
             self.forward_call(to, shard, Work::Commands(commands), id, call, until).await
@@ -303,19 +304,19 @@ impl Router<'_> {
     /// Makes one attempt at any request. It is a call if it `writes`.
     async fn try_work(
         &self,
-        here: LeaderExecutor<'_>,
+        executor: LeaderExecutor<'_>,
         work: &Work<Bytes>,
         id: Option<&[u8]>,
         writes: bool,
         hint: Option<StoreId>,
     ) -> Result<ForwardReply, RetryReason> {
-        let to = self.leader(here.shard, hint).await?;
-        let open = writes.then(|| self.begin_call(here.shard, 1, id, here.until)).flatten();
+        let to = self.leader(executor.shard, hint).await?;
+        let open = writes.then(|| self.begin_call(executor.shard, 1, id, executor.until)).flatten();
         let call = open.as_ref().map(|open| &open.call);
         let tried = if to == self.cluster.me {
-            Ok(execute(&LeaderExecutor { call, ..here }, work, id).await)
+            Ok(execute(&LeaderExecutor { call, ..executor }, work, id).await)
         } else {
-            self.forward_call(to, here.shard, work.clone(), id, call, here.until).await
+            self.forward_call(to, executor.shard, work.clone(), id, call, executor.until).await
         };
         self.end_call(open, tried).await
     }
@@ -349,8 +350,8 @@ impl Router<'_> {
                 return ShardResponse::SeveralGroups { may_be_done: attempt.may_be_done() };
             }
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
-            let here = self.executor(namespace, shard, until);
-            let tried = self.try_work(here, work, id, kind != RetrySafety::Read, hint.take()).await;
+            let executor = self.executor(namespace, shard, until);
+            let tried = self.try_work(executor, work, id, kind != RetrySafety::Read, hint.take()).await;
             let retry_reason = match tried {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
                 Ok(ForwardReply::Refused(text)) => return ShardResponse::Refused(ErrorReply::new(text)),
@@ -362,13 +363,10 @@ impl Router<'_> {
                         return ShardResponse::SeveralGroups { may_be_done: attempt.may_be_done() };
                     }
                     Some(reply) => {
-                        return ShardResponse::ForwardReply(ForwardReply::CommandOutcome {
-                            last,
-                            all: vec![reply],
-                        });
+                        return ShardResponse::Reply(ForwardReply::CommandOutcome { last, all: vec![reply] });
                     }
                 },
-                Ok(answer) => return ShardResponse::ForwardReply(answer),
+                Ok(answer) => return ShardResponse::Reply(answer),
                 Err(retry_reason) => retry_reason,
             };
             match attempt.next(millis(), self.noted(retry_reason)) {
@@ -401,8 +399,8 @@ impl Router<'_> {
             // A namespace gets its replicas on first use, so ask the control plane to assign them. The caller
             // retries as for a missing leader, also if this request times out.
             let change = Change::Activate { id: shard.namespace };
-            let told = tokio::time::timeout(ANSWER_WITHIN, self.cluster.control.change(change)).await;
-            if let Ok(Err(error)) = told {
+            let outcome = tokio::time::timeout(ANSWER_WITHIN, self.cluster.control.change(change)).await;
+            if let Ok(Err(error)) = outcome {
                 tracing::debug!(%error, "could not activate a namespace yet");
             }
         }
@@ -420,7 +418,7 @@ impl Router<'_> {
         maps.mark_unchanged();
         tokio::select! {
             _ = maps.changed() => {}
-            () = self.cluster.moved.notified() => {}
+            () = self.cluster.signals.moved.notified() => {}
             () = tokio::time::sleep(Duration::from_millis(pause_ms)) => {}
         }
         self.waits.forwarded(begun);

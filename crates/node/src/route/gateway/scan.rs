@@ -204,7 +204,7 @@ impl Router<'_> {
 
     pub(crate) fn read(&self, shard: ShardId, asked: ShardResponse) -> Result<ForwardReply, ErrorReply> {
         match asked {
-            ShardResponse::ForwardReply(answer) => Ok(answer),
+            ShardResponse::Reply(answer) => Ok(answer),
             ShardResponse::Refused(error) => Err(error),
             ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => Err(self.refusal(shard)),
         }
@@ -223,7 +223,7 @@ impl Router<'_> {
         let work = |shards| if shards == 1 { Work::Clear } else { Work::ClearShards(shards) };
         for (group, asked) in self.ask_each_group(namespaces, RetrySafety::Write, work).await {
             match asked {
-                ShardResponse::ForwardReply(ForwardReply::CommandOutcome { all, last })
+                ShardResponse::Reply(ForwardReply::CommandOutcome { all, last })
                     if matches!(all.as_slice(), [CommandOutcome::Reply(Reply::Ok)]) =>
                 {
                     written.note(group.first, last);
@@ -233,9 +233,7 @@ impl Router<'_> {
                     refused = Some(error);
                     unknown.push(group);
                 }
-                ShardResponse::ForwardReply(_)
-                | ShardResponse::Unknown
-                | ShardResponse::SeveralGroups { .. } => {
+                ShardResponse::Reply(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => {
                     cleared += 1;
                     unknown.push(group);
                 }

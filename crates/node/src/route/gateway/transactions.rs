@@ -157,10 +157,10 @@ impl Router<'_> {
             let keys: Vec<Bytes> = in_group.take(keys_max).map(|key| Bytes::copy_from_slice(key)).collect();
             let work = Work::Versions(keys.clone());
             let numbers = match self.ask(group, namespace, RetrySafety::Read, &work, None).await {
-                ShardResponse::ForwardReply(ForwardReply::Versions(numbers)) => numbers,
+                ShardResponse::Reply(ForwardReply::Versions(numbers)) => numbers,
                 ShardResponse::SeveralGroups { .. } => continue,
                 ShardResponse::Refused(error) => return Err(error),
-                ShardResponse::ForwardReply(_) | ShardResponse::Unknown => {
+                ShardResponse::Reply(_) | ShardResponse::Unknown => {
                     return Err(self.refusal(group.first));
                 }
             };
@@ -222,15 +222,15 @@ impl Router<'_> {
             (true, None) => RetrySafety::Write,
         };
         match self.ask(shards, namespace, kind, &work, id.as_deref()).await {
-            ShardResponse::ForwardReply(ForwardReply::Changed) => TransactionOutcome::Changed,
-            ShardResponse::ForwardReply(ForwardReply::CommandOutcome { all, last }) => {
+            ShardResponse::Reply(ForwardReply::Changed) => TransactionOutcome::Changed,
+            ShardResponse::Reply(ForwardReply::CommandOutcome { all, last }) => {
                 session.written.note(shards.first, last);
                 match all.into_iter().next() {
                     Some(CommandOutcome::Reply(reply)) => outcome_of(reply, requests.len()),
                     _ => TransactionOutcome::Error(unknown_transaction()),
                 }
             }
-            ShardResponse::ForwardReply(_) | ShardResponse::Unknown => {
+            ShardResponse::Reply(_) | ShardResponse::Unknown => {
                 TransactionOutcome::Error(unknown_transaction())
             }
             ShardResponse::Refused(error) => TransactionOutcome::Error(error),

@@ -57,7 +57,7 @@ impl Node {
     ) -> Option<Held> {
         let detached = DetachedRouting::default();
         let router = detached.router(self, cluster);
-        while cluster.transferred.get().is_none() {
+        while cluster.replicas.standalone_ends.get().is_none() {
             let held = self.held_standalone(session, wanted.local, within).await;
             let is_enough = wanted.replicas == 0 && (held.local || !wanted.local);
             if is_enough || deadline_ms.is_some_and(|deadline| millis() >= deadline) {
@@ -107,7 +107,7 @@ impl Node {
         let mut shards = session.written.shards.clone();
         if session.written.sequence > 0 {
             // It is not known which shards the connection wrote to in standalone mode, so check them all.
-            for (shard, op) in cluster.transferred.get().into_iter().flatten() {
+            for (shard, op) in cluster.replicas.standalone_ends.get().into_iter().flatten() {
                 shards.entry(*shard).or_insert(op.version());
             }
         }
@@ -160,7 +160,7 @@ impl Router<'_> {
                 )
                 .await;
             match asked {
-                ShardResponse::ForwardReply(ForwardReply::Held(held)) => last = held,
+                ShardResponse::Reply(ForwardReply::Held(held)) => last = held,
                 // An immediate retry would get the same result.
                 _ => self.pause(PAUSE_MS.min(left)).await,
             }

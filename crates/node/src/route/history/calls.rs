@@ -74,7 +74,7 @@ impl Node {
                     let (shards, work) = (request.shards, Work::History(Box::new(request)));
                     return match Box::pin(router.ask(shards, namespace, RetrySafety::Read, &work, None)).await
                     {
-                        ShardResponse::ForwardReply(ForwardReply::History(reply)) => Ok(Some(*reply)),
+                        ShardResponse::Reply(ForwardReply::History(reply)) => Ok(Some(*reply)),
                         ShardResponse::SeveralGroups { .. } => Ok(None),
                         other => router.read(shards.first, other).and_then(|_| Err(unexpected())),
                     };

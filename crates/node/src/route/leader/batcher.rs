@@ -33,25 +33,25 @@ pub(super) const BATCHED_TIMEOUTS_MS: RangeInclusive<u64> = TIMEOUT_MS - 100..=T
 /// Executes commands for one group. If `id`, the idempotency key of their first write, is set, they may share
 /// log entries with other connections. Commands without one have had that chance in their first attempt.
 pub(crate) async fn execute_list(
-    here: &LeaderExecutor<'_>,
+    leader: &LeaderExecutor<'_>,
     list: &[Command<'_>],
     id: Option<&[u8]>,
 ) -> ForwardReply {
-    let left_ms = here.until.micros_since(now()) / 1000;
+    let left_ms = leader.until.micros_since(now()) / 1000;
     let bytes = || list.iter().flat_map(|(_, args)| args.words()).map(|word| word.len() + 1).sum::<usize>();
     let Some(id) = id.filter(|_| BATCHED_TIMEOUTS_MS.contains(&left_ms) && bytes() <= COPIED_BYTES_MAX)
     else {
-        return here.commands(list, id).await;
+        return leader.commands(list, id).await;
     };
     let asks = forward_batch::for_own_group(
         left_ms as u32,
-        here.shard,
+        leader.shard,
         list.iter().copied(),
         Some(idempotency_record_key(id)),
-        here.call.copied(),
+        leader.call.copied(),
     );
-    let reply = execute(here.node, here.cluster.me, asks).await.and_then(|mut replies| {
-        replies.executed_at.into_iter().for_each(|at| here.note_commit(at, replies.read_micros));
+    let reply = execute(leader.node, leader.cluster.me, asks).await.and_then(|mut replies| {
+        replies.executed_at.into_iter().for_each(|at| leader.note_commit(at, replies.read_micros));
         replies.all.pop()
     });
     // Without a reply, the node is shutting down.
@@ -81,8 +81,8 @@ async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot:
     cluster.with_outbound_data(|| {
         for batch in batches {
             let CommandBatch { shard, namespace, until, confirmation, .. } = batch;
-            let here = LeaderExecutor::new(&node, cluster, namespace, shard, until);
-            begin(LeaderExecutor { confirmation, ..here }, batch, &mut running, &mut replies);
+            let leader = LeaderExecutor::new(&node, cluster, namespace, shard, until);
+            begin(LeaderExecutor { confirmation, ..leader }, batch, &mut running, &mut replies);
         }
     });
     let executed_at = now();
@@ -125,52 +125,56 @@ fn deliver_replies(answered: PartReplies, read_micros: u64, replies: &mut [Repli
 /// Starts executing a batch. A connection whose command needs the disk is split off, so that the rest of the
 /// batch does not wait for it.
 fn begin<'w>(
-    here: LeaderExecutor<'w>,
+    leader: LeaderExecutor<'w>,
     mut batch: CommandBatch<'w>,
     running: &mut Running<'w>,
     replies: &mut [Replies],
 ) {
     while !batch.parts.is_empty() {
-        let mut begun = match here.begin(&batch.commands, &batch.marks, &|at| batch.end_of(at)) {
+        let mut begun = match leader.begin(&batch.commands, &batch.marks, &|at| batch.end_of(at)) {
             Ok(begun) => begun,
             Err(not) => {
                 return deliver_replies(batch.split_reply(not.answer(batch.commands.len())), 0, replies);
             }
         };
         let Some(at) = begun.waits_at() else {
-            return running.push(Some(Box::pin(settle(here, batch, begun.split()))));
+            return running.push(Some(Box::pin(settle(leader, batch, begun.split()))));
         };
         if batch.parts.len() == 1 {
-            return running.push(Some(Box::pin(finish(here, batch, begun))));
+            return running.push(Some(Box::pin(finish(leader, batch, begun))));
         }
         let SplitBatch { before, stuck, first, behind } = batch.cut(at);
         let rounds = begun.split();
         let (tell, told) = oneshot::channel();
         running.push(Some(Box::pin(async move {
-            let (last, mut outcomes) = here.settled(rounds).await;
+            let (last, mut outcomes) = leader.settled(rounds).await;
             let of_stuck = outcomes.split_off(before.commands.len().min(outcomes.len()));
             // The receiver is gone only if the node is shutting down.
             let _ = tell.send((last, of_stuck));
             (before.split_reply(ForwardReply::CommandOutcome { last, all: outcomes }), 0)
         })));
-        running.push(Some(Box::pin(resume_blocked(here, stuck, first, begun, told))));
+        running.push(Some(Box::pin(resume_blocked(leader, stuck, first, begun, told))));
         batch = behind;
     }
 }
 
 /// Like [`finish`] when nothing waits for the disk, but with a much smaller future.
-async fn settle<'w>(here: LeaderExecutor<'w>, batch: CommandBatch<'w>, rounds: Rounds) -> (PartReplies, u64) {
-    let (last, mut all) = here.settled(rounds).await;
+async fn settle<'w>(
+    leader: LeaderExecutor<'w>,
+    batch: CommandBatch<'w>,
+    rounds: Rounds,
+) -> (PartReplies, u64) {
+    let (last, mut all) = leader.settled(rounds).await;
     all.resize(batch.commands.len(), CommandOutcome::Again);
     (batch.split_reply(ForwardReply::CommandOutcome { last, all }), 0)
 }
 
 async fn finish<'w>(
-    here: LeaderExecutor<'w>,
+    leader: LeaderExecutor<'w>,
     batch: CommandBatch<'w>,
     begun: BatchProgress,
 ) -> (PartReplies, u64) {
-    let (answer, read_micros) = match here.finish(&batch.commands, &batch.marks, begun).await {
+    let (answer, read_micros) = match leader.finish(&batch.commands, &batch.marks, begun).await {
         Ok(BatchResult { last, all, read_micros }) => {
             (ForwardReply::CommandOutcome { last, all }, read_micros)
         }
@@ -182,7 +186,7 @@ async fn finish<'w>(
 /// Executes one connection's commands from index `first`, which waits for the disk. The outcomes of the
 /// earlier commands arrive through `told`.
 async fn resume_blocked<'w>(
-    here: LeaderExecutor<'w>,
+    leader: LeaderExecutor<'w>,
     stuck: CommandBatch<'w>,
     first: usize,
     begun: BatchProgress,
@@ -190,7 +194,7 @@ async fn resume_blocked<'w>(
 ) -> (PartReplies, u64) {
     debug_assert!(first <= stuck.commands.len(), "the blocked command is within its batch");
     let list = stuck.commands.get(first..).unwrap_or_default();
-    let done = here.finish(list, stuck.marks.get(first..).unwrap_or_default(), begun).await;
+    let done = leader.finish(list, stuck.marks.get(first..).unwrap_or_default(), begun).await;
     let (mut last, mut all) = told.await.unwrap_or_default();
     let mut read = 0;
     // If the earlier outcomes never arrived, they are unknown.

@@ -39,7 +39,7 @@ impl LeaderExecutor<'_> {
         }
         let until = now().after_micros(LOCKS_WAIT_MICROS);
         let shards = loop {
-            let unlocked = self.cluster.unlocked.notified();
+            let unlocked = self.cluster.signals.unlocked.notified();
             let (shards, extent) = match self.close(request).await {
                 Err(refusal @ NotExecuted::Refused(_)) => return Err(self.confirm_refusal(refusal).await),
                 closed => closed?,

@@ -134,15 +134,15 @@ async fn answered(
         Err(answer) => return answer,
     };
     let until = now().after_micros(u64::from(ask.timeout_ms).saturating_mul(1000));
-    let mut here = LeaderExecutor::new(node, cluster, namespace, ask.shard, until);
+    let mut leader = LeaderExecutor::new(node, cluster, namespace, ask.shard, until);
     match &ask.sender {
         Sender::Plain => {}
-        Sender::Calls(call) => here.call = Some(call),
-        Sender::Follows(epoch) => here.confirmation = Some(Confirmation { by: from, epoch: *epoch }),
+        Sender::Calls(call) => leader.call = Some(call),
+        Sender::Follows(epoch) => leader.confirmation = Some(Confirmation { by: from, epoch: *epoch }),
     }
     match commands {
-        Some(commands) => execute_words(&here, &commands, ask.request_id.as_deref()).await,
-        None => execute(&here, &ask.work, ask.request_id.as_deref()).await,
+        Some(commands) => execute_words(&leader, &commands, ask.request_id.as_deref()).await,
+        None => execute(&leader, &ask.work, ask.request_id.as_deref()).await,
     }
 }
 

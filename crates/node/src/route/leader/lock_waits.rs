@@ -35,7 +35,7 @@ impl LeaderExecutor<'_> {
     /// Releases a lock, unless an item was proposed under it.
     pub(super) fn release(&self, grant: GrantId) -> Result<(), NotExecuted> {
         self.with_transactions(|all| all.locks.release(grant))
-            .inspect(|()| self.cluster.unlocked.notify_waiters())
+            .inspect(|()| self.cluster.signals.unlocked.notify_waiters())
     }
 
     /// Waits a limited time until `is_ready` accepts the lock table, and returns whether it has.
@@ -44,7 +44,7 @@ impl LeaderExecutor<'_> {
         // Half of the request's time is left for its commit.
         let until = now().after_micros(WAIT_MICROS_MAX.min(self.until.micros_since(now()) / 2));
         loop {
-            let unlocked = self.cluster.unlocked.notified();
+            let unlocked = self.cluster.signals.unlocked.notified();
             let is_ready = self.with_transactions(|all| is_ready(&mut all.locks))?;
             if is_ready || now() >= until {
                 return Ok(is_ready);

@@ -57,6 +57,6 @@ async fn ask_for_all(
     (namespace, shard): (NamespaceId, ShardId),
     keys: Vec<Vec<KeyHash>>,
 ) -> Vec<Arc<KeyStates>> {
-    let Some(here) = LeaderExecutor::shared(&node, namespace, shard, TIMEOUT_MS) else { return Vec::new() };
-    here.ask_about(keys.concat()).await.map_or_else(Vec::new, |states| vec![states; keys.len()])
+    let Some(leader) = LeaderExecutor::shared(&node, namespace, shard, TIMEOUT_MS) else { return Vec::new() };
+    leader.ask_about(keys.concat()).await.map_or_else(Vec::new, |states| vec![states; keys.len()])
 }

@@ -107,22 +107,22 @@ async fn confirm(
     (namespace, shard, epoch): (NamespaceId, ShardId, (Epoch, u64)),
     pending: Vec<Ops>,
 ) -> Vec<()> {
-    let Some(here) = LeaderExecutor::shared(&node, namespace, shard, CONFIRMED_WITHIN_MS) else {
+    let Some(leader) = LeaderExecutor::shared(&node, namespace, shard, CONFIRMED_WITHIN_MS) else {
         return Vec::new();
     };
     let mut ops: Ops = pending.iter().flatten().copied().collect();
     ops.sort_unstable();
     ops.dedup();
     let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
-    let submitted = here.cluster.with_outbound_data(|| {
-        here.at_leader_to(false, |replica, pending_reads, turn, out| {
+    let submitted = leader.cluster.with_outbound_data(|| {
+        leader.at_leader_to(false, |replica, pending_reads, turn, out| {
             // A split or merge also begins a higher epoch.
             settled_epoch(replica).filter(|now| *now == epoch).ok_or(NotExecuted::NotLeader(None))?;
-            Ok(here.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
+            Ok(leader.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
         })
     });
     let Ok(in_flight) = submitted else { return Vec::new() };
-    if here.settle(in_flight).await.are_reads_confirmed() { vec![(); pending.len()] } else { Vec::new() }
+    if leader.settle(in_flight).await.are_reads_confirmed() { vec![(); pending.len()] } else { Vec::new() }
 }
 
 /// Returns [`Leadership::epoch`], or `None` if the trees may lack the writes of a committed transaction.

@@ -15,17 +15,17 @@ use kvorum_sync::OpId;
 
 /// Executes a request on this node's replica.
 pub(crate) async fn execute(
-    here: &LeaderExecutor<'_>,
+    leader: &LeaderExecutor<'_>,
     work: &Work<Bytes>,
     id: Option<&[u8]>,
 ) -> ForwardReply {
     let bad = |error: ErrorReply| ForwardReply::Refused(error.text().to_owned());
-    let from_here = |count: u16| ShardRange { first: here.shard, count };
+    let from_here = |count: u16| ShardRange { first: leader.shard, count };
     match work {
         Work::Commands(commands) => {
             let words: Vec<Vec<&[u8]>> =
                 commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
-            execute_words(here, &words, id).await
+            execute_words(leader, &words, id).await
         }
         Work::Transaction { watched, commands } => {
             let (mode, commands) = transaction_mode::decode(commands);
@@ -38,49 +38,49 @@ pub(crate) async fn execute(
                 Ok(list) => list,
                 Err(error) => return bad(error),
             };
-            here.transaction(&list, &decode_watches(watched), id, mode).await
+            leader.transaction(&list, &decode_watches(watched), id, mode).await
         }
-        Work::Versions(keys) => here.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
-        Work::Commit(request) => Box::pin(here.take_part(request)).await,
-        Work::History(request) => Box::pin(here.history(request)).await,
-        Work::CloseCall(call) => Box::pin(here.close_call(*call)).await,
-        Work::Clear => here.clear(here.shard.into()).await,
-        Work::ClearShards(count) => here.clear(from_here(*count)).await,
-        Work::CountShards(count) => here.scan_shards(from_here(*count), ShardScan::Count).await,
+        Work::Versions(keys) => leader.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
+        Work::Commit(request) => Box::pin(leader.take_part(request)).await,
+        Work::History(request) => Box::pin(leader.history(request)).await,
+        Work::CloseCall(call) => Box::pin(leader.close_call(*call)).await,
+        Work::Clear => leader.clear(leader.shard.into()).await,
+        Work::ClearShards(count) => leader.clear(from_here(*count)).await,
+        Work::CountShards(count) => leader.scan_shards(from_here(*count), ShardScan::Count).await,
         Work::KeysOfShards(count, pattern) => {
-            here.scan_shards(from_here(*count), ShardScan::Keys(pattern.clone())).await
+            leader.scan_shards(from_here(*count), ShardScan::Keys(pattern.clone())).await
         }
         Work::RecordsOfShards(count, id) => {
-            here.scan_shards(from_here(*count), ShardScan::Records(id.clone())).await
+            leader.scan_shards(from_here(*count), ShardScan::Records(id.clone())).await
         }
         Work::Page { shards, after, looked_at_max, pattern, type_name } => {
             let (after, pattern, type_name) = (after.clone(), pattern.clone(), type_name.clone());
             let page = ShardScan::Page { after, looked_at_max: *looked_at_max, pattern, type_name };
-            here.scan_shards(from_here(*shards), page).await
+            leader.scan_shards(from_here(*shards), page).await
         }
-        Work::Keys(pattern) => here.scan(ShardScan::Keys(pattern.clone())).await,
-        Work::Folders(query) => here.scan(ShardScan::Folders(query.clone())).await,
-        Work::LongRead(words) => here.begin_long(words).await,
-        Work::NextPage(id) => next_page(here.node, *id).await,
-        Work::Count => here.scan(ShardScan::Count).await,
+        Work::Keys(pattern) => leader.scan(ShardScan::Keys(pattern.clone())).await,
+        Work::Folders(query) => leader.scan(ShardScan::Folders(query.clone())).await,
+        Work::LongRead(words) => leader.begin_long(words).await,
+        Work::NextPage(id) => next_page(leader.node, *id).await,
+        Work::Count => leader.scan(ShardScan::Count).await,
         Work::RandomKey => {
-            let seed = here.node.inner.cursors.lock().draw();
-            here.scan(ShardScan::RandomKey { seed }).await
+            let seed = leader.node.inner.cursors.lock().draw();
+            leader.scan(ShardScan::RandomKey { seed }).await
         }
-        Work::Held { op, wanted } => here.held(OpId::from_version(*op), *wanted).await,
-        Work::ResolveCursor(number) => here.resolve_cursor(*number).await,
+        Work::Held { op, wanted } => leader.held(OpId::from_version(*op), *wanted).await,
+        Work::ResolveCursor(number) => leader.resolve_cursor(*number).await,
         Work::Scan(_) => ForwardReply::Refused("ERR invalid cursor".to_owned()),
     }
 }
 
 /// Executes commands individually. `id` is the idempotency key of the first write.
 pub(super) async fn execute_words(
-    here: &LeaderExecutor<'_>,
+    leader: &LeaderExecutor<'_>,
     words: &[Vec<&[u8]>],
     id: Option<&[u8]>,
 ) -> ForwardReply {
     match resolved(words) {
-        Ok(list) => execute_list(here, &list, id).await,
+        Ok(list) => execute_list(leader, &list, id).await,
         Err(error) => ForwardReply::Refused(error.text().to_owned()),
     }
 }

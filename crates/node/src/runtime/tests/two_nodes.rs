@@ -109,11 +109,14 @@ fn a_replica_waits_while_the_job_queue_is_full() {
         cluster.jobs.stop();
         world.nodes.push(Some(other));
         let refused = async {
-            while cluster.refused.lock().is_empty() {
+            while cluster.replicas.refused_jobs.lock().is_empty() {
                 tokio::task::yield_now().await;
             }
             cluster.notify_refused();
-            assert!(!cluster.refused.lock().is_empty(), "it asked again, and was refused again");
+            assert!(
+                !cluster.replicas.refused_jobs.lock().is_empty(),
+                "it asked again, and was refused again"
+            );
         };
         within("a job is refused", world.node(1), refused).await;
     });
