@@ -119,15 +119,24 @@ pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize 
 }
 
 /// Returns whether a node holds current replicas of all its groups, has fetched its entries of available
-/// namespaces, and has become a control plane voter in place of a voter that it replaces.
+/// namespaces, and has become a control plane voter in place of a voter that it replaces. No group may
+/// still be waiting to drop a removed member.
 pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
     let removed_voters = map.voters.iter().filter(|voter| map.state(**voter) == NodeState::Left).count();
     let awaits_vote = removed_voters > 0 && 2 * removed_voters < map.voters.len();
+    // A removed member still counts towards the size of a majority. A group of four that has one cannot lose
+    // another member, although it has all three of its replicas.
+    let awaits_removal = map.groups.values().any(|row| {
+        let stays = |member: &StoreId| map.state(*member) != NodeState::Left;
+        row.members().is_majority(row.members().as_slice().iter().copied().filter(stays))
+            && ![row.members(), row.acting()].iter().flat_map(|members| members.as_slice()).all(stays)
+    });
     // Only a group's leader knows how far behind a replica is, so the node cannot count as caught up while
     // the first heartbeat of some leader is still expected.
     let managers = map.groups.values().filter_map(GroupRow::manager);
     map.nodes.contains_key(&store)
         && !awaits_vote
+        && !awaits_removal
         && !managers.into_iter().any(|(_, manager)| view.is_awaited(map, manager))
         && !view.lagging().contains(&store)
         && missing_replicas(map, view, store) == 0

@@ -258,3 +258,23 @@ fn a_node_may_stop_only_while_the_others_are_a_current_majority() {
     run(&mut case, 30);
     assert!(may_stop(&case, A) && safety::has_caught_up(&case.map, &case.view, new));
 }
+
+/// Regression test: a node that was replaced while a group had a fourth member was ready at once. The group then lost
+/// its majority for good when the next node was replaced.
+#[test]
+fn a_node_has_not_caught_up_while_a_group_lists_a_removed_member() {
+    const D: StoreId = StoreId(4);
+    let mut case = Case::with_shards(&[A, B, C, D], 1);
+    case.map.voters = [A, B, C].into();
+    for row in case.map.groups.values_mut() {
+        row.register = kvorum_sync::Register::new(vec![A, B, C, D].into());
+        row.nomination = None;
+    }
+    let new = StoreId(9);
+    case.map.apply(&Change::Join { store: new, info: info(D), replaces: Some(D) }).unwrap();
+    case.hear_all();
+    assert_eq!(safety::missing_replicas(&case.map, &case.view, new), 0);
+    assert!(!safety::has_caught_up(&case.map, &case.view, new));
+    run(&mut case, 30);
+    assert!(safety::has_caught_up(&case.map, &case.view, new));
+}
