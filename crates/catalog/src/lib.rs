@@ -33,5 +33,6 @@ pub mod words;
 pub use commit::{CAPACITY_WAIT_MAX, Commit};
 pub use error::{Error, Result};
 pub use kvorum_model::Invariant;
+pub use namespace::{Mode, NamespaceId};
 pub use shard_id::{SLOTS, ShardId, ShardRange};
 pub use spare_batch::SpareBatch;

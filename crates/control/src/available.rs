@@ -7,7 +7,7 @@
 use crate::decommission::{name_of, names};
 use crate::detector::View;
 use crate::map::Map;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@
 use crate::available::AvailableReplicas;
 use crate::detector::View;
 use crate::map::{Map, NamespaceRow, NodeState, REPLICATION_DEFAULT};
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 
 use crate::change::{Applied, Change};
 use crate::map::{ClusterId, LeaderChange, Map, NamespaceRow, NodeInfo, Origin, ShardId};
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;

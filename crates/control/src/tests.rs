@@ -3,7 +3,7 @@
 use super::heartbeat::Report;
 use super::test_network::{Machine, TestNetwork, peers};
 use super::{Applied, Bootstrap, Change, ControlError, Map, NodeState};
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 
 pub(super) fn create(name: &str) -> Change {

@@ -8,7 +8,7 @@ use crate::evaluate::standalone::{execute, execute_by};
 use crate::local_store::{LocalStore, store_settings};
 use crate::session::{Request, Session};
 use crate::settings::NodeSettings;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Durability, Parts, Store};

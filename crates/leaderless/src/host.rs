@@ -1,8 +1,7 @@
 //! The interface between this crate and the node that it runs in.
 
 use kvorum_catalog::clock::HybridClock;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{Result, ShardId};
+use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Durability, Store, Tree};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 use super::*;
 use crate::anti_entropy::RepairMode;
 use crate::anti_entropy::{RepairStep, ShardRepair};
+use kvorum_catalog::Mode;
 use kvorum_catalog::keys::store_settings;
-use kvorum_catalog::namespace::Mode;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Parts, SystemClock, TreeSettings};
 use std::sync::Arc;

@@ -65,28 +65,15 @@ pub use kvorum_catalog::{offload, version};
 pub use kvorum_control::Recovery;
 pub use kvorum_control::{NodeRelease, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
-pub use kvorum_execute::base::consistency::{Consistency, EffectiveConsistency, Quorum};
-pub use kvorum_execute::base::durations::{DurationCounter, Durations};
 #[doc(hidden)]
-pub use kvorum_execute::base::paths::ExecutionPath;
-pub use kvorum_execute::base::request::{COMPOSITE_PREFIX, TransactionMode};
-pub use kvorum_execute::base::waits::Waited;
-pub use kvorum_execute::cache::ranks::RankSettings;
-pub use kvorum_execute::counters::transactions::TransactionCounters;
-pub use kvorum_execute::evaluate::disk::fetched::Fetched;
-pub use kvorum_execute::evaluate::disk::long_pages::PAGE_BYTES;
-pub use kvorum_execute::evaluate::disk::prefetch::Prefetch;
-pub use kvorum_execute::evaluate::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, KeyMetadata};
-pub use kvorum_execute::evaluate::{OWN_KEYS, RunningCode, ScriptGuard, StringEncoding, StringsRead};
-pub use kvorum_execute::functions::SentTo;
-pub use kvorum_execute::history::moment::PastMoment;
-pub use kvorum_execute::namespaces::NamespaceInfo;
-pub use kvorum_execute::pubsub::{PubSub, PubSubStats, Subscriber, Topic};
-pub use kvorum_execute::session::{
-    Progress, Request, Session, Step, Transaction, TransactionOutcome, Watched,
-};
-pub use kvorum_execute::settings::{
-    Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls,
+pub use kvorum_execute::ExecutionPath;
+pub use kvorum_execute::{
+    Bootstrap, COMPOSITE_PREFIX, ClusterSettings, Consistency, Durability, DurationCounter, Durations,
+    EffectiveConsistency, Fetched, FolderEntry, FolderPage, FolderQuery, KeyMetadata, NamespaceInfo,
+    NodeSettings, OWN_KEYS, PAGE_BYTES, PastMoment, PeerListener, PeerTls, Prefetch, Progress, PubSub,
+    PubSubStats, Quorum, RankSettings, Request, RunningCode, ScriptGuard, SentTo, Session, Step,
+    StringEncoding, StringsRead, Subscriber, Topic, Transaction, TransactionCounters, TransactionMode,
+    TransactionOutcome, Waited, Watched,
 };
 pub use kvorum_history::{Change, ChangeKind, FeedPage, Position};
 pub use kvorum_transport::text_file;

@@ -10,21 +10,14 @@ use crate::repair::{Replacement, rejoin};
 use crate::route::Batcher;
 use crate::route::TaskQueue;
 use crate::runtime::{Cluster, ClusterStatus};
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_control as control;
 use kvorum_engine::{Batch, Store};
-use kvorum_execute::base::paths::ExecutionPath;
-use kvorum_execute::base::worker::Worker;
-use kvorum_execute::counters::timings::Timings;
-use kvorum_execute::evaluate;
-use kvorum_execute::evaluate::disk::fetched::Fetched;
-use kvorum_execute::evaluate::disk::long_pages::OpenReads;
-use kvorum_execute::evaluate::standalone::transaction;
-use kvorum_execute::evaluate::{RestrictedRequests, StringEncoding, StringsRead};
-use kvorum_execute::local_store::{LocalStore, store_settings};
-use kvorum_execute::session::{Progress, Request, Session, Step, Transaction, Watched};
-use kvorum_execute::settings::{Durability, NodeSettings};
+use kvorum_execute::{
+    Durability, ExecutionPath, Fetched, LocalStore, NodeSettings, OpenReads, Progress, Request,
+    RestrictedRequests, Session, Step, StringEncoding, StringsRead, Timings, Transaction, Watched, Worker,
+    execute, read_strings, store_settings, transaction,
+};
 use kvorum_leaderless::Host;
 use kvorum_model::Reply;
 use parking_lot::Mutex;
@@ -33,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-pub use kvorum_execute::base::node_parts::NodeParts;
+pub use kvorum_execute::NodeParts;
 
 /// How often the state of the cluster is checked for a waiting caller.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
@@ -275,8 +268,8 @@ impl Node {
         let rules = session.rules.clone();
         let local = &self.inner.local;
         match RestrictedRequests::of(rules.as_ref(), requests) {
-            Some(bound) => evaluate::execute(local, session, &bound.requests(requests), replies, &guard),
-            None => evaluate::execute(local, session, requests, replies, &guard),
+            Some(bound) => execute(local, session, &bound.requests(requests), replies, &guard),
+            None => execute(local, session, requests, replies, &guard),
         }
     }
 
@@ -291,7 +284,7 @@ impl Node {
         form: &StringEncoding,
     ) -> StringsRead {
         let Some(guard) = self.inner.standalone() else { return StringsRead::default() };
-        evaluate::read_strings(&self.inner.local, session, requests, buffer, form, &guard)
+        read_strings(&self.inner.local, session, requests, buffer, form, &guard)
     }
 
     /// Executes `requests` atomically and in isolation, as one durable batch, unless a watched key has

@@ -10,7 +10,7 @@ use super::super::detector::Detector;
 use super::super::heartbeat::{Heartbeat, Report, Reports};
 use super::super::map::{ClusterId, NamespaceRow, NodeInfo, NodeState, ShardId};
 use super::{Planner, PlannerConfig};
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_sync::{Ask, Epoch, Members, OpId, StepDown, StoreId};
 use std::collections::{BTreeMap, BTreeSet};

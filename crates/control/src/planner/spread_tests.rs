@@ -5,7 +5,7 @@ use super::super::map::ShardId;
 use super::super::replica_report::ReplicaReport;
 use super::super::{safety, voters};
 use super::tests::{A, B, C, Case, SECOND, info};
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_sync::{Ask, StoreId};
 use std::collections::{BTreeMap, BTreeSet};

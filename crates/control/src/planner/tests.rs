@@ -5,7 +5,7 @@ use super::super::decommission::Remaining;
 use super::super::detector::View;
 use super::super::map::{ClusterId, LeaderChange, Map, NamespaceRow, NodeInfo, NodeState, ShardId};
 use super::{Planner, PlannerConfig};
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_sync::{Ask, Epoch, Members, OpId, StepDown, StoreId};
 use std::collections::{BTreeMap, BTreeSet};

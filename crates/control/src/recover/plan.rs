@@ -6,7 +6,7 @@ use crate::detector::View;
 use crate::map::{GroupRow, LeaderChange, Map, NodeState, ShardId};
 use crate::placement;
 use crate::safety::count_of_shards;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::REPLICATION_MAX;
 use kvorum_sync::{Epoch, Members, StoreId};
 use serde::Serialize;

@@ -1,15 +1,15 @@
 //! Small types and limits that the rest of the crate builds on.
 
 pub mod codec;
-pub mod commit_records;
-pub mod consistency;
-pub mod durations;
+pub(crate) mod commit_records;
+pub(crate) mod consistency;
+pub(crate) mod durations;
 pub(crate) mod known_users;
-pub mod limits;
-pub mod node_parts;
-pub mod paths;
-pub mod purged;
-pub mod request;
-pub mod waits;
-pub mod watched;
-pub mod worker;
+pub(crate) mod limits;
+pub(crate) mod node_parts;
+pub(crate) mod paths;
+pub(crate) mod purged;
+pub(crate) mod request;
+pub(crate) mod waits;
+pub(crate) mod watched;
+pub(crate) mod worker;

@@ -1,6 +1,6 @@
 //! A command as passed to the node.
 
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Run};
 
 /// One command to be executed.

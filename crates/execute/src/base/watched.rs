@@ -7,7 +7,7 @@
 //! may be missing is assumed to have touched the key.
 
 use bytes::Bytes;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 
 /// The state of a key when it was watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

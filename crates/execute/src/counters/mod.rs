@@ -1,9 +1,9 @@
 //! Counters and timings that are updated while commands run.
 
 pub(crate) mod expired;
-pub mod hot_keys;
-pub mod lag;
-pub mod measured_fs;
-pub mod timings;
-pub mod traffic;
-pub mod transactions;
+pub(crate) mod hot_keys;
+pub(crate) mod lag;
+pub(crate) mod measured_fs;
+pub(crate) mod timings;
+pub(crate) mod traffic;
+pub(crate) mod transactions;

@@ -3,7 +3,7 @@
 use crate::base::limits::effects_bytes;
 use crate::base::request::{Request, TransactionMode, is_composite};
 use crate::namespaces::Table;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{Effects, ErrorReply, Flags, Reply};
 use std::collections::BTreeMap;
 

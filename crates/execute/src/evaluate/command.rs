@@ -7,7 +7,7 @@ use crate::base::limits::{check_size, check_totals, effects_bytes};
 use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{
     DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, StagedView, Stop, View,
     commands_of_block,

@@ -11,8 +11,7 @@ use super::site::{Isolation, Site};
 use super::view::BufferView;
 use crate::base::paths::ExecutionPath;
 use crate::session::Request;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{Error, ShardId};
+use kvorum_catalog::{Error, Mode, NamespaceId, ShardId};
 use kvorum_model::{Args, DataFn, Effects, ErrorReply, Reply, Run, Stop};
 
 /// An execution context that also stores changes: a standalone node writes a batch, and the leader of a shard

@@ -5,7 +5,7 @@
 
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{Mode, NamespaceId};
 use kvorum_model::{Args, CommandSpec, StringWrite};
 
 /// Commands on one string each, whose first argument is the key.

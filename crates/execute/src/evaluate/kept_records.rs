@@ -10,9 +10,8 @@ use super::idempotency::{
 };
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_engine::{Direction, Tree, View};
 use kvorum_model::{WRITE_OVERHEAD_BYTES, expired_since};
 

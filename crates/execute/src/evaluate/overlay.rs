@@ -2,8 +2,7 @@
 
 use crate::base::limits::effect_bytes;
 use hashbrown::HashTable;
-use kvorum_catalog::ShardId;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_model::{Effect, ElementChanges, WRITE_OVERHEAD_BYTES};
 use std::hash::BuildHasher;
 

@@ -3,8 +3,7 @@
 
 use super::lock_contacts::LockContacts;
 use crate::namespaces::pending_reads::PendingReads;
-use kvorum_catalog::ShardRange;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_engine::{Sequence, Tree};
 use kvorum_model::Label;
 use kvorum_sync::OpId;

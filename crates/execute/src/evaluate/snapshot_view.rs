@@ -2,9 +2,8 @@
 
 use crate::local_store::LocalStore;
 use bytes::Bytes;
-use kvorum_catalog::Error;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Error, NamespaceId};
 use kvorum_engine::{Direction, Found, FoundKind, FoundVersion, Sequence, Snapshot, Tree, View as TreeView};
 use kvorum_model::{
     Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record, Reply, ScriptCall, Stop, View,

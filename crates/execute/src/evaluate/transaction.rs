@@ -9,8 +9,7 @@ use crate::base::request::TransactionMode;
 use crate::base::watched::{Presence, Watch};
 use crate::local_store::LocalStore;
 use crate::session::Request;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::{Error, ShardId};
+use kvorum_catalog::{Error, NamespaceId, ShardId};
 use kvorum_model::{Args, ErrorReply, Reply, Stop};
 
 /// The outcome of a transaction.

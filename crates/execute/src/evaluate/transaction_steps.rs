@@ -6,8 +6,7 @@ use crate::base::limits::{Limits, check_totals};
 use crate::base::request::{Request, TransactionMode};
 use crate::base::watched::{Presence, Watch};
 use crate::namespaces::Table;
-use kvorum_catalog::Error;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Error, NamespaceId};
 use kvorum_model::{Args, ErrorReply, Reply};
 
 /// What one transaction needs from the place where it runs.

@@ -16,8 +16,7 @@ use crate::namespaces::SPACE_WAIT_MAX;
 use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{CAPACITY_WAIT_MAX, Error};
+use kvorum_catalog::{CAPACITY_WAIT_MAX, Error, Mode, NamespaceId};
 use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
     Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record,

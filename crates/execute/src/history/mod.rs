@@ -1,7 +1,7 @@
 //! Reads of the history on the node that has the shards: a standalone node, or the leader of their group.
 //! [`kvorum_history`] explains stamps, windows and change records.
 
-pub mod answer;
-pub mod messages;
-pub mod moment;
+pub(crate) mod answer;
+pub(crate) mod messages;
+pub(crate) mod moment;
 pub mod standalone;

@@ -1,7 +1,7 @@
 //! The state that a connection reads after `ASOF`.
 
 use crate::base::request::Request;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_history::{Position, Stamp};
 use kvorum_model::ErrorReply;
 use kvorum_model::Run;

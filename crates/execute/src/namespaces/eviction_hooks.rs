@@ -1,7 +1,7 @@
 //! What commands do in a namespace that evicts: they wait for space, and record the keys that they use.
 
 use super::{Namespace, Table};
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{Args, CommandSpec, Flags};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

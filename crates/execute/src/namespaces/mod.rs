@@ -3,11 +3,11 @@
 mod databases;
 mod eviction;
 mod eviction_hooks;
-pub mod last_uses;
-pub mod pending_reads;
-pub mod shard;
+pub(crate) mod last_uses;
+pub(crate) mod pending_reads;
+pub(crate) mod shard;
 mod space;
-pub mod standalone;
+pub(crate) mod standalone;
 mod table;
 mod usage;
 
@@ -17,10 +17,9 @@ pub use table::{Namespace, Table};
 pub use usage::LocalShare;
 
 use crate::local_store::LocalStore;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_engine::{Batch, Durability};
 
 /// The description of a namespace.

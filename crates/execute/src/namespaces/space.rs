@@ -8,9 +8,8 @@
 
 use super::usage::{LocalShare, Usage, UsageMeter};
 use super::{Namespace, Table};
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::settings::{NamespaceSettings, size_text};
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_model::{CommandSpec, Flags};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};

@@ -9,7 +9,7 @@
 //! first record of any replica.
 
 use crate::namespaces::Namespace;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::atomic::{AtomicU8, Ordering::*};
 

@@ -3,9 +3,8 @@
 use super::expiry_queue::Scope;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
-use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, Result};
 use kvorum_engine::{Direction, FoundKind, View};
 use kvorum_model::{EventClasses, Invariant, TAG_HASH};
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@
 //! change.
 
 use bytes::Bytes;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Keyspace notifications: which events are enabled, by namespace.
 
 use super::{PubSub, Topic};
-use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{Mode, NamespaceId};
 use kvorum_model::{EventClasses, Listeners, NotificationSettings, Publication};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -2,11 +2,10 @@
 //! namespaces are counted exactly; larger ones are estimated by sampling key ranges.
 
 use bytes::Bytes;
-use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
-use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{Mode, NamespaceId, Result};
 use kvorum_engine::{Direction, Snapshot, Tree, View};
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::LocalStore;
 use kvorum_model::{expired_since, key_expiry};
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -12,9 +12,9 @@ use crate::admin::servers;
 use crate::node::Node;
 use crate::runtime::Cluster;
 use bytes::Bytes;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_execute::counters::hot_keys::{AccessSampler, Counts};
+use kvorum_execute::{AccessSampler, Counts};
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 

@@ -3,15 +3,12 @@
 use crate::node::{Inner, Node};
 use crate::repair::{self, Scrubber};
 use bytes::Bytes;
-use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::clock::Time;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Mode, NamespaceId, Result};
 use kvorum_engine::{Sequence, Tree, Version};
-use kvorum_execute::history::standalone::adjust_windows;
-use kvorum_execute::namespaces::Namespace;
-use kvorum_execute::namespaces::shard::Shard;
+use kvorum_execute::{Namespace, Shard, adjust_windows};
 use kvorum_history::Retention;
 
 /// The time for which replicas keep overwritten versions for a member that is behind, and tombstones in any case.

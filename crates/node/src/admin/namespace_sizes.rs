@@ -2,10 +2,9 @@
 //! compacted early, so that deletes free space.
 
 use crate::node::Inner;
-use kvorum_catalog::Result;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::{Mode, Result};
 use kvorum_engine::Tree;
-use kvorum_execute::namespaces::{LocalShare, Namespace};
+use kvorum_execute::{LocalShare, Namespace};
 
 /// The default replication factor of an available namespace.
 const COPIES: u64 = 3;

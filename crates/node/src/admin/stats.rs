@@ -3,9 +3,8 @@
 use crate::admin::census::Census;
 use crate::backup::SaveStats;
 use crate::node::Node;
-use kvorum_catalog::Result;
 use kvorum_catalog::keys::keys_estimate;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, Result};
 use kvorum_engine::StoreStats;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

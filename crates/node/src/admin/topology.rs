@@ -4,12 +4,11 @@
 use crate::node::Node;
 use crate::runtime::{Cluster, Nodes, store_id};
 use bytes::Bytes;
-use kvorum_catalog::Result;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::{NamespaceId, Result};
 use kvorum_catalog::{SLOTS, ShardId};
 use kvorum_control::{GroupRow, Map, NodeState};
-use kvorum_execute::evaluate::keyspace::keys_in_slot;
+use kvorum_execute::keys_in_slot;
 use kvorum_sync::StoreId;
 
 /// The nodes, and the slots that each leads.

@@ -3,12 +3,11 @@
 //! backups. The server interprets their rules.
 
 use crate::node::Node;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::users::{Users, UsersChange};
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_control::{Control, ControlError};
-use kvorum_execute::evaluate::ScriptGuard;
+use kvorum_execute::ScriptGuard;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand};
 use std::sync::Arc;
 use std::time::Duration;

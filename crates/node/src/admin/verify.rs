@@ -2,12 +2,11 @@
 
 use crate::node::Node;
 use crate::runtime::Cluster;
-use kvorum_catalog::ShardId;
-use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Mode, ShardId};
 use kvorum_control::Map;
-use kvorum_execute::namespaces::standalone::ReplicationMode;
+use kvorum_execute::ReplicationMode;
 use kvorum_leaderless::{LeaderlessService, ReplicaRequest, ReplicaResponse, ReplicaStatus, RequestContext};
 use kvorum_sync::StoreId;
 use serde::Serialize;

@@ -4,11 +4,9 @@
 use super::serve::copies;
 use crate::node::Node;
 use bytes::Bytes;
-use kvorum_catalog::Result;
 use kvorum_catalog::keys::end_of_prefix;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_execute::base::consistency::Quorum;
-use kvorum_execute::evaluate::keyspace::folders::{FolderEntry, FolderPage, FolderQuery, behind};
+use kvorum_catalog::{NamespaceId, Result};
+use kvorum_execute::{FolderEntry, FolderPage, FolderQuery, Quorum, behind};
 use kvorum_leaderless::{KEYS_MAX, KeyRange, LeaderlessService, MergedRange};
 use std::sync::Arc;
 

@@ -2,12 +2,9 @@
 
 use crate::repair::replica_digest::replica_digest;
 use kvorum_catalog::clock::HybridClock;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::{Result, ShardId};
+use kvorum_catalog::{NamespaceId, Result, ShardId};
 use kvorum_engine::{Durability, Store, Tree};
-use kvorum_execute::evaluate::disk::fetched::Fetched;
-use kvorum_execute::evaluate::disk::prefetch::{Prefetch, Work};
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::{Fetched, LocalStore, Prefetch, Work};
 use kvorum_leaderless::{Host, NamespaceState};
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,11 +5,7 @@ use super::serve::copies;
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::keys::end_of_prefix;
-use kvorum_execute::base::consistency::{Consistency, Quorum};
-use kvorum_execute::evaluate::keyspace::SCAN_COUNT_MAX;
-use kvorum_execute::evaluate::keyspace::visible_keys::VisibleKeys;
-use kvorum_execute::evaluate::keyspace::walk::SCAN_BYTES_MAX;
-use kvorum_execute::session::Request;
+use kvorum_execute::{Consistency, Quorum, Request, SCAN_BYTES_MAX, SCAN_COUNT_MAX, VisibleKeys};
 use kvorum_leaderless::{
     KEYS_MAX, KeyRange, LeaderlessService, MergedRange, ReplicaRequest, ReplicaResponse, RequestContext,
 };

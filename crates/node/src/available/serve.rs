@@ -4,14 +4,10 @@
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, blocking, join};
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_engine::Durability;
-use kvorum_execute::base::consistency::{Consistency, Quorum};
-use kvorum_execute::base::limits::ReplySizeCounter;
-use kvorum_execute::base::paths::ExecutionPath;
-use kvorum_execute::session::Request;
+use kvorum_execute::{Consistency, ExecutionPath, Quorum, ReplySizeCounter, Request};
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
     DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, TAG_STRING,

@@ -4,7 +4,7 @@ use super::page::{BackupFile, FILES, Page};
 use kvorum_catalog::Result;
 use kvorum_catalog::files::{self, hash_file, join, list};
 use kvorum_engine::TreeId;
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::LocalStore;
 use std::path::Path;
 
 /// Creates a checkpoint of `trees`, or of all trees, in `dir/files`. Returns its page (the backup manifest)

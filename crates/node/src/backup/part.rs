@@ -15,9 +15,8 @@ use crate::runtime::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::files::write_whole;
 use kvorum_catalog::keys::tree_name;
-use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::tasks::blocking;
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, Mode, Result};
 use kvorum_catalog::{ShardId, reach};
 use kvorum_engine::Tree;
 use kvorum_sync::{OpId, StoreId};
@@ -117,9 +116,8 @@ pub(super) async fn handle_request(
     match ask {
         BackupRequest::Begin => {
             inner.begin_part(cluster, backup, from, sends_heartbeats)?;
-            let is_used = |kept: &&kvorum_execute::namespaces::Namespace| {
-                kept.id.mode() == Mode::Available && kept.has_trees()
-            };
+            let is_used =
+                |kept: &&kvorum_execute::Namespace| kept.id.mode() == Mode::Available && kept.has_trees();
             let namespaces = inner.namespaces.all().filter(is_used).map(|kept| kept.id.id()).collect();
             json(&BeginResponse { map: cluster.control.map().version, namespaces })
         }

@@ -2,7 +2,7 @@
 
 use super::restore::id_text;
 use crate::node::Node;
-use kvorum_execute::namespaces::standalone::ReplicationMode;
+use kvorum_execute::ReplicationMode;
 
 impl Node {
     /// Returns the [`store_id`](super::Page::store_id) that a backup would have now, or `None` if the node

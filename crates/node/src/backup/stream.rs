@@ -10,7 +10,7 @@ use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::files::damaged;
 use kvorum_catalog::{Error, Result};
-use kvorum_execute::namespaces::standalone::ReplicationMode;
+use kvorum_execute::ReplicationMode;
 use std::collections::HashSet;
 use std::sync::Arc;
 

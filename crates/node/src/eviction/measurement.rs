@@ -5,7 +5,7 @@ use super::shard_count::ShardCount;
 use super::victims::Victims;
 use super::walk::Budget;
 use kvorum_catalog::{Result, ShardId};
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::LocalStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ pub use evictor::{EvictionStep, Evictor};
 pub use victims::Victims;
 
 use crate::node::Node;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use std::sync::Arc;
 
 impl Node {

@@ -1,10 +1,8 @@
 //! The part of a namespace that this node measures, and the part in which it evicts.
 
-use kvorum_catalog::ShardId;
 use kvorum_catalog::eviction::Eviction;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_execute::local_store::LocalStore;
-use kvorum_execute::namespaces::{Namespace, active_eviction};
+use kvorum_catalog::{NamespaceId, ShardId};
+use kvorum_execute::{LocalStore, Namespace, active_eviction};
 
 /// Eviction keeps this fraction of `max-size` free.
 const FREE_FRACTION: f64 = 0.1;

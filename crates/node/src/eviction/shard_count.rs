@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::user_key;
 use kvorum_engine::{Baseline, Tree, View};
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::LocalStore;
 use std::ops::ControlFlow;
 use std::time::Duration;
 

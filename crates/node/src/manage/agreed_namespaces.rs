@@ -4,7 +4,7 @@ use super::namespaces::Namespaces;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
-use kvorum_execute::namespaces::{NamespaceInfo, info, used_database};
+use kvorum_execute::{NamespaceInfo, info, used_database};
 use kvorum_sync::{Members, StoreId};
 use std::time::Duration;
 

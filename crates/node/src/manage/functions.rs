@@ -9,7 +9,7 @@ use kvorum_catalog::functions::{
 };
 use kvorum_catalog::tasks::blocking;
 use kvorum_control::{Control, ControlError};
-use kvorum_execute::functions::SentTo;
+use kvorum_execute::SentTo;
 use kvorum_model::{ErrorReply, dumped_libraries, restored_libraries};
 use kvorum_script::{FunctionInfo, FunctionLibrary, Interpreter, Limits as LuaLimits};
 use std::collections::BTreeMap;

@@ -6,8 +6,7 @@ use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, check_name};
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
-use kvorum_execute::base::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
-use kvorum_execute::namespaces::{Namespace, NamespaceInfo, info};
+use kvorum_execute::{Consistency, EffectiveConsistency, NODES, Namespace, NamespaceInfo, Quorum, info};
 use std::ops::Range;
 
 /// A handle for managing a node's namespaces, returned by [`Node::namespaces`](crate::Node::namespaces).

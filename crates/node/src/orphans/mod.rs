@@ -14,15 +14,14 @@ mod orphan;
 mod tests;
 mod write;
 
-pub(crate) use kvorum_execute::base::purged::PurgeFilter;
+pub(crate) use kvorum_execute::PurgeFilter;
 
 use crate::runtime::Cluster;
 use bytes::Bytes;
 use entries::OWNER;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{Result, ShardId};
+use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::Tree;
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::LocalStore;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -13,7 +13,7 @@ use kvorum_catalog::keys::{KeyKind, end_of_prefix, user_key};
 use kvorum_engine::{
     Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Snapshot, Tree, Version, View,
 };
-use kvorum_execute::evaluate::long::pieces::STAGED_TAG;
+use kvorum_execute::STAGED_TAG;
 use kvorum_model::{Invariant, TAG_HASH, earliest_field_expiry, expired_since};
 use std::ops::Bound;
 

@@ -8,11 +8,9 @@ use super::set_aside::{DAMAGED, StoreDirectory};
 use crate::runtime::{Cluster, Inquirer, known_peers};
 use kvorum_catalog::files::{failed, write_whole};
 use kvorum_catalog::keys::{CONTROL_TREE, HINTS_TREE, SYSTEM_TREE};
-use kvorum_catalog::namespace::Mode;
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, Mode, Result};
 use kvorum_engine::fs::Fs;
-use kvorum_execute::local_store::LocalStore;
-use kvorum_execute::settings::{ClusterSettings, NodeSettings};
+use kvorum_execute::{ClusterSettings, LocalStore, NodeSettings};
 use std::time::Duration;
 
 /// Written by a running node that wants its next start to replace the store. It contains the reason.

@@ -3,7 +3,7 @@
 use crate::orphans::PurgeFilter;
 use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::{Direction, Found, FoundKind, Tree, View};
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::LocalStore;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How long after a request the replica keeps its full history, because all replicas are read at one version.

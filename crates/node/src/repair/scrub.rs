@@ -1,8 +1,7 @@
 //! The background scrub: reads all files at a limited rate, so that damage is found while other copies are still good.
 
 use kvorum_engine::{Clock, Store};
-use kvorum_execute::base::worker::Pause;
-use kvorum_execute::settings::NodeSettings;
+use kvorum_execute::{NodeSettings, Pause};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,12 +7,9 @@
 
 use crate::node::Node;
 use crate::runtime::now;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::offload;
 use kvorum_catalog::{Commit, Error};
-use kvorum_execute::evaluate::disk::fetched::Fetched;
-use kvorum_execute::evaluate::disk::prefetch::Prefetch;
-use kvorum_execute::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
+use kvorum_catalog::{NamespaceId, offload};
+use kvorum_execute::{Fetched, Prefetch, Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_model::{ErrorReply, Reply};
 
 /// The parts of execution that differ between the driver's callers.

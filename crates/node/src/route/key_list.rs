@@ -8,11 +8,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::range;
 use kvorum_engine::{Sequence, Snapshot};
-use kvorum_execute::evaluate::commit;
-use kvorum_execute::evaluate::disk::long_pages::PAGE_BYTES;
-use kvorum_execute::evaluate::keyspace::KeyspaceCommand;
-use kvorum_execute::evaluate::keyspace::walk::KEY_OVERHEAD_BYTES;
-use kvorum_execute::session::Request;
+use kvorum_execute::{KEY_OVERHEAD_BYTES, KeyspaceCommand, PAGE_BYTES, Request, commit};
 use kvorum_model::{ErrorReply, Invariant, Keyspace, literal_prefix, pattern_matches};
 use std::ops::ControlFlow;
 

@@ -8,10 +8,7 @@ use crate::route::RemoteRead;
 use bytes::Bytes;
 use kvorum_catalog::{Commit, Error, Result};
 use kvorum_engine::{Durability, Sequence, Snapshot};
-use kvorum_execute::evaluate::commit;
-use kvorum_execute::evaluate::disk::long_pages::{LongRequest, Pages, State, blocking};
-use kvorum_execute::local_store::LocalStore;
-use kvorum_execute::session::{Request, Session};
+use kvorum_execute::{LocalStore, LongRequest, Pages, Request, Session, State, blocking, commit};
 use kvorum_model::{Keyspace, Reply, Run};
 use std::sync::Arc;
 

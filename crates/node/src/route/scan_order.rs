@@ -4,8 +4,8 @@ use super::gateway::detached::DetachedRouting;
 use super::gateway::single_member::ExecutionSite;
 use crate::node::Node;
 use bytes::Bytes;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_execute::cache::cursor::ScanPosition;
+use kvorum_catalog::{Mode, NamespaceId};
+use kvorum_execute::ScanPosition;
 use kvorum_model::ErrorReply;
 
 /// The order in which `SCAN` returns the keys of a namespace.

@@ -2,13 +2,10 @@
 
 use super::Cluster;
 use super::group_identity::group_of;
-use kvorum_catalog::namespace::Mode;
-use kvorum_catalog::{Error, Result, reach};
+use kvorum_catalog::{Error, Mode, Result, reach};
 use kvorum_control::{Map, Report};
 use kvorum_engine::{Batch, Durability};
-use kvorum_execute::local_store::LocalStore;
-use kvorum_execute::namespaces::Namespace;
-use kvorum_execute::namespaces::standalone::ReplicationMode;
+use kvorum_execute::{LocalStore, Namespace, ReplicationMode};
 use kvorum_replica::ShardReplica;
 use kvorum_sync::{Epoch, OpId};
 use std::collections::BTreeMap;

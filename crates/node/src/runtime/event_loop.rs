@@ -3,7 +3,7 @@
 
 use super::Cluster;
 use super::own_thread::OWN_THREAD;
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::LocalStore;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, NotSent};
 use parking_lot::Mutex;

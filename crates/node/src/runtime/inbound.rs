@@ -3,7 +3,7 @@
 use super::Cluster;
 use bytes::Bytes;
 use kvorum_engine::Error;
-use kvorum_execute::pubsub::wire::is_list;
+use kvorum_execute::is_list;
 use kvorum_sync::{Lane, StoreId};
 use kvorum_transport::{Channel, Handler, Identity, Pending};
 use std::sync::{Arc, OnceLock, Weak};

@@ -69,9 +69,7 @@ use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::Control;
 use kvorum_engine::Store;
 use kvorum_engine::fs::Fs;
-use kvorum_execute::namespaces::Table;
-use kvorum_execute::namespaces::standalone::StandaloneMode;
-use kvorum_execute::pubsub::PubSub;
+use kvorum_execute::{PubSub, StandaloneMode, Table};
 use kvorum_leaderless::LeaderlessService;
 use kvorum_replica::{Done, Group, HardStates, JobDone, ReplicaConfig, RunningJobs};
 use kvorum_sync::{OpId, StoreId};
@@ -115,8 +113,8 @@ pub(crate) struct Cluster {
     following: Mutex<()>,
     halt: Mutex<Option<Halt>>,
     clock: Arc<dyn kvorum_engine::Clock>,
-    running_syncs: Arc<kvorum_execute::counters::measured_fs::RunningSyncs>,
-    traffic: Arc<kvorum_execute::counters::traffic::Traffic>,
+    running_syncs: Arc<kvorum_execute::RunningSyncs>,
+    traffic: Arc<kvorum_execute::Traffic>,
     reached: PeerEvents,
     led: LedShards,
     stopped: watch::Sender<bool>,

@@ -8,7 +8,7 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::problem::Problem;
 use kvorum_control::Upgrade;
 use kvorum_control::{ControlStatus, GroupRow, Health, Leaving, Map, NodeRow, NodeState, Transfer};
-use kvorum_execute::namespaces::standalone::ReplicationMode;
+use kvorum_execute::ReplicationMode;
 use kvorum_replica::{self as shard, ReplicaRole};
 use kvorum_sync::{OpId, StoreId};
 use serde::Serialize;

@@ -8,7 +8,7 @@ mod table;
 
 pub use table::Counts;
 
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{Args, CommandSpec, Flags};
 use parking_lot::{Mutex, MutexGuard};
 use std::cell::Cell;
@@ -34,7 +34,7 @@ const GAP_MAX: u64 = 1024;
 const HALVED_AFTER_MS: u64 = 30_000;
 
 /// An executed command and its namespace.
-pub type Command<'r> = (NamespaceId, &'static CommandSpec, Args<'r>);
+pub(crate) type Command<'r> = (NamespaceId, &'static CommandSpec, Args<'r>);
 
 /// The sampled per-key access counts of all threads, from which the hot keys are determined.
 pub struct AccessSampler {

@@ -1,7 +1,7 @@
 //! A Space-Saving table, which counts the most accessed keys in fixed space. When the table is full, a new
 //! key replaces the key with the lowest count, and that count becomes the new key's error bound.
 
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum number of keys whose accesses one table counts.

@@ -4,9 +4,8 @@ use crate::base::commit_records::{ElementWrite, KeyChange, ShardChanges};
 use crate::evaluate::idempotency::IdempotencyRecord;
 use crate::evaluate::leader::Item;
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_model::{Effect, Effects, ElementChange, ElementChanges, Value};
 use std::collections::BTreeMap;
 

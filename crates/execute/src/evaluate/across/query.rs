@@ -9,8 +9,7 @@ use crate::evaluate::keyspace::walk::PastTrees;
 use crate::evaluate::keyspace::{Answer, KeyspaceCommand};
 use crate::local_store::LocalStore;
 use bytes::{Bytes, BytesMut};
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::{Error, Result, ShardRange};
+use kvorum_catalog::{Error, NamespaceId, Result, ShardRange};
 use kvorum_engine::{Cached, Direction, FoundKind, FoundVersion, Tree, View};
 use kvorum_model::{Args, ErrorReply, Run, resolve_forwarded};
 

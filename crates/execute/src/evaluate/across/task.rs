@@ -5,9 +5,8 @@ use crate::base::request::{Request, TransactionMode};
 use crate::base::watched::Watch;
 use crate::evaluate::long::call::Words;
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{shard_of, user_key};
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
 use parking_lot::Mutex;
 

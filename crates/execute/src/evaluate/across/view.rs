@@ -7,9 +7,8 @@ use super::query::{Query, QueryResult, StoredEntry};
 use crate::base::commit_records::{ElementWrite, user_lock};
 use crate::evaluate::long::memory::CommandMemory;
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{shard_of, user_key};
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_model::{
     Effects, ElementChanges, ElementKey, ElementRange, Hints, Incarnation, Label, Meta, Record, Reply,
     ScriptCall, Staging, Stop, TAG_HASH, View, ViewSettings, Visit, no_scripts, rest_of,

@@ -1,7 +1,7 @@
 //! Reads and writes the elements of expanded collections, which store each element as a separate tree entry.
 
 use bytes::Bytes;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_engine::{Attributes, Batch, Direction, Found, Tree, View};
 use kvorum_model::{ElementChange, ElementKey, ElementRange, TreeKey, is_by_score};
 use kvorum_replica::WriteSet;

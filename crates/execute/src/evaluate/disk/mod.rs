@@ -1,7 +1,7 @@
 //! Work that may block on the disk, and so runs on another thread while its request waits.
 
 pub(super) mod cache_miss;
-pub mod fetched;
-pub mod long_pages;
-pub mod pending_read;
-pub mod prefetch;
+pub(crate) mod fetched;
+pub(crate) mod long_pages;
+pub(crate) mod pending_read;
+pub(crate) mod prefetch;

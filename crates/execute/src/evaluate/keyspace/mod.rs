@@ -1,10 +1,10 @@
 //! Commands over all keys of a namespace: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. They stream one snapshot
 //! on a thread that may block.
 
-pub mod folders;
+pub(crate) mod folders;
 pub(super) mod scan;
-pub mod visible_keys;
-pub mod walk;
+pub(crate) mod visible_keys;
+pub(crate) mod walk;
 
 use crate::cache::cursor::{Cursor, ScanPosition};
 use crate::evaluate::KeyspaceSnapshot;
@@ -13,9 +13,8 @@ use crate::evaluate::keyspace::walk::{Page, PastTrees, Walk};
 use crate::local_store::LocalStore;
 use crate::session::Request;
 use bytes::Bytes;
-use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::range;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_catalog::{Result, ShardId};
 use kvorum_engine::{Snapshot, Tree};
 use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, pattern_matches};

@@ -8,7 +8,7 @@ use crate::evaluate::kept_records::has_any_records;
 use crate::evaluate::keyspace::KeyspaceCommand;
 use crate::evaluate::site::{Isolation, Read};
 use crate::session::Request;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{Effect, ErrorReply, Keyspace, Reply, Stop, check_flush, expired_since};
 use std::collections::BTreeSet;
 

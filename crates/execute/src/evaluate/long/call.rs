@@ -3,7 +3,7 @@
 use super::holds::Hold;
 use super::memory::BorrowedMemory;
 use crate::evaluate::disk::pending_read::PendingRead;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{
     Args, CommandSpec, DataFn, Effects, ElementChanges, ErrorReply, Record, Reply, Stop, View,
 };

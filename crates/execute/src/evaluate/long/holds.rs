@@ -3,10 +3,9 @@
 //! A request gets a *turn*, an increasing number, when it first holds or waits. It waits only for holds with
 //! an earlier turn, so requests can neither deadlock nor starve.
 
-use kvorum_catalog::ShardRange;
 use kvorum_catalog::boot_time::now;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardRange};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;

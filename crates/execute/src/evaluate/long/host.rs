@@ -6,7 +6,7 @@ use crate::evaluate::disk::cache_miss::Needs;
 use crate::evaluate::overlay::OverlayLookup;
 use crate::evaluate::site::{Isolation, Site};
 use crate::evaluate::view::BufferView;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::version::Feature;
 use kvorum_model::{
     Effect, Effects, ElementChange, ElementChanges, Incarnation, Reply, Stop, TAG_HASH, TAG_STRING, Value,

@@ -16,7 +16,7 @@ pub(crate) mod holds;
 pub(crate) mod host;
 pub(crate) mod job;
 pub(crate) mod memory;
-pub mod pieces;
+pub(crate) mod pieces;
 mod turns;
 
 use holds::KeyHolds;

@@ -3,7 +3,7 @@
 use super::guard::Guards;
 use crate::functions::Functions;
 use bytes::Bytes;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{Args, ErrorReply, Reply, ScriptName, SessionCommand};
 use kvorum_script::{
     Call, Digest, Ended, FunctionLibrary, HashedText, Host, Interpreter, Limits, Script, Scripts,

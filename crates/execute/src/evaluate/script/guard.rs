@@ -3,7 +3,7 @@
 
 use crate::namespaces::Table;
 use bytes::Bytes;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
 use parking_lot::Mutex;
 use std::collections::VecDeque;

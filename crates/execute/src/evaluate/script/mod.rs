@@ -20,7 +20,7 @@ use crate::local_store::LocalStore;
 use code::{Code, INTERPRETER};
 use cpu_time::CpuTimer;
 use guard::ScriptGuard;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{
     Args, Cause, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, ScriptCall, SessionCommand,
     StagedView, Stop, View,

@@ -9,10 +9,9 @@ use crate::base::paths::ExecutionPath;
 use crate::evaluate::site::KeyspaceSnapshot;
 use crate::evaluate::snapshot_view::SnapshotView;
 use crate::local_store::LocalStore;
-use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::version::Feature;
+use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_model::{
     Args, Effect, Effects, Reply, ScriptCall, ScriptName, Stop, TAG_HASH, View, earliest_field_expiry,
 };

@@ -10,7 +10,7 @@ pub(super) mod local;
 pub(super) mod multi_shard;
 pub(super) mod plan;
 mod rounds;
-pub mod strings;
+pub(crate) mod strings;
 pub mod transaction;
 
 use super::{Isolation, Needs, Seeds, idempotency, idempotency_record_key};

@@ -5,7 +5,7 @@ use crate::runtime::{ClusterStatus, NodeStatus, ShardStatus};
 use kvorum_catalog::problem::Severity;
 use kvorum_catalog::version::NEWEST;
 use kvorum_control::Upgrade;
-use kvorum_execute::settings::ClusterSettings;
+use kvorum_execute::ClusterSettings;
 use std::time::Duration;
 
 /// How long a problem that a failover can cause must last before it is logged. A cluster fails over within

@@ -2,8 +2,8 @@ use super::*;
 use crate::eviction::{EvictionStep, Evictor};
 use crate::test_node::{NOW, TestNode};
 use fastrand::Rng;
+use kvorum_catalog::NamespaceId;
 use kvorum_catalog::eviction::Eviction;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_model::Reply;
 

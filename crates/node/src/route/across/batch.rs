@@ -14,9 +14,7 @@ use kvorum_catalog::{ShardId, ShardRange, offload, reach};
 use kvorum_commit::{
     Answer, BatchId, Coordinator, DECISION_KEPT_MICROS, GrantId, LEASE_MICROS, Outcome, Rules, Scope, Step,
 };
-use kvorum_execute::base::commit_records::ShardChanges;
-use kvorum_execute::evaluate::across::groups::{Entries, LockedGroup};
-use kvorum_execute::evaluate::across::task::TaskResult;
+use kvorum_execute::{Entries, LockedGroup, ShardChanges, TaskResult};
 use kvorum_history::Stamp;
 use kvorum_sync::{Moment, OpId};
 use parking_lot::Mutex;

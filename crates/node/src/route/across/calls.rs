@@ -11,7 +11,7 @@ use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId};
-use kvorum_execute::evaluate::across::query::Query;
+use kvorum_execute::Query;
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
 use std::time::Duration;

@@ -8,10 +8,9 @@ use crate::route::leader::leader_executor::{LeaderExecutor, NotExecuted};
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest};
 use kvorum_catalog::ShardId;
 use kvorum_commit::GrantId;
-use kvorum_execute::evaluate::across::batch::{self, EvaluatedTasks};
-use kvorum_execute::evaluate::across::groups::{Entries, Groups, LockedGroup, QueryError};
-use kvorum_execute::evaluate::across::query::{Query, QueryResult};
-use kvorum_execute::evaluate::across::task::Task;
+use kvorum_execute::{
+    Entries, EvaluatedTasks, Groups, LockedGroup, Query, QueryError, QueryResult, Task, batch,
+};
 use kvorum_model::ErrorReply;
 use kvorum_replica::ShardReplica;
 use std::sync::{Arc, LazyLock};

@@ -10,11 +10,9 @@ use crate::route::gateway::split::{ShardPart, SplitRequests, is_divisible};
 use crate::route::gateway::transactions::transaction_replies;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use bytes::Bytes;
-use kvorum_catalog::ShardRange;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_execute::base::watched::decode_versions;
-use kvorum_execute::session::Request;
+use kvorum_catalog::{NamespaceId, ShardRange};
+use kvorum_execute::{Request, decode_versions};
 use kvorum_model::Reply;
 use std::collections::BTreeSet;
 

@@ -7,9 +7,7 @@ use crate::route::gateway::split::is_divisible;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_execute::base::limits::ATOMIC_KEYS_MAX;
-use kvorum_execute::evaluate::across::task::request_bytes;
-use kvorum_execute::session::{Request, Session};
+use kvorum_execute::{ATOMIC_KEYS_MAX, Request, Session, request_bytes};
 use kvorum_model::Reply;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -4,11 +4,9 @@
 //! share one commit. The queue holds at most one task for each connection.
 
 use crate::runtime::now;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::Scope;
-use kvorum_execute::base::request::Request;
-use kvorum_execute::evaluate::across::task::{Task, TaskResult};
+use kvorum_execute::{Request, Task, TaskResult};
 use kvorum_model::ErrorReply;
 use kvorum_sync::{Moment, OpId};
 use parking_lot::Mutex;

@@ -9,14 +9,12 @@ use crate::route::gateway::retry::{
 use crate::route::gateway::router::{Router, millis};
 use crate::route::gateway::split::{unknown, unknown_transaction};
 use crate::runtime::now;
-use kvorum_catalog::ShardRange;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
+use kvorum_catalog::{Mode, NamespaceId, ShardRange};
 use kvorum_commit::Scope;
-use kvorum_execute::base::request::TransactionMode;
-use kvorum_execute::evaluate::across::task::{Deferral, Task, TaskResult, replace_version};
-use kvorum_execute::evaluate::idempotency_record_key;
-use kvorum_execute::namespaces::SPACE_WAIT_MAX;
-use kvorum_execute::session::{Request, TransactionOutcome, Watched, Written};
+use kvorum_execute::{
+    Deferral, Request, SPACE_WAIT_MAX, Task, TaskResult, TransactionMode, TransactionOutcome, Watched,
+    Written, idempotency_record_key, replace_version,
+};
 use kvorum_model::{ErrorReply, Reply, Run};
 use kvorum_transport::gather;
 use std::sync::Arc;

@@ -14,10 +14,9 @@ use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
-use kvorum_execute::base::codec::{DecodeError, Reader, reply, reply_bytes};
-use kvorum_execute::base::limits::ITEM_BYTES_MAX;
-use kvorum_execute::evaluate::leader::{Evaluated, Item};
-use kvorum_execute::evaluate::{CALL_KEYS, IdempotencyRecord};
+use kvorum_execute::{
+    CALL_KEYS, DecodeError, Evaluated, ITEM_BYTES_MAX, IdempotencyRecord, Item, Reader, reply, reply_bytes,
+};
 use kvorum_model::{ErrorReply, Reply};
 
 /// The size up to which a record also stores the replies to reads. More would be replicated only for the

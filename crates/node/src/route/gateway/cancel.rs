@@ -11,10 +11,9 @@ use crate::node::Node;
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::reach;
 use kvorum_catalog::tasks::Boxed;
-use kvorum_execute::base::codec;
-use kvorum_execute::base::request::TransactionMode;
-use kvorum_execute::evaluate::{OWN_KEYS, REUSED_ID};
-use kvorum_execute::session::{Request, Session, TransactionOutcome, Watched};
+use kvorum_execute::{
+    OWN_KEYS, REUSED_ID, Request, Session, TransactionMode, TransactionOutcome, Watched, codec,
+};
 use kvorum_model::{Args, ErrorReply, Reply, resolve};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

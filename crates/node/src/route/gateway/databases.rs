@@ -2,9 +2,8 @@
 //! one at any time, so only a current map can tell.
 
 use super::router::Router;
-use kvorum_catalog::is_mutated;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_execute::session::Request;
+use kvorum_catalog::{NamespaceId, is_mutated};
+use kvorum_execute::Request;
 use kvorum_model::{ErrorReply, Keyspace, Run};
 
 pub(crate) fn is_flush_all(request: &Request<'_>) -> bool {

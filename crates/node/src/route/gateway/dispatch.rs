@@ -6,15 +6,13 @@ use super::single_member::{ExecutionSite, shards_of};
 use crate::available;
 use crate::node::Node;
 use crate::runtime::{Cluster, now};
-use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
-use kvorum_execute::base::limits::ReplySizeCounter;
-use kvorum_execute::counters::traffic::Unit;
-use kvorum_execute::evaluate::RestrictedRequests;
-use kvorum_execute::evaluate::disk::prefetch::dropped;
-use kvorum_execute::namespaces::standalone::ReplicationMode;
-use kvorum_execute::session::{Request, Session, TransactionOutcome, Watched};
+use kvorum_catalog::{Mode, NamespaceId};
+use kvorum_execute::{
+    ReplicationMode, ReplySizeCounter, Request, RestrictedRequests, Session, TransactionOutcome, Unit,
+    Watched, dropped,
+};
 use kvorum_model::{ErrorReply, Invariant, Keyspace, Reply, Run};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

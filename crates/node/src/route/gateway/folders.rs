@@ -7,13 +7,10 @@ use super::single_member::ExecutionSite;
 use crate::available;
 use crate::node::Node;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
-use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use kvorum_control::Map;
 use kvorum_engine::{Sequence, Snapshot};
-use kvorum_execute::evaluate::commit;
-use kvorum_execute::evaluate::keyspace::folders::{FolderPage, FolderQuery, ShardListing};
-use kvorum_execute::evaluate::keyspace::walk::Walk;
+use kvorum_execute::{FolderPage, FolderQuery, ShardListing, Walk, commit};
 use kvorum_model::{ErrorReply, Reply};
 use std::collections::BTreeSet;
 

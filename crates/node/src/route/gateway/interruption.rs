@@ -4,9 +4,8 @@
 //! takes effect of a pipeline is a prefix of it.
 
 use crate::node::Node;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{is_mutated, reach};
-use kvorum_execute::session::{Request, Session};
+use kvorum_catalog::{Mode, NamespaceId, is_mutated, reach};
+use kvorum_execute::{Request, Session};
 use kvorum_model::{ErrorReply, Invariant, Reply};
 
 /// Returns whether an error leaves open whether the request was executed.

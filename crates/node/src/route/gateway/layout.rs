@@ -1,9 +1,8 @@
 //! Finds the replica groups of keys and commands, according to one version of the cluster map.
 
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_control::Map;
 use kvorum_model::{Args, CommandSpec, Run};
 use std::sync::Arc;

@@ -63,7 +63,7 @@ mod tests {
     use crate::route::gateway::layout::Layout;
     use crate::route::gateway::split::SplitRequests;
     use kvorum_catalog::namespace::NamespaceId;
-    use kvorum_execute::session::Request;
+    use kvorum_execute::Request;
 
     /// Regression test: a write that the leader had not begun was sent again after one whose commit had timed out.
     #[test]

@@ -14,11 +14,9 @@ use super::scan::unexpected_reply;
 use super::split::{SplitRequests, is_divisible, unknown};
 use crate::route::wire::forward_codec::{ForwardReply, Work};
 use bytes::Bytes;
-use kvorum_catalog::ShardRange;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::version::Feature;
-use kvorum_execute::evaluate::{OWN_KEYS, recorded_reply, with_record_namespace};
-use kvorum_execute::session::{Request, Written};
+use kvorum_catalog::{Mode, NamespaceId, ShardRange};
+use kvorum_execute::{OWN_KEYS, Request, Written, recorded_reply, with_record_namespace};
 use kvorum_model::{ErrorReply, Reply};
 
 const DIVIDED_DIFFERENTLY: &str = "UNKNOWN this request id was used before the replica groups of the keys \

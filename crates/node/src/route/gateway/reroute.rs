@@ -5,11 +5,9 @@ use super::layout::Layout;
 use super::router::{PartResult, ReadOptions, Router, set};
 use super::split::{Piece, ShardPart, unknown};
 use crate::route::wire::forward_codec::CommandOutcome;
-use kvorum_catalog::ShardRange;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::Boxed;
-use kvorum_execute::evaluate::leader::Command;
-use kvorum_execute::session::{Request, Session};
+use kvorum_catalog::{NamespaceId, ShardRange};
+use kvorum_execute::{Command, Request, Session};
 use kvorum_model::Reply;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

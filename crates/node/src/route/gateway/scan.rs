@@ -5,16 +5,13 @@ use super::router::{Router, ShardResponse};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::random_key::weighted_start;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_execute::cache::cursor::ScanPosition;
-use kvorum_execute::evaluate::keyspace::SCAN_COUNT_MAX;
-use kvorum_execute::evaluate::keyspace::visible_keys::VisibleKeys;
-use kvorum_execute::evaluate::keyspace::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
-use kvorum_execute::session::{Request, Written};
+use kvorum_catalog::{Mode, NamespaceId, ShardId, ShardRange};
+use kvorum_execute::{
+    KEY_OVERHEAD_BYTES, Request, SCAN_COUNT_MAX, ScanPosition, VisibleKeys, Written, too_many_keys,
+};
 use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, check_flush};
 use std::collections::VecDeque;
 

@@ -1,8 +1,7 @@
 //! The node's script cache, and the rewriting of `EVALSHA` for the group that executes it.
 
 use crate::node::Node;
-use kvorum_execute::evaluate::{RunningCode, find_script};
-use kvorum_execute::session::Request;
+use kvorum_execute::{Request, RunningCode, find_script};
 use kvorum_model::{Args, CommandSpec, ErrorReply, ScriptName, lookup, script_name};
 use kvorum_script::{Digest, Script};
 use std::sync::Arc;

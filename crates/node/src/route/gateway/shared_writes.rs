@@ -14,7 +14,7 @@ use crate::route::wire::forward_codec::{COMMANDS_MAX, ForwardReply};
 use crate::runtime::{Cluster, now};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
-use kvorum_execute::session::{Request, Session};
+use kvorum_execute::{Request, Session};
 use kvorum_sync::{Epoch, StoreId};
 use std::sync::atomic::Ordering::Relaxed;
 

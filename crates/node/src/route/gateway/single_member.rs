@@ -5,12 +5,11 @@ use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS}
 use super::router::{Router, millis};
 use crate::route::driver::drive_to_commit;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
-use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_execute::evaluate::standalone::transaction::transaction_as_sole_replica;
-use kvorum_execute::namespaces::standalone::ReplicationMode;
-use kvorum_execute::namespaces::{Databases, Namespace};
-use kvorum_execute::session::{Request, Session, Step, Transaction, TransactionOutcome, Watched};
+use kvorum_catalog::{Mode, NamespaceId, ShardId, ShardRange};
+use kvorum_execute::{
+    Databases, Namespace, ReplicationMode, Request, Session, Step, Transaction, TransactionOutcome, Watched,
+    transaction_as_sole_replica,
+};
 use kvorum_model::{ErrorReply, Keyspace, Run};
 
 /// Which nodes have replicas of a set of shards.

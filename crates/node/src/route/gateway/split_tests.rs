@@ -1,5 +1,5 @@
 use super::*;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 
 /// Returns the shard of a key. The hash tags `{a}`, `{b}` and `{c}` map to three different shards.
 fn shard(key: &str) -> ShardId {

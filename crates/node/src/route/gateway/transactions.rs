@@ -13,14 +13,13 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
 use crate::route::wire::transaction_mode;
 use crate::runtime::Cluster;
 use bytes::Bytes;
-use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::Boxed;
-use kvorum_execute::base::request::TransactionMode;
-use kvorum_execute::base::watched::{decode_versions, decode_watches, encode_watches};
-use kvorum_execute::evaluate::RestrictedRequests;
-use kvorum_execute::session::{Request, Session, TransactionOutcome, Watched};
+use kvorum_catalog::{Mode, NamespaceId, ShardRange};
+use kvorum_execute::{
+    Request, RestrictedRequests, Session, TransactionMode, TransactionOutcome, Watched, decode_versions,
+    decode_watches, encode_watches,
+};
 use kvorum_model::{Args, ErrorReply, Keyspace, Reply, Run, as_block, can_be_block};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use crate::runtime::Cluster;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_engine::Durability;
-use kvorum_execute::session::Session;
+use kvorum_execute::Session;
 use kvorum_sync::Holders;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,8 +81,7 @@ impl Node {
 
     async fn held_standalone(&self, session: &Session, wants_local: bool, within: Option<Duration>) -> Held {
         let sequence = session.written.sequence;
-        if wants_local
-            && let Some(commit) = kvorum_execute::evaluate::commit(&self.inner, sequence, Durability::Synced)
+        if wants_local && let Some(commit) = kvorum_execute::commit(&self.inner, sequence, Durability::Synced)
         {
             // After a failed sync the writes are simply reported as not held.
             let _ = match within {

@@ -7,13 +7,10 @@ use crate::route::gateway::retry::RetrySafety;
 use crate::route::gateway::router::ShardResponse;
 use crate::route::gateway::single_member::ExecutionSite;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
-use kvorum_catalog::namespace::{Mode, NamespaceId};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, ShardRange, is_mutated};
-use kvorum_execute::history::answer::no_history;
-use kvorum_execute::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
-use kvorum_execute::history::standalone;
+use kvorum_catalog::{Error, Mode, NamespaceId, ShardRange, is_mutated};
+use kvorum_execute::{Extent, HistoryReply, HistoryRequest, HistoryWork, no_history, standalone};
 use kvorum_history::Stamp;
 use kvorum_model::ErrorReply;
 

@@ -4,13 +4,10 @@ use super::calls::{ANY_AGE, unexpected};
 use super::points::HistoryPoint;
 use crate::node::Node;
 use bytes::Bytes;
-use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::tasks::{Boxed, first};
-use kvorum_execute::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
-use kvorum_execute::history::moment::PastMoment;
-use kvorum_execute::session::Request;
+use kvorum_catalog::{NamespaceId, ShardRange};
+use kvorum_execute::{HistoryReply, HistoryRequest, HistoryWork, PastMoment, Request};
 use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
 use kvorum_model::{Args, ErrorReply, Reply, TAG_PAGED, TAG_STRING, resolve};
 

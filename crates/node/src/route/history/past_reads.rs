@@ -1,24 +1,19 @@
 //! Executes read-only commands on the state of a namespace at a past moment.
 //!
 //! Nothing in that state can change, just as for a batch that has locked all keys of the namespace. So the commands
-//! are [evaluated](kvorum_execute::evaluate::across) like such a batch, whose queries are answered from the history.
+//! are [evaluated](kvorum_execute::across) like such a batch, whose queries are answered from the history.
 
 use super::calls::{ANY_AGE, ATTEMPTS_MAX, keeps_changing, unexpected};
 use super::points::HistoryPoint;
 use crate::node::Node;
 use bytes::Bytes;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::{GrantId, Scope};
-use kvorum_execute::base::paths::ExecutionPath;
-use kvorum_execute::evaluate::RestrictedRequests;
-use kvorum_execute::evaluate::across::batch::{self, EvaluatedTasks};
-use kvorum_execute::evaluate::across::groups::{Entries, Groups, LockedGroup, QueryError};
-use kvorum_execute::evaluate::across::query::{Query, QueryResult};
-use kvorum_execute::evaluate::across::task::{Task, TaskResult};
-use kvorum_execute::history::messages::{HistoryReply, HistoryRequest, HistoryWork};
-use kvorum_execute::history::moment::PastMoment;
-use kvorum_execute::session::{Request, TransactionOutcome};
+use kvorum_execute::{
+    Entries, EvaluatedTasks, ExecutionPath, Groups, HistoryReply, HistoryRequest, HistoryWork, LockedGroup,
+    PastMoment, Query, QueryError, QueryResult, Request, RestrictedRequests, Task, TaskResult,
+    TransactionOutcome, batch,
+};
 use kvorum_history::Stamp;
 use kvorum_model::{ErrorReply, Reply};
 use std::sync::{Arc, LazyLock};

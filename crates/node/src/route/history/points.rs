@@ -1,11 +1,8 @@
 //! Translates the times and cursors of clients into positions.
 
 use crate::node::Node;
-use kvorum_catalog::Error;
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_execute::history::answer::gone;
-use kvorum_execute::history::messages::Extent;
-use kvorum_execute::namespaces::standalone::ReplicationMode;
+use kvorum_catalog::{Error, NamespaceId};
+use kvorum_execute::{Extent, ReplicationMode, gone};
 use kvorum_history::{CursorError, Position, Stamp, parse_time, time_text};
 use kvorum_model::ErrorReply;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -9,10 +9,7 @@ use crate::route::calls::record::{CallRecorder, RecordSettings, recorded_outcome
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use kvorum_engine::{Found, Snapshot, Tree, View};
-use kvorum_execute::base::codec::DecodeError;
-use kvorum_execute::evaluate::OWN_MS;
-use kvorum_execute::evaluate::kept_records::incomplete_key;
-use kvorum_execute::evaluate::leader::{Command, Evaluated, Item, ReadDependencies};
+use kvorum_execute::{Command, DecodeError, Evaluated, Item, OWN_MS, ReadDependencies, incomplete_key};
 use kvorum_model::{Reply, expired_since};
 use kvorum_replica::ShardReplica;
 

@@ -7,16 +7,11 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::namespace::NamespaceId;
-use kvorum_catalog::{ShardRange, is_mutated};
+use kvorum_catalog::{NamespaceId, ShardRange, is_mutated};
 use kvorum_engine::{Cached, Found, FoundKind};
-use kvorum_execute::base::commit_records::may_have_prepares;
-use kvorum_execute::base::limits::REPLIES_BYTES;
-use kvorum_execute::base::paths::ExecutionPath;
-use kvorum_execute::base::request::Request;
-use kvorum_execute::evaluate::leader::Command;
-use kvorum_execute::evaluate::seed_of;
-use kvorum_execute::local_store::LocalStore;
+use kvorum_execute::{
+    Command, ExecutionPath, LocalStore, REPLIES_BYTES, Request, may_have_prepares, seed_of,
+};
 use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Hints, Label, Meta, Record, Reply, Run,
     ScriptCall, Stop, TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,

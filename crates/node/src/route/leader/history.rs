@@ -7,11 +7,10 @@ use crate::route::wire::forward_codec::ForwardReply;
 use crate::runtime::now;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::tasks::blocking;
-use kvorum_execute::evaluate::leader::{Item, ReadDependencies};
-use kvorum_execute::history::answer::{ClosedShards, no_history};
-use kvorum_execute::history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
-use kvorum_execute::history::standalone::AWAIT_MAX;
-use kvorum_execute::namespaces::pending_reads::PendingReads;
+use kvorum_execute::{
+    AWAIT_MAX, ClosedShards, Extent, HistoryReply, HistoryRequest, HistoryWork, Item, PendingReads,
+    ReadDependencies, no_history,
+};
 use kvorum_history::{Recorder, Stamp, WindowChange};
 use kvorum_replica::{Outbox, ShardReplica};
 use std::sync::Arc;

@@ -7,12 +7,10 @@ use crate::runtime::{Completion, now};
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{ShardId, ShardRange, SpareBatch, is_mutated};
 use kvorum_engine::{Attributes, Durability};
-use kvorum_execute::base::commit_records::decision_key;
-use kvorum_execute::cache::ranks::RankChanges;
-use kvorum_execute::evaluate::leader::blind_writes::BlindWrites;
-use kvorum_execute::evaluate::leader::{Command, Evaluated, Item, Ops, ReadDependencies};
-use kvorum_execute::evaluate::{IdempotencyRecord, add_effect, add_element};
-use kvorum_execute::namespaces::pending_reads::PendingReads;
+use kvorum_execute::{
+    BlindWrites, Command, Evaluated, IdempotencyRecord, Item, Ops, PendingReads, RankChanges,
+    ReadDependencies, add_effect, add_element, decision_key,
+};
 use kvorum_replica::{Done, Draft, Outbox, ShardReplica, WriteSet};
 use kvorum_sync::{Moment, OpId, ShortList};
 use smallvec::SmallVec;

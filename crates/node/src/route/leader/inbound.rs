@@ -12,8 +12,7 @@ use crate::route::wire::forward_codec::{
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::{Error, offload};
-use kvorum_execute::base::codec::DecodeError;
-use kvorum_execute::base::limits::REPLIES_BYTES_MAX;
+use kvorum_execute::{DecodeError, REPLIES_BYTES_MAX};
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_sync::{Confirmation, StoreId};
 use kvorum_transport::FRAME_BYTES_MAX;

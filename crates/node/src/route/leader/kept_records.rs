@@ -3,8 +3,7 @@
 use super::leader_executor::LeaderExecutor;
 use super::shard_scan::pending;
 use kvorum_catalog::ShardId;
-use kvorum_execute::evaluate::kept_records::{self, RecordKeeper, has_records};
-use kvorum_execute::evaluate::leader::Item;
+use kvorum_execute::{Item, RecordKeeper, has_records, kept_records};
 use kvorum_replica::ShardReplica;
 use std::sync::Arc;
 

@@ -10,24 +10,15 @@ use crate::route::calls::Call;
 use crate::route::gateway::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
-use kvorum_catalog::Error;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{Error, NamespaceId};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::Scope;
-use kvorum_execute::base::request::TransactionMode;
-use kvorum_execute::base::waits::Waits;
-use kvorum_execute::base::watched::Watch;
-use kvorum_execute::evaluate::disk::fetched::Fetched;
-use kvorum_execute::evaluate::disk::pending_read::PendingRead;
-use kvorum_execute::evaluate::disk::prefetch::Work;
-use kvorum_execute::evaluate::leader::{
-    self, Command, EvalContext, Evaluated, Item, Leader, ReadDependencies,
+use kvorum_execute::{
+    Command, EvalContext, Evaluated, Fetched, Item, Leader, Needs, PendingRead, PendingReads,
+    ReadDependencies, Request, TransactionMode, TransactionResult, Waits, Watch, Work, Writer,
+    idempotency_record_key, leader,
 };
-use kvorum_execute::evaluate::{Needs, TransactionResult, idempotency_record_key};
-use kvorum_execute::namespaces::pending_reads::PendingReads;
-use kvorum_execute::namespaces::shard::Writer;
-use kvorum_execute::session::Request;
 use kvorum_model::{Invariant, Reply};
 use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
 use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};

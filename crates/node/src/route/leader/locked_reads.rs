@@ -10,10 +10,9 @@ use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Error, ShardId, ShardRange, reach};
 use kvorum_commit::GrantId;
 use kvorum_engine::View;
-use kvorum_execute::base::commit_records::ElementWrite;
-use kvorum_execute::evaluate::across::changes::add_elements;
-use kvorum_execute::evaluate::across::query::{LockedTree, Query, QueryResult, scan_group};
-use kvorum_execute::evaluate::long::pieces::{Piece, PieceError, PieceWriter};
+use kvorum_execute::{
+    ElementWrite, LockedTree, Piece, PieceError, PieceWriter, Query, QueryResult, add_elements, scan_group,
+};
 use kvorum_model::ElementChanges;
 use kvorum_replica::Trees;
 

@@ -2,7 +2,7 @@
 
 use crate::route::calls::Call;
 use crate::route::calls::record::CallPosition;
-use kvorum_execute::evaluate::leader::Command;
+use kvorum_execute::Command;
 
 /// The marks of one command. In a list of them, commands beyond its end have none.
 #[derive(Debug, Clone, Copy, Default)]

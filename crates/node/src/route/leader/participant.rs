@@ -11,10 +11,9 @@ use bytes::{Bytes, BytesMut};
 use kvorum_catalog::reach;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, Decision, GrantId, Outcome, Resolution, Scope};
-use kvorum_execute::base::codec::Field;
-use kvorum_execute::base::commit_records::{PrepareContent, ShardChanges, decision_key, prepare_key};
-use kvorum_execute::evaluate::leader::{Item, ReadDependencies};
-use kvorum_execute::namespaces::pending_reads::PendingReads;
+use kvorum_execute::{
+    Field, Item, PendingReads, PrepareContent, ReadDependencies, ShardChanges, decision_key, prepare_key,
+};
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
 use kvorum_sync::OpId;
 use std::time::Duration;

@@ -3,10 +3,9 @@
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use crate::node::Node;
 use crate::runtime::{Cluster, Completion, now};
-use kvorum_catalog::ShardId;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_engine::{Batch, Durability};
-use kvorum_execute::evaluate::long::pieces::{Piece, PieceError, PieceWriter};
+use kvorum_execute::{Piece, PieceError, PieceWriter};
 use kvorum_replica::{Done, Draft, WriteSet};
 use kvorum_sync::Epoch;
 use std::collections::VecDeque;

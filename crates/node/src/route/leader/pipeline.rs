@@ -8,8 +8,7 @@ use super::prefetched::{CacheMiss, Prefetched};
 use crate::route::calls::record::CallRecorder;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
-use kvorum_execute::evaluate::idempotency_record_key;
-use kvorum_execute::evaluate::leader::{Command, Evaluated};
+use kvorum_execute::{Command, Evaluated, idempotency_record_key};
 use kvorum_sync::OpId;
 
 /// Commands that were executed, and what their replies wait for.

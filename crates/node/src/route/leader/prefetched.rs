@@ -3,9 +3,7 @@
 use crate::runtime::Cluster;
 use kvorum_catalog::ShardId;
 use kvorum_commit::GrantId;
-use kvorum_execute::evaluate::Seeds;
-use kvorum_execute::evaluate::disk::fetched::Fetched;
-use kvorum_execute::evaluate::disk::prefetch::Work;
+use kvorum_execute::{Fetched, Seeds, Work};
 use kvorum_sync::Epoch;
 use std::sync::Arc;
 

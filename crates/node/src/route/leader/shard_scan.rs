@@ -9,17 +9,14 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
-use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, Result, ShardRange};
+use kvorum_catalog::{Error, Mode, Result, ShardRange};
 use kvorum_commit::Scope;
 use kvorum_engine::{Found, Snapshot, Tree, View};
-use kvorum_execute::cache::cursor::{Cursor, Cursors, ScanPosition};
-use kvorum_execute::cache::key_counts::KeyCounts;
-use kvorum_execute::evaluate::idempotency_record_key;
-use kvorum_execute::evaluate::keyspace::folders::FolderQuery;
-use kvorum_execute::evaluate::keyspace::walk::{Page, Walk};
-use kvorum_execute::evaluate::leader::{Leader, Ops, ReadDependencies};
+use kvorum_execute::{
+    Cursor, Cursors, FolderQuery, KeyCounts, Leader, Ops, Page, ReadDependencies, ScanPosition, Walk,
+    idempotency_record_key,
+};
 use kvorum_model::{ScanOptions, expired_since};
 use kvorum_replica::ShardReplica;
 use std::collections::BTreeSet;

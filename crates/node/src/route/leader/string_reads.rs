@@ -9,15 +9,12 @@ use super::leader_executor::{LeaderExecutor, NotExecuted};
 use crate::node::Node;
 use crate::runtime::now;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_execute::base::paths::ExecutionPath;
-use kvorum_execute::evaluate::leader::{Ops, ReadDependencies};
-use kvorum_execute::evaluate::standalone::strings::BufferSink;
-use kvorum_execute::evaluate::standalone::{STRINGS_BYTES, direct_reads};
-use kvorum_execute::evaluate::{StringEncoding, StringsRead};
-use kvorum_execute::session::{Request, Session};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
+use kvorum_execute::{
+    BufferSink, ExecutionPath, Ops, ReadDependencies, Request, STRINGS_BYTES, Session, StringEncoding,
+    StringsRead, direct_reads,
+};
 use kvorum_replica::{ShardReplica, Trees};
 use kvorum_sync::{Epoch, OpId};
 

@@ -9,7 +9,7 @@ use crate::route::wire::forward_codec::{ForwardReply, Work};
 use crate::route::wire::transaction_mode;
 use bytes::Bytes;
 use kvorum_catalog::{ShardRange, offload};
-use kvorum_execute::base::watched::decode_watches;
+use kvorum_execute::decode_watches;
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
 

@@ -3,9 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
-use kvorum_execute::base::codec::{DecodeError, Field, Reader, fields};
-use kvorum_execute::base::commit_records::ShardChanges;
-use kvorum_execute::evaluate::across::query::{Query, QueryResult, StoredEntry};
+use kvorum_execute::{DecodeError, Field, Query, QueryResult, Reader, ShardChanges, StoredEntry, fields};
 use kvorum_history::Stamp;
 use kvorum_sync::OpId;
 

@@ -16,8 +16,7 @@ use crate::route::calls::Call;
 use crate::route::gateway::split::ShardPart;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
-use kvorum_execute::base::codec::{DecodeError, Field, Reader, put_bytes, put_count};
-use kvorum_execute::evaluate::leader::Command;
+use kvorum_execute::{Command, DecodeError, Field, Reader, put_bytes, put_count};
 use kvorum_model::{Args, CommandSpec, ErrorReply, Invariant, resolve_forwarded};
 use kvorum_sync::Epoch;
 use smallvec::SmallVec;
@@ -323,7 +322,7 @@ mod tests {
     use super::*;
     use crate::route::gateway::split::SplitRequests;
     use kvorum_catalog::namespace::NamespaceId;
-    use kvorum_execute::session::Request;
+    use kvorum_execute::Request;
 
     use proptest::prelude::*;
 

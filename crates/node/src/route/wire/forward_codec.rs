@@ -14,12 +14,10 @@ use super::commit_messages::{CommitReply, CommitRequest};
 use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
-use kvorum_execute::base::codec::Field;
-use kvorum_execute::base::codec::{
-    DecodeError, Reader, Result, fields, put_bytes, put_count, put_maybe, reply_bytes,
+use kvorum_execute::{
+    DecodeError, Field, FolderQuery, HistoryReply, HistoryRequest, Reader, Result, fields, put_bytes,
+    put_count, put_maybe, reply_bytes,
 };
-use kvorum_execute::evaluate::keyspace::folders::FolderQuery;
-use kvorum_execute::history::messages::{HistoryReply, HistoryRequest};
 use kvorum_model::{Invariant, Reply};
 use kvorum_sync::{Epoch, Holders, StoreId};
 
@@ -63,7 +61,7 @@ pub(crate) enum Work<B> {
     /// Execute commands individually, in this order.
     Commands(Vec<Vec<B>>),
     /// Execute commands atomically, unless a watched key has changed. `watched` holds the state that each key
-    /// had when it was watched, as the wire form of a [`Watch`](kvorum_execute::base::watched::Watch).
+    /// had when it was watched, as the wire form of a [`Watch`](kvorum_execute::Watch).
     Transaction { watched: Vec<(B, u64)>, commands: Vec<Vec<B>> },
     /// Return the current versions of these keys, for `WATCH`.
     Versions(Vec<B>),

@@ -1,9 +1,7 @@
 use super::*;
 use crate::route::wire::commit_messages::GroupWrites;
 use kvorum_commit::{BatchId, Scope};
-use kvorum_execute::base::commit_records::{ElementWrite, KeyChange, ShardChanges};
-use kvorum_execute::evaluate::across::query::StoredEntry;
-use kvorum_execute::history::messages::HistoryWork;
+use kvorum_execute::{ElementWrite, HistoryWork, KeyChange, ShardChanges, StoredEntry};
 use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_control::{Map, NodeState};
-use kvorum_execute::base::request::TransactionMode;
+use kvorum_execute::TransactionMode;
 
 /// The protocol version from which a leader understands that command.
 const MODES_SINCE: u16 = 5;

@@ -2,10 +2,9 @@
 
 use super::*;
 use crate::Error;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::{Conflicts, NamespaceSettings};
-use kvorum_execute::base::consistency::Consistency;
-use kvorum_execute::base::consistency::Quorum;
+use kvorum_execute::{Consistency, Quorum};
 use kvorum_leaderless::{ClientRequest, Entry, Operation};
 use kvorum_model::Reply;
 

@@ -5,7 +5,7 @@ use super::*;
 use crate::Error;
 use crate::backup::{self, Held, Page};
 use kvorum_engine::fs::StdFs;
-use kvorum_execute::base::consistency::Quorum;
+use kvorum_execute::Quorum;
 use kvorum_model::Reply;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};

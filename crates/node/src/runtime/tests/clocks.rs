@@ -4,7 +4,7 @@ use super::available::{end, local_value, quorum, until, value, wait_until_connec
 use super::*;
 use crate::TransactionOutcome;
 use kvorum_engine::Clock;
-use kvorum_execute::session::Watched;
+use kvorum_execute::Watched;
 use kvorum_model::Reply;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 

@@ -2,9 +2,9 @@
 
 use super::available::{end, execute, until, wait_until_connected};
 use super::*;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::{Conflicts, NamespaceSettings};
-use kvorum_execute::base::consistency::Consistency;
+use kvorum_execute::Consistency;
 use kvorum_leaderless::{
     ClientRequest, Entry, LeaderlessService, Operation, Outcome, ReplicaRequest, RequestContext, WriteReason,
 };

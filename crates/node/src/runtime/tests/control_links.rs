@@ -2,10 +2,10 @@
 
 use crate::runtime::ControlLinks;
 use bytes::Bytes;
+use kvorum_catalog::Mode;
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::functions::Libraries;
 use kvorum_catalog::keys::store_settings;
-use kvorum_catalog::namespace::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::system::Found;
 use kvorum_catalog::users::Users;

@@ -2,8 +2,8 @@
 
 use super::{World, requests, run, within, words};
 use crate::Session;
+use kvorum_catalog::NamespaceId;
 use kvorum_catalog::keys::{shard_of, user_key};
-use kvorum_catalog::namespace::NamespaceId;
 use kvorum_engine::View;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::Reply;

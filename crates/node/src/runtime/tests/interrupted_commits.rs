@@ -8,8 +8,7 @@ use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
-use kvorum_execute::base::commit_records::{KeyChange, ShardChanges, user_lock};
-use kvorum_execute::evaluate::across::query::Query;
+use kvorum_execute::{KeyChange, Query, ShardChanges, user_lock};
 use kvorum_history::Stamp;
 use kvorum_model::Reply;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::TransactionOutcome;
-use kvorum_execute::session::Watched;
+use kvorum_execute::Watched;
 use kvorum_model::Reply;
 
 /// Regression: the halted leader's "outcome unknown" error was passed to the client, although the next leader

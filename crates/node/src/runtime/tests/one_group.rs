@@ -3,9 +3,9 @@
 use super::available::until;
 use super::*;
 use crate::TransactionOutcome;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
-use kvorum_execute::session::Watched;
+use kvorum_execute::Watched;
 use kvorum_model::Reply;
 
 async fn exec(node: &Node, namespace: NamespaceId, lines: &str) -> TransactionOutcome {

@@ -4,11 +4,11 @@ use super::available::until;
 use super::*;
 use crate::TransactionOutcome;
 use crate::runtime::Exchange;
-use kvorum_catalog::namespace::Mode;
+use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::words::ReadMode;
-use kvorum_execute::session::Watched;
+use kvorum_execute::Watched;
 use kvorum_model::Reply;
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@ use super::*;
 use crate::evaluate::{StringEncoding, read_strings};
 use crate::test_store::{NOW, TestStore, with_requests};
 use fastrand::Rng;
-use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::EventClasses;
 
 /// Runs the requests through the direct read path. Returns how many it served, the sequence that their
