@@ -4,6 +4,8 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 kvorum=${KVORUM:-$target/release/kvorum}
 passed=0 failed=0
+# Every Python environment runs the package from the checkout.
+export PYTHONPATH=$root/scripts
 
 # Builds the release binary, unless KVORUM names another one.
 build_release() { [ -n "${KVORUM:-}" ] || (cd "$root" && cargo build --release --quiet); }

@@ -1,0 +1,229 @@
+"""Measures what history costs writes, and how fast the change feed and the past are read.
+
+    scripts/bench/history [--baseline PROGRAM] [--rounds 5] [--seconds 0.5] [--writes 100000] [PART…]
+
+The parts are writes, disk and reads. Each runs on one node and on three, with one replica group. The baseline is an
+earlier build, which `writes` runs without history. The variants of a part take turns, and each figure is the median of
+its rounds. CPU time is that of all nodes together. An error reply ends the run. Needs redis-benchmark. KVORUM names the
+binary.
+"""
+import argparse
+import re
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import product
+from random import Random
+from statistics import median
+
+from kvtools.harness.local_groups import call, connect, metrics, set_groups
+from kvtools.harness.local_nodes import Machine, Node
+from kvtools.harness.resp import Command, Connection
+from kvtools.loads.timed_load import RANDOM_KEYS, Load, cpu_microseconds
+
+SIZES = {1: "one node", 3: "three nodes"}
+VALUE_BYTES = 100
+PIPELINE_COMMANDS = 1000
+FEED_COUNT = 1000
+READERS = 8
+WRITES: dict[str, Callable[[str, str], Command]] = {
+    "SET": lambda number, value: ["SET", f"string:{number}", value],
+    "HSET": lambda number, value: ["HSET", f"hash:{number}", "field", value],
+}
+Options = argparse.Namespace
+# The nodes, and work for them that returns its number of operations.
+Variant = tuple[list[Node], Callable[[], int]]
+
+
+def row(*cells: str) -> None:
+    print(f"| {' | '.join(cells)} |", flush=True)
+
+
+def heading(*titles: str) -> None:
+    print()
+    row(*titles)
+    row(*["---"] * len(titles))
+
+
+@contextmanager
+def cluster(size: int, has_history: bool, program: str | None = None) -> Iterator[list[Node]]:
+    with Machine() as machine:
+        machine.program = program or machine.program
+        if size == 1:
+            nodes = [machine.node("n1")]
+            nodes[0].start()
+        else:
+            nodes = machine.three()
+            set_groups(nodes, [0], 1)
+        if has_history:
+            call(nodes[0], ["NAMESPACE", "SET", 0, "history", "1h"])
+        yield nodes
+
+
+def read_unparsed(connection: Connection, *commands: Command) -> bytes:
+    """Returns the raw replies. Parsing them in Python would take longer than the node needs to produce them."""
+    connection.send(*commands, ["PING"])
+    replies = bytearray()
+    while not replies.endswith(b"+PONG\r\n"):
+        if not (chunk := connection.socket.recv(1 << 20)):
+            sys.exit("a node closed the connection")
+        replies += chunk
+    if error := re.search(rb"(?:\A|\n)-[A-Z].*", replies):
+        sys.exit(f"{commands[0][0]} failed: {error[0].decode().strip()}")
+    return bytes(replies)
+
+
+def follow(node: Node, cursor: str, is_last: Callable[[], bool], *options: str | int) -> int:
+    """Reads the feed to its end after `is_last` has become true. Returns the number of changes."""
+    changes = 0
+    with closing(connect(node)) as connection:
+        while True:
+            was_last = is_last()
+            block: Command = [] if was_last else ["BLOCK", 2]
+            reply = read_unparsed(connection, ["CHANGES", cursor, "COUNT", FEED_COUNT, *options, *block])
+            previous, cursor = cursor, reply.split(b"\r\n", 3)[2].decode()
+            changes += reply.count(b"\r\ncursor\r\n")
+            if was_last and cursor == previous:
+                return changes
+
+
+def cost(nodes: list[Node], work: Callable[[], int]) -> tuple[float, float]:
+    """Returns the operations per second, and the CPU microseconds for each."""
+    cpu_before, start = cpu_microseconds(nodes), time.monotonic()
+    operations = work()
+    return operations / (time.monotonic() - start), (cpu_microseconds(nodes) - cpu_before) / operations
+
+
+def compare(subject: str, rounds: int, variants: dict[str, Variant]) -> None:
+    results = [[cost(*variant) for variant in variants.values()] for _ in range(rounds)]
+    medians = [[median(figures) for figures in zip(*column)] for column in zip(*results)]
+    for name, (rate, cpu) in zip(variants, medians):
+        row(subject, name, f"{rate:,.0f}", f"{cpu:.2f} µs", f"{cpu / medians[0][1]:.3f}")
+
+
+def run_with_consumer(node: Node, load: Load) -> int:
+    """Returns the number of commands, once a consumer has received all their changes."""
+    ended = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        consumer = pool.submit(follow, node, call(node, ["CHANGES", "$"])[0], ended.is_set, "WITHVALUES")
+        try:
+            commands = load.run()
+        finally:
+            ended.set()
+        if not consumer.result():
+            sys.exit("the consumer received no changes")
+    return commands
+
+
+def writes(options: Options) -> None:
+    heading("writes", "variant", "commands/s", "CPU per command", "CPU, relative to no history")
+    for size, place in SIZES.items():
+        with ExitStack() as stack:
+            clusters = {"no history": stack.enter_context(cluster(size, False))}
+            if options.baseline:
+                clusters["baseline, no history"] = stack.enter_context(cluster(size, False, options.baseline))
+            kept = clusters["history"] = stack.enter_context(cluster(size, True))
+            for (name, write), depth in product(WRITES.items(), (1, 16)):
+                command = write("__rand_int__", "v" * VALUE_BYTES)
+                loads = {variant: Load(nodes, command, depth, options.seconds) for variant, nodes in clusters.items()}
+                variants: dict[str, Variant] = {variant: (nodes, loads[variant].run) for variant, nodes in clusters.items()}
+                variants["history and a consumer"] = kept, partial(run_with_consumer, kept[0], loads["history"])
+                compare(f"`{name}`, pipeline {depth}, {place}", options.rounds, variants)
+
+
+def overwrite(node: Node, name: str, count: int) -> None:
+    """Writes all keys in turn, with values that differ, so that compression does not hide their size."""
+    rng = Random(count)
+    with closing(connect(node)) as connection:
+        for first in range(0, count, PIPELINE_COMMANDS):
+            # These names are the ones that redis-benchmark generates.
+            numbers = (f"{number % RANDOM_KEYS:012}" for number in range(first, min(count, first + PIPELINE_COMMANDS)))
+            read_unparsed(connection, *(WRITES[name](number, rng.randbytes(VALUE_BYTES // 2).hex()) for number in numbers))
+
+
+def disk_bytes(node: Node) -> list[float]:
+    """Flushes the memtables. Returns the bytes written to the log, and the size of the tables and blobs."""
+    call(node, ["SAVE"])
+    samples = dict(line.rsplit(" ", 1) for line in metrics(node).splitlines() if line.startswith("kvorum_"))
+    stored = sum(float(samples[f'kvorum_storage_bytes{{kind="{kind}"}}']) for kind in ("tables", "blobs"))
+    return [float(samples['kvorum_written_bytes_total{by="wal"}']), stored]
+
+
+def disk(options: Options) -> None:
+    heading(f"bytes per overwrite of a {VALUE_BYTES}-byte value, on each node", "variant", "written to the log", "growth of the tables")
+    for size, place in SIZES.items():
+        for name in WRITES:
+            for variant, has_history in (("no history", False), ("history", True)):
+                with cluster(size, has_history) as nodes:
+                    overwrite(nodes[0], name, RANDOM_KEYS)
+                    before = disk_bytes(nodes[0])
+                    overwrite(nodes[0], name, options.writes)
+                    growth = [(after - earlier) / options.writes for earlier, after in zip(before, disk_bytes(nodes[0]))]
+                    row(f"`{name}`, {place}", variant, *(f"{figure:.0f}" for figure in growth))
+
+
+def replay(nodes: list[Node], cursor: str, expected: int, *options: str) -> int:
+    """Replays the feed through the last node. Returns the number of changes."""
+    if (changes := follow(nodes[-1], cursor, lambda: True, *options)) != expected:
+        sys.exit(f"the feed has {changes} changes instead of {expected}")
+    return changes
+
+
+def get_for(nodes: list[Node], moment: Command, depth: int, seconds: float) -> int:
+    """Returns the number of GETs that several connections complete. redis-benchmark cannot send ASOF before them."""
+    deadline = time.monotonic() + seconds
+
+    def get(index: int) -> int:
+        rng, count = Random(index), 0
+        with closing(connect(nodes[index % len(nodes)])) as connection:
+            read_unparsed(connection, ["ASOF", *moment])
+            while time.monotonic() < deadline:
+                replies = read_unparsed(connection, *(["GET", f"string:{rng.randrange(RANDOM_KEYS):012}"] for _ in range(depth)))
+                if b"$-1" in replies:
+                    sys.exit("GET did not find its key")
+                count += depth
+        return count
+
+    with ThreadPoolExecutor(READERS) as pool:
+        return sum(pool.map(get, range(READERS)))
+
+
+def reads(options: Options) -> None:
+    heading("reads", "variant", "per second", "CPU for each", "CPU, relative to the first variant")
+    for size, place in SIZES.items():
+        with cluster(size, True) as nodes:
+            overwrite(nodes[0], "SET", RANDOM_KEYS)
+            cursor = call(nodes[0], ["CHANGES", "$"])[0]
+            overwrite(nodes[0], "SET", options.writes)
+            compare(f"changes, one consumer, {place}", options.rounds, {
+                "without values": (nodes, partial(replay, nodes, cursor, options.writes)),
+                "with values": (nodes, partial(replay, nodes, cursor, options.writes, "WITHVALUES")),
+            })
+            for depth in (1, 16):
+                compare(f"`GET`, pipeline {depth}, {READERS} clients in Python, {place}", options.rounds, {
+                    "the present": (nodes, partial(get_for, nodes, ["NOW"], depth, options.seconds)),
+                    f"{options.writes:,} writes ago": (nodes, partial(get_for, nodes, ["CURSOR", cursor], depth, options.seconds)),
+                })
+
+
+def main() -> None:
+    parts: dict[str, Callable[[Options], None]] = {part.__name__: part for part in (writes, disk, reads)}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("parts", nargs="*", metavar="PART")
+    parser.add_argument("--baseline", metavar="PROGRAM")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=0.5, help="the approximate length of one measurement")
+    parser.add_argument("--writes", type=int, default=100_000, help="the number of writes whose history is weighed and read")
+    options = parser.parse_args()
+    if unknown := set(options.parts) - parts.keys():
+        parser.error(f"no such part: {', '.join(sorted(unknown))}")
+    for name in options.parts or parts:
+        parts[name](options)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,171 @@
+"""Checks that job queues lose no job while their leader is killed and restarted, and while nodes join.
+
+Usage: queue_faults.py PYTHON DIRECTORY [kill | join]…, with the same arguments and environment as software.py
+"""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from typing import IO
+
+from kvtools.harness.cluster_net import until
+from kvtools.harness.local_nodes import Machine, Node, shards_of, wait_healthy
+
+PROGRAMS = os.path.dirname(os.path.abspath(__file__))
+# The database that holds all queues.
+DATABASE = "4"
+# How often the leader is killed, how long it stays down, and how long the cluster then runs undisturbed.
+KILLS = 2
+DOWN_SECONDS = 3
+CALM_SECONDS = 3
+# The time allowed for the remaining jobs. No program waits for them longer than 90 s.
+END_SECONDS = 120
+
+
+def leader_of(nodes: list[Node]) -> Node | None:
+    """Returns the leader of the database's first replica group, or `None`."""
+    views = [shards_of(node).get((DATABASE, 0)) for node in nodes if node.process.poll() is None]
+    names = {shard["leader"] for shard in views if shard and shard["led"]}
+    return next((node for node in nodes if names == {node.name}), None)
+
+
+class Program:
+    """A program that enqueues and runs jobs until its standard input is closed."""
+
+    def __init__(self, name: str, words: list[str], log: IO[str]):
+        self.name, self.log = name, log
+        self.process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=log, stderr=log, text=True, process_group=0)
+
+    def output(self) -> str:
+        with open(self.log.name) as log:
+            return log.read()
+
+    def works(self) -> bool:
+        assert self.process.poll() is None, f"{self.name} exited: {self.output()[-3000:]}"
+        return "works\n" in self.output()
+
+    def finish(self) -> None:
+        """Makes the program stop enqueuing and finish the remaining jobs."""
+        assert self.process.stdin
+        self.process.stdin.close()
+
+    def kill(self) -> None:
+        """Kills the program together with its workers, which would otherwise outlive a failed check."""
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
+    def end(self) -> str:
+        """Waits for the program to exit, and returns its output, which names any lost or stuck jobs."""
+        status = self.process.wait(timeout=END_SECONDS)
+        assert status == 0, f"{self.name}: {self.output()[-6000:]}"
+        return self.output().removeprefix("works\n").strip()
+
+
+def port_of(node: Node) -> str:
+    return node.resp.rpartition(":")[2]
+
+
+def arq_python(modules: str) -> str:
+    """Returns the interpreter of arq's own environment."""
+    return os.path.join(modules, "arq", "bin", "python")
+
+
+@contextlib.contextmanager
+def queues_running(nodes: list[Node], python: str, modules: str) -> Iterator[None]:
+    """Runs all job queues during the block, and then checks that each job has run at least once. The first of
+    `nodes` must stay up. Set `SURVIVORS=RQ`, for example, to test only one queue.
+    """
+    ports = [port_of(node) for node in nodes]
+    # Some workers pop a job before they record that they have it, or only recover it after they have exited.
+    # With any server, they lose the job if the connection breaks at that moment. Only BullMQ, RQ and asynq's
+    # scripts therefore connect to nodes that may be killed.
+    commands = {
+        "BullMQ": ["node", os.path.join(modules, "bullmq_survival.mjs"), DATABASE, *ports],
+        "RQ": [python, os.path.join(PROGRAMS, "rq_survival.py"), DATABASE, *ports],
+        "asynq": [python, os.path.join(PROGRAMS, "asynq_survival.py"), DATABASE, *ports],
+        "Celery": [python, os.path.join(PROGRAMS, "celery_survival.py"), DATABASE, *[ports[0]] * len(ports)],
+        "Sidekiq": ["ruby", os.path.join(PROGRAMS, "sidekiq_survival.rb"), DATABASE, ports[0]],
+        "Dramatiq": [python, os.path.join(PROGRAMS, "dramatiq_survival.py"), DATABASE, ports[0]],
+        "arq": [arq_python(modules), os.path.join(PROGRAMS, "arq_survival.py"), DATABASE, ports[0]],
+        "Bull": ["node", os.path.join(modules, "bull_survival.mjs"), DATABASE, ports[0]],
+    }
+    chosen = os.environ.get("SURVIVORS", ",".join(commands)).split(",")
+    folder = os.path.dirname(nodes[0].data)
+    programs = [Program(name, commands[name], open(os.path.join(folder, f"{name}.log"), "w")) for name in chosen]
+    try:
+        for program in programs:
+            until(f"{program.name} works", 60, program.works)
+        yield
+        for program in programs:
+            program.finish()
+        for program in programs:
+            print(f"  {program.end()}", flush=True)
+    finally:
+        for program in programs:
+            program.kill()
+
+
+def drain(node: Node) -> None:
+    """Drains a node, so that it never leads and so is never killed."""
+    output = subprocess.run(["redis-cli", "-e", "-p", port_of(node), "NODE", "DRAIN", node.name], capture_output=True, text=True)
+    assert output.returncode == 0, f"cannot drain {node.name}: {output.stdout}{output.stderr}"
+
+
+def kill_leader(nodes: list[Node]) -> None:
+    """Kills and restarts the leader of the queues, once that is not the first of `nodes`."""
+    leader = until("the queues have a leader that may be killed", 30, lambda: leader_of(nodes[1:]))
+    begun = time.monotonic()
+    leader.kill()
+    until("the queues have another leader", 30, lambda: leader_of(nodes) not in (None, leader))
+    print(f"  {leader.name} was killed; another node led after {time.monotonic() - begun:.1f} s", flush=True)
+    time.sleep(DOWN_SECONDS)
+    leader.start()
+    wait_healthy(nodes)
+    time.sleep(CALM_SECONDS)
+
+
+def survive(nodes: list[Node], python: str, modules: str) -> None:
+    """Checks that no job is lost while the leaders of a cluster are killed."""
+    drain(nodes[0])
+    with queues_running(nodes, python, modules):
+        for _ in range(KILLS):
+            kill_leader(nodes)
+
+
+def grow(machine: Machine, python: str, modules: str) -> None:
+    """Checks that no job is lost while two nodes join a single node, and the leader is then killed. All
+    clients stay connected to the first node.
+    """
+    nodes = [machine.node("first")]
+    nodes[0].start()
+    wait_healthy(nodes)
+    with queues_running(nodes, python, modules):
+        for name in ("second", "third"):
+            nodes.append(machine.node(name))
+            begun = time.monotonic()
+            nodes[-1].start("--join", nodes[0].peer)
+            wait_healthy(nodes)
+            print(f"  {name} joined, and had all replicas after {time.monotonic() - begun:.1f} s", flush=True)
+        drain(nodes[0])
+        kill_leader(nodes)
+
+
+def main() -> None:
+    python, modules, *modes = sys.argv[1:]
+    for mode in modes or ["kill", "join"]:
+        with Machine() as machine:
+            if mode == "kill":
+                survive(machine.three(), python, modules)
+            elif mode == "join":
+                grow(machine, python, modules)
+            else:
+                sys.exit(f"unknown mode: {mode}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,93 @@
+"""Runs the tests of scripts/ci/transfer for pairs of a peer and a layout of nodes."""
+
+import argparse
+import itertools
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+from kvtools.ci.transfer.files import (
+    append_only,
+    kills,
+    many_keys,
+    payloads,
+    round_trips,
+    unsupported,
+)
+from kvtools.ci.transfer.live import divergence, emptied_target, migration
+from kvtools.ci.transfer.rig import Client, Rig
+from kvtools.ci.transfer.sources import cluster_address, expiring_keys, full_cache, redis_cluster
+from kvtools.harness.cluster_net import until
+from kvtools.harness.local_nodes import Machine, Node
+
+PEERS = ["redis-7", "redis-8", "valkey-9"]
+# Three nodes with one replica group, one node, and three nodes with four groups.
+LAYOUTS = ["three", "one", "groups"]
+
+
+def start_nodes(machine: Machine, layout: str) -> list[Node]:
+    if layout == "one":
+        node = machine.node("n1")
+        node.start()
+        return [node]
+    nodes: list[Node] = machine.three("--resp-cluster", "127.0.0.1:0")
+    if layout == "groups":
+        Client(nodes[0].resp)("NAMESPACE", "SET", 0, "groups", 4)
+        until("the namespace is split", 180, lambda: len(nodes[0].status()["groups"]) >= 4)
+    return nodes
+
+
+def tests_for(peer: str, layout: str, options: argparse.Namespace) -> dict[str, Callable[[Rig], None]]:
+    tests: dict[str, Callable[[Rig], None]] = {test.__name__: test for test in (payloads, migration, kills)}
+    if peer == "redis-8" or options.full or options.only:
+        tests |= {test.__name__: test for test in (round_trips, append_only, divergence, emptied_target, expiring_keys, full_cache, redis_cluster)}
+    if layout == "groups":
+        tests["cluster_address"] = cluster_address
+    if peer == "redis-8":
+        tests["unsupported"] = unsupported
+        if options.full:
+            tests["many_keys"] = lambda rig: many_keys(rig, options.keys)
+    return {name: test for name, test in tests.items() if name in (options.only or tests)}
+
+
+def passes(name: str, test: Callable[[Rig], None], rig: Rig) -> bool:
+    began = time.monotonic()
+    try:
+        rig.clear()
+        test(rig)
+    except Exception:
+        print(f"FAILED: {name}\n{traceback.format_exc()}{rig.log()}", flush=True)
+        return False
+    print(f"ok: {name}, {time.monotonic() - began:.1f} s", flush=True)
+    return True
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("peers", type=Path)
+    parser.add_argument("--full", action="store_true")
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--only", action="append")
+    parser.add_argument("--peer", action="append", choices=PEERS)
+    parser.add_argument("--layout", action="append", choices=LAYOUTS)
+    options = parser.parse_args()
+    programs = dict(zip(PEERS, ["redis-server", *(str(options.peers / name / "bin" / name) for name in ("redis-server", "valkey-server"))]))
+    is_product = options.full or options.peer or options.layout
+    results = []
+    for peer, layout in itertools.product(options.peer or PEERS, options.layout or LAYOUTS) if is_product else zip(PEERS, LAYOUTS):
+        with Machine() as machine:
+            nodes = start_nodes(machine, layout)
+            for name, test in tests_for(peer, layout, options).items():
+                with ExitStack() as cleanup:
+                    rig = Rig(peer, programs[peer], nodes, Path(tempfile.mkdtemp(dir=machine.dir)), options.full, cleanup)
+                    results.append(passes(f"{name} ({peer}, {layout})", test, rig))
+    print(f"checks: {results.count(True)} passed, {results.count(False)} failed")
+    return 0 if results and all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""Workloads that checks and benchmarks share."""

@@ -1,0 +1,1 @@
+"""Clients that check their replies while faults are injected."""
