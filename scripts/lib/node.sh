@@ -10,6 +10,20 @@ export PYTHONPATH=$root/scripts
 # Builds the release binary, unless KVORUM names another one.
 build_release() { [ -n "${KVORUM:-}" ] || (cd "$root" && cargo build --release --quiet); }
 
+# python_environment NAME: installs scripts/requirements/NAME.txt in a virtual environment, and sets `python` to its
+# interpreter.
+python_environment() {
+  local directory
+  directory=$(realpath -m "$target/python/$1")
+  python=$directory/bin/python
+  mkdir -p "$directory" && (
+    # Parallel stages can need the same environment.
+    flock 9
+    [ -x "$directory/bin/pip" ] || python3 -m venv "$directory" || exit 1
+    "$python" -m pip install --quiet --disable-pip-version-check --requirement "$root/scripts/requirements/$1.txt"
+  ) 9>"$directory/lock"
+}
+
 # install_peer PACKAGE=VERSION: installs a server from conda-forge in $target/peers/PACKAGE, or exits.
 install_peer() {
   local server=${1%=*}

@@ -1,6 +1,6 @@
 """Runs the checks of scripts/ci/software on one node and on three.
 
-Usage: software.py PYTHON DIRECTORY [ARGUMENT…], where DIRECTORY holds the npm packages and the programs that
+Usage: main.py ARQ_PYTHON DIRECTORY [ARGUMENT…], where DIRECTORY holds the npm packages and the programs that
 use them, and the arguments are those of scripts/ci/software
 """
 
@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 from contextlib import nullcontext
 
-from kvtools.ci.software.queue_faults import arq_python, grow, survive
+from kvtools.ci.software.queue_faults import grow, python_program, survive
 from kvtools.harness.local_groups import check_crossed_and_released, regrouping, set_groups
 from kvtools.harness.local_nodes import Machine, Node, wait_healthy
 
@@ -115,9 +115,9 @@ def program(*words: str) -> Callable[[list[str]], None]:
     return lambda ports: print(run(*words, *ports), end="")
 
 
-def checks(python: str, modules: str) -> dict[str, Callable[[list[str]], None]]:
+def checks(arq_python: str, modules: str) -> dict[str, Callable[[list[str]], None]]:
     def in_python(name: str) -> Callable[[list[str]], None]:
-        return program(python, os.path.join(PROGRAMS, name))
+        return program(*python_program(name))
 
     def in_node(name: str) -> Callable[[list[str]], None]:
         return program("node", os.path.join(modules, name))
@@ -126,24 +126,24 @@ def checks(python: str, modules: str) -> dict[str, Callable[[list[str]], None]]:
         "redis-cli --bigkeys, --memkeys": big_keys,
         # This runs before any load, because accesses are only sampled in the seconds after a load.
         "redis-cli --hotkeys": hot_keys,
-        "redis-py Lock": in_python("locks.py"),
+        "redis-py Lock": in_python("locks"),
         "redlock": in_node("redlock.mjs"),
         "rate-limiter-flexible": in_node("limiter.mjs"),
-        "Flask-Limiter": in_python("flask_limits.py"),
-        "django-redis": in_python("django_sites.py"),
-        "Django's RedisCache": in_python("django_cache.py"),
-        "channels-redis": in_python("channel_layers.py"),
-        "Spring Session's commands": in_python("spring_sessions.py"),
+        "Flask-Limiter": in_python("flask_limits"),
+        "django-redis": in_python("django_sites"),
+        "Django's RedisCache": in_python("django_cache"),
+        "channels-redis": in_python("channel_layers"),
+        "Spring Session's commands": in_python("spring_sessions"),
         "socket.io with its Redis adapters": in_node("socket_servers.mjs"),
-        "Celery": in_python("celery_jobs.py"),
-        "RQ": in_python("rq_jobs.py"),
-        "Dramatiq": in_python("dramatiq_jobs.py"),
-        "arq": program(arq_python(modules), os.path.join(PROGRAMS, "arq_jobs.py")),
+        "Celery": in_python("celery_jobs"),
+        "RQ": in_python("rq_jobs"),
+        "Dramatiq": in_python("dramatiq_jobs"),
+        "arq": program(*python_program("arq_jobs", arq_python)),
         "Bull": in_node("bull_jobs.mjs"),
         "BullMQ": in_node("bullmq_jobs.mjs"),
         "BullMQ with a backlog": in_node("bullmq_backlog.mjs"),
         "Sidekiq": program("ruby", os.path.join(PROGRAMS, "sidekiq_jobs.rb")),
-        "asynq's scripts": in_python("asynq_scripts.py"),
+        "asynq's scripts": in_python("asynq_scripts"),
         "redis-benchmark, all tests": benchmark,
         "redis-cli --stat, --latency": watching,
         "kvorum cli compared with redis-cli": same_text,
@@ -151,8 +151,8 @@ def checks(python: str, modules: str) -> dict[str, Callable[[list[str]], None]]:
 
 
 class Suite:
-    def __init__(self, python: str, modules: str, only: str) -> None:
-        self._tools, self._only = (python, modules), only
+    def __init__(self, arq_python: str, modules: str, only: str) -> None:
+        self._tools, self._only = (arq_python, modules), only
         self.passed = self.failed = 0
 
     def run(self, setup: str, machine: Machine) -> None:
@@ -195,14 +195,14 @@ class Suite:
 
 
 def main() -> None:
-    python, modules, *arguments = sys.argv[1:]
+    arq_python, modules, *arguments = sys.argv[1:]
     parser = argparse.ArgumentParser(prog="scripts/ci/software")
     parser.add_argument("setups", nargs="*", default=DEFAULT_SETUPS, metavar="SETUP", help=", ".join(SETUPS))
     parser.add_argument("--only", default="", metavar="TEXT", help="run only the checks whose names contain this text")
     options = parser.parse_args(arguments)
     if unknown := set(options.setups) - set(SETUPS):
         parser.error(f"no such setup: {', '.join(sorted(unknown))}")
-    suite = Suite(python, modules, options.only)
+    suite = Suite(arq_python, modules, options.only)
     for setup in options.setups:
         with Machine() as machine:
             suite.run(setup, machine)

@@ -1,6 +1,6 @@
 """Checks that job queues lose no job while their leader is killed and restarted, and while nodes join.
 
-Usage: queue_faults.py PYTHON DIRECTORY [kill | join]…, with the same arguments and environment as software.py
+Usage: queue_faults.py ARQ_PYTHON DIRECTORY [kill | join]…, with the same arguments and environment as main.py
 """
 
 import contextlib
@@ -70,13 +70,12 @@ def port_of(node: Node) -> str:
     return node.resp.rpartition(":")[2]
 
 
-def arq_python(modules: str) -> str:
-    """Returns the interpreter of arq's own environment."""
-    return os.path.join(modules, "arq", "bin", "python")
+def python_program(name: str, python: str = sys.executable) -> list[str]:
+    return [python, "-m", f"kvtools.ci.software.{name}"]
 
 
 @contextlib.contextmanager
-def queues_running(nodes: list[Node], python: str, modules: str) -> Iterator[None]:
+def queues_running(nodes: list[Node], arq_python: str, modules: str) -> Iterator[None]:
     """Runs all job queues during the block, and then checks that each job has run at least once. The first of
     `nodes` must stay up. Set `SURVIVORS=RQ`, for example, to test only one queue.
     """
@@ -86,12 +85,12 @@ def queues_running(nodes: list[Node], python: str, modules: str) -> Iterator[Non
     # scripts therefore connect to nodes that may be killed.
     commands = {
         "BullMQ": ["node", os.path.join(modules, "bullmq_survival.mjs"), DATABASE, *ports],
-        "RQ": [python, os.path.join(PROGRAMS, "rq_survival.py"), DATABASE, *ports],
-        "asynq": [python, os.path.join(PROGRAMS, "asynq_survival.py"), DATABASE, *ports],
-        "Celery": [python, os.path.join(PROGRAMS, "celery_survival.py"), DATABASE, *[ports[0]] * len(ports)],
+        "RQ": [*python_program("rq_survival"), DATABASE, *ports],
+        "asynq": [*python_program("asynq_survival"), DATABASE, *ports],
+        "Celery": [*python_program("celery_survival"), DATABASE, *[ports[0]] * len(ports)],
         "Sidekiq": ["ruby", os.path.join(PROGRAMS, "sidekiq_survival.rb"), DATABASE, ports[0]],
-        "Dramatiq": [python, os.path.join(PROGRAMS, "dramatiq_survival.py"), DATABASE, ports[0]],
-        "arq": [arq_python(modules), os.path.join(PROGRAMS, "arq_survival.py"), DATABASE, ports[0]],
+        "Dramatiq": [*python_program("dramatiq_survival"), DATABASE, ports[0]],
+        "arq": [*python_program("arq_survival", arq_python), DATABASE, ports[0]],
         "Bull": ["node", os.path.join(modules, "bull_survival.mjs"), DATABASE, ports[0]],
     }
     chosen = os.environ.get("SURVIVORS", ",".join(commands)).split(",")
@@ -129,22 +128,22 @@ def kill_leader(nodes: list[Node]) -> None:
     time.sleep(CALM_SECONDS)
 
 
-def survive(nodes: list[Node], python: str, modules: str) -> None:
+def survive(nodes: list[Node], arq_python: str, modules: str) -> None:
     """Checks that no job is lost while the leaders of a cluster are killed."""
     drain(nodes[0])
-    with queues_running(nodes, python, modules):
+    with queues_running(nodes, arq_python, modules):
         for _ in range(KILLS):
             kill_leader(nodes)
 
 
-def grow(machine: Machine, python: str, modules: str) -> None:
+def grow(machine: Machine, arq_python: str, modules: str) -> None:
     """Checks that no job is lost while two nodes join a single node, and the leader is then killed. All
     clients stay connected to the first node.
     """
     nodes = [machine.node("first")]
     nodes[0].start()
     wait_healthy(nodes)
-    with queues_running(nodes, python, modules):
+    with queues_running(nodes, arq_python, modules):
         for name in ("second", "third"):
             nodes.append(machine.node(name))
             begun = time.monotonic()
@@ -156,13 +155,13 @@ def grow(machine: Machine, python: str, modules: str) -> None:
 
 
 def main() -> None:
-    python, modules, *modes = sys.argv[1:]
+    arq_python, modules, *modes = sys.argv[1:]
     for mode in modes or ["kill", "join"]:
         with Machine() as machine:
             if mode == "kill":
-                survive(machine.three(), python, modules)
+                survive(machine.three(), arq_python, modules)
             elif mode == "join":
-                grow(machine, python, modules)
+                grow(machine, arq_python, modules)
             else:
                 sys.exit(f"unknown mode: {mode}")
 
