@@ -14,8 +14,6 @@ from typing import TypeVar
 from kvtools.harness.shim import build_library
 from kvtools.torture.cluster import RESTING_KEYS
 from kvtools.torture.faults.table import FAULTS, PREVIOUS_FAULTS, STRESS_FAULTS, Kind
-from kvtools.torture.feed_selftest import run_feed_selftest
-from kvtools.torture.history_selftest import run_selftest
 from kvtools.torture.layout import Layout
 from kvtools.torture.node import PREVIOUS_RELEASE, Program
 from kvtools.torture.trial import Interrupts, Settings, run_seed
@@ -118,8 +116,6 @@ def main() -> int:
     if arguments.list:
         _print_list()
         return 0
-    run_selftest()
-    run_feed_selftest()
     interrupts, passed, failed = Interrupts(), 0, []
     with tempfile.TemporaryDirectory(prefix="kvorum-shim-") as directory:
         program = Program(arguments.program, build_library(Path(directory)), not arguments.plain, arguments.previous)

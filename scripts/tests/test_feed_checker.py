@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
+import pytest
+
 from kvtools.torture.feed import Change, Delivery
 from kvtools.torture.feed_checker import (
     Copy,
@@ -93,9 +95,6 @@ def _past_cases() -> Iterator[Case]:
     yield "unstable", check_balances({"x": "3", "y": "7"}, 10, {"x": "5", "y": "5"})
 
 
-def run_feed_selftest() -> None:
-    for cases in (_write_cases, _consumer_cases, _data_cases, _past_cases):
-        for number, (expected, found) in enumerate(cases(), 1):
-            anomalies = list(found)
-            if [anomaly.split()[0] for anomaly in anomalies] != ([expected] if expected else []):
-                raise AssertionError(f"the feed checker finds {anomalies} instead of {expected} in case {number} of {cases.__name__}")
+@pytest.mark.parametrize(("expected", "anomalies"), [*_write_cases(), *_consumer_cases(), *_data_cases(), *_past_cases()])
+def test_verdict(expected: str | None, anomalies: Iterable[str]) -> None:
+    assert [anomaly.split()[0] for anomaly in anomalies] == ([expected] if expected else [])

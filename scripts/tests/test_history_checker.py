@@ -2,7 +2,9 @@
 
 from dataclasses import replace
 
-from kvtools.torture.history import Lists, Outcome, Transaction, find_anomalies
+import pytest
+
+from kvtools.torture.history import Outcome, Transaction, find_anomalies
 
 
 def _transaction(name: str, appends: str = "", start: int = 0, outcome: Outcome = Outcome.COMMITTED, **reads: str) -> Transaction:
@@ -34,9 +36,7 @@ CASES: list[tuple[str | None, list[Transaction], dict[str, str]]] = [
 ]
 
 
-def run_selftest() -> None:
-    for expected, history, contents in CASES:
-        final: Lists = {key: list(values) for key, values in contents.items()}
-        anomalies = find_anomalies(history, final)
-        if [anomaly.split()[0] for anomaly in anomalies] != ([expected] if expected else []):
-            raise AssertionError(f"the history checker finds {anomalies} instead of {expected} in {history}")
+@pytest.mark.parametrize(("expected", "history", "contents"), CASES)
+def test_verdict(expected: str | None, history: list[Transaction], contents: dict[str, str]) -> None:
+    anomalies = find_anomalies(history, {key: list(values) for key, values in contents.items()})
+    assert [anomaly.split()[0] for anomaly in anomalies] == ([expected] if expected else [])
