@@ -1,16 +1,18 @@
-"""A minimal client for RESP2 and RESP3."""
+"""A client for RESP2 and RESP3."""
 
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Self
 
-from kvtools.harness.cluster_net import RESP
-
-Command = Sequence[str | int]
+# The characters of a `str` stand for single bytes, in both directions.
+Word = bytes | str | int | float
+Command = Sequence[Word]
+RESP = 6379
 
 # Longer than the 5 s for which a node retries, so that its own verdict is usually seen.
 TIMEOUT = 7.0
+PONG = b"+PONG\r\n"
 NOT_EXECUTED = {"TRYAGAIN", "UNAVAILABLE", "CLUSTERDOWN", "NOREPLICAS", "BUSY", "LOADING", "MASTERDOWN", "READONLY"}
 
 
@@ -43,31 +45,60 @@ def errors_in(reply: Any) -> list[Error]:
     return [reply] if isinstance(reply, Error) else []
 
 
-class Connection:
-    """All methods raise OSError if the connection breaks or times out."""
+def encode(*commands: Command) -> bytes:
+    parts = []
+    for command in commands:
+        parts.append(b"*%d\r\n" % len(command))
+        for word in command:
+            data = word if isinstance(word, bytes) else str(word).encode("latin-1")
+            parts.append(b"$%d\r\n%b\r\n" % (len(data), data))
+    return b"".join(parts)
 
-    def __init__(self, address: str, port: int = RESP) -> None:
-        self.socket = socket.create_connection((address, port), timeout=TIMEOUT)
+
+class Connection:
+    """All methods raise OSError if the connection breaks or times out. With `binary`, strings are returned as bytes."""
+
+    def __init__(self, host: str, port: int = RESP, timeout: float = TIMEOUT, binary: bool = False) -> None:
+        self.socket = socket.create_connection((host, port), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._input = self.socket.makefile("rb")
+        self.input = self.socket.makefile("rb")
+        self._binary = binary
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def close(self) -> None:
-        self._input.close()
+        self.input.close()
         self.socket.close()
 
     def send(self, *commands: Command) -> None:
-        parts = []
-        for command in commands:
-            parts.append(f"*{len(command)}\r\n")
-            parts += [f"${len(str(word))}\r\n{word}\r\n" for word in command]
-        self.socket.sendall("".join(parts).encode("latin-1"))
+        self.socket.sendall(encode(*commands))
 
     def pipeline(self, *commands: Command) -> list[Any]:
         self.send(*commands)
         return [self.read() for _ in commands]
 
+    def call(self, *words: Word) -> Any:
+        """Returns the reply to a command that must succeed."""
+        [reply] = self.pipeline(words)
+        assert not errors_in(reply), f"{str(words)[:200]} returned {reply}"
+        return reply
+
+    def exchange(self, request: bytes) -> bytes:
+        """Returns the raw replies to encoded commands, for measurements that parsing in Python would distort."""
+        self.socket.sendall(request + b"*1\r\n$4\r\nPING\r\n")
+        replies = bytearray()
+        while not replies.endswith(PONG):
+            if not (chunk := self.socket.recv(1 << 20)):
+                raise ConnectionResetError("the connection was closed")
+            replies += chunk
+        return bytes(replies[: -len(PONG)])
+
     def read(self) -> Any:
-        line = self._input.readline().decode("latin-1")
+        line = self.input.readline().decode("latin-1")
         if not line.endswith("\r\n"):
             raise ConnectionResetError("the connection was closed")
         kind, text = line[0], line[1:-2]
@@ -75,7 +106,7 @@ class Connection:
             return None
         match kind:
             case "+":
-                return text
+                return text.encode("latin-1") if self._binary else text
             case "-":
                 return Error(text)
             case ":":
@@ -87,8 +118,8 @@ class Connection:
                 return Push(items) if kind == ">" else items
         raise ValueError(f"malformed reply: {line!r}")
 
-    def _read_bulk(self, length: int) -> str:
-        data = self._input.read(length + 2)
+    def _read_bulk(self, length: int) -> bytes | str:
+        data = self.input.read(length + 2)
         if len(data) < length + 2:
             raise ConnectionResetError("the connection was closed within a reply")
-        return data[:-2].decode("latin-1")
+        return data[:-2] if self._binary else data[:-2].decode("latin-1")
