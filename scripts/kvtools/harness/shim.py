@@ -1,9 +1,11 @@
-"""Builds and controls the library that is preloaded into each node (shim.c)."""
+"""Builds and controls the library that is preloaded into nodes to inject faults (shim.c)."""
 
 import ctypes
 import mmap
 import subprocess
 from pathlib import Path
+
+from kvtools.harness.server import Server
 
 
 class Range(ctypes.Structure):
@@ -29,8 +31,11 @@ class Control(ctypes.Structure):
         return sorted(ranges, key=lambda unsynced: unsynced.serial)
 
 
-def create_control(path: Path) -> Control:
+def preload(server: Server, library: Path) -> Control:
+    """Makes the server load the library from its next start on."""
+    path = server.data.with_suffix(".control")
     path.write_bytes(bytes(ctypes.sizeof(Control)))
+    server.environment |= {"LD_PRELOAD": str(library), "TORTURE_CONTROL": str(path)}
     with path.open("r+b") as file:
         return Control.from_buffer(mmap.mmap(file.fileno(), 0))
 

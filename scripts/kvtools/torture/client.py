@@ -7,8 +7,8 @@ from random import Random
 from typing import Any
 
 from kvtools.harness.resp import Command, Connection, Error, errors_in
-from kvtools.torture.cluster import Cluster
-from kvtools.torture.node import Node
+from kvtools.torture.cluster import TortureCluster
+from kvtools.torture.node import TortureNode
 from kvtools.torture.report import brief
 
 # Says whether an error that is otherwise a violation is correct for one request.
@@ -29,7 +29,7 @@ def transaction_over(commands: list[tuple[int, Command]]) -> list[Command]:
 class Client:
     """Belongs to one thread. `name` must be unique within a seed, because request ids are derived from it."""
 
-    def __init__(self, cluster: Cluster, name: str, rng: Random, database: int = 0, only_node: Node | None = None) -> None:
+    def __init__(self, cluster: TortureCluster, name: str, rng: Random, database: int = 0, only_node: TortureNode | None = None) -> None:
         self.cluster, self.name, self.rng = cluster, name, rng
         # The database of the next request.
         self.database = database
@@ -42,8 +42,8 @@ class Client:
         self.node = cluster.nodes[0]
         # The number of retries depends on timing, so they must not draw from the workload's generator.
         self._routing = Random(rng.random())
-        self._connections: dict[Node, Connection] = {}
-        self._selected: dict[Node, int] = {}
+        self._connections: dict[TortureNode, Connection] = {}
+        self._selected: dict[TortureNode, int] = {}
         self._serials = itertools.count(1)
 
     def unique(self) -> str:
@@ -54,10 +54,10 @@ class Client:
         """The command names of the last request, for reports."""
         return " ".join(str(command[0]) for command in self._last_commands)
 
-    def any_node(self) -> Node:
+    def any_node(self) -> TortureNode:
         return self._only_node or self.cluster.any_node(self._routing)
 
-    def attempt(self, *commands: Command, node: Node | None = None, tolerates: Tolerance = None) -> list[Any] | None:
+    def attempt(self, *commands: Command, node: TortureNode | None = None, tolerates: Tolerance = None) -> list[Any] | None:
         """Sends one pipeline. Returns None if the connection failed, in which case the outcome is unknown."""
         self.cluster.report.sleep(0)
         node = self.node = node or self.any_node()
@@ -84,7 +84,7 @@ class Client:
             self.outcomes["acknowledged"] += 1
         return replies
 
-    def succeed(self, *commands: Command, node: Node | None = None, tolerates: Tolerance = None) -> list[Any] | None:
+    def succeed(self, *commands: Command, node: TortureNode | None = None, tolerates: Tolerance = None) -> list[Any] | None:
         """Like `attempt`, but also returns None if any reply is an error."""
         replies = self.attempt(*commands, node=node, tolerates=tolerates)
         return None if errors_in(replies) else replies
@@ -108,9 +108,9 @@ class Client:
         """Runs each read in its database, all in one transaction. Returns their results, which must not be OK."""
         return [result for result in self.retry(*transaction_over(reads)) if result != "OK"]
 
-    def _connect(self, node: Node) -> Connection:
+    def _connect(self, node: TortureNode) -> Connection:
         if node not in self._connections:
-            self._connections[node], self._selected[node] = Connection(node.address), 0
+            self._connections[node], self._selected[node] = node.connect(), 0
             if self.reads_at_followers:
                 self._configure(node, ["CONSISTENCY", "READ", "FOLLOWER"])
         # If SELECT were refused within the pipeline, the other commands would run in the wrong database.
@@ -119,13 +119,13 @@ class Client:
             self._selected[node] = self.database
         return self._connections[node]
 
-    def _configure(self, node: Node, command: Command) -> None:
+    def _configure(self, node: TortureNode, command: Command) -> None:
         if errors := errors_in(self._connections[node].pipeline(command)):
             if not errors[0].expected:
                 self.cluster.report.violation("reply", f"{node.name} returned {errors[0].text!r} to {command}")
             raise ConnectionRefusedError(errors[0].text)
 
-    def _disconnect(self, node: Node) -> None:
+    def _disconnect(self, node: TortureNode) -> None:
         if connection := self._connections.pop(node, None):
             connection.close()
 

@@ -1,6 +1,5 @@
 """The nodes of one seed, and the network between them."""
 
-import os
 import shutil
 import threading
 from collections import Counter
@@ -9,10 +8,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from typing import Any
 
-from kvtools.harness.cluster_net import Net
-from kvtools.torture.node import PREVIOUS_RELEASE, Node, Program
+from kvtools.harness.cluster import Cluster, peers_flag
+from kvtools.torture.node import PREVIOUS_RELEASE, Program, TortureNode
 from kvtools.torture.report import Report
 
 SPARE_NODES = 2
@@ -30,13 +28,15 @@ class Backup:
     end: float
 
 
-class Cluster:
-    def __init__(self, program: Program, directory: Path, report: Report, size: int, bound: float) -> None:
-        self.program, self.directory, self.report, self.size = program, directory, report, size
+class TortureCluster(Cluster):
+    nodes: list[TortureNode]
+
+    def __init__(self, build: Program, directory: Path, report: Report, size: int, bound: float) -> None:
+        # One more address is needed to restore backups when all spare nodes have joined.
+        super().__init__(build.path, size + SPARE_NODES + 1, directory)
+        self.build, self.report, self.size = build, report, size
         # Seconds within which the cluster must recover.
         self.bound = bound
-        # Replaced, never modified, so that other threads can iterate over it.
-        self.nodes: list[Node] = []
         # The contents of files with a flipped bit, to recognize when they have been replaced.
         self.flipped: dict[Path, bytes] = {}
         # Whether the workloads and the layout are certain to cause transactions across groups.
@@ -54,11 +54,6 @@ class Cluster:
         self.single_failure: object | None = None
         self._cuts: Counter[tuple[int, int]] = Counter()
         self._lock = threading.Lock()
-        secret = directory / "secret"
-        secret.touch(mode=0o600)
-        secret.write_text(os.urandom(24).hex())
-        # One more address is needed to restore backups when all spare nodes have joined.
-        self._net = Net(size + SPARE_NODES + 1)
 
     def found(self, count: int, previous: Collection[int]) -> None:
         """Starts the first nodes. Those whose numbers are in `previous` run PREVIOUS_RELEASE."""
@@ -67,17 +62,17 @@ class Cluster:
             node.runs_previous = node.number in previous
             if node.runs_previous:
                 self.report.note(f"{node.name} begins with release {PREVIOUS_RELEASE}")
-            node.start()
+            node.launch()
 
-    def join(self, through: Node) -> Node:
+    def join(self, through: TortureNode) -> TortureNode:
         node = self._add()
         node.bootstrap = ["--join", through.peer]
         self.report.note(f"{node.name} joins through {through.name}")
-        node.start()
+        node.launch()
         return node
 
     @contextmanager
-    def outsider(self) -> Iterator[Node]:
+    def outsider(self) -> Iterator[TortureNode]:
         """Provides a node that is not started and not a member. No node may join meanwhile."""
         node = self._spare()
         try:
@@ -85,14 +80,14 @@ class Cluster:
         finally:
             node.kill()
 
-    def _spare(self) -> Node:
-        number = min(set(self._net.numbers) - {node.number for node in self.nodes})
-        node = Node(self.program, self._net, self.directory, number)
+    def _spare(self) -> TortureNode:
+        number = min(set(self.net.numbers) - {node.number for node in self.nodes})
+        node = TortureNode(self.build, self.net, self.directory, number)
         # An earlier node may have left its directory here.
         shutil.rmtree(node.data, ignore_errors=True)
         return node
 
-    def _add(self) -> Node:
+    def _add(self) -> TortureNode:
         with self._lock:
             node = self._spare()
             self.nodes = sorted([*self.nodes, node], key=lambda node: node.number)
@@ -101,29 +96,18 @@ class Cluster:
     def has_spare(self) -> bool:
         return len(self.nodes) < self.size + SPARE_NODES
 
-    def staying(self) -> list[Node]:
+    def staying(self) -> list[TortureNode]:
         return [node for node in self.nodes if not node.leaving]
 
     def peers_flag(self) -> list[str]:
-        return ["--peers", ",".join(f"{node.name}={node.peer}" for node in self.staying())]
+        return peers_flag(self.staying())
 
-    def any_node(self, rng: Random) -> Node:
+    def any_node(self, rng: Random) -> TortureNode:
         """Chooses a node for a client. Paused nodes are rarely chosen, or all clients would soon wait for them."""
         nodes = self.nodes
         return rng.choices(nodes, [0.02 if node.paused else 1 for node in nodes])[0]
 
-    def view(self, node: Node) -> dict[str, Any]:
-        """Returns the cluster's status according to `node`, without removed nodes. Empty if it does not respond."""
-        view: dict[str, Any] = node.get_json("/v1/cluster") or {"control": None, "nodes": [], "shards": []}
-        view["nodes"] = [row for row in view["nodes"] if row["state"] != "left"]
-        return view
-
-    def groups(self, node: Node, timeout: float = 1, database: int = 0) -> list[dict[str, Any]]:
-        """Returns a database's replica groups according to `node`. Empty if it does not respond."""
-        view = node.get_json("/v1/cluster", timeout) or {}
-        return [row for row in view.get("groups", []) if str(row["namespace"]) == str(database)]
-
-    def targets(self, rng: Random) -> list[Node]:
+    def targets(self, rng: Random) -> list[TortureNode]:
         """Returns the nodes in the order in which a fault should choose them.
 
         With few groups most nodes lead nothing, and some store nothing. So the leader of a random group usually
@@ -132,7 +116,7 @@ class Cluster:
         nodes = list(self.nodes)
         rng.shuffle(nodes)
         position, role = rng.random(), rng.choices(["leader", "follower", "any"], [6, 3, 1])[0]
-        groups = next(filter(None, (self.groups(node) for node in nodes if not node.paused)), None)
+        groups = next(filter(None, (node.groups(timeout=1) for node in nodes if not node.paused)), None)
         if not groups or role == "any":
             return nodes
         group = groups[int(position * len(groups))]
@@ -141,19 +125,19 @@ class Cluster:
         return sorted(nodes, key=lambda node: node is not first)
 
     @contextmanager
-    def links_cut(self, links: list[tuple[Node, Node]]) -> Iterator[None]:
+    def links_cut(self, links: list[tuple[TortureNode, TortureNode]]) -> Iterator[None]:
         """Drops packets for each (sender, receiver). Cuts are counted, because partitions may overlap."""
         pairs = [(sender.number, receiver.number) for sender, receiver in links]
         with self._lock:
             self._cuts.update(pairs)
             for pair in pairs:
-                self._net.cut(*pair)
+                self.net.cut(*pair)
         yield
         with self._lock:
             self._cuts.subtract(pairs)
             for pair in pairs:
                 if not self._cuts[pair]:
-                    self._net.mend(*pair)
+                    self.net.mend(*pair)
 
     def supervise(self) -> None:
         """Watches for processes that end by themselves, until the seed is over."""
@@ -166,7 +150,7 @@ class Cluster:
                         node.lock.release()
             self.report.sleep(0.1)
 
-    def check_exit(self, node: Node) -> None:
+    def check_exit(self, node: TortureNode) -> None:
         """Retires a removed node that has ended, and fails the seed for any other. Requires the node's lock."""
         status = node.exit_status()
         if status is None or node.retired or self.report.halted.is_set():
@@ -192,4 +176,4 @@ class Cluster:
         self.report.join_all()
         for node in self.nodes:
             node.kill()
-        self._net.close()
+        self.cleanup.close()

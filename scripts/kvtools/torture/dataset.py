@@ -1,11 +1,10 @@
 """Writes data of all kinds that no workload changes, and reads the contents of a node for comparisons."""
 
-from contextlib import closing
 from typing import Any
 
 from kvtools.harness.resp import Command, Connection, errors_in
 from kvtools.torture.client import Client
-from kvtools.torture.node import Node
+from kvtools.torture.node import TortureNode
 from kvtools.torture.report import Report, brief
 
 PREFIX = "fixed:"
@@ -32,13 +31,13 @@ def write_fixed(client: Client) -> Contents:
     return strings | {PREFIX + kind: value for kind, value in collections.items()}
 
 
-def read_contents(report: Report, node: Node, prefix: str = "") -> Contents:
+def read_contents(report: Report, node: TortureNode, prefix: str = "") -> Contents:
     """Returns the keys that begin with `prefix`, with their values. Nothing may write to them meanwhile."""
     contents: Contents = {}
 
     def obstacle() -> str | None:
         try:
-            with closing(Connection(node.address)) as connection:
+            with node.connect() as connection:
                 contents.update(_read(connection, prefix))
         except OSError as error:
             return repr(error)

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
 
-from kvtools.harness.cluster_net import HTTP
 from kvtools.harness.resp import TIMEOUT, Command, Error
 from kvtools.torture.client import Client
 from kvtools.torture.cluster import HISTORY_DATABASE
@@ -107,7 +106,7 @@ class Consumer:
         query = urlencode({"prefix": self.prefix, "limit": client.rng.choice(COUNTS), "values": json.dumps(with_values)})
         headers = {"Accept": "text/event-stream", "Last-Event-ID": self.cursor}
         try:
-            with closing(http.client.HTTPConnection(node.address, HTTP, timeout=TIMEOUT)) as connection:
+            with closing(http.client.HTTPConnection(node.http, timeout=TIMEOUT)) as connection:
                 connection.request("GET", f"/v1/ns/{HISTORY_DATABASE}/changes?{query}", headers=headers)
                 socket = connection.sock
                 with connection.getresponse() as response:

@@ -5,9 +5,10 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
+from kvtools.harness.cluster import shard_problem
 from kvtools.harness.cross_group import RELEASE_SECONDS, TRANSACTIONS, leftovers, total
-from kvtools.torture.cluster import Cluster
-from kvtools.torture.node import Node
+from kvtools.torture.cluster import TortureCluster
+from kvtools.torture.node import TortureNode
 from kvtools.torture.report import brief
 
 # A node needs a moment to notice damage, and replicas are moved one at a time, so one good sample proves little.
@@ -17,7 +18,7 @@ DATA_BYTES_MAX = 128 << 20
 DATA_FILES_MAX = 2000
 
 
-def await_whole(cluster: Cluster, groups: int | None = None) -> None:
+def await_whole(cluster: TortureCluster, groups: int | None = None) -> None:
     """Waits until all nodes, replicas and voters are present and no node reports a problem.
 
     With `groups`, database 0 must also have that many replica groups, none of them sealed.
@@ -25,7 +26,7 @@ def await_whole(cluster: Cluster, groups: int | None = None) -> None:
     await_groups(cluster, {0: groups} if groups else {})
 
 
-def await_groups(cluster: Cluster, groups: dict[int, int | None]) -> None:
+def await_groups(cluster: TortureCluster, groups: dict[int, int | None]) -> None:
     """Waits until the cluster is whole, and each database in `groups` has that many groups, none of them sealed.
 
     None stands for any number.
@@ -43,9 +44,9 @@ def await_groups(cluster: Cluster, groups: dict[int, int | None]) -> None:
     cluster.awaited_since = None
 
 
-def await_crossing(cluster: Cluster) -> None:
+def await_crossing(cluster: TortureCluster) -> None:
     """Waits until the running workloads complete another transaction across groups."""
-    counts: dict[Node, float] = {}
+    counts: dict[TortureNode, float] = {}
 
     def obstacle() -> str | None:
         for node in cluster.nodes:
@@ -58,7 +59,7 @@ def await_crossing(cluster: Cluster) -> None:
     cluster.report.wait_until("transactions cross groups", cluster.bound, obstacle, every=0.2)
 
 
-def await_released(cluster: Cluster) -> None:
+def await_released(cluster: TortureCluster) -> None:
     """Waits until no node has a lock or a record of a transaction. The workloads must have ended."""
 
     def obstacle() -> str | None:
@@ -75,7 +76,7 @@ def await_released(cluster: Cluster) -> None:
     cluster.report.note(f"no lock or transaction record remains after {time.monotonic() - start:.1f} s")
 
 
-def await_clean(cluster: Cluster) -> None:
+def await_clean(cluster: TortureCluster) -> None:
     """Waits until the replicas are equal and no garbage is left on disk. The workloads must have ended."""
 
     def obstacle() -> str | None:
@@ -84,15 +85,15 @@ def await_clean(cluster: Cluster) -> None:
     cluster.report.wait_until("replicas are equal and disk use is level", cluster.bound, obstacle, every=2)
 
 
-def _not_whole(cluster: Cluster) -> str | None:
+def _not_whole(cluster: TortureCluster) -> str | None:
     nodes = cluster.nodes
     for node in nodes:
         if node.leaving:
             return f"the removal of {node.name} has not finished"
     for node in nodes:
-        view = cluster.view(node)
+        view = node.view()
         _end_drains(node, view)
-        if reason := _node_problem(node) or _membership_problem(view, nodes) or _shard_problem(view):
+        if reason := _node_problem(node) or _membership_problem(view, nodes) or shard_problem(view, min(3, len(nodes))):
             return f"{node.name}: {reason}"
     for path, contents in cluster.flipped.items():
         if _read(path) == contents:
@@ -100,14 +101,14 @@ def _not_whole(cluster: Cluster) -> str | None:
     return None
 
 
-def _end_drains(node: Node, view: dict[str, Any]) -> None:
+def _end_drains(node: TortureNode, view: dict[str, Any]) -> None:
     # Other faults can defeat the request that ends a drain, or delay the one that starts it.
     for row in view["nodes"]:
         if row["state"] == "draining":
             node.request("DELETE", f"/v1/cluster/nodes/{row['name']}/drain")
 
 
-def _node_problem(node: Node) -> str | None:
+def _node_problem(node: TortureNode) -> str | None:
     code, body = node.request("GET", "/readyz")
     if code != 200:
         return f"/readyz returns {code}: {body}"
@@ -117,7 +118,7 @@ def _node_problem(node: Node) -> str | None:
     return f"problems are listed: {brief(status['problems'])}" if status["problems"] else None
 
 
-def _membership_problem(view: dict[str, Any], nodes: list[Node]) -> str | None:
+def _membership_problem(view: dict[str, Any], nodes: list[TortureNode]) -> str | None:
     rows, names = view["nodes"], sorted(node.name for node in nodes)
     if (listed := sorted(row["name"] for row in rows)) != names:
         return f"the nodes are {listed} instead of {names}"
@@ -130,19 +131,9 @@ def _membership_problem(view: dict[str, Any], nodes: list[Node]) -> str | None:
     return None if view["control"] in names else "the control plane has no leader"
 
 
-def _shard_problem(view: dict[str, Any]) -> str | None:
-    names = {row["name"] for row in view["nodes"]}
-    for shard in view["shards"]:
-        complete = len(shard["members"]) == min(3, len(names)) and names.issuperset(shard["members"])
-        if not (complete and shard["led"]) or shard["learners"]:
-            details = {field: shard[field] for field in ("leader", "led", "members", "learners")}
-            return f"shard {shard['namespace']}/{shard['place']} is incomplete: {details}"
-    return None if view["shards"] else "there are no shards"
-
-
-def _group_problem(cluster: Cluster, counts: dict[int, int | None]) -> str | None:
+def _group_problem(cluster: TortureCluster, counts: dict[int, int | None]) -> str | None:
     for node, (database, wanted) in product(cluster.nodes, counts.items()):
-        groups = cluster.groups(node, timeout=7, database=database)
+        groups = node.groups(database)
         if wanted is not None and len(groups) != wanted:
             return f"{node.name}: database {database} has {len(groups)} groups instead of {wanted}"
         if sealed := [group["name"] for group in groups if group["sealed"]]:
@@ -150,7 +141,7 @@ def _group_problem(cluster: Cluster, counts: dict[int, int | None]) -> str | Non
     return None
 
 
-def _replicas_differ(node: Node) -> str | None:
+def _replicas_differ(node: TortureNode) -> str | None:
     result = node.get_json("/v1/cluster/verify", timeout=120)
     if result is None:
         return "/v1/cluster/verify fails"
@@ -160,7 +151,7 @@ def _replicas_differ(node: Node) -> str | None:
     return None
 
 
-def _disk_not_level(node: Node) -> str | None:
+def _disk_not_level(node: TortureNode) -> str | None:
     try:
         if names := [path.name for path in node.data.glob("transfers/*")]:
             return f"{node.name} has leftovers in transfers/: {brief(names)}"

@@ -2,15 +2,14 @@
 
 import threading
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 from enum import Enum
 from random import Random
 
-from kvtools.harness.resp import Connection, Error
+from kvtools.harness.resp import Error
 from kvtools.torture.client import Client
-from kvtools.torture.cluster import DATABASES, Cluster
+from kvtools.torture.cluster import DATABASES, TortureCluster
 from kvtools.torture.health import await_groups, await_whole
-from kvtools.torture.node import Node
 from kvtools.torture.planner_load import PlannerLoad
 
 SHARDS = 16
@@ -27,7 +26,7 @@ class Layout(Enum):
 
 
 class Regrouper:
-    def __init__(self, cluster: Cluster, layout: Layout, seed: int) -> None:
+    def __init__(self, cluster: TortureCluster, layout: Layout, seed: int) -> None:
         self._cluster, self._layout, self._seed = cluster, layout, seed
         self._rng, self._routing = Random(f"{seed}/groups"), Random(f"{seed}/groups/routing")
         self._settings = {database: self._first_setting(database) for database in DATABASES}
@@ -95,8 +94,8 @@ class Regrouper:
     def _request(self, database: int, setting: str) -> str | None:
         """Returns the reason if the request was not acknowledged."""
         node, report = self._cluster.any_node(self._routing), self._cluster.report
-        present = len(self._cluster.groups(node, database=database))
-        reply = _set_groups(node, database, setting)
+        present = len(node.groups(database, timeout=1))
+        reply = node.attempt("NAMESPACE", "SET", database, "groups", setting)
         outcome = reply.text if isinstance(reply, Error) else reply
         report.note(f"groups {setting} for database {database} at {node.name}, which lists {present}: {outcome}")
         if not isinstance(reply, Error):
@@ -107,11 +106,3 @@ class Regrouper:
         if not reply.not_executed:
             self._uncertain.add(database)
         return reply.text
-
-
-def _set_groups(node: Node, database: int, setting: str) -> object:
-    failure = "UNAVAILABLE the node cannot be reached"
-    with suppress(OSError), closing(Connection(node.address)) as connection:
-        failure = "UNKNOWN the connection failed"
-        return connection.pipeline(["NAMESPACE", "SET", database, "groups", setting])[0]
-    return Error(failure)

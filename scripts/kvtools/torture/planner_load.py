@@ -6,7 +6,7 @@ from contextlib import closing
 from random import Random
 
 from kvtools.torture.client import Client
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 
 # The planner splits only where few commands cross. These many reads outnumber the slowed workloads, so that
 # transactions can go on during a split.
@@ -16,7 +16,7 @@ SLOWDOWN_SECONDS = 0.5
 
 
 class PlannerLoad:
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: TortureCluster, seed: int) -> None:
         self._cluster = cluster
         self._client = Client(cluster, "planner", Random(f"{seed}/planner"))
         self._changes: Counter[str] = Counter()
@@ -43,7 +43,7 @@ class PlannerLoad:
                     if wants_split:
                         self._client.attempt(*[["GET", self._client.unique()]] * READS_PER_PIPELINE)
                 # A node that lags behind the others would look like a change in the opposite direction.
-                counts = {len(cluster.groups(node)) for node in cluster.nodes if not node.paused}
+                counts = {len(node.groups(timeout=1)) for node in cluster.nodes if not node.paused}
                 if len(counts) == 1 and (present := counts.pop()) not in (0, count):
                     cluster.report.note(f"the planner has changed database 0 from {count} to {present} groups")
                     self._changes["split" if present > count else "merge"] += 1

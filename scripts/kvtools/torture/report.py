@@ -1,12 +1,13 @@
 """The output, the violations and the threads of one seed."""
 
 import threading
-import time
 import traceback
 from collections import Counter
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
+
+from kvtools.harness.wait import Stuck, until
 
 # One defect often causes hundreds of violations, and the first ones are the informative ones.
 PRINTED_PER_SOURCE = 5
@@ -14,10 +15,6 @@ PRINTED_PER_SOURCE = 5
 
 class Halted(Exception):
     """Unwinds a thread when the seed is over."""
-
-
-class Stuck(Exception):
-    """A wait has exceeded its deadline, so the seed cannot continue."""
 
 
 def brief(value: object) -> str:
@@ -58,11 +55,13 @@ class Report:
 
     def wait_until(self, goal: str, seconds: float, obstacle: Callable[[], str | None], every: float = 0.5) -> None:
         """Polls until `obstacle` returns None. Raises Stuck with the last obstacle after `seconds`."""
-        deadline = time.monotonic() + seconds
-        while (reason := obstacle()) is not None:
-            if time.monotonic() > deadline:
-                raise Stuck(f"{goal}: not within {seconds:.0f} s: {reason}")
-            self.sleep(every)
+        reason: str | None = None
+
+        def is_reached() -> bool:
+            nonlocal reason
+            return (reason := obstacle()) is None
+
+        until(goal, seconds, is_reached, every, explain=lambda: reason, sleep=self.sleep)
 
     def guard(self, name: str, action: Callable[[], None]) -> None:
         """Runs `action`. An exception fails and halts the seed, so that a dead checker cannot go unnoticed."""

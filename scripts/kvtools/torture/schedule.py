@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from random import Random
 
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 from kvtools.torture.faults.table import Fault, Kind
 from kvtools.torture.health import await_whole
 
@@ -30,7 +30,7 @@ class Schedule:
         # The ERROR events that the faults injected so far explain.
         self.allowed_events: set[str] = set()
 
-    def run(self, cluster: Cluster, seconds: float) -> None:
+    def run(self, cluster: TortureCluster, seconds: float) -> None:
         """Injects the first faults in turn, and then starts rounds for `seconds` or until there is a violation.
 
         The last round runs to its end.
@@ -66,7 +66,7 @@ class Schedule:
                 injections += [Injection(fault, rng.uniform(0, 3), rng.random()) for fault in rng.sample(self._transient, count)]
             yield injections
 
-    def _inject(self, cluster: Cluster, injection: Injection) -> None:
+    def _inject(self, cluster: TortureCluster, injection: Injection) -> None:
         cluster.report.sleep(injection.delay)
         self.allowed_events |= injection.fault.events
         injection.fault.inject(cluster, Random(injection.seed))

@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 from kvtools.torture.backups import check_backups, take_backup
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 from kvtools.torture.faults.table import FAULTS, Fault
 from kvtools.torture.health import await_clean, await_crossing, await_released, await_whole
 from kvtools.torture.layout import Layout, Regrouper
@@ -55,7 +55,7 @@ def run_seed(settings: Settings, seed: int, interrupts: Interrupts) -> bool:
     report.note(f"seed {seed}: {settings.nodes} nodes in {directory}")
     schedule = Schedule(seed, settings.faults, settings.first)
     program = replace(settings.program, eager_planner=_layout(settings, seed) is Layout.AUTOMATIC)
-    cluster = Cluster(program, directory, report, settings.nodes, settings.bound)
+    cluster = TortureCluster(program, directory, report, settings.nodes, settings.bound)
     try:
         report.spawn("seed", lambda: _exercise(cluster, settings, schedule, seed))
         while not (report.halted.wait(0.1) or interrupts.received):
@@ -71,7 +71,7 @@ def run_seed(settings: Settings, seed: int, interrupts: Interrupts) -> bool:
     return True
 
 
-def _exercise(cluster: Cluster, settings: Settings, schedule: Schedule, seed: int) -> None:
+def _exercise(cluster: TortureCluster, settings: Settings, schedule: Schedule, seed: int) -> None:
     report = cluster.report
     rng = Random(f"{seed}/builds")
     previous = rng.sample(range(1, settings.nodes + 1), rng.randrange(1, settings.nodes)) if settings.program.previous else []
@@ -115,7 +115,7 @@ def _layout(settings: Settings, seed: int) -> Layout:
     return settings.layout or list(Layout)[seed % len(Layout)]
 
 
-def _start_layout(cluster: Cluster, settings: Settings, layout: Layout, seed: int) -> Regrouper:
+def _start_layout(cluster: TortureCluster, settings: Settings, layout: Layout, seed: int) -> Regrouper:
     cluster.report.note(f"layout: {layout.value}")
     is_split = layout in (Layout.FOUR, Layout.MANY)
     cluster.expects_crossing = any(kind.spans_databases or (kind.spans_shards and is_split) for kind in settings.workloads)
@@ -124,7 +124,7 @@ def _start_layout(cluster: Cluster, settings: Settings, layout: Layout, seed: in
     return regrouper
 
 
-def await_threads(cluster: Cluster, workloads: Sequence[Workload], goal: str) -> None:
+def await_threads(cluster: TortureCluster, workloads: Sequence[Workload], goal: str) -> None:
     def obstacle() -> str | None:
         running = [thread.name for workload in workloads for thread in workload.threads if thread.is_alive()]
         return f"waiting for {', '.join(running)}" if running else None

@@ -1,11 +1,11 @@
 """Ends a seed with mixed builds: upgrades the remaining nodes and finalizes the upgrade."""
 
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 from kvtools.torture.faults.transient import stopped
 from kvtools.torture.health import await_whole
 
 
-def finish_upgrade(cluster: Cluster) -> None:
+def finish_upgrade(cluster: TortureCluster) -> None:
     """Returns when the cluster is at the newest version."""
     await_whole(cluster)
     for node in cluster.nodes:
@@ -26,7 +26,7 @@ def finish_upgrade(cluster: Cluster) -> None:
     await_whole(cluster)
 
 
-def await_newest_version(cluster: Cluster) -> None:
+def await_newest_version(cluster: TortureCluster) -> None:
     def straggler() -> str | None:
         for node in cluster.nodes:
             upgrade = node.get_json("/v1/cluster/upgrade")

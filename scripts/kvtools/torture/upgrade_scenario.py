@@ -7,16 +7,15 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from random import Random
 from typing import Any
 
-from kvtools.harness.cluster_net import HTTP, RESP
-from kvtools.harness.resp import Command, Connection
+from kvtools.harness.resp import Command, encode
 from kvtools.harness.shim import build_library
 from kvtools.torture.client import Client
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 from kvtools.torture.dataset import PREFIX, Contents, difference, read_contents, write_fixed
 from kvtools.torture.faults.damage import erase
 from kvtools.torture.faults.table import UNREACHABLE
@@ -24,7 +23,7 @@ from kvtools.torture.faults.transient import killed, paused, stopped
 from kvtools.torture.health import await_clean, await_released, await_whole
 from kvtools.torture.layout import Layout, Regrouper
 from kvtools.torture.logs import LogReader, check_logs
-from kvtools.torture.node import PREVIOUS_RELEASE, PREVIOUS_VERSION, Node, Program
+from kvtools.torture.node import PREVIOUS_RELEASE, PREVIOUS_VERSION, Program, TortureNode
 from kvtools.torture.report import Report, brief
 from kvtools.torture.trial import Interrupts, await_threads
 from kvtools.torture.upgrade import await_newest_version
@@ -49,9 +48,9 @@ APPEND_TO_ALL = "for _, key in ipairs(KEYS) do redis.call('APPEND', key, ARGV[1]
 
 
 class Scenario:
-    def __init__(self, cluster: Cluster, previous: str) -> None:
+    def __init__(self, cluster: TortureCluster, previous: str) -> None:
         self.cluster, self.report = cluster, cluster.report
-        self.current, self.previous = cluster.program.path, previous
+        self.current, self.previous = cluster.program, previous
         self.passed = 0
         self._fixed: Contents = {}
 
@@ -120,7 +119,7 @@ class Scenario:
         with killed(cluster, [first, second]):
             self.report.note(f"kill {first.name} and {second.name}, which run different builds")
         await_whole(cluster)
-        self._expect("the groups have survived so far", len(cluster.groups(first, 7)) == FIRST_GROUPS, cluster.groups(first))
+        self._expect("the groups have survived so far", len(first.groups()) == FIRST_GROUPS, first.groups())
         self._regroup(MIXED_GROUPS, "with mixed builds")
         self._switch(second, previous=False)
         self._rebuild(third, previous=True)
@@ -166,15 +165,15 @@ class Scenario:
             expected = [len(SCATTERED), [f"{value}!"] * len(SCATTERED), "OK"]
             self._expect(f"{node.name} offers the features of version {PREVIOUS_VERSION} {when}", replies == expected, replies)
 
-    def _check_abandoned_pops(self, gateway: Node, leaders: list[Node]) -> None:
+    def _check_abandoned_pops(self, gateway: TortureNode, leaders: list[TortureNode]) -> None:
         """Regression test: an earlier release ignored the cancellation of a pop, and its job was not pushed back."""
         queues = [f"abandoned:{number}" for number in range(16)]
         for queue in queues:
             self.client.write_once(["RPUSH", queue, "job"])
         with paused(self.cluster, leaders), ExitStack() as stack:
-            consumers = {queue: stack.enter_context(socket.create_connection((gateway.address, RESP))) for queue in queues}
+            consumers = {queue: stack.enter_context(socket.create_connection((gateway.host, gateway.port))) for queue in queues}
             for queue, consumer in consumers.items():
-                consumer.sendall(f"BRPOP {queue} 0\r\n".encode())
+                consumer.sendall(encode(["BRPOP", queue, 0]))
             # A node takes an earlier disconnection for a client that still reads.
             self.report.sleep(0.4)
             for queue, consumer in consumers.items():
@@ -216,13 +215,13 @@ class Scenario:
         await_clean(cluster)
         self._expect_contents("the refusals have changed no data", first, contents)
 
-    def _switch(self, node: Node, previous: bool) -> None:
+    def _switch(self, node: TortureNode, previous: bool) -> None:
         with stopped(self.cluster, node):
             node.runs_previous = previous
         await_whole(self.cluster)
         self._expect_contents(f"{node.name} serves with {_build_name(previous)}", node, self._fixed, PREFIX)
 
-    def _rebuild(self, node: Node, previous: bool) -> None:
+    def _rebuild(self, node: TortureNode, previous: bool) -> None:
         """Wipes a node and starts it with the build that the other nodes do not run."""
         with killed(self.cluster, [node]):
             erase(node)
@@ -237,16 +236,16 @@ class Scenario:
         return backup
 
     @contextmanager
-    def _restored(self, backup: Path, previous: bool) -> Iterator[Node]:
+    def _restored(self, backup: Path, previous: bool) -> Iterator[TortureNode]:
         with self.cluster.outsider() as node:
             status, output = _run(self.previous if previous else self.current, "restore", str(backup), "--data", str(node.data))
             self._expect(f"{_build_name(previous)} accepts {backup.name}", status == 0, output)
             node.runs_previous = previous
-            node.start()
+            node.launch()
             yield node
 
-    def _operate(self, node: Node, *words: str) -> tuple[int, str]:
-        return _run(self.current, *words, "--http", f"{node.address}:{HTTP}")
+    def _operate(self, node: TortureNode, *words: str) -> tuple[int, str]:
+        return _run(self.current, *words, "--http", node.http)
 
     def _pass(self, claim: str) -> None:
         self.passed += 1
@@ -259,36 +258,36 @@ class Scenario:
         else:
             self.report.violation("upgrade", f"FAILED: {claim}: {brief(evidence)}")
 
-    def _expect_contents(self, claim: str, node: Node, expected: Contents, prefix: str = "") -> None:
+    def _expect_contents(self, claim: str, node: TortureNode, expected: Contents, prefix: str = "") -> None:
         mismatch = difference(read_contents(self.report, node, prefix), expected)
         self._expect(claim, mismatch is None, mismatch)
 
-    def _expect_finalize_refused(self, node: Node, reason: str) -> None:
+    def _expect_finalize_refused(self, node: TortureNode, reason: str) -> None:
         status, output = self._operate(node, "cluster", "upgrade", "--finalize")
         upgrade = node.get_json("/v1/cluster/upgrade")
         is_unchanged = upgrade["version"] == PREVIOUS_VERSION and not upgrade["finalizing"]
         self._expect(f"finalizing is refused: {reason}", status == 1 and reason in output and is_unchanged, (output, upgrade))
 
-    def _expect_join_refused(self, member: Node) -> None:
+    def _expect_join_refused(self, member: TortureNode) -> None:
         with self.cluster.outsider() as node:
             node.bootstrap, node.runs_previous = ["--join", member.peer], True
-            node.start()
+            node.launch()
 
             def obstacle() -> str | None:
                 status, body = node.request("GET", "/readyz")
                 return None if status == 503 and "refuses this node" in body and "version" in body else f"HTTP {status}: {body}"
 
             self.report.wait_until(f"release {PREVIOUS_RELEASE} reports that it is refused", self.cluster.bound, obstacle, every=0.1)
-            names = [row["name"] for row in self.cluster.view(member)["nodes"]]
+            names = [row["name"] for row in member.view()["nodes"]]
             self._expect(f"release {PREVIOUS_RELEASE} cannot join", member.name in names and node.name not in names, names)
 
-    def _expect_start_refused(self, claim: str, node: Node, reason: str) -> None:
+    def _expect_start_refused(self, claim: str, node: TortureNode, reason: str) -> None:
         """Starts PREVIOUS_RELEASE, which must exit with an error that contains `reason`."""
         # The expected errors are kept out of the log that is checked at the end.
         usual_log, node.log = node.log, node.log.with_name(f"refused-{node.name}.log")
         node.log.write_bytes(b"")
         node.runs_previous = True
-        node.start()
+        node.launch()
         self.report.wait_until(claim, self.cluster.bound, lambda: "it runs" if node.exit_status() is None else None, every=0.05)
         errors = [entry.get("msg", "") for entry in LogReader(node.log).new_entries() if entry.get("level") == "error"]
         self._expect(claim, node.exit_status() == 1 and any(reason in error for error in errors), errors)
@@ -305,12 +304,12 @@ def _run(*words: str) -> tuple[int, str]:
     return result.returncode, (result.stdout + result.stderr).strip()
 
 
-def _call(node: Node, command: Command) -> Any:
-    with closing(Connection(node.address)) as connection:
+def _call(node: TortureNode, command: Command) -> Any:
+    with node.connect() as connection:
         return connection.pipeline(command)[0]
 
 
-def _data_files(node: Node) -> dict[Path, str]:
+def _data_files(node: TortureNode) -> dict[Path, str]:
     paths = [path for kind in ("tables", "blobs") for path in node.data.glob(f"{kind}/*")]
     return {path: hashlib.sha256(path.read_bytes()).hexdigest() for path in paths}
 
@@ -320,7 +319,7 @@ def main() -> int:
     interrupts, directory = Interrupts(), Path(tempfile.mkdtemp(prefix="kvorum-upgrade-"))
     report = Report(directory / "upgrade.txt")
     program = Program(current, build_library(directory), stress=False, previous=previous)
-    cluster = Cluster(program, directory, report, 3, BOUND_SECONDS)
+    cluster = TortureCluster(program, directory, report, 3, BOUND_SECONDS)
     try:
         scenario = Scenario(cluster, previous)
         report.spawn("upgrade", scenario.run)

@@ -4,21 +4,22 @@ import time
 from functools import partial
 from random import Random
 
+from kvtools.harness.wait import until
 from kvtools.torture.client import Client
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 from kvtools.torture.faults.damage import erase, wipe
 from kvtools.torture.faults.membership import ensure_spare, ensure_surplus, remove, start_removal
 from kvtools.torture.faults.transient import killed, names, paused, stopped, syncs_delayed
 from kvtools.torture.health import await_whole
 from kvtools.torture.logs import LogReader
-from kvtools.torture.node import Node
+from kvtools.torture.node import TortureNode
 
 SLOW_SYNC_MS = 50
 ELECTIONS_MAX = 15
 VOTERS_MAX = 5
 
 
-def slow_growth(cluster: Cluster, rng: Random) -> None:
+def slow_growth(cluster: TortureCluster, rng: Random) -> None:
     """Starts with one node that has data. The others join while all syncs are slow."""
     _fill(cluster, rng)
     founder = cluster.nodes[0]
@@ -29,7 +30,7 @@ def slow_growth(cluster: Cluster, rng: Random) -> None:
         await_whole(cluster)
 
 
-def slow_wipe(cluster: Cluster, rng: Random) -> None:
+def slow_wipe(cluster: TortureCluster, rng: Random) -> None:
     """Wipes a node, which must be rebuilt while all syncs are slow."""
     _fill(cluster, rng)
     with syncs_delayed(cluster.nodes, SLOW_SYNC_MS):
@@ -38,7 +39,7 @@ def slow_wipe(cluster: Cluster, rng: Random) -> None:
         await_whole(cluster)
 
 
-def rolling_wipe(cluster: Cluster, rng: Random) -> None:
+def rolling_wipe(cluster: TortureCluster, rng: Random) -> None:
     """Gives each node an empty disk in turn, and waits only for its readiness, as an orchestrator does."""
     for node in rng.sample(cluster.nodes, len(cluster.nodes)):
         with killed(cluster, [node]):
@@ -49,12 +50,12 @@ def rolling_wipe(cluster: Cluster, rng: Random) -> None:
     await_whole(cluster)
 
 
-def _unreadiness(node: Node) -> str | None:
+def _unreadiness(node: TortureNode) -> str | None:
     status, body = node.request("GET", "/readyz")
     return None if status == 200 else f"HTTP {status}: {body}"
 
 
-def _fill(cluster: Cluster, rng: Random) -> None:
+def _fill(cluster: TortureCluster, rng: Random) -> None:
     """Writes a megabyte, so that every shard has something to transfer."""
     client = Client(cluster, "fill", Random(rng.random()))
     for number in range(256):
@@ -62,7 +63,7 @@ def _fill(cluster: Cluster, rng: Random) -> None:
     client.close()
 
 
-def unknown_leader(cluster: Cluster, rng: Random) -> None:
+def unknown_leader(cluster: TortureCluster, rng: Random) -> None:
     """Restarts a node after another one has joined in its absence and come to lead the control plane."""
     ensure_spare(cluster, rng)
     # In a larger cluster an older node could take the absent node's vote.
@@ -91,7 +92,7 @@ def unknown_leader(cluster: Cluster, rng: Random) -> None:
     await_whole(cluster)
 
 
-def interrupted_removal(cluster: Cluster, rng: Random) -> None:
+def interrupted_removal(cluster: TortureCluster, rng: Random) -> None:
     """Kills all nodes, the control plane's leader first, while a removal changes the voters."""
     ensure_surplus(cluster, rng)
     leader = _control_leader(cluster, cluster.nodes[0])
@@ -114,7 +115,7 @@ def interrupted_removal(cluster: Cluster, rng: Random) -> None:
     await_whole(cluster)
 
 
-def _await_voter_change(cluster: Cluster, logs: dict[Node, LogReader]) -> Node | None:
+def _await_voter_change(cluster: TortureCluster, logs: dict[TortureNode, LogReader]) -> TortureNode | None:
     """Returns the node that logs a change of the voters, or None if there is none in time."""
     deadline = time.monotonic() + cluster.bound
     while time.monotonic() < deadline:
@@ -125,18 +126,14 @@ def _await_voter_change(cluster: Cluster, logs: dict[Node, LogReader]) -> Node |
     return None
 
 
-def _voters(cluster: Cluster, witness: Node) -> list[Node]:
-    voters = {row["name"] for row in cluster.view(witness)["nodes"] if row["votes"]}
+def _voters(cluster: TortureCluster, witness: TortureNode) -> list[TortureNode]:
+    voters = {row["name"] for row in witness.view()["nodes"] if row["votes"]}
     return [node for node in cluster.nodes if node.name in voters]
 
 
-def _control_leader(cluster: Cluster, witness: Node) -> Node:
-    leaders: list[Node] = []
+def _control_leader(cluster: TortureCluster, witness: TortureNode) -> TortureNode:
+    def leader() -> TortureNode | None:
+        name = witness.view()["control"]
+        return next((node for node in cluster.nodes if node.name == name), None)
 
-    def obstacle() -> str | None:
-        name = cluster.view(witness)["control"]
-        leaders.extend(node for node in cluster.nodes if node.name == name)
-        return None if leaders else f"{witness.name} knows of none"
-
-    cluster.report.wait_until("the control plane has a leader", cluster.bound, obstacle)
-    return leaders[0]
+    return until(f"{witness.name} knows the control plane's leader", cluster.bound, leader, every=0.5, sleep=cluster.report.sleep)

@@ -2,20 +2,18 @@
 
 import shutil
 import subprocess
-from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
 
-from kvtools.harness.resp import Connection
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 from kvtools.torture.faults.transient import killed, paused, stopped
 from kvtools.torture.health import await_whole
-from kvtools.torture.node import Node
+from kvtools.torture.node import TortureNode
 
 SEGMENT_HEADER_BYTES = 4096
 
 
-def wipe(cluster: Cluster, rng: Random) -> None:
+def wipe(cluster: TortureCluster, rng: Random) -> None:
     """Restarts a node with an empty disk, as an orchestrator does."""
     node = cluster.targets(rng)[0]
     with killed(cluster, [node]):
@@ -25,7 +23,7 @@ def wipe(cluster: Cluster, rng: Random) -> None:
         cluster.report.sleep(rng.uniform(0, 3))
 
 
-def rollback(cluster: Cluster, rng: Random) -> None:
+def rollback(cluster: TortureCluster, rng: Random) -> None:
     """Restarts a node from a snapshot of its disk that is a few seconds old."""
     node, seconds = cluster.targets(rng)[0], rng.uniform(2, 6)
     snapshot = cluster.directory / "snapshot"
@@ -44,13 +42,12 @@ def rollback(cluster: Cluster, rng: Random) -> None:
     await_whole(cluster)
 
 
-def flip(cluster: Cluster, rng: Random) -> None:
+def flip(cluster: TortureCluster, rng: Random) -> None:
     """Flips one bit in a table file."""
     node = cluster.targets(rng)[0]
     if not any(node.data.glob("tables/*.sst")):
         # A checkpoint flushes the memtables.
-        with suppress(OSError), closing(Connection(node.address)) as connection:
-            connection.pipeline(["SAVE"])
+        node.attempt("SAVE")
     with stopped(cluster, node):
         tables = sorted(path for path in node.data.glob("tables/*.sst") if path.stat().st_size)
         if not tables:
@@ -65,7 +62,7 @@ def flip(cluster: Cluster, rng: Random) -> None:
         cluster.report.note(f"flip {node.name}: {table.name} at {offset} of {len(contents)}")
 
 
-def truncate(cluster: Cluster, rng: Random) -> None:
+def truncate(cluster: TortureCluster, rng: Random) -> None:
     """Kills a node and truncates the newest segment of its log."""
     node = cluster.targets(rng)[0]
     with killed(cluster, [node]):
@@ -87,7 +84,7 @@ def _has_header(segment: Path) -> bool:
         return any(file.read(8))
 
 
-def erase(node: Node) -> None:
+def erase(node: TortureNode) -> None:
     # The directory itself stays, because a node recognizes a copied directory by its inode.
     for path in list(node.data.iterdir()):
         if path.is_dir():

@@ -2,38 +2,38 @@
 
 from random import Random
 
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 from kvtools.torture.health import await_whole
-from kvtools.torture.node import Node
+from kvtools.torture.node import TortureNode
 
 NODES_MIN = 3
 
 
-def join(cluster: Cluster, rng: Random) -> None:
+def join(cluster: TortureCluster, rng: Random) -> None:
     """Adds a node."""
     ensure_spare(cluster, rng)
     cluster.join(rng.choice(cluster.nodes))
 
 
-def remove(cluster: Cluster, rng: Random) -> None:
+def remove(cluster: TortureCluster, rng: Random) -> None:
     """Removes a node."""
     ensure_surplus(cluster, rng)
     start_removal(cluster, rng, cluster.targets(rng)[0])
 
 
-def ensure_spare(cluster: Cluster, rng: Random) -> None:
+def ensure_spare(cluster: TortureCluster, rng: Random) -> None:
     if not cluster.has_spare():
         remove(cluster, rng)
         await_whole(cluster)
 
 
-def ensure_surplus(cluster: Cluster, rng: Random) -> None:
+def ensure_surplus(cluster: TortureCluster, rng: Random) -> None:
     if len(cluster.nodes) <= NODES_MIN:
         join(cluster, rng)
         await_whole(cluster)
 
 
-def start_removal(cluster: Cluster, rng: Random, node: Node) -> None:
+def start_removal(cluster: TortureCluster, rng: Random, node: TortureNode) -> None:
     """Repeats the request until it is accepted, since it is refused while other faults keep nodes down."""
     cluster.report.note(f"remove {node.name}")
     node.leaving = True

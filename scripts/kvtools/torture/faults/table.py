@@ -6,7 +6,7 @@ from enum import Enum, auto
 from random import Random
 
 from kvtools.torture.backups import backup
-from kvtools.torture.cluster import Cluster
+from kvtools.torture.cluster import TortureCluster
 from kvtools.torture.faults import compound, damage, membership, transient
 
 
@@ -23,7 +23,7 @@ class Kind(Enum):
 
 @dataclass(frozen=True)
 class Fault:
-    inject: Callable[[Cluster, Random], None]
+    inject: Callable[[TortureCluster, Random], None]
     kind: Kind
     events: frozenset[str]
 

@@ -8,8 +8,8 @@ from contextlib import ExitStack, contextmanager
 from itertools import product
 from random import Random
 
-from kvtools.torture.cluster import Cluster
-from kvtools.torture.node import Node
+from kvtools.torture.cluster import TortureCluster
+from kvtools.torture.node import TortureNode
 
 # The time that the nodes get to notice that a clock is right again.
 CLOCK_RECOVERY_SECONDS = 5
@@ -17,25 +17,25 @@ CLOCK_RECOVERY_SECONDS = 5
 SINGLE_KILL_SECONDS = 7
 
 
-def names(nodes: list[Node]) -> str:
+def names(nodes: list[TortureNode]) -> str:
     return ",".join(node.name for node in nodes)
 
 
-def hold(cluster: Cluster, rng: Random, description: str) -> None:
+def hold(cluster: TortureCluster, rng: Random, description: str) -> None:
     """Announces a fault and waits for its duration, which sometimes exceeds the cluster's longer timeouts."""
     seconds = rng.uniform(12, 25) if rng.random() < 0.1 else rng.uniform(0.5, 7)
     cluster.report.note(f"{description} for {seconds:.1f} s")
     cluster.report.sleep(seconds)
 
 
-def victims(cluster: Cluster, rng: Random) -> list[Node]:
+def victims(cluster: TortureCluster, rng: Random) -> list[TortureNode]:
     """Chooses one node, or sometimes a majority, or all nodes."""
     nodes = cluster.targets(rng)
     return nodes[: rng.choices([1, len(nodes) // 2 + 1, len(nodes)], [6, 3, 1])[0]]
 
 
 @contextmanager
-def reserved(cluster: Cluster, nodes: list[Node]) -> Iterator[None]:
+def reserved(cluster: TortureCluster, nodes: list[TortureNode]) -> Iterator[None]:
     """Keeps other faults away from the processes of `nodes`."""
     with ExitStack() as stack:
         # A fixed order prevents deadlocks between faults.
@@ -48,7 +48,7 @@ def reserved(cluster: Cluster, nodes: list[Node]) -> Iterator[None]:
 
 
 @contextmanager
-def killed(cluster: Cluster, nodes: list[Node]) -> Iterator[None]:
+def killed(cluster: TortureCluster, nodes: list[TortureNode]) -> Iterator[None]:
     """Kills `nodes` in the given order, and restarts them afterwards."""
     with reserved(cluster, nodes):
         for node in nodes:
@@ -57,11 +57,11 @@ def killed(cluster: Cluster, nodes: list[Node]) -> Iterator[None]:
             node.kill()
         yield
         for node in nodes:
-            node.start()
+            node.launch()
 
 
 @contextmanager
-def stopped(cluster: Cluster, node: Node) -> Iterator[None]:
+def stopped(cluster: TortureCluster, node: TortureNode) -> Iterator[None]:
     """Shuts `node` down in an orderly way, and restarts it afterwards."""
     with reserved(cluster, [node]):
         node.signal(signal.SIGTERM)
@@ -76,11 +76,11 @@ def stopped(cluster: Cluster, node: Node) -> Iterator[None]:
             cluster.check_exit(node)
         node.kill()
         yield
-        node.start()
+        node.launch()
 
 
 @contextmanager
-def paused(cluster: Cluster, nodes: list[Node]) -> Iterator[None]:
+def paused(cluster: TortureCluster, nodes: list[TortureNode]) -> Iterator[None]:
     with reserved(cluster, nodes):
         for node in nodes:
             node.paused = True
@@ -92,7 +92,7 @@ def paused(cluster: Cluster, nodes: list[Node]) -> Iterator[None]:
 
 
 @contextmanager
-def syncs_delayed(nodes: list[Node], milliseconds: int) -> Iterator[None]:
+def syncs_delayed(nodes: list[TortureNode], milliseconds: int) -> Iterator[None]:
     for node in nodes:
         node.control.sync_delay_ms = milliseconds
     yield
@@ -100,16 +100,16 @@ def syncs_delayed(nodes: list[Node], milliseconds: int) -> Iterator[None]:
         node.control.sync_delay_ms = 0
 
 
-def kill(cluster: Cluster, rng: Random) -> None:
+def kill(cluster: TortureCluster, rng: Random) -> None:
     """Kills one, most or all nodes."""
     nodes = victims(cluster, rng)
     with killed(cluster, nodes):
         hold(cluster, rng, f"kill {names(nodes)}")
 
 
-def single_kill(cluster: Cluster, rng: Random) -> None:
+def single_kill(cluster: TortureCluster, rng: Random) -> None:
     """Kills one leader of a whole cluster. The other nodes must know the outcome of every write."""
-    leaders = {group["leader"] for group in cluster.groups(cluster.nodes[0])}
+    leaders = {group["leader"] for group in cluster.nodes[0].groups(timeout=1)}
     node = rng.choice([node for node in cluster.nodes if node.name in leaders] or cluster.nodes)
     cluster.single_failure = object()
     # Only the requests that begin from now on are judged, and they must be in flight at the kill.
@@ -120,21 +120,21 @@ def single_kill(cluster: Cluster, rng: Random) -> None:
         cluster.single_failure = None
 
 
-def stop(cluster: Cluster, rng: Random) -> None:
+def stop(cluster: TortureCluster, rng: Random) -> None:
     """Stops a node with SIGTERM."""
     node = cluster.targets(rng)[0]
     with stopped(cluster, node):
         hold(cluster, rng, f"stop {node.name}")
 
 
-def pause(cluster: Cluster, rng: Random) -> None:
+def pause(cluster: TortureCluster, rng: Random) -> None:
     """Suspends one, most or all nodes."""
     nodes = victims(cluster, rng)
     with paused(cluster, nodes):
         hold(cluster, rng, f"pause {names(nodes)}")
 
 
-def power_loss(cluster: Cluster, rng: Random) -> None:
+def power_loss(cluster: TortureCluster, rng: Random) -> None:
     """Kills one or all nodes and discards unsynced writes to their logs."""
     nodes = rng.choice([cluster.targets(rng)[:1], cluster.nodes])
     # On a fast disk there is rarely anything unsynced.
@@ -145,7 +145,7 @@ def power_loss(cluster: Cluster, rng: Random) -> None:
             hold(cluster, rng, f"power-loss {names(nodes)} ({lost} bytes lost)")
 
 
-def _discard_unsynced(node: Node, rng: Random) -> int:
+def _discard_unsynced(node: TortureNode, rng: Random) -> int:
     # A disk may have stored any subset of the unsynced writes.
     survival, lost = rng.choice([0, 0, 0.5]), 0
     for unsynced in node.control.take_unsynced():
@@ -157,7 +157,7 @@ def _discard_unsynced(node: Node, rng: Random) -> int:
     return lost
 
 
-def partition(cluster: Cluster, rng: Random) -> None:
+def partition(cluster: TortureCluster, rng: Random) -> None:
     """Separates a minority from the other nodes."""
     nodes = cluster.targets(rng)
     minority = nodes[: rng.randint(1, len(nodes) // 2)]
@@ -166,14 +166,14 @@ def partition(cluster: Cluster, rng: Random) -> None:
         hold(cluster, rng, f"partition {names(minority)} from {names(others)}")
 
 
-def partial_partition(cluster: Cluster, rng: Random) -> None:
+def partial_partition(cluster: TortureCluster, rng: Random) -> None:
     """Cuts the link between two nodes that both still reach the others."""
     first, second = cluster.targets(rng)[:2]
     with cluster.links_cut([(first, second), (second, first)]):
         hold(cluster, rng, f"partial-partition {first.name} from {second.name}")
 
 
-def one_way_partition(cluster: Cluster, rng: Random) -> None:
+def one_way_partition(cluster: TortureCluster, rng: Random) -> None:
     """Drops the packets from or to one node, in that direction only."""
     nodes = cluster.targets(rng)
     node, *others = nodes[: rng.randint(2, len(nodes))]
@@ -182,14 +182,14 @@ def one_way_partition(cluster: Cluster, rng: Random) -> None:
         hold(cluster, rng, f"one-way-partition {names(senders)} to {names(receivers)}")
 
 
-def slow_sync(cluster: Cluster, rng: Random) -> None:
+def slow_sync(cluster: TortureCluster, rng: Random) -> None:
     """Delays every sync of one, most or all nodes."""
     nodes, milliseconds = victims(cluster, rng), rng.choice([20, 50, 50, 200])
     with syncs_delayed(nodes, milliseconds):
         hold(cluster, rng, f"slow-sync {names(nodes)} by {milliseconds} ms")
 
 
-def hung_sync(cluster: Cluster, rng: Random) -> None:
+def hung_sync(cluster: TortureCluster, rng: Random) -> None:
     """Blocks every sync of a node."""
     node = cluster.targets(rng)[0]
     with node.outage():
@@ -198,7 +198,7 @@ def hung_sync(cluster: Cluster, rng: Random) -> None:
         node.control.sync_hangs = 0
 
 
-def clock(cluster: Cluster, rng: Random) -> None:
+def clock(cluster: TortureCluster, rng: Random) -> None:
     """Sets the wall clock of a node ahead or back."""
     # Request ids expire after ten minutes by the wall clock, so a larger step could legally repeat a write.
     node, seconds = cluster.targets(rng)[0], rng.choice([-1, 1]) * rng.choice([1, 5, 60, 240])
@@ -209,7 +209,7 @@ def clock(cluster: Cluster, rng: Random) -> None:
     cluster.clocks_right_from = time.monotonic() + CLOCK_RECOVERY_SECONDS
 
 
-def drain(cluster: Cluster, rng: Random) -> None:
+def drain(cluster: TortureCluster, rng: Random) -> None:
     """Drains a node and ends the drain."""
     node = next(node for node in cluster.targets(rng) if not node.leaving)
     path = f"/v1/cluster/nodes/{node.name}/drain"

@@ -1,11 +1,12 @@
 """The workload for an available namespace that is too large to be copied in an instant."""
 
-from contextlib import closing
+from contextlib import suppress
 
-from kvtools.harness.resp import Command, Connection, Error
+from kvtools.harness.resp import Command, errors_in
+from kvtools.harness.wait import until
 from kvtools.torture.client import Client
-from kvtools.torture.cluster import Backup, Cluster
-from kvtools.torture.node import Node
+from kvtools.torture.cluster import Backup, TortureCluster
+from kvtools.torture.node import TortureNode
 from kvtools.torture.workloads.base import Workload
 
 NAMESPACE = "available"
@@ -18,7 +19,7 @@ class AvailableWorkload(Workload):
     name = "available"
     pause = (0.05, 0.15)
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: TortureCluster, seed: int) -> None:
         # These keys are written before the faults and read only after them, so that no read repairs what a node has missed.
         self._resting = [f"resting:{number}" for number in range(cluster.resting_keys)]
         self._added: list[str] = []
@@ -27,7 +28,7 @@ class AvailableWorkload(Workload):
     def prepare(self, client: Client) -> None:
         def missing() -> str | None:
             try:
-                with closing(Connection(client.any_node().address)) as connection:
+                with client.any_node().connect() as connection:
                     replies = connection.pipeline(["NAMESPACE", "CREATE", NAMESPACE, "mode", "available"], ["SELECT", NAMESPACE])
             except OSError as error:
                 return repr(error)
@@ -61,29 +62,15 @@ class AvailableWorkload(Workload):
             self.violation(f"{len(lost)} of {len(keys)} acknowledged keys are missing {place}, such as {lost[0]}")
 
     def _retry(self, client: Client, commands: list[Command]) -> list[object]:
-        replies: list[object] = []
-
-        def failure() -> str | None:
-            replies.extend(_attempt(client.any_node(), commands) or [])
-            return None if replies else f"{commands[0][0]} fails"
-
-        self.report.wait_until("the available namespace serves a pipeline", self.cluster.bound, failure, every=0.1)
-        return replies
+        goal = f"the available namespace serves a pipeline of {commands[0][0]!r}"
+        return until(goal, self.cluster.bound, lambda: _attempt(client.any_node(), commands), every=0.1, sleep=self.report.sleep)
 
 
-def _attempt(node: Node, commands: list[Command]) -> list[object] | None:
+def _attempt(node: TortureNode, commands: list[Command]) -> list[object] | None:
     """Returns the replies, or None if any is missing or an error."""
-    try:
-        connection = Connection(node.address)
-    except OSError:
-        return None
-    try:
+    with suppress(OSError), node.connect() as connection:
         # After a failed SELECT, pipelined commands would run in database 0.
-        if connection.pipeline(["SELECT", NAMESPACE]) != ["OK"]:
-            return None
-        replies = connection.pipeline(*commands)
-    except OSError:
-        return None
-    finally:
-        connection.close()
-    return None if any(isinstance(reply, Error) for reply in replies) else replies
+        if connection.pipeline(["SELECT", NAMESPACE]) == ["OK"]:
+            replies = connection.pipeline(*commands)
+            return None if errors_in(replies) else replies
+    return None

@@ -67,4 +67,4 @@ class BankWorkload(Workload):
         reply = client.retry(command)
         balances, total = [int(balance or 0) for balance in reply], OPENING_BALANCE * ACCOUNTS
         if sum(balances) != total or min(balances) < 0:
-            self.violation(f"{command[0]} at {client.node.name} returned the balances {reply}, which must not be negative and must total {total}")
+            self.violation(f"{command[0]!r} at {client.node.name} returned the balances {reply}, which must not be negative and must total {total}")

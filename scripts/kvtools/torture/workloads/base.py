@@ -7,7 +7,7 @@ from functools import partial
 from random import Random
 
 from kvtools.torture.client import Client
-from kvtools.torture.cluster import Backup, Cluster
+from kvtools.torture.cluster import Backup, TortureCluster
 
 
 class Workload(ABC):
@@ -19,7 +19,7 @@ class Workload(ABC):
     # Whether single requests write to several shards, or to several databases.
     spans_shards = spans_databases = False
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: TortureCluster, seed: int) -> None:
         self.cluster, self.report = cluster, cluster.report
         self.stopping = threading.Event()
         self.threads: list[threading.Thread] = []

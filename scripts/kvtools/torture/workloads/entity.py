@@ -37,7 +37,7 @@ class EntityWorkload(Workload):
 
     def _request(self, client: Client, method: str, key: str, conclusive: set[int]) -> tuple[int, str] | None:
         node = client.node = client.any_node()
-        status, body = node.request(method, f"/v0/entity?id={key}&ack=2&from=3", key if method == "PUT" else None)
+        status, body = node.request(method, f"/v0/entity?id={key}&ack=2&from=3", key if method == "PUT" else "")
         if status in conclusive:
             client.outcomes["acknowledged"] += 1
             return status, body

@@ -3,12 +3,11 @@
 import threading
 import time
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 
-from kvtools.harness.resp import Connection
 from kvtools.torture.client import Client
-from kvtools.torture.node import Node
+from kvtools.torture.node import TortureNode
 from kvtools.torture.report import brief
 from kvtools.torture.workloads.base import Workload
 
@@ -72,7 +71,7 @@ class QueueWorkload(Workload):
 @dataclass(frozen=True)
 class AbandonedQueue:
     key: str
-    consumer_node: Node
+    consumer_node: TortureNode
     connected: float
     pushed: float
     time_of_day: str
@@ -92,7 +91,7 @@ class AbandonedWorkload(Workload):
     def step(self, client: Client, index: int) -> None:
         key, node, connected = client.unique(), client.any_node(), time.monotonic()
         patience = client.rng.uniform(0, client.rng.choice([0.05, 0.05, 2]))
-        with suppress(OSError), closing(Connection(node.address)) as consumer:
+        with suppress(OSError), node.connect() as consumer:
             consumer.send(["BRPOP", key, 0])
             self.report.sleep(patience)
         self.report.sleep(NOTICE_SECONDS)

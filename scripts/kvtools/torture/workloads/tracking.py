@@ -1,10 +1,10 @@
 """The workload that checks invalidations for client-side caching."""
 
-from contextlib import closing, suppress
+from contextlib import suppress
 
 from kvtools.harness.resp import Connection, Error, Push
 from kvtools.torture.client import Client
-from kvtools.torture.node import Node
+from kvtools.torture.node import TortureNode
 from kvtools.torture.workloads.base import Workload
 
 # Longer than any pause or partition.
@@ -24,7 +24,7 @@ class TrackingWorkload(Workload):
     def step(self, client: Client, index: int) -> None:
         key, node, delay = client.unique(), client.any_node(), client.rng.uniform(0, 1)
         # A client discards its cache when its connection breaks.
-        with suppress(OSError), closing(Connection(node.address)) as reader:
+        with suppress(OSError), node.connect() as reader:
             replies = reader.pipeline(["HELLO", 3], ["CLIENT", "TRACKING", "ON"], ["GET", key])
             if any(isinstance(reply, Error | Push) for reply in replies):
                 return
@@ -33,7 +33,7 @@ class TrackingWorkload(Workload):
             client.write_once(["SET", key, "new"])
             self._await_invalidation(reader, node, key)
 
-    def _await_invalidation(self, reader: Connection, node: Node, key: str) -> None:
+    def _await_invalidation(self, reader: Connection, node: TortureNode, key: str) -> None:
         reader.socket.settimeout(INVALIDATION_SECONDS)
         try:
             message = reader.read()

@@ -1,12 +1,11 @@
 """The workload that creates and deletes ACL users."""
 
 import time
-from contextlib import closing
 from dataclasses import dataclass
 
-from kvtools.harness.resp import Connection, errors_in
+from kvtools.harness.resp import errors_in
 from kvtools.torture.client import Client
-from kvtools.torture.node import Node
+from kvtools.torture.node import TortureNode
 from kvtools.torture.workloads.base import Workload
 
 REVOCATION_SECONDS = 20
@@ -20,9 +19,9 @@ class Deletion:
     description: str
 
 
-def _is_served(node: Node, user: str) -> bool:
+def _is_served(node: TortureNode, user: str) -> bool:
     try:
-        with closing(Connection(node.address)) as connection:
+        with node.connect() as connection:
             return not errors_in(connection.pipeline(["AUTH", user, PASSWORD], ["GET", "users:probe"]))
     except OSError:
         return False
@@ -56,7 +55,7 @@ class UserWorkload(Workload):
     def _overdue(self) -> list[Deletion]:
         return [deletion for deletion in self._deletions if time.monotonic() - deletion.time > REVOCATION_SECONDS]
 
-    def _probe(self, node: Node, deletions: list[Deletion]) -> None:
+    def _probe(self, node: TortureNode, deletions: list[Deletion]) -> None:
         for deletion in deletions:
             if _is_served(node, deletion.user):
                 self.violation(f"{node.name} serves {deletion.user} more than {REVOCATION_SECONDS} s after {deletion.description}")
