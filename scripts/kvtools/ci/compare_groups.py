@@ -7,12 +7,13 @@ second. KVORUM names the binary, and SEED the first seed.
 import os
 import sys
 from collections import deque
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from random import Random
 from typing import Any
 
-from kvtools.harness.local_groups import check_crossed_and_released, connect, regrouping, set_groups
-from kvtools.harness.local_nodes import Machine, Node
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.groups import check_crossed_and_released, regrouping, set_groups
+from kvtools.harness.node import Node
 from kvtools.harness.resp import Command, Connection, Error
 
 DATABASES = [0, 1]
@@ -92,7 +93,7 @@ def compare(nodes: list[Node], redis_port: int, seed: int, count: int) -> None:
     recent: deque[str] = deque(maxlen=8)
     with ExitStack() as stack:
         # Each connection has its own counterpart, because it has its own selected database.
-        pairs = [[stack.enter_context(closing(each)) for each in (connect(node), Connection("127.0.0.1", redis_port))] for node in nodes]
+        pairs = [[stack.enter_context(each) for each in (node.connect(), Connection("127.0.0.1", redis_port))] for node in nodes]
 
         def send(index: int, *commands: Command) -> None:
             recent.append(f"{nodes[index].name}: {str(commands)[:1000]}")
@@ -118,8 +119,8 @@ def main() -> None:
     redis_port, seed_count, count = map(int, sys.argv[1:])
     first = int(os.environ.get("SEED", "1"))
     seeds = range(first, first + seed_count)
-    with Machine() as machine:
-        nodes = machine.three()
+    with Cluster() as cluster:
+        nodes = cluster.start(3)
         set_groups(nodes, DATABASES, 4)
         print("four groups:", flush=True)
         for seed in seeds:

@@ -4,19 +4,25 @@ Usage: metrics.py DIRECTORY, where DIRECTORY contains prometheus and promtool
 """
 
 import json
-import os
 import subprocess
 import sys
-import urllib.error
-import urllib.parse
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
 
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import ROOT, Machine, Node, free_ports
+from kvtools.harness.checks import Checks
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.network import free_ports
+from kvtools.harness.node import Node
+from kvtools.harness.paths import ROOT
+from kvtools.harness.processes import kill, run
+from kvtools.harness.wait import until
+from kvtools.harness.web import Request
+from kvtools.loads.kvorum_bench import Bench
 
-OPS = os.path.join(ROOT, "ops")
+OPS = ROOT / "ops"
 # The values that Grafana would substitute for its variables.
 VARIABLES = {"$job": ".+", "$instance": ".+", "$namespace": ".+", "$__rate_interval": "30s"}
 CONFIG = """
@@ -28,58 +34,45 @@ scrape_configs:
 """
 
 
-def run(*words: str, stdin: str = "") -> None:
-    done = subprocess.run(words, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=60)
-    assert done.returncode == 0, done.stdout[-3000:]
-
-
-def get(url: str, **headers: str) -> str:
-    with urllib.request.urlopen(urllib.request.Request(url, headers=headers), timeout=10) as answer:
-        return answer.read().decode()
-
-
 class Prometheus:
     """A server that scrapes the nodes."""
 
-    def __init__(self, tools: str, machine: Machine, nodes: list[Node]) -> None:
+    def __init__(self, tools: Path, cluster: Cluster) -> None:
         self.address = f"127.0.0.1:{free_ports(1)[0]}"
-        config = os.path.join(machine.dir, "prometheus.yml")
-        with open(config, "w") as file:
-            file.write(CONFIG.format(rules=os.path.join(OPS, "alerts.yml"), targets=", ".join(f'"{node.http}"' for node in nodes)))
-        self.log = open(os.path.join(machine.dir, "prometheus.log"), "w")
-        data = os.path.join(machine.dir, "prometheus")
-        words = [os.path.join(tools, "prometheus"), f"--config.file={config}", f"--storage.tsdb.path={data}", f"--web.listen-address={self.address}"]
-        self.process = subprocess.Popen(words, stdout=self.log, stderr=self.log)
+        config = cluster.directory / "prometheus.yml"
+        config.write_text(CONFIG.format(rules=OPS / "alerts.yml", targets=", ".join(f'"{node.http}"' for node in cluster.nodes)))
+        flags = [f"--config.file={config}", f"--storage.tsdb.path={cluster.directory}/prometheus", f"--web.listen-address={self.address}"]
+        with (cluster.directory / "prometheus.log").open("w") as log:
+            cluster.cleanup.callback(kill, subprocess.Popen([tools / "prometheus", *flags], stdout=log, stderr=log))
 
-    def ask(self, query: str) -> list[dict]:
-        try:
-            answer = json.loads(get(f"http://{self.address}/api/v1/query?{urllib.parse.urlencode({'query': query})}"))
-        except urllib.error.HTTPError as error:
-            if error.code == 503:
-                # Prometheus opens its port before it can serve queries.
-                return []
-            raise AssertionError(f"{query}: {error.read().decode()}") from error
-        except OSError:
-            # Prometheus is still starting.
+    def ask(self, query: str) -> list[Any]:
+        status, body = Request(self.address, "GET", f"/api/v1/query?query={quote(query)}").attempt(timeout=10)
+        # Prometheus may still be starting, and opens its port before it can serve queries.
+        if status in (0, 503):
             return []
-        return answer["data"]["result"]
+        assert status == 200, f"{query}: {body}"
+        return list(json.loads(body)["data"]["result"])
+
+    def expect_data(self, query: str) -> None:
+        assert self.ask(query), f"no data: {query}"
+
+    def expect_no_critical_alert(self) -> None:
+        alerts = self.ask('ALERTS{alertstate="firing",severity="critical"}')
+        assert not alerts, alerts
 
 
 def load(nodes: list[Node]) -> None:
     """Causes the events that the main load lacks: misses, errors and HTTP requests."""
-    port = nodes[0].resp.rpartition(":")[2]
-    run("redis-cli", "-p", port, "SET", "text", "x")
-    run("redis-cli", "-p", port, "-r", "50", "INCR", "text")
-    run("redis-cli", "-p", port, "-r", "50", "GET", "none")
+    with nodes[0].connect(timeout=60) as connection:
+        for command in ["SET text x", *["INCR text", "GET none"] * 50]:
+            connection.pipeline(command.split())
     for node in nodes:
-        get(f"http://{node.http}/v1/ns")
+        node.get("/v1/ns")
 
 
 def queries() -> Iterator[tuple[str, str]]:
     """Yields the panel title and the expression of each query in the dashboard."""
-    with open(os.path.join(OPS, "grafana.json")) as file:
-        panels = json.load(file)["panels"]
-    for panel in panels:
+    for panel in json.loads((OPS / "grafana.json").read_text())["panels"]:
         for target in panel.get("targets", []):
             query = target["expr"]
             for name, value in VARIABLES.items():
@@ -88,46 +81,25 @@ def queries() -> Iterator[tuple[str, str]]:
 
 
 def main() -> None:
-    tools = sys.argv[1]
-    promtool = os.path.join(tools, "promtool")
-    passed = failed = 0
-
-    def check(name: str, what: Callable[[], None]) -> None:
-        nonlocal passed, failed
-        try:
-            what()
-            passed += 1
-        except (AssertionError, subprocess.TimeoutExpired) as error:
-            failed += 1
-            print(f"FAILED: {name}: {error}", flush=True)
-
-    def returns_data(prometheus: Prometheus, query: str) -> None:
-        assert prometheus.ask(query), f"no data: {query}"
-
-    check("the alert rules", lambda: run(promtool, "check", "rules", os.path.join(OPS, "alerts.yml")))
-    check("the tests of the alert rules", lambda: run(promtool, "test", "rules", os.path.join(OPS, "alerts_test.yml")))
-    with Machine() as machine:
-        nodes = machine.three()
-        prometheus = Prometheus(tools, machine, nodes)
-        try:
-            machine.load(nodes, "--get", 50, "--clients", 6, "--seconds", 600)
-            panel_queries = list(queries())
-            until("the first rates appear", 60, lambda: len(prometheus.ask("rate(kvorum_commands_total[30s]) > 0")) == 3, every=0.5)
-            load(nodes)
-            last = 'rate(kvorum_http_request_duration_seconds_count{route="/v1/ns"}[30s])'
-            until("the rates of the last requests appear", 60, lambda: len(prometheus.ask(last)) == 3, every=0.5)
-            for title, query in panel_queries:
-                check(f"the panel {title}", partial(returns_data, prometheus, query))
-            for node in nodes:
-                text = get(f"http://{node.http}/metrics?former=no", Accept="text/plain")
-                check(f"the metrics of {node.name}", partial(run, promtool, "check", "metrics", stdin=text))
-            fires = [alert["metric"]["alertname"] for alert in prometheus.ask('ALERTS{alertstate="firing",severity="critical"}')]
-            check("no critical alert", lambda: run("false") if fires else None)
-        finally:
-            prometheus.process.kill()
-            prometheus.process.wait()
-    print(f"checks: {passed} passed, {failed} failed")
-    sys.exit(failed > 0)
+    tools, checks = Path(sys.argv[1]), Checks()
+    promtool = partial(run, tools / "promtool")
+    checks.run("the alert rules", lambda: promtool("check", "rules", OPS / "alerts.yml"))
+    checks.run("the tests of the alert rules", lambda: promtool("test", "rules", OPS / "alerts_test.yml"))
+    with Cluster() as cluster:
+        nodes = cluster.start(3)
+        prometheus = Prometheus(tools, cluster)
+        Bench(cluster, nodes, "--get", 50, "--clients", 6, "--seconds", 600)
+        until("the first rates appear", 60, lambda: len(prometheus.ask("rate(kvorum_commands_total[30s]) > 0")) == 3, every=0.5)
+        load(nodes)
+        last = 'rate(kvorum_http_request_duration_seconds_count{route="/v1/ns"}[30s])'
+        until("the rates of the last requests appear", 60, lambda: len(prometheus.ask(last)) == 3, every=0.5)
+        for title, query in queries():
+            checks.run(f"the panel {title}", lambda: prometheus.expect_data(query))
+        for node in nodes:
+            text = node.get("/metrics?former=no", Accept="text/plain")
+            checks.run(f"the metrics of {node.name}", lambda: promtool("check", "metrics", input=text))
+        checks.run("no critical alert", prometheus.expect_no_critical_alert)
+    checks.finish()
 
 
 if __name__ == "__main__":

@@ -3,19 +3,20 @@
 Each start of a pod gets a new network namespace and address. A private hosts file takes the place of DNS.
 """
 
-import http.client
 import os
 import re
 import shutil
 import subprocess
-import tempfile
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from kvtools.harness.cluster_net import Net, until
-from kvtools.harness.local_nodes import ROOT, program
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.paths import ROOT
+from kvtools.harness.processes import kill
+from kvtools.harness.wait import until
+from kvtools.harness.web import Request
 
 OBJECTS = {(item["kind"], item["metadata"]["name"]): item["spec"] for item in yaml.safe_load_all(Path(ROOT, "packaging/kubernetes.yaml").read_text())}
 STATEFUL_SET = OBJECTS["StatefulSet", "kvorum"]
@@ -30,7 +31,7 @@ PRIVATE_NAMES = 'mount --bind hosts /etc/hosts && mount --bind nsswitch.conf /et
 
 
 class Pod:
-    def __init__(self, cluster: "Cluster", ordinal: int, zone: str) -> None:
+    def __init__(self, cluster: "StatefulSet", ordinal: int, zone: str) -> None:
         self.cluster, self.name, self.zone = cluster, f"kvorum-{ordinal}", zone
         self.root = cluster.directory / self.name
         self.mounts = {mount["name"]: self.root / mount["mountPath"].lstrip("/") for mount in CONTAINER["volumeMounts"]}
@@ -66,16 +67,16 @@ class Pod:
     def start(self) -> None:
         self.number: int = next(self.cluster.numbers)
         self.address: str = self.cluster.net.address(self.number)
-        with (self.root / "log").open("ab") as log:
+        with self.root.with_suffix(".log").open("ab") as log:
             self.process = self.spawn(CONTAINER["args"], log)
+        self.cluster.cleanup.callback(kill, self.process)
 
     def terminate(self) -> None:
         self.process.terminate()
         assert self.process.wait(POD["terminationGracePeriodSeconds"]) == 0
 
     def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
+        kill(self.process)
 
     def execute(self, command: str) -> str:
         """Runs a subcommand as `kubectl exec` would."""
@@ -87,25 +88,19 @@ class Pod:
     def passes(self, probe: str) -> bool:
         assert self.process.poll() is None, f"{self.name} has exited"
         request = CONTAINER[probe]["httpGet"]
-        connection = http.client.HTTPConnection(self.address, PORTS[request["port"]], timeout=60)
-        try:
-            connection.request("GET", request["path"])
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
-        finally:
-            connection.close()
+        return Request(f"{self.address}:{PORTS[request['port']]}", "GET", request["path"]).attempt(timeout=60)[0] == 200
 
 
-class Cluster:
-    def __init__(self, directory: Path, net: Net) -> None:
-        self.directory, self.net, self.numbers = directory, net, iter(net.numbers)
+class StatefulSet(Cluster):
+    def __init__(self) -> None:
+        super().__init__(namespaces=11)
+        self.numbers = iter(self.net.numbers)
         self.pods: list[Pod] = []
         self.added_peers = ""
-        directory.chmod(0o755)
-        shutil.copy(program(), directory / "kvorum")
-        (directory / "nsswitch.conf").write_text("hosts: files\n")
-        (directory / "hosts").touch()
+        self.directory.chmod(0o755)
+        shutil.copy(self.program, self.directory / "kvorum")
+        (self.directory / "nsswitch.conf").write_text("hosts: files\n")
+        (self.directory / "hosts").touch()
 
     def wait_for(self, probe: str) -> None:
         until(f"all pods pass their {probe}", 180, lambda: all(pod.passes(probe) for pod in self.pods), every=0.2)
@@ -133,7 +128,7 @@ def check_references() -> None:
     assert OBJECTS["PodDisruptionBudget", "kvorum"]["maxUnavailable"] * 2 < STATEFUL_SET["replicas"]
 
 
-def lifecycle(cluster: Cluster) -> None:
+def lifecycle(cluster: StatefulSet) -> None:
     pods = cluster.pods
     pods.extend(Pod(cluster, ordinal, f"zone-{ordinal}" if ordinal else "") for ordinal in range(STATEFUL_SET["replicas"]))
     cluster.wait_for("startupProbe")
@@ -176,18 +171,12 @@ def lifecycle(cluster: Cluster) -> None:
 def main() -> None:
     check_references()
     os.umask(0o022)
-    with tempfile.TemporaryDirectory(prefix="kvorum-") as directory:
-        cluster = Cluster(Path(directory), Net(11))
+    with StatefulSet() as cluster:
         try:
             lifecycle(cluster)
         except Exception:
-            for pod in cluster.pods:
-                print(f"the log of {pod.name}:\n{(pod.root / 'log').read_text()[-2000:]}")
+            print(cluster.logs())
             raise
-        finally:
-            for pod in cluster.pods:
-                pod.kill()
-            cluster.net.close()
 
 
 if __name__ == "__main__":

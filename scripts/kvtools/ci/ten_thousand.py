@@ -1,4 +1,4 @@
-"""Stores or reads ten thousand records over one pipelined connection, using only the standard library.
+"""Stores or reads ten thousand records over one pipelined connection.
 
 Usage: ten_thousand.py store|read PORT
 """
@@ -6,23 +6,21 @@ import socket
 import sys
 import time
 
+from kvtools.harness.resp import encode
+
 ROWS = 10_000
 mode, port = sys.argv[1], int(sys.argv[2])
 
 
-def encode(*words):
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in words)
-
-
-def value(row):
+def value(row: int) -> bytes:
     return (b"value of record %d " % row).ljust(100, b".")
 
 
 if mode == "store":
-    request = b"".join(encode(b"SET", b"record:%d" % row, value(row)) for row in range(ROWS))
+    request = encode(*([b"SET", b"record:%d" % row, value(row)] for row in range(ROWS)))
     expected = b"+OK\r\n" * ROWS
 else:
-    request = b"".join(encode(b"GET", b"record:%d" % row) for row in range(ROWS))
+    request = encode(*([b"GET", b"record:%d" % row] for row in range(ROWS)))
     expected = b"".join(b"$%d\r\n%s\r\n" % (len(value(row)), value(row)) for row in range(ROWS))
 
 connection = socket.create_connection(("127.0.0.1", port))

@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 from string import Template
 
-from kvtools.harness.local_nodes import ROOT
+from kvtools.harness.paths import ROOT
 
 PACKAGING = Path(ROOT, "packaging")
 # The project has no public address. Distributors set DEBEMAIL.

@@ -9,14 +9,17 @@ import subprocess
 import sys
 import tempfile
 import tomllib
-import traceback
 from collections.abc import Callable
 from pathlib import Path
 
 import yaml
 
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import ROOT, free_ports
+from kvtools.harness.checks import Checks
+from kvtools.harness.network import free_ports
+from kvtools.harness.paths import ROOT
+from kvtools.harness.processes import kill, run
+from kvtools.harness.resp import Connection
+from kvtools.harness.wait import until
 from kvtools.release import deb, licenses
 
 PACKAGING = os.path.join(ROOT, "packaging")
@@ -35,13 +38,6 @@ DEB_FILES = {
 }
 
 
-def run(*words: str, **how) -> str:
-    """Runs a program and returns its standard output. Raises if it fails."""
-    done = subprocess.run(words, capture_output=True, text=True, timeout=150, **how)
-    assert done.returncode == 0, f"{' '.join(words)}: exit status {done.returncode}: {done.stdout[-1500:]}{done.stderr[-1500:]}"
-    return done.stdout
-
-
 def expect_serving(words: list[str], environment: dict[str, str] | None = None, during: Callable[[str], None] | None = None) -> None:
     """Starts a node with the command `words`, and checks a write and a read. Then calls `during` with the
     node's address.
@@ -51,19 +47,16 @@ def expect_serving(words: list[str], environment: dict[str, str] | None = None, 
         own = {name: value for name, value in os.environ.items() if not name.startswith("KVORUM")}
         process = subprocess.Popen(words, stdout=log_file, stderr=log_file, env=own | (environment or {}))
 
-        def started():
+        def started() -> re.Match[str] | None:
             log_file.seek(0)
             text = log_file.read()
             assert process.poll() is None, f"{words} exited: {text[-2000:]}"
             return re.search(r"^resp [^:]*:(\d+)", text, re.MULTILINE) if "\nstop with" in text else None
         try:
             port = int(until("the node serves", 60, started)[1])
-            with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
-                client.sendall(b"SET package works\r\nGET package\r\n")
-                answer = b""
-                while len(answer) < 16:
-                    answer += client.recv(100) or sys.exit("the node closed the connection")
-                assert answer == b"+OK\r\n$5\r\nworks\r\n", answer
+            with Connection("127.0.0.1", port, timeout=10) as client:
+                replies = client.pipeline(["SET", "package", "works"], ["GET", "package"])
+                assert replies == ["OK", "works"], replies
             if during:
                 during(f"127.0.0.1:{port}")
         finally:
@@ -129,11 +122,10 @@ class Packages:
         def load(resp: str) -> None:
             run(self.program, "bench", "--resp", resp, "--seconds", "1")
             run(self.program, "backup", os.path.join(self.data(), "backup"), "--http", http)
-            with socket.create_connection(("127.0.0.1", int(resp.rpartition(":")[2])), timeout=30) as client:
+            with Connection("127.0.0.1", int(resp.rpartition(":")[2]), timeout=30) as client:
                 # strace does not forward signals.
-                client.sendall(b"BGSAVE\r\nSHUTDOWN\r\n")
-                while client.recv(100):
-                    pass
+                client.send(["BGSAVE"], ["SHUTDOWN"])
+                client.input.read()
         [port] = free_ports(1)
         http = f"127.0.0.1:{port}"
         words = [self.program, "--data", self.data(), "--resp", "127.0.0.1:0", "--http", http]
@@ -149,7 +141,7 @@ class Packages:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
             manager.bind(path)
             manager.settimeout(60)
-            expect_serving([self.program, *flags(self.data())], {"NOTIFY_SOCKET": path}, lambda _: None)
+            expect_serving([self.program, *flags(self.data())], {"NOTIFY_SOCKET": path})
             assert manager.recv(100) == b"READY=1"
 
     def debian(self) -> None:
@@ -257,15 +249,14 @@ class Packages:
             log = open(os.path.join(self.work, f"{name}.log"), "w")
             nodes.append((subprocess.Popen([self.program], env=settings, stdout=log, stderr=log), settings))
 
-        def whole():
+        def whole() -> bool:
             status = subprocess.run([self.program, "cluster", "status"], env=nodes[0][1], capture_output=True, text=True).stdout
             return "serves reads and writes" in status and all(re.search(rf"^{name} +up ", status, re.MULTILINE) for name in services)
         try:
             until("three nodes form a cluster", 60, whole, every=0.3)
         finally:
             for process, _ in nodes:
-                process.kill()
-                process.wait()
+                kill(process)
 
 
 def calls(group: str) -> set[str]:
@@ -282,24 +273,17 @@ def image_settings() -> dict[str, str]:
 
 
 def main(program: str, folder: str) -> None:
-    passed = failed = 0
+    checks = Checks()
     with tempfile.TemporaryDirectory(prefix="kvorum-package-") as work:
         packages = Packages(program, folder, work)
         for step in (
             packages.completions, packages.manual, packages.unit, packages.notification, packages.debian, packages.notices,
             packages.maintainer_scripts, packages.reload, packages.tarball, packages.image, packages.compose,
         ):
-            try:
-                step()
-                passed += 1
-            except Exception:
-                failed += 1
-                print(f"FAILED: {step.__name__}: {step.__doc__}")
-                traceback.print_exc(file=sys.stdout)
+            checks.run(step.__name__, step)
     for name in sorted(os.listdir(folder)):
         print(f"  {name}: {os.path.getsize(os.path.join(folder, name)) / 1e6:.1f} MB")
-    print(f"checks: {passed} passed, {failed} failed")
-    sys.exit(failed > 0 or passed == 0)
+    checks.finish()
 
 
 if __name__ == "__main__":

@@ -6,13 +6,14 @@ Rust core derives from redis-rs), and a plain socket.
 Usage: python pipelines.py PORT
 """
 
-import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
 
 import redis
 from glide_sync import Batch, GlideClient, GlideClientConfiguration, NodeAddress
+
+from kvtools.harness.resp import Connection
 
 PORT = int(sys.argv[1])
 BYTES = 500_000_000
@@ -58,17 +59,14 @@ def by_glide() -> None:
 
 
 def by_a_socket() -> None:
-    with socket.create_connection(("127.0.0.1", PORT), timeout=WITHIN_SECONDS) as client, client.makefile("rb") as replies:
+    with Connection("127.0.0.1", PORT, WITHIN_SECONDS, binary=True) as client:
         for number, is_read in steps():
-            key = b"q:%d" % number
-            client.sendall(b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n" % (len(key), key, VALUE_BYTES, value(number)))
+            client.send(["SET", f"q:{number}", value(number)])
             if is_read:
-                client.sendall(b"*2\r\n$3\r\nGET\r\n$%d\r\n%s\r\n" % (len(key), key))
+                client.send(["GET", f"q:{number}"])
         for number, is_read in steps():
-            assert replies.readline() == b"+OK\r\n"
-            if is_read:
-                assert replies.readline() == b"$%d\r\n" % VALUE_BYTES
-                assert replies.read(VALUE_BYTES + 2) == value(number) + b"\r\n", number
+            assert client.input.readline() == b"+OK\r\n"
+            assert not is_read or client.read() == value(number), number
 
 
 def main() -> None:

@@ -3,11 +3,13 @@
 Usage: python redis_py_cluster.py PORT [NODES LEADERS]
 """
 import sys
+from collections.abc import Callable
+from typing import Any
 
 from redis.cluster import RedisCluster
 
 
-def everywhere(r, count):
+def everywhere(r: RedisCluster, count: Callable[[Any], Any]) -> int | None:
     """Sums `count` over the nodes. Leaders may move meanwhile, so it repeats until two sums agree."""
     sums = (sum(count(node) for node in r.get_primaries()) for _ in range(100))
     return next((found for found, again in zip(sums, sums) if found == again), None)

@@ -3,23 +3,21 @@
 Usage: python wait_for_groups.py GROUPS HTTP_PORT…
 """
 
-import collections
 import json
 import sys
-import urllib.request
 
-from kvtools.harness.cluster_net import until
+from kvtools.harness.groups import is_spread
+from kvtools.harness.wait import until
+from kvtools.harness.web import Request
 
 GROUPS, *PORTS = map(int, sys.argv[1:])
 WITHIN_SECONDS = 120
 
 
-def is_spread(port: int) -> bool:
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/cluster", timeout=10) as answer:
-        groups = json.load(answer)["groups"]
-    leads = collections.Counter(group["leader"] for group in groups if group["namespace"] == "0" and group["led"])
-    return leads.total() == GROUPS and len(leads) == len(PORTS) and max(leads.values()) - min(leads.values()) <= 1
+def sees_spread(port: int) -> bool:
+    groups = json.loads(Request(f"127.0.0.1:{port}", "GET", "/v1/cluster").send().body)["groups"]
+    return is_spread([group["leader"] for group in groups if group["namespace"] == "0" and group["led"]], GROUPS, len(PORTS))
 
 
 assert PORTS, "no node was named"
-until(f"{GROUPS} groups have evenly spread leaders", WITHIN_SECONDS, lambda: all(map(is_spread, PORTS)), every=0.2)
+until(f"{GROUPS} groups have evenly spread leaders", WITHIN_SECONDS, lambda: all(map(sees_spread, PORTS)), every=0.2)

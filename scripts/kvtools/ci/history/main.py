@@ -3,21 +3,17 @@
 import argparse
 import itertools
 import shutil
-import subprocess
-import sys
-import time
-import traceback
-import urllib.request
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from functools import partial
 
 from kvtools.ci.history.commands import KEYS, TYPES
 from kvtools.ci.history.rig import REPLY_SECONDS, Rig, call
-from kvtools.harness.cluster_net import until
+from kvtools.harness.checks import Checks
+from kvtools.harness.cluster import Cluster, start_together, wait_healthy
 from kvtools.harness.cross_group import total
-from kvtools.harness.local_groups import metrics, serving_groups, set_groups
-from kvtools.harness.local_nodes import Machine, Node, free_ports, wait_healthy
-from kvtools.harness.resp import Connection
+from kvtools.harness.groups import set_groups
+from kvtools.harness.node import Node
+from kvtools.harness.wait import until
 
 Step = Callable[[Rig], None]
 
@@ -43,7 +39,7 @@ def flush(rig: Rig) -> None:
 
 def compaction(rig: Rig) -> None:
     def compactions() -> list[float]:
-        return [total(metrics(node), "kvorum_compactions_total") for node in rig.nodes]
+        return [total(node.get("/metrics"), "kvorum_compactions_total") for node in rig.nodes]
 
     def has_compacted() -> bool:
         rig.apply([rig.writes.request() for _ in range(10)])
@@ -60,12 +56,7 @@ def compaction(rig: Rig) -> None:
 def restart(rig: Rig) -> None:
     for node in rig.nodes:
         node.kill()
-    for node in rig.nodes:
-        node.begin()
-    for node in rig.nodes:
-        until(f"{node.name} is ready", 120, node.is_ready)
-    if len(rig.nodes) > 1:
-        wait_healthy(rig.nodes)
+    start_together(rig.nodes)
 
 
 def split(rig: Rig) -> None:
@@ -86,15 +77,11 @@ def rebuilt_leader(rig: Rig) -> None:
     wait_healthy(rig.nodes)
     for node in others:
         until(f"{node.name} is drained", 120, lambda: accepts(wiped, "POST", f"/v1/cluster/nodes/{node.name}/drain"))
-    until(f"{wiped.name} leads all groups", 120, lambda: [group["leader"] for group in serving_groups(wiped, 0)] == [wiped.name] * 3)
+    until(f"{wiped.name} leads all groups", 120, lambda: wiped.leaders() == [wiped.name] * 3)
 
 
 def accepts(node: Node, method: str, path: str) -> bool:
-    try:
-        urllib.request.urlopen(urllib.request.Request(f"http://{node.http}{path}", method=method), timeout=30).close()
-    except OSError:
-        return False
-    return True
+    return 200 <= node.request(method, path, timeout=30)[0] < 300
 
 
 STEPS: dict[str, list[Step]] = {
@@ -118,51 +105,20 @@ def run_step(rig: Rig, step: Step, is_full: bool, is_last: bool) -> None:
         rig.check_rewind(rig.marks[0] if is_last else rig.random.choice(rig.marks))
 
 
-def run_layout(layout: str, seed: int, redis: Connection, options: argparse.Namespace) -> Iterator[bool]:
-    """Yields whether each step has passed. The steps build on each other, so the first failure ends them."""
-    with Machine() as machine:
-        nodes = machine.three() if layout == "groups" else [machine.node("n1")]
-        if layout == "one":
-            nodes[0].start()
-        rig = Rig(nodes, redis, seed, options.mutation)
+def run_layout(checks: Checks, layout: str, seed: int, options: argparse.Namespace) -> None:
+    """The steps build on each other, so the first failure ends them."""
+    with Cluster() as cluster, cluster.start_peer(options.redis, "--databases", "64").connect(REPLY_SECONDS) as redis:
+        rig = Rig(cluster.start(3 if layout == "groups" else 1), redis, seed, options.mutation)
         with rig.connect() as connection:
             call(connection, "NAMESPACE", "SET", 0, "history", "1d")
         for step in STEPS[layout]:
-            began, name = time.monotonic(), f"{step.__name__} ({layout}, seed {seed})"
-            try:
-                run_step(rig, step, options.full, step is STEPS[layout][-1])
-            except Exception:
-                print(f"FAILED: {name}\n{traceback.format_exc()}", flush=True)
-                for node in nodes:
-                    with open(node.log, errors="replace") as log:
-                        print(f"the log of {node.name} ends with:\n{log.read()[-1000:]}", flush=True)
-                yield False
-                return
-            print(f"ok: {name}, {time.monotonic() - began:.1f} s, {rig.comparisons} comparisons so far", flush=True)
-            yield True
+            check = partial(run_step, rig, step, options.full, is_last=step is STEPS[layout][-1])
+            if not checks.run(f"{step.__name__} ({layout}, seed {seed})", check, cluster.logs):
+                break
+        print(f"{rig.comparisons} comparisons", flush=True)
 
 
-@contextmanager
-def running_redis(program: str) -> Iterator[Connection]:
-    port = free_ports(1)[0]
-
-    def connection() -> Connection | None:
-        assert process.poll() is None, "redis-server has exited"
-        try:
-            return Connection("127.0.0.1", port)
-        except OSError:
-            return None
-
-    with subprocess.Popen([program, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--databases", "64"], stdout=subprocess.DEVNULL) as process:
-        try:
-            with closing(until("Redis is ready", 60, connection)) as redis:
-                redis.socket.settimeout(REPLY_SECONDS)
-                yield redis
-        finally:
-            process.kill()
-
-
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("redis")
     parser.add_argument("--full", action="store_true")
@@ -170,13 +126,11 @@ def main() -> int:
     parser.add_argument("--layout", action="append", choices=list(STEPS))
     parser.add_argument("--mutation", choices=["late-mark", "extra-write", "dry-rewind"])
     options = parser.parse_args()
-    results: list[bool] = []
+    checks = Checks()
     for seed, layout in itertools.product(options.seed or range(1, 6 if options.full else 2), options.layout or STEPS):
-        with running_redis(options.redis) as redis:
-            results += run_layout(layout, seed, redis, options)
-    print(f"checks: {results.count(True)} passed, {results.count(False)} failed")
-    return 0 if results and all(results) else 1
+        run_layout(checks, layout, seed, options)
+    checks.finish()
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -2,15 +2,13 @@
 
 import itertools
 import subprocess
-from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
 from kvtools.ci.history.commands import KEYS, Writes, all_reads, comparable
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_groups import connect
-from kvtools.harness.local_nodes import Node
-from kvtools.harness.resp import Command, Connection, Error, errors_in
+from kvtools.harness.node import Node
+from kvtools.harness.resp import Command, Connection, Error, Word, errors_in
+from kvtools.harness.wait import until
 
 # The databases of Redis. Each mark has one above these.
 SCRATCH, PRESENT = 0, 1
@@ -43,11 +41,10 @@ def send(connection: Connection, *commands: Command) -> list[Any]:
         assert all(error.code != "UNKNOWN" for error in errors), f"the outcome of {str(commands)[:200]} is unknown"
         return [] if any(error.code in ("TRYAGAIN", "UNAVAILABLE") for error in errors) else replies
 
-    replies: list[Any] = until("the commands are accepted", REPLY_SECONDS, attempt)
-    return replies
+    return until("the commands are accepted", REPLY_SECONDS, attempt)
 
 
-def call(connection: Connection, *words: str | int) -> Any:
+def call(connection: Connection, *words: Word) -> Any:
     reply = send(connection, words)[0]
     assert not isinstance(reply, Error), f"{str(words)[:200]}: {reply.text}"
     return reply
@@ -90,10 +87,8 @@ class Rig:
         """Returns the nodes in turn."""
         return self.nodes[next(self.turns) % len(self.nodes)]
 
-    def connect(self) -> closing[Connection]:
-        connection = connect(self.node())
-        connection.socket.settimeout(REPLY_SECONDS)
-        return closing(connection)
+    def connect(self) -> Connection:
+        return self.node().connect(REPLY_SECONDS)
 
     def run(self, *words: str) -> bytes:
         node = self.node()

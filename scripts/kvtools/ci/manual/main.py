@@ -1,4 +1,4 @@
-"""Runs the examples of pages of the manual: run_examples.py KVORUM NODE_MODULES [PAGE…]
+"""Runs the examples of pages of the manual. Arguments: KVORUM NODE_MODULES [PAGE…]
 
 Each page gets an empty directory, one shell and one Python namespace. Its port numbers are replaced with free ones.
 """
@@ -9,20 +9,23 @@ import os
 import re
 import shlex
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 import traceback
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
 from kvtools.ci.manual.pages import Example, examples, matches
+from kvtools.harness.checks import Checks
+from kvtools.harness.network import free_ports
+from kvtools.harness.paths import ROOT
+from kvtools.harness.processes import kill_group
 
-ROOT = Path(__file__).resolve().parents[4]
 PAGES = ["README.md", "docs/tutorial.md", "docs/clients.md", "docs/import-export.md", "docs/migrating.md"]
 # The limit for one example. It only ends a hang.
 TIMEOUT_SECONDS = 180
@@ -53,7 +56,7 @@ class Sandbox:
 
     def __init__(self, directory: Path, kvorum: Path, node_modules: Path) -> None:
         self.directory = directory
-        self.ports: dict[str, socket.socket] = {}
+        self.ports: dict[str, str] = defaultdict(lambda: str(free_ports(1)[0]))
         self.globals: dict[str, Any] = {}
         self.commands = 0
         for name in ("bin", "work"):
@@ -67,22 +70,10 @@ class Sandbox:
 
     def close(self) -> None:
         """Kills the shell and the nodes that it has started."""
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(self.shell.pid, signal.SIGKILL)
-        self.shell.wait()
-        for reservation in self.ports.values():
-            reservation.close()
+        kill_group(self.shell)
 
     def with_free_ports(self, text: str) -> str:
-        def free_port(port: re.Match[str]) -> str:
-            if port[0] not in self.ports:
-                # A bound socket that does not listen reserves the port while its node is down.
-                self.ports[port[0]] = reservation = socket.socket()
-                reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                reservation.bind(("127.0.0.1", 0))
-            return str(self.ports[port[0]].getsockname()[1])
-
-        return PORT.sub(free_port, text)
+        return PORT.sub(lambda port: self.ports[port[0]], text)
 
     def run_shell(self, code: str) -> tuple[bool, str]:
         assert self.shell.stdin and self.shell.stdout
@@ -160,11 +151,11 @@ def on_alarm(*_: object) -> NoReturn:
     raise Timeout
 
 
-def main() -> int:
+def main() -> None:
     kvorum, node_modules = (Path(argument).resolve(strict=True) for argument in sys.argv[1:3])
     signal.signal(signal.SIGALRM, on_alarm)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    passed = failed = 0
+    checks = Checks()
     for page in sys.argv[3:] or PAGES:
         with (
             tempfile.TemporaryDirectory(prefix="kvorum-manual-", ignore_cleanup_errors=True) as directory,
@@ -173,13 +164,12 @@ def main() -> int:
             for example in examples_of(page):
                 if problem := sandbox.check(example):
                     print(f"FAILED: {page}:{example.line}: {example.code.splitlines()[0]}\n{problem}\n{sandbox.logs()}", flush=True)
-                    failed += 1
+                    checks.count(False)
                     # The remaining examples depend on this one.
                     break
-                passed += 1
-    print(f"checks: {passed} passed, {failed} failed")
-    return 0 if passed and not failed else 1
+                checks.count(True)
+    checks.finish()
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

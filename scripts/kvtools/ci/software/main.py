@@ -11,13 +11,16 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from contextlib import nullcontext
+from functools import partial
 
 from kvtools.ci.software.queue_faults import grow, python_program, survive
-from kvtools.harness.local_groups import check_crossed_and_released, regrouping, set_groups
-from kvtools.harness.local_nodes import Machine, Node, wait_healthy
+from kvtools.harness import processes
+from kvtools.harness.checks import Checks
+from kvtools.harness.cluster import Cluster, wait_healthy
+from kvtools.harness.groups import check_crossed_and_released, regrouping, set_groups
+from kvtools.harness.node import Node
 
 PROGRAMS = os.path.dirname(os.path.abspath(__file__))
 DEFAULT_SETUPS = ["standalone", "four-groups", "growing"]
@@ -35,11 +38,8 @@ SMALL = 20
 BIGGEST = {"string": ("SET {} " + "x" * 99, "99 bytes"), "list": ("RPUSH {} a b c d", "4 items"), "set": ("SADD {} a b c", "3 members"), "hash": ("HSET {} a 1 b 2", "2 fields"), "zset": ("ZADD {} 1 a", "1 members")}
 
 
-def run(*words: str) -> str:
-    """Runs a program and returns its output. Raises if it fails."""
-    done = subprocess.run(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=WITHIN_SECONDS)
-    assert done.returncode == 0, f"exit status {done.returncode}: {done.stdout[-3000:]}"
-    return done.stdout
+# Warnings count as output, so that a check which parses the output notices them.
+run = partial(processes.run, stderr=subprocess.STDOUT, timeout=WITHIN_SECONDS)
 
 
 def cli(port: str, *words: str) -> str:
@@ -153,19 +153,18 @@ def checks(arq_python: str, modules: str) -> dict[str, Callable[[list[str]], Non
 class Suite:
     def __init__(self, arq_python: str, modules: str, only: str) -> None:
         self._tools, self._only = (arq_python, modules), only
-        self.passed = self.failed = 0
+        self.checks = Checks()
 
-    def run(self, setup: str, machine: Machine) -> None:
+    def run(self, setup: str, cluster: Cluster) -> None:
         if setup == "standalone":
-            node = machine.node("alone")
-            node.start()
+            nodes = cluster.start(1)
             # Even a single-node cluster knows its users only after it has bootstrapped.
-            wait_healthy([node])
-            self._check_all(setup, [node], checks(*self._tools))
+            wait_healthy(nodes)
+            self._check_all(setup, nodes, checks(*self._tools))
         elif setup == "growing":
-            self._check_all(setup, [], {"job queues while nodes join and the leader is killed": lambda _: grow(machine, *self._tools)})
+            self._check_all(setup, [], {"job queues while nodes join and the leader is killed": lambda _: grow(cluster, *self._tools)})
         else:
-            self._run_cluster(setup, machine.three())
+            self._run_cluster(setup, cluster.start(3))
 
     def _run_cluster(self, setup: str, nodes: list[Node]) -> None:
         is_split = setup != "one-group"
@@ -182,16 +181,8 @@ class Suite:
 
     def _check_all(self, setup: str, nodes: list[Node], chosen: dict[str, Callable[[list[str]], None]]) -> None:
         for name, check in chosen.items():
-            if self._only not in name:
-                continue
-            begun = time.monotonic()
-            try:
-                check([node.resp.rpartition(":")[2] for node in nodes])
-                self.passed += 1
-                print(f"{setup}: {name}: {time.monotonic() - begun:.1f} s", flush=True)
-            except (AssertionError, ValueError, TimeoutError, subprocess.TimeoutExpired) as error:
-                self.failed += 1
-                print(f"FAILED: {setup}: {name}: {error}", flush=True)
+            if self._only in name:
+                self.checks.run(f"{setup}: {name}", lambda: check([str(node.port) for node in nodes]))
 
 
 def main() -> None:
@@ -204,10 +195,9 @@ def main() -> None:
         parser.error(f"no such setup: {', '.join(sorted(unknown))}")
     suite = Suite(arq_python, modules, options.only)
     for setup in options.setups:
-        with Machine() as machine:
-            suite.run(setup, machine)
-    print(f"checks: {suite.passed} passed, {suite.failed} failed")
-    sys.exit(suite.failed > 0 or not suite.passed)
+        with Cluster() as cluster:
+            suite.run(setup, cluster)
+    suite.checks.finish()
 
 
 if __name__ == "__main__":

@@ -1,19 +1,17 @@
-"""Checks that job queues lose no job while their leader is killed and restarted, and while nodes join.
-
-Usage: queue_faults.py ARQ_PYTHON DIRECTORY [kill | join]…, with the same arguments and environment as main.py
-"""
+"""Checks that job queues lose no job while their leader is killed and restarted, and while nodes join."""
 
 import contextlib
 import os
-import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from typing import IO
+from pathlib import Path
 
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import Machine, Node, shards_of, wait_healthy
+from kvtools.harness.cluster import Cluster, wait_healthy
+from kvtools.harness.node import Node
+from kvtools.harness.processes import kill_group
+from kvtools.harness.wait import until
 
 PROGRAMS = os.path.dirname(os.path.abspath(__file__))
 # The database that holds all queues.
@@ -28,7 +26,7 @@ END_SECONDS = 120
 
 def leader_of(nodes: list[Node]) -> Node | None:
     """Returns the leader of the database's first replica group, or `None`."""
-    views = [shards_of(node).get((DATABASE, 0)) for node in nodes if node.process.poll() is None]
+    views = [node.shards().get((DATABASE, 0)) for node in nodes if node.is_running()]
     names = {shard["leader"] for shard in views if shard and shard["led"]}
     return next((node for node in nodes if names == {node.name}), None)
 
@@ -36,13 +34,14 @@ def leader_of(nodes: list[Node]) -> Node | None:
 class Program:
     """A program that enqueues and runs jobs until its standard input is closed."""
 
-    def __init__(self, name: str, words: list[str], log: IO[str]):
-        self.name, self.log = name, log
-        self.process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=log, stderr=log, text=True, process_group=0)
+    def __init__(self, name: str, words: list[str], directory: Path) -> None:
+        self.name, self.log = name, directory / f"{name}.log"
+        with self.log.open("w") as log:
+            # Its workers share its process group, so that they do not outlive a failed check.
+            self.process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=log, stderr=log, process_group=0)
 
     def output(self) -> str:
-        with open(self.log.name) as log:
-            return log.read()
+        return self.log.read_text()
 
     def works(self) -> bool:
         assert self.process.poll() is None, f"{self.name} exited: {self.output()[-3000:]}"
@@ -53,21 +52,11 @@ class Program:
         assert self.process.stdin
         self.process.stdin.close()
 
-    def kill(self) -> None:
-        """Kills the program together with its workers, which would otherwise outlive a failed check."""
-        with contextlib.suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGKILL)
-        self.process.wait()
-
     def end(self) -> str:
         """Waits for the program to exit, and returns its output, which names any lost or stuck jobs."""
         status = self.process.wait(timeout=END_SECONDS)
         assert status == 0, f"{self.name}: {self.output()[-6000:]}"
         return self.output().removeprefix("works\n").strip()
-
-
-def port_of(node: Node) -> str:
-    return node.resp.rpartition(":")[2]
 
 
 def python_program(name: str, python: str = sys.executable) -> list[str]:
@@ -79,7 +68,7 @@ def queues_running(nodes: list[Node], arq_python: str, modules: str) -> Iterator
     """Runs all job queues during the block, and then checks that each job has run at least once. The first of
     `nodes` must stay up. Set `SURVIVORS=RQ`, for example, to test only one queue.
     """
-    ports = [port_of(node) for node in nodes]
+    ports = [str(node.port) for node in nodes]
     # Some workers pop a job before they record that they have it, or only recover it after they have exited.
     # With any server, they lose the job if the connection breaks at that moment. Only BullMQ, RQ and asynq's
     # scripts therefore connect to nodes that may be killed.
@@ -94,8 +83,7 @@ def queues_running(nodes: list[Node], arq_python: str, modules: str) -> Iterator
         "Bull": ["node", os.path.join(modules, "bull_survival.mjs"), DATABASE, ports[0]],
     }
     chosen = os.environ.get("SURVIVORS", ",".join(commands)).split(",")
-    folder = os.path.dirname(nodes[0].data)
-    programs = [Program(name, commands[name], open(os.path.join(folder, f"{name}.log"), "w")) for name in chosen]
+    programs = [Program(name, commands[name], nodes[0].data.parent) for name in chosen]
     try:
         for program in programs:
             until(f"{program.name} works", 60, program.works)
@@ -106,13 +94,12 @@ def queues_running(nodes: list[Node], arq_python: str, modules: str) -> Iterator
             print(f"  {program.end()}", flush=True)
     finally:
         for program in programs:
-            program.kill()
+            kill_group(program.process)
 
 
 def drain(node: Node) -> None:
     """Drains a node, so that it never leads and so is never killed."""
-    output = subprocess.run(["redis-cli", "-e", "-p", port_of(node), "NODE", "DRAIN", node.name], capture_output=True, text=True)
-    assert output.returncode == 0, f"cannot drain {node.name}: {output.stdout}{output.stderr}"
+    node.call("NODE", "DRAIN", node.name)
 
 
 def kill_leader(nodes: list[Node]) -> None:
@@ -136,35 +123,18 @@ def survive(nodes: list[Node], arq_python: str, modules: str) -> None:
             kill_leader(nodes)
 
 
-def grow(machine: Machine, arq_python: str, modules: str) -> None:
+def grow(cluster: Cluster, arq_python: str, modules: str) -> None:
     """Checks that no job is lost while two nodes join a single node, and the leader is then killed. All
     clients stay connected to the first node.
     """
-    nodes = [machine.node("first")]
-    nodes[0].start()
+    nodes = cluster.start(1)
     wait_healthy(nodes)
     with queues_running(nodes, arq_python, modules):
-        for name in ("second", "third"):
-            nodes.append(machine.node(name))
+        for _ in range(2):
+            nodes.append(cluster.add())
             begun = time.monotonic()
             nodes[-1].start("--join", nodes[0].peer)
             wait_healthy(nodes)
-            print(f"  {name} joined, and had all replicas after {time.monotonic() - begun:.1f} s", flush=True)
+            print(f"  {nodes[-1].name} joined, and had all replicas after {time.monotonic() - begun:.1f} s", flush=True)
         drain(nodes[0])
         kill_leader(nodes)
-
-
-def main() -> None:
-    arq_python, modules, *modes = sys.argv[1:]
-    for mode in modes or ["kill", "join"]:
-        with Machine() as machine:
-            if mode == "kill":
-                survive(machine.three(), arq_python, modules)
-            elif mode == "join":
-                grow(machine, arq_python, modules)
-            else:
-                sys.exit(f"unknown mode: {mode}")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,9 +1,10 @@
 """Random keys of all types and encodings."""
 
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
-from kvtools.ci.transfer.rig import DATABASES, Client, Word
+from kvtools.ci.transfer.rig import DATABASES, Client
+from kvtools.harness.resp import Command
 
 LIBRARY = "#!lua name=greeting\nredis.register_function('hello', function() return 'hello' end)"
 
@@ -12,7 +13,7 @@ def word(dice: random.Random) -> bytes:
     return dice.choice([b"%d" % dice.randint(-(2 ** dice.randint(1, 63)), 2**20), dice.randbytes(dice.randint(0, 12)), "größe".encode() * dice.choice([1, 1, 12])])
 
 
-def keys_of_size(dice: random.Random, size: int, has_field_expiry: bool) -> Iterator[Sequence[Word]]:
+def keys_of_size(dice: random.Random, size: int, has_field_expiry: bool) -> Iterator[Command]:
     """Yields the commands for one key of each type."""
     suffix = b":%d:" % size + dice.randbytes(4)
     names = [word(dice) + b"%d" % index for index in range(size)]

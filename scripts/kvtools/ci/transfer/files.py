@@ -5,8 +5,9 @@ import random
 import subprocess
 
 from kvtools.ci.transfer.data import LIBRARY, fill, fill_many
-from kvtools.ci.transfer.rig import DATABASES, Rig, assert_contents, contents, kill
-from kvtools.harness.cluster_net import until
+from kvtools.ci.transfer.rig import DATABASES, Rig, assert_contents, contents
+from kvtools.harness.processes import kill
+from kvtools.harness.wait import until
 
 
 def payloads(rig: Rig) -> None:

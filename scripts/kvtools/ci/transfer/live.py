@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 from kvtools.ci.transfer.data import fill
-from kvtools.ci.transfer.rig import Client, Rig, assert_contents, contents, kill
-from kvtools.harness.cluster_net import until
+from kvtools.ci.transfer.rig import Client, Rig, assert_contents, contents
+from kvtools.harness.processes import kill
+from kvtools.harness.wait import until
 
 CLIENTS = 50
 

@@ -2,42 +2,31 @@
 
 import argparse
 import itertools
-import sys
 import tempfile
-import time
-import traceback
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
-from kvtools.ci.transfer.files import (
-    append_only,
-    kills,
-    many_keys,
-    payloads,
-    round_trips,
-    unsupported,
-)
+from kvtools.ci.transfer.files import append_only, kills, many_keys, payloads, round_trips, unsupported
 from kvtools.ci.transfer.live import divergence, emptied_target, migration
 from kvtools.ci.transfer.rig import Client, Rig
 from kvtools.ci.transfer.sources import cluster_address, expiring_keys, full_cache, redis_cluster
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import Machine, Node
+from kvtools.harness.checks import Checks
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.node import Node
+from kvtools.harness.wait import until
 
 PEERS = ["redis-7", "redis-8", "valkey-9"]
 # Three nodes with one replica group, one node, and three nodes with four groups.
 LAYOUTS = ["three", "one", "groups"]
 
 
-def start_nodes(machine: Machine, layout: str) -> list[Node]:
-    if layout == "one":
-        node = machine.node("n1")
-        node.start()
-        return [node]
-    nodes: list[Node] = machine.three("--resp-cluster", "127.0.0.1:0")
+def start_nodes(cluster: Cluster, layout: str) -> list[Node]:
+    nodes = cluster.start(1) if layout == "one" else cluster.start(3, "--resp-cluster", "127.0.0.1:0")
     if layout == "groups":
         Client(nodes[0].resp)("NAMESPACE", "SET", 0, "groups", 4)
-        until("the namespace is split", 180, lambda: len(nodes[0].status()["groups"]) >= 4)
+        until("the namespace is split", 180, lambda: len(nodes[0].groups()) >= 4)
     return nodes
 
 
@@ -54,19 +43,7 @@ def tests_for(peer: str, layout: str, options: argparse.Namespace) -> dict[str, 
     return {name: test for name, test in tests.items() if name in (options.only or tests)}
 
 
-def passes(name: str, test: Callable[[Rig], None], rig: Rig) -> bool:
-    began = time.monotonic()
-    try:
-        rig.clear()
-        test(rig)
-    except Exception:
-        print(f"FAILED: {name}\n{traceback.format_exc()}{rig.log()}", flush=True)
-        return False
-    print(f"ok: {name}, {time.monotonic() - began:.1f} s", flush=True)
-    return True
-
-
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("peers", type=Path)
     parser.add_argument("--full", action="store_true")
@@ -77,17 +54,17 @@ def main() -> int:
     options = parser.parse_args()
     programs = dict(zip(PEERS, ["redis-server", *(str(options.peers / name / "bin" / name) for name in ("redis-server", "valkey-server"))]))
     is_product = options.full or options.peer or options.layout
-    results = []
+    checks = Checks()
     for peer, layout in itertools.product(options.peer or PEERS, options.layout or LAYOUTS) if is_product else zip(PEERS, LAYOUTS):
-        with Machine() as machine:
-            nodes = start_nodes(machine, layout)
+        with Cluster() as cluster:
+            nodes = start_nodes(cluster, layout)
             for name, test in tests_for(peer, layout, options).items():
                 with ExitStack() as cleanup:
-                    rig = Rig(peer, programs[peer], nodes, Path(tempfile.mkdtemp(dir=machine.dir)), options.full, cleanup)
-                    results.append(passes(f"{name} ({peer}, {layout})", test, rig))
-    print(f"checks: {results.count(True)} passed, {results.count(False)} failed")
-    return 0 if results and all(results) else 1
+                    rig = Rig(peer, programs[peer], nodes, Path(tempfile.mkdtemp(dir=cluster.directory)), options.full, cleanup)
+                    rig.clear()
+                    checks.run(f"{name} ({peer}, {layout})", partial(test, rig), rig.log)
+    checks.finish()
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

@@ -1,59 +1,39 @@
 """The servers of a test, a client for them, and a comparison that does not use the code under test."""
 
 import hashlib
-import os
-import socket
 import subprocess
 import tempfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import Node, free_ports, program
-from kvtools.harness.peers import encode
+from kvtools.harness.node import Node
+from kvtools.harness.peer import Peer
+from kvtools.harness.processes import kill
+from kvtools.harness.resp import Command, Connection, Error, Word
 
-Word = bytes | str | int | float
 DATABASES = (0, 3)
 
 
-class Refused(Exception):
-    """An error reply."""
-
-
 class Client:
+    """A connection whose commands must succeed."""
+
     def __init__(self, address: str) -> None:
         self.address = address
-        self.socket = socket.create_connection(("127.0.0.1", int(address.rpartition(":")[2])), timeout=180)
-        self.input = self.socket.makefile("rb")
+        self._connection = Connection("127.0.0.1", int(address.rpartition(":")[2]), timeout=180, binary=True)
 
-    def read(self) -> Any:
-        line = self.input.readline()
-        kind, text = line[:1], line[1:-2]
-        if not line:
-            raise ConnectionError(f"{self.address} closed the connection")
-        if kind in b"+-":
-            return text if kind == b"+" else Refused(text.decode())
-        if kind == b":":
-            return int(text)
-        if int(text) < 0:
-            return None
-        return self.input.read(int(text) + 2)[:-2] if kind == b"$" else [self.read() for _ in range(int(text))]
+    def pipeline(self, commands: Iterable[Command]) -> list[Any]:
+        commands = list(commands)
+        return list(map(self._accepted, commands, self._connection.pipeline(*commands)))
 
-    def pipeline(self, commands: Iterable[Sequence[Word]]) -> list[Any]:
-        encoded = [encode(tuple(word if isinstance(word, bytes) else str(word) for word in words)) for words in commands]
-        self.socket.sendall(b"".join(encoded))
-        replies = [self.read() for _ in encoded]
-        for index, command in enumerate(encoded):
-            # On a busy machine a leader can change. These replies mean that the command was not executed.
-            while isinstance(replies[index], Refused) and str(replies[index]).startswith(("TRYAGAIN", "UNAVAILABLE")):
-                self.socket.sendall(command)
-                replies[index] = self.read()
-            if isinstance(replies[index], Refused):
-                raise Refused(f"{command[:100]!r}: {replies[index]}")
-        return replies
+    def _accepted(self, command: Command, reply: Any) -> Any:
+        # On a busy machine a leader can change. These replies mean that the command was not executed.
+        while isinstance(reply, Error) and reply.code in ("TRYAGAIN", "UNAVAILABLE"):
+            [reply] = self._connection.pipeline(command)
+        assert not isinstance(reply, Error), f"{str(command)[:100]}: {reply.text}"
+        return reply
 
     def __call__(self, *words: Word) -> Any:
         return self.pipeline([words])[0]
@@ -82,8 +62,8 @@ def normalized(client: Client, key: bytes, kind: bytes, value: Any) -> Any:
     return sorted(pairs(value).items()) if kind == b"hash" else sorted(value) if kind == b"set" else value
 
 
-def read_command(key: bytes, kind: bytes) -> Sequence[Word]:
-    commands: dict[bytes, Sequence[Word]] = {
+def read_command(key: bytes, kind: bytes) -> Command:
+    commands: dict[bytes, Command] = {
         b"string": ("GET", key),
         b"list": ("LRANGE", key, 0, -1),
         b"set": ("SMEMBERS", key),
@@ -137,28 +117,22 @@ class Rig:
 
     def redis(self, *flags: str) -> Client:
         """Starts the peer, with its files in the test's directory."""
-        port = free_ports(1)[0]
-        options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]
-        process, log = self.spawn([self.peer_program, *options, *flags], f"{port}.out"), self.directory / f"{port}.out"
-        until("the peer is ready", 180, lambda: process.poll() is not None or b"Ready to accept" in log.read_bytes())
-        assert process.poll() is None, log.read_text()[-2000:]
-        return Client(f"127.0.0.1:{port}")
+        peer = Peer(self.peer_program, Path(tempfile.mkdtemp(dir=self.directory)), self.peer)
+        peer.flags = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]
+        peer.data = self.directory
+        self.cleanup.callback(peer.kill)
+        return Client(peer.start(*flags, seconds=180).resp)
 
     def start(self, *words: str) -> subprocess.Popen[bytes]:
         """Starts a subcommand, whose output `log` returns."""
-        return self.spawn([os.path.abspath(program()), *words, "--resp", self.nodes[0].resp], "background.log")
+        return self.spawn([self.nodes[0].program, *words, "--resp", self.nodes[0].resp], "background.log")
 
     def log(self) -> str:
         return "".join(path.read_text() for path in self.directory.glob("background.log"))
 
     def run(self, *words: str, status: int | None = 0, server: str = "") -> str:
         with tempfile.NamedTemporaryFile("r", dir=self.directory) as output:
-            code = self.spawn([os.path.abspath(program()), *words, "--resp", server or self.nodes[0].resp], output.name).wait(1800)
+            code = self.spawn([self.nodes[0].program, *words, "--resp", server or self.nodes[0].resp], output.name).wait(1800)
             text = output.read()
         assert status in (None, code), f"kvorum {' '.join(words)} exited with {code}: {text}"
         return text
-
-
-def kill(process: subprocess.Popen[bytes]) -> None:
-    process.kill()
-    process.wait()

@@ -7,9 +7,10 @@ import re
 import subprocess
 from pathlib import Path
 
-from kvtools.ci.transfer.rig import Client, Rig, assert_contents, contents, kill
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import free_ports
+from kvtools.ci.transfer.rig import Client, Rig, assert_contents, contents
+from kvtools.harness.network import free_ports
+from kvtools.harness.processes import kill
+from kvtools.harness.wait import until
 
 PASSWORD = "secret"
 
@@ -140,7 +141,7 @@ def cluster_address(rig: Rig) -> None:
     """Regression test: at Kvorum's address for cluster clients, only the groups that one node leads were read."""
     target = rig.target()
     target.pipeline(("SET", f"key:{index}", index) for index in range(1000))
-    address = re.findall(r"^resp-cluster (\S+)", Path(rig.nodes[0].log).read_text(), re.M)[-1]
+    address = rig.nodes[0].listener("resp-cluster")
     until("several nodes lead", 180, lambda: len({row[2][1] for row in Client(address)("CLUSTER", "SLOTS")}) > 1)
     assert "1000 read: 1000 written" in rig.run("import", f"redis://{address}/0", "--into", "3", "--verify")
     target("SELECT", 3)
