@@ -36,7 +36,7 @@ async def main() -> None:
     worker = Worker([add], redis_settings=settings, poll_delay=0.05, handle_signals=False)
     working = asyncio.create_task(worker.async_run())
     try:
-        await asyncio.to_thread(run_until_input_ends, "arq", enqueue, done, count_left)
+        await asyncio.to_thread(run_until_input_ends, "arq", enqueue, done.copy, count_left)
     finally:
         # An error from the server ends the worker. This reports it.
         if working.done():

@@ -15,6 +15,8 @@ from typing import Any
 
 from redis import Redis
 
+from kvtools.harness.wait import until
+
 TASKS = 100
 WITHIN_SECONDS = 30
 LEASE_SECONDS = 1.0
@@ -98,7 +100,7 @@ class Client:
         return self.scripts[script](keys=keys, args=args)
 
 
-def work(client: Client, results: dict[str, int], stopped: threading.Event) -> None:
+def work(client: Client, done: list[int], stopped: threading.Event) -> None:
     """Runs a worker. Every seventh task fails once, and every eleventh is abandoned once, as after a crash.
     """
     while not stopped.is_set():
@@ -113,7 +115,7 @@ def work(client: Client, results: dict[str, int], stopped: threading.Event) -> N
         elif number % 11 == 0 and client.redis.incr(f"forgotten:{name}") == 1:
             continue
         else:
-            results[name] = results.get(name, 0) + 1
+            done.append(number)
             client.run(DONE, [ACTIVE, LEASE, TASK + name, PROCESSED], name, int(time.time()) + 3600)
 
 
@@ -127,8 +129,9 @@ def maintain(client: Client, stopped: threading.Event) -> None:
 
 def main() -> None:
     ports = sys.argv[1:]
-    client, stopped, results = Client(ports[0]), threading.Event(), [dict[str, int]() for _ in range(3)]
-    threads = [threading.Thread(target=work, args=(Client(ports[index % len(ports)]), results[index], stopped)) for index in range(3)]
+    client, stopped = Client(ports[0]), threading.Event()
+    done: list[int] = []
+    threads = [threading.Thread(target=work, args=(Client(ports[index % len(ports)]), done, stopped)) for index in range(3)]
     threads.append(threading.Thread(target=maintain, args=(Client(ports[-1]), stopped)))
     for thread in threads:
         thread.start()
@@ -140,16 +143,13 @@ def main() -> None:
                 assert client.run(ENQUEUE, [TASK + str(number), PENDING], number, message) == 1
             else:
                 assert client.run(SCHEDULE, [TASK + str(number), SCHEDULED], number, message, time.time() + 0.5, "scheduled") == 1
-        deadline = time.monotonic() + WITHIN_SECONDS
-        while sum(map(len, results)) < TASKS:
-            assert time.monotonic() < deadline, f"{sum(map(len, results))} of {TASKS} tasks are done"
-            time.sleep(0.02)
+        until("all tasks are done", WITHIN_SECONDS, lambda: len(done) >= TASKS, explain=done.copy)
     finally:
         stopped.set()
         for thread in threads:
             thread.join()
     # Every task ran exactly once, and none of its keys remain.
-    assert all(times == 1 for done in results for times in done.values()), results
+    assert sorted(done) == list(range(TASKS)), done
     assert client.redis.get(PROCESSED) == str(TASKS)
     left = [key for key in client.redis.scan_iter(count=1000) if not key.startswith(("forgotten:", "asynq:queues", PROCESSED))]
     assert not left, left

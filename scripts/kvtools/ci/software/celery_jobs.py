@@ -1,18 +1,15 @@
 """Tests that Celery workers, which wait with BRPOP, run each job once. Usage: python celery_jobs.py PORT…"""
 
 import collections
-import os
-import subprocess
-import sys
-import tempfile
 
 from celery import Celery
 from redis import Redis
 
+from kvtools.ci.software.workers import arguments, celery_worker, workers_running
+
 JOBS = 100
 WITHIN_SECONDS = 40
-# Workers get the ports through the environment.
-PORTS = os.environ.get("QUEUE_PORTS", " ".join(sys.argv[1:])).split()
+PORTS = arguments()
 
 app = Celery("celery_jobs", broker=f"redis://127.0.0.1:{PORTS[0]}/0", backend=f"redis://127.0.0.1:{PORTS[-1]}/0")
 
@@ -24,21 +21,9 @@ def add(number: int) -> int:
 
 
 def main() -> None:
-    environment = os.environ | {"QUEUE_PORTS": " ".join(PORTS)}
-    with tempfile.TemporaryFile() as log:
-        words = [sys.executable, "-m", "celery", "-A", "kvtools.ci.software.celery_jobs", "worker", "--pool", "solo", "--without-gossip", "--without-mingle"]
-        workers = [subprocess.Popen([*words, "-n", f"worker{number}"], env=environment, stdout=log, stderr=log) for number in range(2)]
-        try:
-            results = [add.delay(number) for number in range(JOBS)]
-            assert [result.get(timeout=WITHIN_SECONDS) for result in results] == list(range(1, JOBS + 1))
-        except BaseException:
-            log.seek(0)
-            print(log.read().decode()[-3000:])
-            raise
-        finally:
-            for worker in workers:
-                worker.terminate()
-                worker.wait()
+    with workers_running(2, celery_worker("celery_jobs")):
+        results = [add.delay(number) for number in range(JOBS)]
+        assert [result.get(timeout=WITHIN_SECONDS) for result in results] == list(range(1, JOBS + 1))
     # Every job ran exactly once.
     done = collections.Counter(int(number) for number in Redis(port=int(PORTS[0])).lrange("done", 0, -1))
     assert done == collections.Counter(range(JOBS)), done

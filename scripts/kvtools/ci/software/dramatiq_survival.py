@@ -23,7 +23,7 @@ def main() -> None:
     worker.start()
     try:
         # The hash holds every job until it is acknowledged.
-        run_until_input_ends("Dramatiq", actor.send, done, lambda: broker.client.hlen("dramatiq:default.msgs"))
+        run_until_input_ends("Dramatiq", actor.send, done.copy, lambda: broker.client.hlen("dramatiq:default.msgs"))
     finally:
         worker.stop()
 

@@ -5,10 +5,6 @@ Usage: python rq_jobs.py PORT…
 
 import collections
 import datetime
-import os
-import subprocess
-import sys
-import tempfile
 import time
 
 from redis import Redis
@@ -16,15 +12,14 @@ from rq import Queue, Retry, Worker
 from rq.job import Job
 from rq.results import Result
 
+from kvtools.ci.software.workers import arguments, workers_running
+from kvtools.harness.wait import until
+
 JOBS = 30
 WITHIN_SECONDS = 40
 # RQ truncates a job's time to whole seconds, so the job can run up to a second early.
 DELAY_SECONDS = 2
-# With redis-py 8.2 and any server, an idle worker can take a minute to exit, because its thread can miss the
-# request to stop.
-ENDS_WITHIN_SECONDS = 10
-# Workers get the ports through the environment.
-PORTS = os.environ.get("QUEUE_PORTS", " ".join(sys.argv[1:])).split()
+PORTS = arguments()
 
 
 def connect(port: str) -> Redis:
@@ -52,10 +47,7 @@ def result_of(job: Job) -> Result:
 
 def finished(job: Job) -> Result:
     """Returns the final result of a job that may be retried."""
-    deadline = time.monotonic() + WITHIN_SECONDS
-    while not job.get_status(refresh=True) or not (job.is_finished or job.is_failed):
-        assert time.monotonic() < deadline, f"{job} is {job.get_status()}"
-        time.sleep(0.02)
+    until(f"{job} ends", WITHIN_SECONDS, lambda: job.get_status(refresh=True) in ("finished", "failed"), explain=job.get_status)
     return result_of(job)
 
 
@@ -81,25 +73,8 @@ def work() -> None:
 
 
 def main() -> None:
-    environment = os.environ | {"QUEUE_PORTS": " ".join(PORTS)}
-    with tempfile.TemporaryFile() as log:
-        words = [sys.executable, "-c", "from kvtools.ci.software import rq_jobs; rq_jobs.work()"]
-        workers = [subprocess.Popen(words, env=environment, stdout=log, stderr=log) for _ in range(2)]
-        try:
-            check(Queue("jobs", connection=connect(PORTS[-1])))
-        except BaseException:
-            log.seek(0)
-            print(log.read().decode()[-3000:])
-            raise
-        finally:
-            for worker in workers:
-                worker.terminate()
-            for worker in workers:
-                try:
-                    worker.wait(timeout=ENDS_WITHIN_SECONDS)
-                except subprocess.TimeoutExpired:
-                    worker.kill()
-                    worker.wait()
+    with workers_running(2, ["-c", "from kvtools.ci.software.rq_jobs import work; work()"]):
+        check(Queue("jobs", connection=connect(PORTS[-1])))
     # Every job ran exactly once.
     done = collections.Counter(int(number) for number in connect(PORTS[0]).lrange("jobs done", 0, -1))
     assert done == collections.Counter(range(JOBS + 1)), done

@@ -1,4 +1,4 @@
-"""The producer and the final check of a job queue whose workers run in the same process."""
+"""The producer and the final check of a job queue that must survive the failure of nodes."""
 
 import collections
 import sys
@@ -6,13 +6,16 @@ import threading
 import time
 from collections.abc import Callable
 
+from kvtools.harness.wait import until
+
 EVERY_SECONDS = 0.02
-WITHIN_SECONDS = 40
 
 
-def run_until_input_ends(name: str, enqueue: Callable[[int], object], done: list[int], count_left: Callable[[], int]) -> None:
-    """Enqueues numbered jobs until standard input is closed. Then every job must appear in `done`, and none
-    may remain.
+def run_until_input_ends(
+    name: str, enqueue: Callable[[int], object], done: Callable[[], list[int]], left: Callable[[], object], seconds: float = 40
+) -> None:
+    """Enqueues numbered jobs until standard input is closed. Within `seconds`, every job must then appear in `done`,
+    and `left` must find none that remains.
     """
     ended = threading.Event()
 
@@ -22,8 +25,7 @@ def run_until_input_ends(name: str, enqueue: Callable[[int], object], done: list
 
     threading.Thread(target=await_end, daemon=True).start()
     enqueue(-1)
-    while not done:
-        time.sleep(0.05)
+    until("the first job has run", 600, done)
     print("works", flush=True)
     added, slowest, errors = 0, 0.0, collections.Counter[str]()
     while not ended.wait(EVERY_SECONDS):
@@ -34,14 +36,11 @@ def run_until_input_ends(name: str, enqueue: Callable[[int], object], done: list
         except Exception as error:
             errors[f"{type(error).__name__}: {error}"[:80]] += 1
         slowest = max(slowest, time.monotonic() - begun)
-    deadline = time.monotonic() + WITHIN_SECONDS
-    while True:
-        times = collections.Counter(done.copy())
-        lost, stuck = [number for number in range(added) if not times[number]], count_left()
-        if not lost and not stuck or time.monotonic() > deadline:
-            break
-        time.sleep(0.1)
-    twice = sum(count > 1 for count in times.values())
+
+    def lost() -> set[int]:
+        return set(range(added)) - set(done())
+
+    assert added, f"no job was enqueued: {errors}"
+    until("all jobs have run", seconds, lambda: not lost() and not left(), every=0.1, explain=lambda: f"lost: {lost()}, stuck: {left()}, {errors}")
+    twice = sum(count > 1 for count in collections.Counter(done()).values())
     print(f"{name}: {added} jobs, {twice} done more than once, the slowest added in {slowest * 1000:.0f} ms, errors {dict(errors)}")
-    assert added, "no job was enqueued"
-    assert not lost and not stuck, f"jobs were lost: {lost}, or {stuck} are stuck"
