@@ -1,6 +1,17 @@
-"""Adapts pytest to the stages of CI."""
+"""The fixture and the summary that all tests share."""
+
+from collections.abc import Iterator
 
 import pytest
+
+from kvtools.harness.cluster import Cluster
+
+
+@pytest.fixture
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    marker = request.node.get_closest_marker("namespaces")
+    with Cluster(namespaces=marker.args[0] if marker else 0) as cluster:
+        yield cluster
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -24,6 +24,9 @@ python_environment() {
   ) 9>"$directory/lock"
 }
 
+# run_scenarios DIRECTORY [--list | NAME…]: runs scenarios of scripts/kvtools/ci/DIRECTORY with `python`, and exits.
+run_scenarios() { KVORUM=$kvorum exec "$python" -m kvtools.harness.scenarios "$root/scripts/kvtools/ci/$1" "${@:2}"; }
+
 # install_peer PACKAGE=VERSION: installs a server from conda-forge in $target/peers/PACKAGE, or exits.
 install_peer() {
   local server=${1%=*}

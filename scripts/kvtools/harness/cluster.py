@@ -69,6 +69,10 @@ class Cluster:
         self.cleanup.callback(peer.kill)
         return peer.start(*flags, seconds=180)
 
+    def isolate(self, *nodes: Node) -> None:
+        """Partitions `nodes` from the others. Clients still reach both sides."""
+        self.net.part([node.number for node in nodes], [node.number for node in self.nodes if node not in nodes])
+
     def logs(self) -> str:
         """Returns the end of each log in the directory."""
         return "\n".join(f"--- {log.name}\n{log.read_text(errors='replace')[-1500:]}" for log in sorted(self.directory.glob("*.log")))

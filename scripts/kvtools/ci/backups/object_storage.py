@@ -1,46 +1,20 @@
 """Runs SeaweedFS on loopback, and a proxy in front of it that injects faults."""
 
-import http.client
 import json
 import shutil
 import ssl
 import subprocess
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import quote
 
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import free_ports
+from kvtools.harness.network import free_ports
+from kvtools.harness.wait import until
+from kvtools.harness.web import Request, Response
 
 KEY, SECRET, BUCKET = "test-access-key", "test/secret+key", "bucket"
-
-
-@dataclass
-class Response:
-    status: int
-    body: bytes = b""
-    headers: dict[str, str] = field(default_factory=dict)
-
-
-@dataclass
-class Request:
-    port: int
-    method: str
-    path: str
-    body: bytes = b""
-    headers: dict[str, str] = field(default_factory=dict)
-
-    def send(self) -> Response:
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=120)
-        try:
-            connection.request(self.method, self.path, self.body or None, self.headers)
-            response = connection.getresponse()
-            return Response(response.status, response.read(), {name.lower(): value for name, value in response.getheaders()})
-        finally:
-            connection.close()
 
 
 class Storage:
@@ -61,11 +35,14 @@ class Storage:
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(words, cwd=directory, env={"HOME": str(directory)}, stdout=log, stderr=log)
 
+    def address(self, service: str) -> str:
+        return f"127.0.0.1:{self.ports[f'{service}.port']}"
+
     def wait(self) -> None:
         def is_ready() -> bool:
             assert self.process.poll() is None, self.log.read_text()[-2000:]
             try:
-                Request(self.ports["s3.port"], "GET", "/status").send()
+                Request(self.address("s3"), "GET", "/status").send()
                 return self.call("PUT", "ready", b"x" * 5000).status < 300
             except OSError:
                 return False
@@ -73,7 +50,7 @@ class Storage:
 
     def call(self, method: str, name: str, body: bytes = b"") -> Response:
         path = f"/buckets/{BUCKET}/{quote(name)}?limit=10000"
-        return Request(self.ports["filer.port"], method, path, body, {"Accept": "application/json"}).send()
+        return Request(self.address("filer"), method, path, body, {"Accept": "application/json"}).send()
 
     def names(self, directory: str) -> list[str]:
         response = self.call("GET", f"{directory}/")
@@ -88,7 +65,7 @@ Rule = Callable[[Request], Response | None]
 class Proxy(ThreadingHTTPServer):
     def __init__(self, storage: Storage, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.upstream = storage.ports["s3.port"]
+        self.upstream = storage.address("s3")
         self.rule: Rule = Request.send
         self.uploaded = 0
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"

@@ -2,32 +2,23 @@
 
 import os
 import shutil
-import subprocess
 import time
 
-from kvtools.harness.cluster_net import run, until
+import pytest
+
+from kvtools.ci.cluster_faults.rig import HEALTHY_SECONDS, Clients, any_view, busiest_first
+from kvtools.harness.cluster import Cluster, peers_flag, start_together, wait_healthy
+from kvtools.harness.node import Node
+from kvtools.harness.processes import run
+from kvtools.harness.shim import build_library, preload
+from kvtools.harness.wait import until
 
 # The lifetime of the first certificates. They are renewed after half of it.
 CERTIFICATE_SECONDS = 30
-
-# Wrappers that delay `fsync` and `fdatasync` by SYNC_DELAY_MS.
-SLOW_SYNC = """
-#define _GNU_SOURCE
-#include <dlfcn.h>
-#include <stdlib.h>
-#include <time.h>
-static void delay(void) {
-    const char *text = getenv("SYNC_DELAY_MS");
-    long ms = text ? atol(text) : 0;
-    struct timespec rest = {ms / 1000, ms % 1000 * 1000000};
-    while (nanosleep(&rest, &rest)) {}
-}
-int fsync(int file) { delay(); return ((int (*)(int))dlsym(RTLD_NEXT, "fsync"))(file); }
-int fdatasync(int file) { delay(); return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(file); }
-"""
+pytestmark = pytest.mark.namespaces(4)
 
 
-def copy_data(node, copy):
+def copy_data(node: Node, copy: Node) -> None:
     """Copies the data directory of a node that may be running, as an operator might."""
     shutil.rmtree(copy.data, ignore_errors=True)
     os.makedirs(copy.data)
@@ -35,85 +26,81 @@ def copy_data(node, copy):
     run("cp", "-a", f"{node.data}/.", copy.data, check=False)
 
 
-def expect_refused(copy, seconds=30):
+def expect_refused(copy: Node) -> None:
     """Asserts that the copy exits by itself and reports the reason."""
-    until(f"n{copy.number} exits", seconds, lambda: not copy.is_running())
-    last_line = copy.tail().strip().splitlines()[-1]
+    until(f"{copy.name} exits", 30, lambda: not copy.is_running())
+    last_line = copy.output().strip().splitlines()[-1]
     print(f"  {last_line}")
-    if copy.process.returncode == 0 or "in use in another directory" not in last_line:
-        raise AssertionError(f"the copy exited with {copy.process.returncode}: {copy.tail()}")
+    assert copy.exit_status() != 0 and "in use in another directory" in last_line
 
 
-def leader(cluster, ask=None):
+def leader(cluster: Cluster, ask: Node | None = None) -> Node | None:
     """Returns the leader of the control plane, or `None`."""
-    status = cluster.status(ask)
-    name = status and status["control"]
     # Until there is a cluster map, the leader is listed by its store id.
-    return cluster.node(int(name[1:])) if name and name.startswith("n") else None
+    name = (ask.view() if ask else any_view(cluster))["control"]
+    return next((node for node in cluster.nodes if node.name == name), None)
 
 
-def twin_under_load(cluster):
-    """Runs the scenario, and returns the clients, whose histories the caller must check."""
-    cluster.start()
-    clients = cluster.torture(24, nodes=cluster.nodes[:])
+def test_twin(cluster: Cluster) -> None:
+    """The data directory of the control plane's leader is copied and started as another node: beside the
+    original, while the original restarts, and while there is no leader. The copy never participates.
+    """
+    nodes = cluster.start(3)
+    clients = Clients(cluster, 24)
     first = until("the control plane has a leader", 30, lambda: leader(cluster))
     others = [node for node in cluster.nodes if node is not first]
-    copy = cluster.add()
+    copy = cluster.add("--join", others[0].peer)
     copy_data(first, copy)
-    copy.launch(join=others[0].number)
+    copy.launch()
     expect_refused(copy)
-    print(f"  n{first.number} is killed and started again while its copy starts")
+    print(f"  {first.name} is killed and started again while its copy starts")
     copy_data(first, copy)
     first.kill()
-    copy.launch(join=others[0].number)
+    copy.launch()
     began = time.monotonic()
     first.start()
-    print(f"  n{first.number} was ready {time.monotonic() - began:.1f} s after its start")
+    print(f"  {first.name} was ready {time.monotonic() - began:.1f} s after its start")
     expect_refused(copy)
     print("  all nodes are killed; the copy and one other node start without a leader")
     copy_data(first, copy)
     for node in [first, *others]:
         node.kill()
-    copy.launch(join=others[0].number)
+    copy.launch()
     others[0].start()
     # With the copy's vote there would be a majority.
-    if others[0].call("NAMESPACE", "CREATE", "twin", timeout=6) == "+OK":
-        raise AssertionError("the copy has voted")
+    assert others[0].attempt("NAMESPACE", "CREATE", "twin", timeout=6) != "OK", "the copy has voted"
     first.start()
     expect_refused(copy)
     others[1].start()
-    cluster.nodes.remove(copy)
-    cluster.wait_healthy()
-    return clients
+    wait_healthy(nodes, HEALTHY_SECONDS)
+    clients.check_history()
 
 
-def moved(cluster):
+def test_moved(cluster: Cluster) -> None:
     """All nodes restart with new peer ports: first with the new list of peers, then with the address of one
     peer. No write is lost.
     """
-    cluster.start()
+    first, second, _ = cluster.start(3)
     for port, by_list in [(7479, True), (7579, False)]:
-        written = cluster.node(1).call("SET", f"before:{port}", "x", timeout=10)
-        if written != "+OK":
-            raise AssertionError(f"SET: {written}")
+        assert first.attempt("SET", f"before:{port}", "x", timeout=10) == "OK"
         for node in cluster.nodes:
             node.stop()
-        cluster.port = port
+            node.peer_port = port
         began = time.monotonic()
         for node in cluster.nodes:
-            node.start(alone=not by_list and node.number == 1, join=None if by_list or node.number == 1 else 1)
-        cluster.wait_healthy()
+            join = [] if node is first else ["--join", first.peer]
+            node.bootstrap = peers_flag(cluster.nodes) if by_list else join
+            node.start()
+        wait_healthy(cluster.nodes, HEALTHY_SECONDS)
         print(f"  healthy {time.monotonic() - began:.1f} s after all nodes moved to port {port}")
-        until("the map has the new addresses", 60, lambda: all(node["peer"].endswith(f":{port}") for node in cluster.status()["nodes"]))
-        read = cluster.node(2).call("GET", f"before:{port}", timeout=10)
-        if read != "x":
-            raise AssertionError(f"GET: {read}")
+        until("the map has the new addresses", 60, lambda: all(node["peer"].endswith(f":{port}") for node in any_view(cluster)["nodes"]))
+        assert second.attempt("GET", f"before:{port}", timeout=10) == "x"
 
 
 class Authority:
     """A certificate authority for short-lived certificates."""
 
-    def __init__(self, folder):
+    def __init__(self, folder: str) -> None:
         self.folder = folder
         os.makedirs(folder)
         self.file = os.path.join(folder, "authority.pem")
@@ -125,15 +112,15 @@ class Authority:
                            "default_md=sha256\npolicy=any\nunique_subject=no\n[any]\ncommonName=supplied\n")
         open(os.path.join(folder, "index"), "w").close()
 
-    def sign(self, node, seconds):
+    def sign(self, node: Node, seconds: int) -> None:
         """Replaces the node's key and certificate with new ones that are valid for `seconds`."""
-        prefix = os.path.join(self.folder, f"n{node.number}")
+        prefix = os.path.join(self.folder, node.name)
         end = time.strftime("%Y%m%d%H%M%SZ", time.gmtime(time.time() + seconds))
         begin = time.strftime("%Y%m%d%H%M%SZ", time.gmtime(time.time() - 60))
         extensions = f"{prefix}.ext"
         with open(extensions, "w") as file:
-            file.write(f"subjectAltName=IP:{node.address}\nextendedKeyUsage=serverAuth,clientAuth\n")
-        run("openssl", "req", "-new", "-newkey", "rsa:2048", "-nodes", "-subj", f"/CN=n{node.number}", "-keyout", f"{prefix}.key.new", "-out", f"{prefix}.csr")
+            file.write(f"subjectAltName=IP:{node.host}\nextendedKeyUsage=serverAuth,clientAuth\n")
+        run("openssl", "req", "-new", "-newkey", "rsa:2048", "-nodes", "-subj", f"/CN={node.name}", "-keyout", f"{prefix}.key.new", "-out", f"{prefix}.csr")
         run("openssl", "ca", "-batch", "-notext", "-config", self.settings, "-cert", self.file, "-keyfile", self.key, "-extfile", extensions,
             "-startdate", begin, "-enddate", end, "-in", f"{prefix}.csr", "-out", f"{prefix}.pem.new")
         for kind in ("key", "pem"):
@@ -141,58 +128,53 @@ class Authority:
         node.flags = ["--cluster-tls-certificate", f"{prefix}.pem", "--cluster-tls-key", f"{prefix}.key", "--cluster-tls-authority", self.file]
 
 
-def renewed(cluster):
+def test_renewed(cluster: Cluster) -> None:
     """Certificates are replaced while all nodes run. Nodes can still reconnect after the original
     certificates have expired.
     """
-    authority = Authority(os.path.join(cluster.dir, "tls"))
-    for node in cluster.nodes:
+    authority = Authority(os.path.join(cluster.directory, "tls"))
+    for node in cluster.add_founders(3):
         authority.sign(node, CERTIFICATE_SECONDS)
     expired = time.monotonic() + CERTIFICATE_SECONDS
-    cluster.start()
+    start_together(cluster.nodes)
     until("half of the certificates' lifetime has passed", CERTIFICATE_SECONDS, lambda: time.monotonic() > expired - CERTIFICATE_SECONDS / 2)
     for node in cluster.nodes:
         authority.sign(node, 3600)
     until("the first certificates have expired", CERTIFICATE_SECONDS, lambda: time.monotonic() > expired + 2)
-    alone = cluster.busiest().number
-    print(f"  n{alone} is cut off for a moment, after the first certificates have expired")
-    cluster.net.part([alone], [number for number in cluster.net.numbers if number != alone])
-    until("the isolated node is unreachable", 20, lambda: not all(node["reachable"] for node in cluster.status()["nodes"]))
+    alone = busiest_first(cluster)[0]
+    print(f"  {alone.name} is cut off for a moment, after the first certificates have expired")
+    cluster.isolate(alone)
+    until("the isolated node is unreachable", 20, lambda: not all(node["reachable"] for node in any_view(cluster)["nodes"]))
     cluster.net.heal()
-    cluster.wait_healthy()
+    wait_healthy(cluster.nodes, HEALTHY_SECONDS)
     for node in cluster.nodes:
-        written = node.call("SET", f"by:{node.number}", "x", timeout=10)
-        if written != "+OK":
-            raise AssertionError(f"SET by n{node.number}: {written}")
+        assert node.attempt("SET", f"by:{node.number}", "x", timeout=10) == "OK"
 
 
-def start_with_slow_syncs(cluster, milliseconds):
+def start_with_slow_syncs(cluster: Cluster, milliseconds: int) -> Node:
     """Starts the cluster with every sync delayed by `milliseconds`. Returns the control plane's leader."""
-    library = os.path.join(cluster.dir, "slow_sync")
-    with open(f"{library}.c", "w") as source:
-        source.write(SLOW_SYNC)
-    subprocess.run(["cc", "-shared", "-fPIC", "-O1", "-o", f"{library}.so", f"{library}.c", "-ldl"], check=True)
-    for node in cluster.nodes:
-        node.environment = {"LD_PRELOAD": f"{library}.so", "SYNC_DELAY_MS": str(milliseconds)}
+    library = build_library(cluster.directory)
     began = time.monotonic()
-    started = [node.launch() for node in cluster.nodes]
-    for ready in started:
-        until("a node is ready", 120, ready)
+    for node in cluster.add_founders(3):
+        preload(node, library).sync_delay_ms = milliseconds
+        node.launch()
+    for node in cluster.nodes:
+        node.wait_ready(120)
     first = until("the control plane has a leader", 240, lambda: leader(cluster), every=0.2)
-    print(f"  with syncs of {milliseconds} ms n{first.number} leads {time.monotonic() - began:.0f} s after the start")
+    print(f"  with syncs of {milliseconds} ms {first.name} leads {time.monotonic() - began:.0f} s after the start")
     return first
 
 
-def change_map(node):
+def change_map(node: Node) -> None:
     """Changes the cluster map, which needs a majority. An attempt with an unknown outcome may have succeeded.
     """
-    def made():
-        answer = node.call("NAMESPACE", "CREATE", "slow", timeout=60)
-        return answer is not None and (answer == "+OK" or "already" in answer)
+    def made() -> bool:
+        reply = node.attempt("NAMESPACE", "CREATE", "slow", timeout=60)
+        return reply == "OK" or "already" in str(reply)
     until("a namespace is created", 240, made, every=0.5)
 
 
-def slow_disks(cluster):
+def test_slow_disks(cluster: Cluster) -> None:
     """Syncs take 350 ms on all nodes. The control plane elects a leader, and another after that one is
     killed.
     """
@@ -200,17 +182,17 @@ def slow_disks(cluster):
     first.kill()
     began = time.monotonic()
 
-    def another():
+    def another() -> Node | None:
         found = leader(cluster)
         return found if found is not first else None
 
     second = until("another node leads", 240, another, every=0.2)
-    print(f"  n{first.number} was killed, n{second.number} leads after {time.monotonic() - began:.0f} s")
+    print(f"  {first.name} was killed, {second.name} leads after {time.monotonic() - began:.0f} s")
     change_map(second)
     first.start(seconds=120)
     until("the restarted node knows the leader", 240, lambda: leader(cluster, first), every=0.2)
 
 
-def slowest_disks(cluster):
+def test_slowest_disks(cluster: Cluster) -> None:
     """Syncs take 2 s. The control plane still elects a leader and accepts changes."""
     change_map(start_with_slow_syncs(cluster, 2000))

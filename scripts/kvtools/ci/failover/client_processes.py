@@ -1,22 +1,18 @@
-"""Starts the client programs, follows their progress, and checks what they have written."""
+"""Follows the progress of client programs, and checks what they have written."""
 
 import collections
-import contextlib
 import itertools
-import os
 import re
-import signal
 import subprocess
 import threading
 import time
-from pathlib import Path
 from typing import Any
 
 from redis import Redis
 
-from kvtools.ci.failover.client_matrix import Library
 from kvtools.ci.failover.writer import key_of, parse_addresses
-from kvtools.harness.cluster_net import until
+from kvtools.harness.processes import kill_group
+from kvtools.harness.wait import until
 
 # Only guards against hangs.
 DEADLINE = 120
@@ -74,24 +70,14 @@ class Client:
         assert not lost, f"acknowledged writes of {self.name} are lost: {lost}"
 
 
-def kill_group(process: subprocess.Popen[str]) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGKILL)
-    process.wait()
-
-
 def wait_working(clients: list[Client]) -> None:
     goals = {client: len(client.acknowledged) + PROGRESS for client in clients}
 
-    def stuck() -> list[Client]:
-        return [client for client, goal in goals.items() if not client.has_done(goal)]
+    def stuck() -> dict[str, list[str]]:
+        """Returns the last errors of each client that has not reached its goal."""
+        return {client.name: client.errors[-2:] for client, goal in goals.items() if not client.has_done(goal)}
 
-    try:
-        until("the clients go on", DEADLINE, lambda: not stuck())
-    except TimeoutError as error:
-        for client in stuck():
-            error.add_note(f"{client.name} is stuck; its last errors: {client.errors[-2:]}")
-        raise
+    until("the clients go on", DEADLINE, lambda: not stuck(), explain=stuck)
 
 
 def assert_no_errors(clients: list[Client]) -> None:
@@ -107,25 +93,3 @@ def check_writers(clients: list[Client], address: str) -> None:
     with connect(address) as store:
         for client in clients:
             client.check_stored([int(value) for value in store.lrange(key_of(client.name), 0, -1)])
-
-
-class Processes:
-    """The processes of one scenario, with their logs in `directory`. `stack` ends them all."""
-
-    def __init__(self, stack: contextlib.ExitStack, directory: str, libraries: list[Library]) -> None:
-        self.stack, self.dir, self.libraries = stack, Path(directory), libraries
-
-    def spawn(self, name: str, *words: object) -> subprocess.Popen[str]:
-        with open(self.dir / f"{name}.log", "w") as log:
-            process = subprocess.Popen([str(word) for word in words], stdout=subprocess.PIPE, stderr=log, text=True, cwd=self.dir, start_new_session=True)
-        self.stack.callback(kill_group, process)
-        return process
-
-    def print_logs(self) -> None:
-        for log in sorted(self.dir.glob("*.log")):
-            print(f"--- {log.name}\n{log.read_text(errors='replace')[-1500:]}")
-
-    def start_clients(self, libraries: list[Library], role: str, sentinels: list[str]) -> list[Client]:
-        clients = [Client(library.name, self.spawn(library.name, *library.program, library.name, role, *sentinels)) for library in libraries]
-        wait_working(clients)
-        return clients

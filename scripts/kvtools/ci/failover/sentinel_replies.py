@@ -1,8 +1,9 @@
 """Reduces the replies of a sentinel to their types and field names, so that two servers can be compared."""
 
-import socket
 from dataclasses import dataclass
 from typing import BinaryIO
+
+from kvtools.harness.resp import Connection
 
 
 @dataclass
@@ -14,6 +15,7 @@ class Reply:
 
 
 def read(stream: BinaryIO) -> Reply:
+    """Unlike `Connection.read`, keeps the type of each part."""
     line = stream.readline().decode().rstrip()
     kind, rest = line[0], line[1:]
     if line in ("$-1", "*-1"):
@@ -25,11 +27,12 @@ def read(stream: BinaryIO) -> Reply:
     return Reply(kind, rest, [])
 
 
-def ask(port: int, protocol: int, command: str) -> Reply:
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection, connection.makefile("rb") as stream:
-        connection.sendall(f"HELLO {protocol}\r\n{command}\r\n".encode())
-        read(stream)
-        return read(stream)
+def ask(address: str, protocol: int, command: str) -> Reply:
+    host, port = address.split(":")
+    with Connection(host, int(port), timeout=60) as connection:
+        connection.send(["HELLO", protocol], command.split())
+        read(connection.input)
+        return read(connection.input)
 
 
 def shape(reply: Reply, path: str = "") -> set[str]:

@@ -82,7 +82,7 @@ def fill_small(node: Node) -> None:
     """300,000 small values are written"""
     with node.connect(TIMEOUT_SECONDS) as client:
         for start in range(0, SMALL_VALUES, 1000):
-            client.send(*(["SET", f"small:{number}", b"x" * 100] for number in range(start, start + 1000)))
+            client.send(*(["SET", f"small:{number}", "x" * 100] for number in range(start, start + 1000)))
             expect(client, *[b"+OK"] * 1000)
 
 

@@ -6,41 +6,31 @@ import tempfile
 import time
 from datetime import datetime
 
-from kvtools.ci.backups.object_storage import BUCKET, KEY, SECRET, Proxy, Request, Storage
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import Machine, Node
+from kvtools.ci.backups.object_storage import BUCKET, KEY, SECRET, Proxy, Storage
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.node import Node
+from kvtools.harness.wait import until
 
 
 def assert_no_secrets(text: str) -> None:
     assert not any(secret in text for secret in (KEY, SECRET, "X-Amz-")), "the output contains a secret"
 
 
-def get(node: Node, path: str) -> str:
-    return Request(node.http_port, "GET", path).send().body.decode()
-
-
-class Fixture:
-    def __init__(self, machine: Machine, storage: Storage, prefix: str) -> None:
-        self.machine, self.storage, self.prefix = machine, storage, prefix
+class Rig:
+    def __init__(self, cluster: Cluster, storage: Storage, prefix: str) -> None:
+        self.cluster, self.storage, self.prefix = cluster, storage, prefix
         self.proxy, self.url = Proxy(storage), f"s3://{BUCKET}/{prefix}"
         # Every process inherits these, so none can reach another storage or use the developer's keys.
         for name in [name for name in os.environ if name.startswith(("AWS_", "KVORUM_"))]:
             del os.environ[name]
         os.environ.update(KVORUM_S3_ENDPOINT=self.proxy.url, AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET)
 
-    def start(self, count: int, *flags: str) -> list[Node]:
-        if count == 3:
-            return self.machine.three(*flags)
-        node = self.machine.node(f"single{len(self.machine.nodes)}", *flags)
-        node.start()
-        return [node]
-
     def spawn(self, *words: str) -> subprocess.Popen[bytes]:
-        return subprocess.Popen([self.machine.program, *words], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        return subprocess.Popen([self.cluster.program, *words], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def output(self, *words: str, stdin: bytes = b"", error: str = "", env: dict[str, str] | None = None) -> bytes:
         """Runs a subcommand, which must succeed unless `error` has a part of the expected message."""
-        done = subprocess.run([self.machine.program, *words], input=stdin, capture_output=True, timeout=300, env=os.environ | (env or {}))
+        done = subprocess.run([self.cluster.program, *words], input=stdin, capture_output=True, timeout=300, env=os.environ | (env or {}))
         text = (done.stdout[-4000:] + done.stderr).decode(errors="replace")
         assert (done.returncode != 0) == bool(error) and error in text, f"{words}: status {done.returncode}: {text}"
         assert_no_secrets(text)
@@ -77,12 +67,11 @@ class Fixture:
 
     def restore_all(self) -> None:
         for taken in self.times():
-            with tempfile.TemporaryDirectory(dir=self.machine.dir) as data:
+            with tempfile.TemporaryDirectory(dir=self.cluster.directory) as data:
                 self.output("restore", self.url, "--at", taken, "--data", data)
 
     def restored(self, *source: str, stdin: bytes = b"") -> Node:
         """Starts a node from a backup."""
-        node = self.machine.node(f"restored{len(self.machine.nodes)}")
-        self.output("restore", *source, "--data", node.data, stdin=stdin)
-        node.start()
-        return node
+        node = self.cluster.add()
+        self.output("restore", *source, "--data", str(node.data), stdin=stdin)
+        return node.start()
