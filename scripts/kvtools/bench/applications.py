@@ -6,16 +6,18 @@ The servers are Redis with `appendfsync always`, one node, and three nodes of wh
 turns, and each figure is the median of the rounds. The client libraries are installed with npm.
 """
 
-import argparse
-import os
 import shutil
 import statistics
 import subprocess
 from pathlib import Path
 
-from kvtools.harness.local_groups import serving_groups
-from kvtools.harness.local_nodes import ROOT, Machine, wait_healthy
-from kvtools.harness.peers import Server
+from kvtools.bench.comparison import start_server
+from kvtools.bench.tables import heading
+from kvtools.harness.cluster import Cluster, leader_first, wait_healthy
+from kvtools.harness.options import argument_parser, one_of
+from kvtools.harness.paths import TARGET
+from kvtools.harness.processes import run
+from kvtools.harness.server import Server
 
 LOADS = {
     "script": "a rate limiter's script, 64 in flight",
@@ -28,47 +30,36 @@ PACKAGES = ["ioredis", "bullmq", "bee-queue"]
 
 def install() -> Path:
     """Returns the program of the loads, in a directory that has their libraries."""
-    directory = Path(os.environ.get("CARGO_TARGET_DIR", Path(ROOT) / "target")) / "applications"
+    directory = TARGET / "applications"
     if not (directory / "node_modules" / PACKAGES[-1]).is_dir():
         directory.mkdir(parents=True, exist_ok=True)
         subprocess.run(["npm", "install", "--prefix", directory, "--silent", "--no-fund", "--no-audit", *PACKAGES], check=True)
     return Path(shutil.copy(Path(__file__).with_name("application_loads.mjs"), directory))
 
 
-def rate(program: Path, load: str, address: str, seconds: float) -> float:
-    words = ["node", str(program), load, address.rpartition(":")[2], str(seconds)]
-    completed, took = subprocess.run(words, stdout=subprocess.PIPE, text=True, check=True, timeout=seconds + 60).stdout.split()
+def rate(program: Path, load: str, server: Server, seconds: float) -> float:
+    completed, took = run("node", program, load, server.port, seconds, timeout=seconds + 60).split()
     return int(completed) / float(took)
 
 
 def measure(program: Path, load: str, seconds: float) -> list[float]:
     """Returns the rates of new servers: Redis, one node and three nodes."""
-    with Machine() as machine:
-        redis = Server("redis", machine.dir, "--appendfsync", "always")
-        try:
-            rates = [rate(program, load, redis.resp, seconds)]
-        finally:
-            redis.end()
-        alone = machine.node("alone")
-        alone.start()
-        wait_healthy([alone])
-        rates.append(rate(program, load, alone.resp, seconds))
-        alone.kill()
-        nodes = machine.three()
-        follower = next(node for node in nodes if node.name != serving_groups(node, 0)[0]["leader"])
-        return [*rates, rate(program, load, follower.resp, seconds)]
+    with Cluster() as cluster:
+        redis = start_server(cluster, "redis", "--appendfsync", "always")
+        rates = [rate(program, load, redis, seconds)]
+    for size in (1, 3):
+        with Cluster() as cluster:
+            wait_healthy(cluster.start(size))
+            rates.append(rate(program, load, leader_first(cluster.nodes)[-1], seconds))
+    return rates
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("loads", nargs="*", default=list(LOADS), metavar="LOAD", help=", ".join(LOADS))
-    parser.add_argument("--seconds", type=float, default=5)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser = argument_parser(__doc__, seconds=5.0, rounds=3)
+    parser.add_argument("loads", nargs="*", type=one_of(LOADS), default=list(LOADS), metavar="LOAD", help=", ".join(LOADS))
     arguments = parser.parse_args()
-    if unknown := set(arguments.loads) - LOADS.keys():
-        parser.error(f"unknown loads: {', '.join(sorted(unknown))}")
     program = install()
-    print("| per second | Redis | one node | three nodes | three ÷ one |\n| --- | --- | --- | --- | --- |")
+    heading("per second", "Redis", "one node", "three nodes", "three ÷ one")
     for load in arguments.loads:
         rounds = [measure(program, load, arguments.seconds) for _ in range(arguments.rounds)]
         redis, one, three = map(statistics.median, zip(*rounds, strict=True))

@@ -15,23 +15,26 @@ For each value size, the script prints:
   - the load's p50, p99 and maximum latency with three nodes, with two, during the catch-up, and after it;
   - the disk's write throughput in MB/s, for comparison.
 """
-import argparse
 import collections
-import random
-import selectors
-import socket
-import sys
+import os
+import tempfile
 import time
-from typing import Any, cast
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from random import Random
+from typing import Any
 
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_nodes import Machine, shards_of, wait_healthy
+from kvtools.bench.comparison import fill
+from kvtools.harness.cluster import Cluster, leader_first, wait_healthy
+from kvtools.harness.node import Node
+from kvtools.harness.options import argument_parser
+from kvtools.harness.resp import Command
+from kvtools.harness.usage import cpu_us
+from kvtools.harness.wait import until
+from kvtools.loads.kvorum_bench import Bench, Summary
 
-parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-parser.add_argument("--value-bytes", default="100,1024")
-for name, default in [("writes", 1_000_000), ("rate", 2000), ("clients", 32), ("seconds", 5), ("keys", 20_000)]:
-    parser.add_argument(f"--{name}", type=int, default=default)
-options = parser.parse_args()
+options = argument_parser(__doc__, value_bytes="100,1024", writes=1_000_000, rate=2000, clients=32, seconds=5, keys=20_000).parse_args()
 
 CONNECTIONS, PIPELINE = 8, 250
 KEY_BYTES = len(b"missed:%012d" % 0)
@@ -39,57 +42,45 @@ KEY_BYTES = len(b"missed:%012d" % 0)
 BEHIND_SECONDS_MAX = 0.25
 
 
-def write(nodes, count, value_bytes):
-    """Writes every key once. Each connection waits for the replies to one pipeline before it sends the next.
-    """
-    rng = random.Random(1)
+def write(nodes: list[Node], count: int, value_bytes: int) -> None:
+    """Writes every key once. Each connection waits for the replies to one pipeline before it sends the next."""
     # These bytes compress about as well as text.
-    pool = bytes(rng.choices(b"abcdefghijklmnop", k=4 * value_bytes + 65_536))
+    pool = bytes(Random(1).choices(b"abcdefghijklmnop", k=4 * value_bytes + 65_536))
 
-    def command(number):
-        at = rng.randrange(len(pool) - value_bytes)
-        return b"*3\r\n$3\r\nSET\r\n$%d\r\nmissed:%012d\r\n$%d\r\n%b\r\n" % (KEY_BYTES, number, value_bytes, pool[at:at + value_bytes])
+    def commands(first: int) -> Iterator[Command]:
+        rng = Random(first)
+        for number in range(first, count, CONNECTIONS):
+            at = rng.randrange(len(pool) - value_bytes)
+            yield b"SET", b"missed:%012d" % number, pool[at : at + value_bytes]
 
-    selector, next_key = selectors.DefaultSelector(), 0
-    left: dict[Any, int] = {}
-    for index in range(CONNECTIONS):
-        host, port = nodes[index % len(nodes)].resp.split(":")
-        selector.register(socket.create_connection((host, int(port))), selectors.EVENT_READ)
-    for key in list(selector.get_map().values()):
-        left[key.fileobj] = 0
-    idle = list(left)
-    while next_key < count or any(left.values()):
-        for connection in idle:
-            numbers = range(next_key, min(next_key + PIPELINE, count))
-            if numbers:
-                connection.sendall(b"".join(map(command, numbers)))
-                left[connection], next_key = 5 * len(numbers), numbers.stop
-        idle = []
-        for key, _ in selector.select():
-            connection = cast(socket.socket, key.fileobj)
-            reply = connection.recv(65536)
-            if not reply or reply.strip(b"+OK\r\n"):
-                sys.exit(f"unexpected reply to a write: {reply[:200]!r}")
-            left[connection] -= len(reply)
-            if left[connection] == 0:
-                idle.append(connection)
-    for connection in left:
-        connection.close()
+    with ThreadPoolExecutor(CONNECTIONS) as threads:
+        list(threads.map(lambda index: fill(nodes[index % len(nodes)], commands(index), PIPELINE), range(CONNECTIONS)))
 
 
-def position(text):
+def disk_mb_per_second(directory: Path, mb: int = 256) -> float:
+    """Returns the disk's throughput for one file that is written in chunks of 1 MB and then synced."""
+    piece = os.urandom(1_000_000)
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        begun = time.monotonic()
+        for _ in range(mb):
+            file.write(piece)
+        os.fdatasync(file)
+        return mb / (time.monotonic() - begun)
+
+
+def position(text: str) -> tuple[int, int]:
     """Parses a position in a shard's order of writes into its epoch and serial."""
     epoch, _, serial = text.partition(".")
     return int(epoch), int(serial)
 
 
-def committed_by(leaders):
+def committed_by(leaders: list[Node]) -> dict[tuple[str, int], tuple[int, int]]:
     """Returns the commit position of each shard, according to its leader."""
-    led = [(name, shard["here"]) for node in leaders for name, shard in shards_of(node).items() if shard["here"] and shard["here"]["role"] == "leader"]
+    led = [(name, shard["here"]) for node in leaders for name, shard in node.shards().items() if shard["here"] and shard["here"]["role"] == "leader"]
     return {name: position(here["committed"]) for name, here in led}
 
 
-def catches_up(node, others):
+def catches_up(node: Node, others: list[Node]) -> Callable[[], bool]:
     """Returns a condition to poll: whether every shard of `node` has caught up at some point.
 
     The comparison uses a slightly older commit position, because under load the newest items are always in
@@ -98,51 +89,50 @@ def catches_up(node, others):
     samples: collections.deque[tuple[float, dict[Any, Any]]] = collections.deque()
     done = set()
 
-    def condition():
+    def condition() -> bool:
         samples.append((time.monotonic(), committed_by(others)))
         while len(samples) > 1 and samples[1][0] <= time.monotonic() - BEHIND_SECONDS_MAX:
             samples.popleft()
-        committed, own = samples[0][1], shards_of(node)
+        committed, own = samples[0][1], node.shards()
         for name, shard in own.items():
             here = shard["here"]
             if here and here["readable"] and not here["receiving"] and (here["role"] == "leader" or name in committed and position(here["checkpoint"]) >= committed[name]):
                 done.add(name)
-        return own and len(done) == len(own)
+        return bool(own) and len(done) == len(own)
     return condition
 
 
-def row(name, load):
-    remarks = f"  ({load['remarks']})" if load["remarks"] else ""
-    print(f"  {name:<12} {load['rate']:7.0f} op/s  p50 {load['p50']:8.2f}  p99 {load['p99']:8.2f}  longest {load['max']:8.1f} ms{remarks}", flush=True)
+def row(name: str, load: Summary) -> None:
+    remarks = f"  ({load.remarks})" if load.remarks else ""
+    print(f"  {name:<12} {load.rate:7.0f} op/s  p50 {load.p50_ms:8.2f}  p99 {load.p99_ms:8.2f}  longest {load.max_ms:8.1f} ms{remarks}", flush=True)
 
 
-def measure(value_bytes):
+def measure(value_bytes: int) -> None:
     steady = ["--rate", options.rate, "--clients", options.clients, "--keys", options.keys, "--value-bytes", value_bytes]
-    with Machine() as machine:
-        nodes = machine.three()
-        leader = shards_of(nodes[0])["0", 0]["leader"]
-        *survivors, victim = sorted(nodes, key=lambda node: node.name != leader)
-        machine.load(survivors, "--get", 0, "--clients", 64, "--keys", options.keys, "--requests", options.keys, "--value-bytes", value_bytes).result()
+    with Cluster() as cluster:
+        nodes = cluster.start(3)
+        *survivors, victim = leader_first(nodes)
+        Bench(cluster, survivors, "--get", 0, "--clients", 64, "--keys", options.keys, "--requests", options.keys, "--value-bytes", value_bytes).result()
         megabytes = options.writes * (KEY_BYTES + value_bytes) / 1e6
-        print(f"{options.writes} writes of {value_bytes} B, {megabytes:.0f} MB with their keys; the disk writes {machine.disk_mb_per_second():.0f} MB/s", flush=True)
-        row("three nodes", machine.load(survivors, *steady, "--seconds", options.seconds).result())
+        print(f"{options.writes} writes of {value_bytes} B, {megabytes:.0f} MB with their keys; the disk writes {disk_mb_per_second(cluster.directory):.0f} MB/s", flush=True)
+        row("three nodes", Bench(cluster, survivors, *steady, "--seconds", options.seconds).result())
         victim.kill()
-        until("the others lead all shards", 30, lambda: (shards := shards_of(survivors[0])) and all(shard["led"] and shard["leader"] != victim.name for shard in shards.values()))
+        until("the others lead all shards", 30, lambda: (shards := survivors[0].shards()) and all(shard["led"] and shard["leader"] != victim.name for shard in shards.values()))
         begun = time.monotonic()
         write(survivors, options.writes, value_bytes)
         wrote = time.monotonic() - begun
-        row("two nodes", machine.load(survivors, *steady, "--seconds", options.seconds).result())
-        load = machine.load(survivors, *steady, "--seconds", 3600)
-        cpu = [node.cpu_seconds() for node in survivors]
+        row("two nodes", Bench(cluster, survivors, *steady, "--seconds", options.seconds).result())
+        load = Bench(cluster, survivors, *steady, "--seconds", 3600)
+        cpu = [cpu_us(node) / 1e6 for node in survivors]
         begun = time.monotonic()
         victim.start()
         ready = time.monotonic() - begun
         until("the node has caught up", 600, catches_up(victim, survivors), every=0.02)
         took = time.monotonic() - begun
-        cpu = [node.cpu_seconds() - before for node, before in zip(survivors, cpu)] + [victim.cpu_seconds()]
+        cpu = [cpu_us(node) / 1e6 - before for node, before in zip(survivors, cpu)] + [cpu_us(victim) / 1e6]
         row("catching up", load.end())
         wait_healthy(nodes)
-        row("three again", machine.load(survivors, *steady, "--seconds", options.seconds).result())
+        row("three again", Bench(cluster, survivors, *steady, "--seconds", options.seconds).result())
         print(f"  ready {ready:.2f} s after its start, caught up after {took:.2f} s: {megabytes / took:.1f} MB/s, {megabytes / max(took - ready, 0.001):.1f} MB/s since it was ready; "
               f"CPU meanwhile: {', '.join(f'{node.name} {seconds:.1f} s' for node, seconds in zip([*survivors, victim], cpu))}; two nodes had taken {wrote:.1f} s for the writes", flush=True)
 

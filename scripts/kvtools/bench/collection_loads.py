@@ -20,27 +20,22 @@ should not grow.
 `memory` fills each server with hashes, lists, sets and sorted sets of `--each` elements. It prints the memory
 usage after the fill and 10 s later, and the disk usage.
 """
-import argparse
 import re
-import shutil
-import socket
-import tempfile
 import time
 from collections.abc import Iterator
 from statistics import median
 from typing import NamedTuple
 
-from kvtools.harness.local_nodes import Machine
-from kvtools.harness.peers import Server, Words, encode, peers
+from kvtools.bench.comparison import fill, installed_servers, milliseconds, rate_and_cost, start_server
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.options import argument_parser
+from kvtools.harness.resp import Command, Connection
+from kvtools.harness.server import Server
+from kvtools.harness.usage import disk_mb, memory_mb
 from kvtools.loads import busy_loads
 
-parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+parser = argument_parser(__doc__, seconds=1.0, rows="", memory="128MiB", rounds=5, keys=100_000, members=1_000_000, elements=5_000_000, each=1_000)
 parser.add_argument("what", nargs="?", choices=["speed", "busy", "memory"], default="speed")
-for name, default in [("rounds", 5), ("keys", 100_000), ("members", 1_000_000), ("elements", 5_000_000), ("each", 1_000)]:
-    parser.add_argument(f"--{name}", type=int, default=default)
-parser.add_argument("--seconds", type=float, default=1)
-parser.add_argument("--rows", default="")
-parser.add_argument("--memory", default="128MiB")
 options = parser.parse_args()
 
 # The range of `__rand_int__`, which expands to 12 digits, in commands whose arguments should be distinct.
@@ -78,29 +73,28 @@ PIPELINES = [1, 16]
 WAKES = 300
 
 
-def wake_latency(address: str) -> str:
+def wake_latency(server: Server) -> str:
     """Returns the median latency of `SET`, and the median time from an `LPUSH` to the reply of a blocked
     client. The keys cover all shards.
     """
-    host, port = address.split(":")
     writes, wakes = [], []
-    with socket.create_connection((host, int(port))) as pusher, socket.create_connection((host, int(port))) as waiter:
-        def timed(words: Words, receiver: socket.socket) -> float:
+    with server.connect() as pusher, server.connect() as waiter:
+        def timed(words: Command, receiver: Connection) -> float:
             begun = time.perf_counter()
-            pusher.sendall(encode(words))
-            receiver.recv(4096)
+            pusher.send(words)
+            receiver.read()
             return (time.perf_counter() - begun) * 1e3
 
         for number in range(WAKES):
-            waiter.sendall(encode(("BRPOP", f"queue{number}", "0")))
+            waiter.send(("BRPOP", f"queue{number}", "0"))
             # These writes give the waiter time to block.
             writes.append([timed(("SET", f"key{number}", "value"), pusher) for _ in range(4)][-1])
             wakes.append(timed(("LPUSH", f"queue{number}", "x"), waiter))
-            pusher.recv(4096)
+            pusher.read()
     return f"SET {median(writes):.3f} ms, LPUSH to a waiting BRPOP {median(wakes):.3f} ms"
 
 
-def data() -> Iterator[Words]:
+def data() -> Iterator[Command]:
     for number in range(options.keys):
         yield ("HSET", f"h:{number:012}", *(word for field in range(10) for word in (f"field{field}", "v" * 24)))
     yield ("RPUSH", "list", *(b"x" * 20 for _ in range(600)))
@@ -114,16 +108,15 @@ def round_size(server: Server, row: Row, pipeline: int, values: int) -> int:
     # Every client must send several pipelines, or the result would measure the clients' startup.
     least = count = 200 * pipeline
     for seconds in (0.1, options.seconds):
-        rate, _ = server.measure(row.command, pipeline, count, values)
+        rate, _ = rate_and_cost(server, row.command, pipeline, count, values)
         count = max(least, int(rate * seconds))
     return count
 
 
 def speed(servers: list[Server]) -> None:
     for server in servers:
-        server.fill(data())
-        server.connection.sendall(encode(("SCRIPT", "LOAD", LIMITER)))
-        limiter = server.connection.recv(4096).split()[1].decode()
+        fill(server, data())
+        limiter = server.call("SCRIPT", "LOAD", LIMITER)
     others = [server.name for server in servers[1:]]
     names = ", ".join(server.name for server in servers)
     print(f"{'row':27}{'rate to ' + ', '.join(others):>22}{'CPU µs: ' + names:>34}{'CPU to ' + ', '.join(others):>22}")
@@ -138,31 +131,30 @@ def speed(servers: list[Server]) -> None:
             for turn in range(options.rounds):
                 # A different server goes first in each round.
                 order = [servers[(turn + at) % len(servers)] for at in range(len(servers))]
-                found = {server.name: server.measure(row.command, pipeline, counts[server.name, pipeline], values) for server in order}
+                found = {server.name: rate_and_cost(server, row.command, pipeline, counts[server.name, pipeline], values) for server in order}
                 rounds.append([found[server.name] for server in servers])
             rates = [median(found[0][0] / found[index][0] for found in rounds) for index in range(1, len(servers))]
             costs = [median(found[index][1] for found in rounds) for index in range(len(servers))]
             columns = [", ".join(f"{number:{form}}" for number in numbers) for numbers, form in ((rates, ".2f"), (costs, ".1f"), ([costs[0] / cost for cost in costs[1:]], ".2f"))]
             print(f"{row.name + f' P{pipeline}':27}{columns[0]:>22}{columns[1]:>34}{columns[2]:>22}", flush=True)
     for server in servers:
-        print(f"{server.name}: {wake_latency(server.resp)}, DEL of {options.members} members {server.call('DEL', 'sorted'):.2f} ms")
-    with Machine() as machine:
-        print(f"three nodes, synced: {wake_latency(machine.three()[0].resp)}")
+        with server.connect(timeout=600) as connection:
+            print(f"{server.name}: {wake_latency(server)}, DEL of {options.members} members {milliseconds(connection, ['DEL', 'sorted']):.2f} ms")
+    with Cluster() as cluster:
+        print(f"three nodes, synced: {wake_latency(cluster.start(3)[0])}")
 
 
-def busy(folder: str) -> None:
+def busy() -> None:
     for load in busy_loads.LOADS:
         for name in ("kvorum", "redis"):
-            server = Server(name, tempfile.mkdtemp(dir=folder))
-            try:
+            with Cluster() as cluster:
+                server = start_server(cluster, name)
                 busy_loads.run(server, load.before)
                 rounds = [busy_loads.run(server, load.parts) for _ in range(options.rounds)]
                 print(f"{load.name:24}{name:8}median {median(rounds):6.1f} µs, rounds " + " ".join(f"{cost:.1f}" for cost in rounds), flush=True)
-            finally:
-                server.end()
 
 
-def elements() -> Iterator[Words]:
+def elements() -> Iterator[Command]:
     """Yields commands that put a quarter of the elements into collections of each type. The collections grow
     together, by up to 50 elements at a time.
     """
@@ -180,39 +172,30 @@ def elements() -> Iterator[Words]:
                 yield (command, f"{kind}:{number}", *words)
 
 
-def memory(folder: str) -> None:
+def memory() -> None:
     print(f"{options.elements} elements in collections of {options.each}")
     redis = 0.0
-    for name in reversed(peers()):
-        server = Server(name, folder, *(["--memory", options.memory] if name == "kvorum" else []))
-        try:
+    for name in reversed(installed_servers()):
+        with Cluster() as cluster:
+            server = start_server(cluster, name, *(["--memory", options.memory] if name == "kvorum" else []))
             begun = time.monotonic()
-            server.fill(elements())
-            took, filled = time.monotonic() - begun, server.memory_mb()
+            fill(server, elements())
+            took, filled = time.monotonic() - begun, memory_mb(server)
             time.sleep(10)
-            later = server.memory_mb()
+            later = memory_mb(server)
             redis = later if name == "redis" else redis
             ratio = f", {later / redis:.2f} of Redis'" if name == "kvorum" else ""
-            print(f"{name}: {filled:.0f} MB of memory after {took:.0f} s, {later:.0f} MB 10 s later{ratio}; {server.disk_mb():.0f} MB on disk", flush=True)
-        finally:
-            server.end()
+            print(f"{name}: {filled:.0f} MB of memory after {took:.0f} s, {later:.0f} MB 10 s later{ratio}; {disk_mb(server):.0f} MB on disk", flush=True)
 
 
 def main() -> None:
-    folder = tempfile.mkdtemp(prefix="kvorum-")
-    servers: list[Server] = []
-    try:
-        if options.what == "memory":
-            memory(folder)
-        elif options.what == "busy":
-            busy(folder)
-        else:
-            servers += [Server(name, folder) for name in peers()]
-            speed(servers)
-    finally:
-        for server in servers:
-            server.end()
-        shutil.rmtree(folder)
+    if options.what == "memory":
+        memory()
+    elif options.what == "busy":
+        busy()
+    else:
+        with Cluster() as cluster:
+            speed([start_server(cluster, name) for name in installed_servers()])
 
 
 main()

@@ -11,7 +11,6 @@ Fails if Kvorum refuses a write, if its size leaves 70 to 100 % of `max-size`, o
 below that of Redis.
 """
 
-import argparse
 import itertools
 import random
 import statistics
@@ -22,9 +21,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kvtools.harness.local_groups import call, connect, serving_groups, set_groups
-from kvtools.harness.local_nodes import Machine
-from kvtools.harness.peers import Server, peers
+from kvtools.bench.comparison import installed_servers, start_server
+from kvtools.bench.tables import heading
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.groups import set_groups
+from kvtools.harness.options import Options, argument_parser
 from kvtools.harness.resp import Connection, Error
 
 PIPELINE = 100
@@ -142,9 +143,9 @@ def simulate_lru(workload: Workload, like: Result) -> Result:
     return result
 
 
-def table_bytes(data: str) -> int:
+def table_bytes(data: Path) -> int:
     total = 0
-    for file in itertools.chain(Path(data).rglob("tables/*"), Path(data).rglob("blobs/*")):
+    for file in itertools.chain(data.rglob("tables/*"), data.rglob("blobs/*")):
         try:
             total += file.stat().st_size
         except FileNotFoundError:
@@ -153,47 +154,39 @@ def table_bytes(data: str) -> int:
     return total
 
 
-def measure_kvorum(machine: Machine, workload: Workload, options: argparse.Namespace) -> tuple[Result, int]:
+def measure_kvorum(cluster: Cluster, workload: Workload, options: Options) -> tuple[Result, int]:
     """Returns the result, and the largest size of one node's table and blob files."""
-    flags = ("--memory", options.memory, "--durability", "written")
+    nodes = cluster.start(3 if options.groups else 1, "--memory", options.memory, "--durability", "written")
     if options.groups:
-        nodes = machine.three(*flags)
         set_groups(nodes, [0], options.groups)
-    else:
-        nodes = [machine.node("n1", *flags)]
-        nodes[0].start()
     gateway, others, sizes = nodes[0], nodes[1:], []
-    call(gateway, ["CONFIG", "SET", "maxmemory", f"{options.mib}mb", "maxmemory-policy", "allkeys-lru"])
+    gateway.call("CONFIG", "SET", "maxmemory", f"{options.mib}mb", "maxmemory-policy", "allkeys-lru")
 
     def on_sample(progress: float) -> None:
         sizes.append(table_bytes(gateway.data))
         if progress >= 0.5 and len(others) == 2:
-            leaders = [group["leader"] for group in serving_groups(gateway, 0)]
+            leaders = gateway.leaders()
             others.sort(key=lambda node: leaders.count(node.name))
             print(f"killing {others[-1].name}; the leaders are {', '.join(leaders)}\n")
             others.pop().kill()
 
-    return run_kvorum(workload, connect(gateway), on_sample), max(sizes)
+    return run_kvorum(workload, gateway.connect(), on_sample), max(sizes)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argument_parser(__doc__, value_bytes=1000)
     parser.add_argument("--mib", type=int, default=64, help="max-size in MiB")
-    parser.add_argument("--value-bytes", type=int, default=1000)
     parser.add_argument("--memory", default="256MiB", help="the memory setting of each node")
     parser.add_argument("--groups", type=int, default=0, help="replica groups in a cluster of three nodes")
     options = parser.parse_args()
-    peers()
+    installed_servers()
     workload = Workload(options.mib << 20, options.value_bytes)
-    with Machine() as machine:
-        kvorum, file_bytes = measure_kvorum(machine, workload, options)
-    with Machine() as machine:
-        server = Server("redis", machine.dir, "--appendonly", "no")
-        try:
-            redis = run_redis(workload, Connection("127.0.0.1", server.port), kvorum)
-        finally:
-            server.end()
-    print("| | hit rate | keys, mean | `OOM` | reads/s | slowest pipeline of writes |\n| --- | --- | --- | --- | --- | --- |")
+    with Cluster() as cluster:
+        kvorum, file_bytes = measure_kvorum(cluster, workload, options)
+    with Cluster() as cluster:
+        server = start_server(cluster, "redis", "--appendonly", "no")
+        redis = run_redis(workload, server.connect(), kvorum)
+    heading("", "hit rate", "keys, mean", "`OOM`", "reads/s", "slowest pipeline of writes")
     for name, result in (("Kvorum", kvorum), ("Redis", redis)):
         rate = result.pipelines * PIPELINE / result.seconds
         print(f"| {name} | {result.hit_percent:.1f} % | {result.mean_keys:,} | {result.refused} | {rate:,.0f} | {result.slowest_write_ms:.0f} ms |")

@@ -10,35 +10,31 @@ nodes have every shard.
 The load is a closed loop: each client sends its next write when it has the reply to the previous one.
 Namespaces and settings are the defaults (strong, `synced`). KVORUM names the binary.
 """
-import argparse
 import time
 
-from kvtools.harness.local_nodes import Machine, wait_healthy
+from kvtools.harness.cluster import Cluster, wait_healthy
+from kvtools.harness.options import argument_parser
+from kvtools.loads.kvorum_bench import Bench
 
-parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-parser.add_argument("--keys", default="10000,100000,1000000")
-for name, default in [("clients", 4), ("value-bytes", 100), ("seconds", 3)]:
-    parser.add_argument(f"--{name}", type=int, default=default)
-options = parser.parse_args()
+options = argument_parser(__doc__, keys="10000,100000,1000000", clients=4, value_bytes=100, seconds=3).parse_args()
 
 
-def measure(keys):
+def measure(keys: int) -> None:
     data = ["--get", 0, "--keys", keys, "--value-bytes", options.value_bytes]
-    with Machine() as machine:
-        first, second = machine.node("n1"), machine.node("n2")
-        first.start()
+    with Cluster() as cluster:
+        first, second = cluster.add().start(), cluster.add()
         # Keys are chosen at random, so three writes per key leave 5 % of the keys unwritten.
-        machine.load([first], *data, "--clients", 64, "--pipeline", 64, "--requests", 3 * keys).result()
-        before = machine.load([first], *data, "--clients", options.clients, "--seconds", options.seconds).result()
-        load = machine.load([first], *data, "--clients", options.clients, "--seconds", 3600)
+        Bench(cluster, [first], *data, "--clients", 64, "--pipeline", 64, "--requests", 3 * keys).result()
+        before = Bench(cluster, [first], *data, "--clients", options.clients, "--seconds", options.seconds).result()
+        load = Bench(cluster, [first], *data, "--clients", options.clients, "--seconds", 3600)
         begun = time.monotonic()
         second.start("--join", first.peer)
         wait_healthy([first, second])
         whole = time.monotonic() - begun
         during = load.end()
-        remarks = f"  ({during['remarks']})" if during["remarks"] else ""
-        print(f"{keys:9} keys: longest write {before['max']:8.1f} ms before, {during['max']:8.1f} ms while the second node joins; every shard on both nodes after {whole:6.2f} s; "
-              f"p99 {before['p99']:.2f} and {during['p99']:.2f} ms{remarks}", flush=True)
+        remarks = f"  ({during.remarks})" if during.remarks else ""
+        print(f"{keys:9} keys: longest write {before.max_ms:8.1f} ms before, {during.max_ms:8.1f} ms while the second node joins; every shard on both nodes after {whole:6.2f} s; "
+              f"p99 {before.p99_ms:.2f} and {during.p99_ms:.2f} ms{remarks}", flush=True)
 
 
 for count in options.keys.split(","):

@@ -7,23 +7,26 @@ earlier build, which `writes` runs without history. The variants of a part take 
 its rounds. CPU time is that of all nodes together. An error reply ends the run. Needs redis-benchmark. KVORUM names the
 binary.
 """
-import argparse
 import re
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import product
 from random import Random
 from statistics import median
 
-from kvtools.harness.local_groups import call, connect, metrics, set_groups
-from kvtools.harness.local_nodes import Machine, Node
-from kvtools.harness.resp import Command, Connection
-from kvtools.loads.timed_load import RANDOM_KEYS, Load, cpu_microseconds
+from kvtools.bench.tables import heading, row
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.groups import set_groups
+from kvtools.harness.node import Node
+from kvtools.harness.options import Options, argument_parser, one_of
+from kvtools.harness.resp import Command, Connection, encode
+from kvtools.harness.usage import cpu_us
+from kvtools.loads.timed_load import RANDOM_KEYS, Load
 
 SIZES = {1: "one node", 3: "three nodes"}
 VALUE_BYTES = 100
@@ -34,53 +37,33 @@ WRITES: dict[str, Callable[[str, str], Command]] = {
     "SET": lambda number, value: ["SET", f"string:{number}", value],
     "HSET": lambda number, value: ["HSET", f"hash:{number}", "field", value],
 }
-Options = argparse.Namespace
 # The nodes, and work for them that returns its number of operations.
 Variant = tuple[list[Node], Callable[[], int]]
 
 
-def row(*cells: str) -> None:
-    print(f"| {' | '.join(cells)} |", flush=True)
-
-
-def heading(*titles: str) -> None:
-    print()
-    row(*titles)
-    row(*["---"] * len(titles))
-
-
 @contextmanager
-def cluster(size: int, has_history: bool, program: str | None = None) -> Iterator[list[Node]]:
-    with Machine() as machine:
-        machine.program = program or machine.program
-        if size == 1:
-            nodes = [machine.node("n1")]
-            nodes[0].start()
-        else:
-            nodes = machine.three()
+def running(size: int, has_history: bool, program: str | None = None) -> Iterator[list[Node]]:
+    with Cluster(program) as cluster:
+        nodes = cluster.start(size)
+        if size > 1:
             set_groups(nodes, [0], 1)
         if has_history:
-            call(nodes[0], ["NAMESPACE", "SET", 0, "history", "1h"])
+            nodes[0].call("NAMESPACE", "SET", 0, "history", "1h")
         yield nodes
 
 
 def read_unparsed(connection: Connection, *commands: Command) -> bytes:
     """Returns the raw replies. Parsing them in Python would take longer than the node needs to produce them."""
-    connection.send(*commands, ["PING"])
-    replies = bytearray()
-    while not replies.endswith(b"+PONG\r\n"):
-        if not (chunk := connection.socket.recv(1 << 20)):
-            sys.exit("a node closed the connection")
-        replies += chunk
+    replies = connection.exchange(encode(*commands))
     if error := re.search(rb"(?:\A|\n)-[A-Z].*", replies):
-        sys.exit(f"{commands[0][0]} failed: {error[0].decode().strip()}")
-    return bytes(replies)
+        sys.exit(f"{commands[0][0]!r} failed: {error[0].decode().strip()}")
+    return replies
 
 
 def follow(node: Node, cursor: str, is_last: Callable[[], bool], *options: str | int) -> int:
     """Reads the feed to its end after `is_last` has become true. Returns the number of changes."""
     changes = 0
-    with closing(connect(node)) as connection:
+    with node.connect() as connection:
         while True:
             was_last = is_last()
             block: Command = [] if was_last else ["BLOCK", 2]
@@ -93,9 +76,9 @@ def follow(node: Node, cursor: str, is_last: Callable[[], bool], *options: str |
 
 def cost(nodes: list[Node], work: Callable[[], int]) -> tuple[float, float]:
     """Returns the operations per second, and the CPU microseconds for each."""
-    cpu_before, start = cpu_microseconds(nodes), time.monotonic()
+    cpu_before, start = cpu_us(*nodes), time.monotonic()
     operations = work()
-    return operations / (time.monotonic() - start), (cpu_microseconds(nodes) - cpu_before) / operations
+    return operations / (time.monotonic() - start), (cpu_us(*nodes) - cpu_before) / operations
 
 
 def compare(subject: str, rounds: int, variants: dict[str, Variant]) -> None:
@@ -109,7 +92,7 @@ def run_with_consumer(node: Node, load: Load) -> int:
     """Returns the number of commands, once a consumer has received all their changes."""
     ended = threading.Event()
     with ThreadPoolExecutor(1) as pool:
-        consumer = pool.submit(follow, node, call(node, ["CHANGES", "$"])[0], ended.is_set, "WITHVALUES")
+        consumer = pool.submit(follow, node, node.call("CHANGES", "$")[0], ended.is_set, "WITHVALUES")
         try:
             commands = load.run()
         finally:
@@ -123,10 +106,10 @@ def writes(options: Options) -> None:
     heading("writes", "variant", "commands/s", "CPU per command", "CPU, relative to no history")
     for size, place in SIZES.items():
         with ExitStack() as stack:
-            clusters = {"no history": stack.enter_context(cluster(size, False))}
+            clusters = {"no history": stack.enter_context(running(size, False))}
             if options.baseline:
-                clusters["baseline, no history"] = stack.enter_context(cluster(size, False, options.baseline))
-            kept = clusters["history"] = stack.enter_context(cluster(size, True))
+                clusters["baseline, no history"] = stack.enter_context(running(size, False, options.baseline))
+            kept = clusters["history"] = stack.enter_context(running(size, True))
             for (name, write), depth in product(WRITES.items(), (1, 16)):
                 command = write("__rand_int__", "v" * VALUE_BYTES)
                 loads = {variant: Load(nodes, command, depth, options.seconds) for variant, nodes in clusters.items()}
@@ -138,7 +121,7 @@ def writes(options: Options) -> None:
 def overwrite(node: Node, name: str, count: int) -> None:
     """Writes all keys in turn, with values that differ, so that compression does not hide their size."""
     rng = Random(count)
-    with closing(connect(node)) as connection:
+    with node.connect() as connection:
         for first in range(0, count, PIPELINE_COMMANDS):
             # These names are the ones that redis-benchmark generates.
             numbers = (f"{number % RANDOM_KEYS:012}" for number in range(first, min(count, first + PIPELINE_COMMANDS)))
@@ -147,8 +130,8 @@ def overwrite(node: Node, name: str, count: int) -> None:
 
 def disk_bytes(node: Node) -> list[float]:
     """Flushes the memtables. Returns the bytes written to the log, and the size of the tables and blobs."""
-    call(node, ["SAVE"])
-    samples = dict(line.rsplit(" ", 1) for line in metrics(node).splitlines() if line.startswith("kvorum_"))
+    node.call("SAVE")
+    samples = dict(line.rsplit(" ", 1) for line in node.get("/metrics").splitlines() if line.startswith("kvorum_"))
     stored = sum(float(samples[f'kvorum_storage_bytes{{kind="{kind}"}}']) for kind in ("tables", "blobs"))
     return [float(samples['kvorum_written_bytes_total{by="wal"}']), stored]
 
@@ -158,7 +141,7 @@ def disk(options: Options) -> None:
     for size, place in SIZES.items():
         for name in WRITES:
             for variant, has_history in (("no history", False), ("history", True)):
-                with cluster(size, has_history) as nodes:
+                with running(size, has_history) as nodes:
                     overwrite(nodes[0], name, RANDOM_KEYS)
                     before = disk_bytes(nodes[0])
                     overwrite(nodes[0], name, options.writes)
@@ -179,7 +162,7 @@ def get_for(nodes: list[Node], moment: Command, depth: int, seconds: float) -> i
 
     def get(index: int) -> int:
         rng, count = Random(index), 0
-        with closing(connect(nodes[index % len(nodes)])) as connection:
+        with nodes[index % len(nodes)].connect() as connection:
             read_unparsed(connection, ["ASOF", *moment])
             while time.monotonic() < deadline:
                 replies = read_unparsed(connection, *(["GET", f"string:{rng.randrange(RANDOM_KEYS):012}"] for _ in range(depth)))
@@ -195,9 +178,9 @@ def get_for(nodes: list[Node], moment: Command, depth: int, seconds: float) -> i
 def reads(options: Options) -> None:
     heading("reads", "variant", "per second", "CPU for each", "CPU, relative to the first variant")
     for size, place in SIZES.items():
-        with cluster(size, True) as nodes:
+        with running(size, True) as nodes:
             overwrite(nodes[0], "SET", RANDOM_KEYS)
-            cursor = call(nodes[0], ["CHANGES", "$"])[0]
+            cursor = nodes[0].call("CHANGES", "$")[0]
             overwrite(nodes[0], "SET", options.writes)
             compare(f"changes, one consumer, {place}", options.rounds, {
                 "without values": (nodes, partial(replay, nodes, cursor, options.writes)),
@@ -212,15 +195,12 @@ def reads(options: Options) -> None:
 
 def main() -> None:
     parts: dict[str, Callable[[Options], None]] = {part.__name__: part for part in (writes, disk, reads)}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("parts", nargs="*", metavar="PART")
+    parser = argument_parser(__doc__, rounds=5)
+    parser.add_argument("parts", nargs="*", type=one_of(parts), metavar="PART")
     parser.add_argument("--baseline", metavar="PROGRAM")
-    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=0.5, help="the approximate length of one measurement")
     parser.add_argument("--writes", type=int, default=100_000, help="the number of writes whose history is weighed and read")
     options = parser.parse_args()
-    if unknown := set(options.parts) - parts.keys():
-        parser.error(f"no such part: {', '.join(sorted(unknown))}")
     for name in options.parts or parts:
         parts[name](options)
 

@@ -7,8 +7,11 @@ A sample counts if its stack has one of the functions that run only under that l
 import re
 import subprocess
 
-from kvtools.harness.local_groups import set_groups
-from kvtools.harness.local_nodes import Machine, Node, shards_of
+from kvtools.bench.tables import heading
+from kvtools.harness.cluster import Cluster, leader_first
+from kvtools.harness.groups import set_groups
+from kvtools.harness.node import Node
+from kvtools.harness.processes import run
 
 LATCHED = re.compile(r"ShardReplica|LeaderExecutor>?::(at_leader|submit)|leader::commands|BlindWrites::accept|Evaluation")
 EVALUATING = re.compile(r"Evaluation|leader::commands")
@@ -18,22 +21,20 @@ COMMANDS = [f"SET key:__rand_int__ {'v' * 100}", "GET key:__rand_int__", "HSET h
 
 def stacks(leader: Node, command: str, depth: int) -> list[str]:
     data, count = f"{leader.data}.perf", 100_000 if depth == 1 else 800_000
-    load = ["redis-benchmark", "-p", leader.resp.rpartition(":")[2], "-c", "63", "-P", str(depth), "-n", str(count), "-r", "20000", *command.split()]
+    load = ["redis-benchmark", "-p", str(leader.port), "-c", "63", "-P", str(depth), "-n", str(count), "-r", "20000", *command.split()]
     record = ["perf", "record", "--quiet", "--freq", "1000", "--call-graph", "dwarf", "--output", data, "--pid", str(leader.process.pid)]
     subprocess.run([*record, "--", *load], stdout=subprocess.DEVNULL, check=True)
-    report = ["perf", "script", "--input", data, "--no-inline", "--fields", "ip,sym"]
-    return subprocess.run(report, capture_output=True, text=True, check=True).stdout.strip().split("\n\n")
+    return run("perf", "script", "--input", data, "--no-inline", "--fields", "ip,sym", timeout=3600).strip().split("\n\n")
 
 
 def main() -> None:
-    with Machine() as machine:
-        nodes = machine.three()
+    with Cluster() as cluster:
+        nodes = cluster.start(3)
         set_groups(nodes, [0], 1)
-        print("| workload | under the latch | evaluation | the engine's write |\n" + "| --- " * 4 + "|")
+        heading("workload", "under the latch", "evaluation", "the engine's write")
         for command in COMMANDS:
             for depth in (1, 16):
-                name = shards_of(nodes[0])["0", 0]["leader"]
-                samples = stacks(next(node for node in nodes if node.name == name), command, depth)
+                samples = stacks(leader_first(nodes)[0], command, depth)
                 shares = [sum(bool(part.search(stack)) for stack in samples) / len(samples) for part in (LATCHED, EVALUATING, STORING)]
                 print(f"| {command.split()[0]} P{depth} | " + " | ".join(f"{share * 100:.0f} %" for share in shares) + " |", flush=True)
 

@@ -13,7 +13,9 @@ import sys
 import tempfile
 from collections import Counter
 
-from kvtools.harness.local_nodes import Machine, program
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.paths import kvorum_program
+from kvtools.harness.processes import kill, run
 
 # The source files whose only purpose is to collect metrics.
 MEASURES = re.compile(
@@ -22,15 +24,11 @@ MEASURES = re.compile(
 )
 
 
-def output(*words: str, stdin: str = "") -> str:
-    return subprocess.run(words, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, check=True).stdout
-
-
 def offsets(pid: int, binary: str) -> list[tuple[int, int, int]]:
     """Returns the binary's code mappings: start, end, and the offset to subtract to get an address in the
     file.
     """
-    code = next(line.split() for line in output("readelf", "-lW", binary).splitlines() if line.strip().startswith("LOAD") and " E " in line)
+    code = next(line.split() for line in run("readelf", "-lW", binary).splitlines() if line.strip().startswith("LOAD") and " E " in line)
     shift = int(code[2], 16) - int(code[1], 16)
     found = []
     with open(f"/proc/{pid}/maps") as maps:
@@ -45,12 +43,12 @@ def offsets(pid: int, binary: str) -> list[tuple[int, int, int]]:
 def sampled(pid: int, binary: str, seconds: str) -> tuple[int, Counter[str]]:
     """Returns the total number of samples, and the number in each file that collects metrics."""
     with tempfile.NamedTemporaryFile() as data:
-        output("perf", "record", "-q", "-e", "cpu-clock", "-F", "5000", "-o", data.name, "-p", str(pid), "--", "sleep", seconds)
-        addresses = [int(line, 16) for line in output("perf", "script", "-i", data.name, "-F", "ip").split()]
+        run("perf", "record", "-q", "-e", "cpu-clock", "-F", "5000", "-o", data.name, "-p", str(pid), "--", "sleep", seconds, timeout=float(seconds) + 60)
+        addresses = [int(line, 16) for line in run("perf", "script", "-i", data.name, "-F", "ip").split()]
     own: Counter[int] = Counter()
     for start, end, shift in offsets(pid, binary):
         own.update(address - shift for address in addresses if start <= address < end)
-    text = output("llvm-symbolizer", f"--obj={binary}", "--inlines", stdin="\n".join(map(hex, own)))
+    text = run("llvm-symbolizer", f"--obj={binary}", "--inlines", input="\n".join(map(hex, own)))
     files: Counter[str] = Counter()
     for count, frames in zip(own.values(), text.strip().split("\n\n"), strict=True):
         found = MEASURES.search(frames)
@@ -61,20 +59,18 @@ def sampled(pid: int, binary: str, seconds: str) -> tuple[int, Counter[str]]:
 
 def main() -> None:
     seconds = sys.argv[1] if len(sys.argv) > 1 else "15"
-    binary = os.path.realpath(program())
-    with Machine() as machine:
-        node = machine.node("alone", "--threads", "1", "--durability", "written")
-        node.start()
-        load = ["redis-benchmark", "-p", node.resp.rpartition(":")[2], "-r", "2000", "-d", "100", "-q", "-c", "16"]
+    binary = os.path.realpath(kvorum_program())
+    with Cluster() as cluster:
+        node = cluster.add("--threads", "1", "--durability", "written").start()
+        load = ["redis-benchmark", "-p", str(node.port), "-r", "2000", "-d", "100", "-q", "-c", "16"]
         for command in ("set", "get"):
-            output(*load, "-t", command, "-n", "50000", "-P", "16")
+            run(*load, "-t", command, "-n", "50000", "-P", "16")
         for command, depth in (("get", "1"), ("get", "16"), ("set", "1"), ("set", "16")):
             busy = subprocess.Popen([*load, "-t", command, "-n", "1000000000", "-P", depth], stdout=subprocess.DEVNULL)
             try:
                 samples, files = sampled(node.process.pid, binary, seconds)
             finally:
-                busy.kill()
-                busy.wait()
+                kill(busy)
             parts = ", ".join(f"{name} {count / samples:.2%}" for name, count in files.most_common())
             print(f"{command.upper()} P{depth}: {sum(files.values()) / samples:.2%} of {samples} samples: {parts}", flush=True)
 

@@ -7,20 +7,22 @@ pipelines. The latency of such a row counts from the time at which a command was
 figure is the median of the rounds. Flags such as `-- --keys 1000000 --value-bytes 200 --limiter window` vary the data.
 """
 
-import argparse
 import json
 import os
 import statistics
 import subprocess
 import sys
-import time
-from collections.abc import Callable
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from kvtools.harness.local_groups import call
-from kvtools.harness.local_nodes import ROOT, Machine, Node
-from kvtools.harness.peers import Server
+from kvtools.bench.comparison import start_server
+from kvtools.bench.tables import heading
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.options import Options, argument_parser
+from kvtools.harness.paths import ROOT, TARGET
+from kvtools.harness.server import Server
+from kvtools.harness.usage import cpu_us, settle
 
 ROWS = ["mix:1", "mix:16", "mix:half", "sessions:16", "hashes:16", "queue:16", "limiter:16", "leaderboard:16", "cache:16"]
 PEERS = ["redis", "valkey"]
@@ -34,60 +36,44 @@ Result = dict[str, float]
 @dataclass
 class Contestant:
     name: str
-    addresses: list[str]
-    # Returns the CPU seconds that each of its processes has used.
-    cpu_seconds: Callable[[], list[float]]
-
-    def settle(self) -> None:
-        """Waits for background work, which would otherwise slow down the next server's turn."""
-        for _ in range(100):
-            before = sum(self.cpu_seconds())
-            time.sleep(0.2)
-            if sum(self.cpu_seconds()) - before <= 0.025 * len(self.addresses):
-                return
+    servers: Sequence[Server]
 
     def run(self, generator: list[str], *flags: object) -> Result:
-        before = self.cpu_seconds()
-        result: Result = json.loads(subprocess.run([*generator, *map(str, flags), *self.addresses], stdout=subprocess.PIPE, check=True).stdout)
-        self.settle()
-        busiest = max(after - earlier for earlier, after in zip(before, self.cpu_seconds(), strict=True))
-        return result | {"rate": result["commands"] / result["seconds"], "cpu": busiest * 1e6 / max(1, result["commands"])}
+        before = [cpu_us(server) for server in self.servers]
+        result: Result = json.loads(subprocess.check_output([*generator, *map(str, flags), *(server.resp for server in self.servers)]))
+        # Background work would otherwise slow down the next server's turn.
+        settle(self.servers, idle_cores=0.125 * len(self.servers), interval=0.2)
+        busiest = max(cpu_us(server) - earlier for earlier, server in zip(before, self.servers, strict=True))
+        return result | {"rate": result["commands"] / result["seconds"], "cpu": busiest / max(1, result["commands"])}
 
 
 def build_generator() -> str:
     subprocess.run(["cargo", "build", "--quiet", "--release", "--package", "kvorum-load"], cwd=ROOT, check=True)
-    return os.path.join(os.environ.get("CARGO_TARGET_DIR", os.path.join(ROOT, "target")), "release", "kvorum-load")
+    return str(TARGET / "release/kvorum-load")
 
 
-def start_peer(stack: ExitStack, name: str, options: argparse.Namespace, is_cache: bool) -> Contestant:
-    server = Server(name, stack.enter_context(Machine()).dir, *(["--appendfsync", "always"] if options.synced else []))
-    stack.callback(server.end)
-    if is_cache:
-        server.call(*CACHE_LIMIT)
-    return Contestant(name, [server.resp], lambda: [server.cpu_us() / 1e6])
+def start_peer(stack: ExitStack, name: str, options: Options) -> Contestant:
+    server = start_server(stack.enter_context(Cluster()), name, *(["--appendfsync", "always"] if options.synced else []))
+    return Contestant(name, [server])
 
 
-def start_kvorum(stack: ExitStack, binary: str | None, options: argparse.Namespace, is_cache: bool) -> Contestant:
-    machine = stack.enter_context(Machine())
-    machine.program = binary or machine.program
+def start_kvorum(stack: ExitStack, binary: str | None, options: Options) -> Contestant:
+    cluster = stack.enter_context(Cluster(binary))
     flags = ["--memory", options.memory, "--threads", str(options.threads), "--durability", "synced" if options.synced else "written"]
-    nodes: list[Node] = machine.three(*flags) if options.three else [machine.node("n1", *flags)]
-    if not options.three:
-        nodes[0].start()
-    if is_cache:
-        call(nodes[0], CACHE_LIMIT)
-    return Contestant(binary or "Kvorum", [node.resp for node in nodes], lambda: [node.cpu_seconds() for node in nodes])
+    return Contestant(binary or "Kvorum", cluster.start(3 if options.three else 1, *flags))
 
 
-def measure(row: str, program: str, options: argparse.Namespace) -> None:
+def measure(row: str, program: str, options: Options) -> None:
     load, _, pace = row.partition(":")
     is_cache = load == "cache"
     generator = [program, load, *(CACHE_FLAGS if is_cache and "--keys" not in options.flags else []), *options.flags]
     with ExitStack() as stack:
-        ours = [start_kvorum(stack, binary, options, is_cache) for binary in [None, *options.also]]
-        peers = [start_peer(stack, name, options, is_cache) for name in options.peers]
+        ours = [start_kvorum(stack, binary, options) for binary in [None, *options.also]]
+        peers = [start_peer(stack, name, options) for name in options.peers]
         depth, warm_up_rates = 1 if pace == "half" else int(pace), []
         for each in ours + peers:
+            if is_cache:
+                each.servers[0].call(*CACHE_LIMIT)
             each.run(generator, "--fill")
             warm_up_rates.append(each.run(generator, "--seconds", options.seconds, "--pipeline", depth, "--seed", 0)["rate"])
         flags = ["--seconds", options.seconds, *(["--rate", min(warm_up_rates) / 2] if pace == "half" else ["--pipeline", depth])]
@@ -103,14 +89,10 @@ def measure(row: str, program: str, options: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argument_parser(__doc__, seconds=3.0, rounds=3, threads=0, memory="4GiB")
     parser.add_argument("rows", nargs="*", default=ROWS, metavar="ROW")
-    parser.add_argument("--seconds", type=float, default=3)
-    parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--synced", action="store_true", help="compare `synced` with `appendfsync always`")
     parser.add_argument("--three", action="store_true", help="use three nodes; CPU time is that of the busiest")
-    parser.add_argument("--threads", type=int, default=0)
-    parser.add_argument("--memory", default="4GiB")
     parser.add_argument("--also", action="append", default=[], metavar="BINARY", help="another build of Kvorum to compare")
     parser.add_argument("--peers", type=str.split, default=PEERS, help="the other servers, separated by spaces")
     words = sys.argv[1:]
@@ -118,7 +100,7 @@ def main() -> None:
     options = parser.parse_args(words[:end])
     options.flags = words[end + 1 :]
     program = os.environ.get("LOAD_GENERATOR") or build_generator()
-    print("| load | server | k/s | ÷ the better peer | CPU µs | p50 ms | p99 ms | p99.9 ms |\n" + "| --- " * 8 + "|")
+    heading("load", "server", "k/s", "÷ the better peer", "CPU µs", "p50 ms", "p99 ms", "p99.9 ms")
     for row in options.rows:
         measure(row, program, options)
 

@@ -7,41 +7,30 @@ The clients are spread over the ports. Without `--wait`, only SETs are sent. Pri
 50th and 99th percentile of the time from sending a pipeline to its last reply, in milliseconds. Fails on an
 error reply, or if the wait reports no replica.
 """
-import argparse
 import random
 import selectors
-import socket
 import sys
 import time
 
-parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+from kvtools.harness.options import argument_parser
+from kvtools.harness.resp import Connection, encode
+
+parser = argument_parser(__doc__, wait="", clients=64, pipeline=1, requests=60000, bytes=100, keys=20000)
 parser.add_argument("ports", type=int, nargs="+")
-parser.add_argument("--wait", default="")
-for name, default in [("clients", 64), ("pipeline", 1), ("requests", 60000), ("bytes", 100), ("keys", 20000)]:
-    parser.add_argument(f"--{name}", type=int, default=default)
 options = parser.parse_args()
 
 
-def command(*words):
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
-
-
 value = b"v" * options.bytes
-wait = command(*options.wait.encode().split()) if options.wait else b""
+wait = encode(options.wait.split()) if options.wait else b""
 # The reply to WAITAOF is an array of two numbers.
 expected = options.pipeline + (3 if options.wait.startswith("WAITAOF") else bool(wait))
 
 
-def send(connection):
-    keys = (b"key:%012d" % random.randrange(options.keys) for _ in range(options.pipeline))
-    connection.sent_at, connection.reply = time.monotonic(), b""
-    connection.socket.sendall(b"".join(command(b"SET", key, value) for key in keys) + wait)
-
-
-class Connection:
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port))
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+class Client(Connection):
+    def send_pipeline(self) -> None:
+        keys = (b"key:%012d" % random.randrange(options.keys) for _ in range(options.pipeline))
+        self.sent_at, self.reply = time.monotonic(), b""
+        self.socket.sendall(encode(*((b"SET", key, value) for key in keys)) + wait)
 
 
 random.seed(1)
@@ -50,9 +39,11 @@ left = -(-options.requests // options.pipeline)
 busy, buffers, times = 0, left, []
 begun = time.monotonic()
 for client in range(min(options.clients, left)):
-    connection = Connection(options.ports[client % len(options.ports)])
+    connection = Client("127.0.0.1", options.ports[client % len(options.ports)])
+    # With a timeout, each call would need another system call.
+    connection.socket.settimeout(None)
     selector.register(connection.socket, selectors.EVENT_READ, connection)
-    send(connection)
+    connection.send_pipeline()
     left, busy = left - 1, busy + 1
 while busy:
     for key, _ in selector.select():
@@ -67,7 +58,7 @@ while busy:
             sys.exit(f"unexpected reply: {connection.reply[:200]!r}")
         times.append(time.monotonic() - connection.sent_at)
         if left:
-            send(connection)
+            connection.send_pipeline()
             left -= 1
         else:
             selector.unregister(connection.socket)

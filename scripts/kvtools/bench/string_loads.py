@@ -10,20 +10,19 @@ All servers run in each round, and the figures are medians of the rounds.
 Kvorum (the binary in KVORUM, if set) runs with `--durability written`, and Redis with an append-only file
 that is synced every second.
 """
-import argparse
 import sys
-import tempfile
-from contextlib import ExitStack
 from statistics import median
 from typing import NamedTuple
 
-from kvtools.harness.local_nodes import Load, program
-from kvtools.harness.peers import Server, settle
+from kvtools.bench.comparison import rate_and_cost, start_server
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.options import argument_parser
+from kvtools.harness.server import Server
+from kvtools.harness.usage import cpu_us, settle
+from kvtools.loads.kvorum_bench import Bench
 
-parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+parser = argument_parser(__doc__, rounds=5, keys=1_000_000)
 parser.add_argument("what", choices=["growth", "mixed"])
-parser.add_argument("--rounds", type=int, default=5)
-parser.add_argument("--keys", type=int, default=1_000_000)
 options = parser.parse_args()
 
 NAMES = ("kvorum", "redis")
@@ -41,18 +40,15 @@ class Data(NamedTuple):
     loads: list[tuple[int, float]]
 
 
-def start(stack: ExitStack, name: str, *flags: str) -> Server:
-    folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="kvorum-"))
+def start(cluster: Cluster, name: str, *flags: str) -> Server:
     # A rewrite of Redis' append-only file would take a core from the server that is being measured.
-    server = Server(name, folder, *(flags if name == "kvorum" else ("--auto-aof-rewrite-percentage", "0")))
-    stack.callback(server.end)
-    return server
+    return start_server(cluster, name, *(flags if name == "kvorum" else ("--auto-aof-rewrite-percentage", "0")))
 
 
-def growth(stack: ExitStack) -> None:
-    stores = [(start(stack, name), keys) for name in NAMES for keys in (options.keys, 10 * options.keys)]
+def growth(cluster: Cluster) -> None:
+    stores = [(start(cluster, name), keys) for name in NAMES for keys in (options.keys, 10 * options.keys)]
     for server, keys in stores:
-        server.measure("MSET" + SET.removeprefix("SET") * MANY, 1, 2 * keys // MANY, keys)
+        rate_and_cost(server, "MSET" + SET.removeprefix("SET") * MANY, 1, 2 * keys // MANY, keys)
     many = " key:__rand_int__" * MANY
     # Each row has a command, its pipeline depth, the keys per command and the keys per round. All rounds
     # together delete less than half of the smaller store.
@@ -60,7 +56,7 @@ def growth(stack: ExitStack) -> None:
     print(f"CPU µs per key, with {options.keys} keys and ten times as many")
     for command, pipeline, each, count in rows:
         def one_round(command: str = command, pipeline: int = pipeline, each: int = each, count: int = count) -> list[float]:
-            return [server.measure(command, pipeline, count // each, keys)[1] / each for server, keys in stores]
+            return [rate_and_cost(server, command, pipeline, count // each, keys)[1] / each for server, keys in stores]
 
         one_round()
         settle([server for server, _ in stores])
@@ -69,36 +65,37 @@ def growth(stack: ExitStack) -> None:
         print(f"{command.split()[0]:5}", "   ".join(cells), flush=True)
 
 
-def drive(server: Server, data: Data, *flags: object) -> tuple[float, float]:
+def drive(cluster: Cluster, server: Server, data: Data, *flags: object) -> tuple[float, float]:
     """Runs a load, and returns the operations per second and the CPU µs per operation."""
-    before = server.cpu_us()
-    found = Load(program(), [server], "--keys", data.keys, "--value-bytes", data.value_bytes, "--pipeline", 16, *flags).result()
-    if found["remarks"]:
-        sys.exit(f"{server.name}: {found['remarks']}")
-    return found["rate"], (server.cpu_us() - before) / found["operations"]
+    before = cpu_us(server)
+    found = Bench(cluster, [server], "--keys", data.keys, "--value-bytes", data.value_bytes, "--pipeline", 16, *flags).result()
+    if found.remarks:
+        sys.exit(f"{server.name}: {found.remarks}")
+    return found.rate, (cpu_us(server) - before) / found.operations
 
 
-def mixed(stack: ExitStack, data: Data) -> None:
-    servers = [start(stack, name, *data.flags) for name in NAMES]
+def mixed(cluster: Cluster, data: Data) -> None:
+    servers = [start(cluster, name, *data.flags) for name in NAMES]
     for server in servers:
-        drive(server, data, "--get", 0, "--requests", 2 * data.keys, "--seconds", 600)
-        drive(server, data, "--get", 100, "--seconds", 1)
+        drive(cluster, server, data, "--get", 0, "--requests", 2 * data.keys, "--seconds", 600)
+        drive(cluster, server, data, "--get", 100, "--seconds", 1)
     for reads, skew in data.loads:
         settle(servers)
-        rounds = [[drive(server, data, "--get", reads, "--zipf", skew, "--seconds", 1, "--seed", 2 + seed) for server in servers] for seed in range(options.rounds)]
+        rounds = [[drive(cluster, server, data, "--get", reads, "--zipf", skew, "--seconds", 1, "--seed", 2 + seed) for server in servers] for seed in range(options.rounds)]
         rate = median(ours[0] / theirs[0] for ours, theirs in rounds)
         costs = ", ".join(f"{median(cost for _, cost in column):.2f}" for column in zip(*rounds))
         print(f"{data.name}, {reads} % reads, skew {skew}: rate to Redis {rate:.2f}, CPU µs {costs}", flush=True)
 
 
-with ExitStack() as running:
-    if options.what == "growth":
+MIXED = [
+    Data("100 B", options.keys, 100, (), [(100, 0.99), (95, 0.99), (50, 0.99), (50, 0)]),
+    Data("4 KiB", options.keys // 20, 4096, (), [(100, 0), (50, 0)]),
+    Data("100 B, 128 MiB of memory", options.keys, 100, ("--memory", "128MiB"), [(100, 0.99), (100, 0)]),
+]
+if options.what == "growth":
+    with Cluster() as running:
         growth(running)
-    else:
-        for stored in [
-            Data("100 B", options.keys, 100, (), [(100, 0.99), (95, 0.99), (50, 0.99), (50, 0)]),
-            Data("4 KiB", options.keys // 20, 4096, (), [(100, 0), (50, 0)]),
-            Data("100 B, 128 MiB of memory", options.keys, 100, ("--memory", "128MiB"), [(100, 0.99), (100, 0)]),
-        ]:
+else:
+    for stored in MIXED:
+        with Cluster() as running:
             mixed(running, stored)
-            running.close()

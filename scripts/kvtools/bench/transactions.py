@@ -7,22 +7,24 @@ and `queue` also compares with it. The variants of a part take turns, and each f
 Clients are spread over all nodes, so that the placement of the leaders does not matter. An error reply ends the run.
 Needs redis-benchmark. KVORUM names the binary.
 """
-import argparse
-import sys
 import threading
 import time
 from binascii import crc_hqx
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import count
 from statistics import mean, median
 
-from kvtools.harness.cluster_net import until
-from kvtools.harness.local_groups import call, connect, crossed, serving_groups, set_groups
-from kvtools.harness.local_nodes import Machine, Node, wait_healthy
-from kvtools.harness.resp import Command, Connection, errors_in
+from kvtools.bench.comparison import milliseconds
+from kvtools.bench.tables import heading, row
+from kvtools.harness.cluster import Cluster, wait_healthy
+from kvtools.harness.groups import crossed, set_groups, wait_spread
+from kvtools.harness.node import Node
+from kvtools.harness.options import Options, argument_parser, one_of
+from kvtools.harness.resp import Command
+from kvtools.harness.wait import until
 from kvtools.loads.timed_load import Load, in_turns
 
 SLOTS = 16384
@@ -39,7 +41,6 @@ DECLARED_QUEUE = (
     "if redis.call('LPUSH', KEYS[2], id) < 100 then return 0 end "
     "local oldest = redis.call('RPOP', KEYS[2]) redis.call('HDEL', KEYS[4], oldest) return redis.call('INCR', KEYS[3])"
 )
-Options = argparse.Namespace
 
 
 def spread_keys(prefix: str, groups: int) -> list[str]:
@@ -48,31 +49,13 @@ def spread_keys(prefix: str, groups: int) -> list[str]:
     return [next(key for key in names if crc_hqx(key.encode(), 0) % SLOTS * groups // SLOTS == group) for group in range(groups)]
 
 
-def row(subject: str, figure: str, target: str = "") -> None:
-    print(f"| {subject} | {figure} | {target} |", flush=True)
-
-
 @contextmanager
-def cluster(groups: int, program: str | None = None) -> Iterator[list[Node]]:
-    with Machine() as machine:
-        machine.program = program or machine.program
-        nodes = machine.three()
+def running(groups: int, program: str | None = None) -> Iterator[list[Node]]:
+    with Cluster(program) as cluster:
+        nodes = cluster.start(3)
         set_groups(nodes, [0], groups)
-
-        def is_spread() -> bool:
-            leaders = [group["leader"] for group in serving_groups(nodes[0], 0)]
-            shares = [leaders.count(node.name) for node in nodes]
-            return len(leaders) == groups and max(shares) - min(shares) <= 1
-
-        until("the leaders are spread evenly", 120, is_spread, every=0.2)
+        wait_spread(nodes, groups)
         yield nodes
-
-
-def milliseconds(connection: Connection, command: Command) -> float:
-    start = time.perf_counter()
-    if errors := errors_in(connection.pipeline(command)):
-        sys.exit(f"{command[0]} failed: {errors[0].text}")
-    return (time.perf_counter() - start) * 1e3
 
 
 def mset(keys: list[str]) -> Command:
@@ -80,12 +63,12 @@ def mset(keys: list[str]) -> Command:
 
 
 def queue(options: Options) -> None:
-    with cluster(1, options.baseline) as reference, cluster(1) as one, cluster(4) as four:
+    with running(1, options.baseline) as reference, running(1) as one, running(4) as four:
         for name, script in (("undeclared", QUEUE), ("declared", DECLARED_QUEUE)):
-            digests = {call(node, ["SCRIPT", "LOAD", script]) for node in reference + one + four}
+            digests = {node.call("SCRIPT", "LOAD", script) for node in reference + one + four}
             command: Command = ["EVALSHA", digests.pop(), 4, *spread_keys(name, 4), VALUE]
             base, *rates = in_turns(options.rounds, *(Load(nodes, command, 1, options.seconds).rate for nodes in (reference, one, four)))
-            row(f"queue with {name} keys, one group, {'baseline' if options.baseline else 'reference run'}", f"{base:,.0f}/s")
+            row(f"queue with {name} keys, one group, {'baseline' if options.baseline else 'reference run'}", f"{base:,.0f}/s", "")
             for layout, rate, target in zip(("one group", "four groups"), rates, (0.95, 0.25)):
                 row(f"queue with {name} keys, {layout}", f"{rate:,.0f}/s, {rate / base:.2f} times", f"at least {target}")
         assert crossed(four), "the queue did not cross groups"
@@ -96,7 +79,7 @@ def latency(options: Options) -> None:
         """Returns the median latency of a series of commands, averaged over all series and nodes."""
         medians = []
         for node in nodes:
-            with closing(connect(node)) as connection:
+            with node.connect() as connection:
                 medians += [median(milliseconds(connection, command) for command in commands) for commands in series]
         return mean(medians)
 
@@ -109,32 +92,32 @@ def latency(options: Options) -> None:
         [[["GET", key] for key in keys] for keys in zip(*pairs)],
         [[["MGET", *pair] for pair in pairs]],
     ]
-    with cluster(2) as nodes:
+    with running(2) as nodes:
         write, other, same, read, reads = in_turns(options.rounds, *(partial(measure, nodes, *series) for series in variants))
         assert crossed(nodes), "MSET did not cross groups"
-    row("`SET` · `GET`, one client", f"{write:.2f} · {read:.2f} ms")
+    row("`SET` · `GET`, one client", f"{write:.2f} · {read:.2f} ms", "")
     row("`MSET` over two groups, other keys each time", f"{other:.2f} ms, {other / write:.1f} times", "at most 3")
     row("`MSET` over two groups, the same keys", f"{same:.2f} ms, {same / write:.1f} times", "at most 3")
     row("`MGET` over two groups", f"{reads:.2f} ms, {reads / read:.1f} times", "at most 2.5")
 
 
 def pipelines(options: Options) -> None:
-    with cluster(4) as ordered, cluster(4) as unordered:
-        call(unordered[0], ["NAMESPACE", "SET", 0, "pipelines", "unordered"])
+    with running(4) as ordered, running(4) as unordered:
+        unordered[0].call("NAMESPACE", "SET", 0, "pipelines", "unordered")
         for command in (["SET", "key:__rand_int__", VALUE], ["GET", "key:__rand_int__"]):
             rate, base = in_turns(options.rounds, *(Load(nodes, command, 16, options.seconds).rate for nodes in (ordered, unordered)))
-            row(f"pipelines of 16 `{command[0]}`, four groups, ordered · unordered", f"{rate:,.0f} · {base:,.0f}/s, {rate / base:.2f} times")
+            row(f"pipelines of 16 `{command[0]}`, four groups, ordered · unordered", f"{rate:,.0f} · {base:,.0f}/s, {rate / base:.2f} times", "")
 
 
 def regroup(options: Options) -> None:
     def longest(node: Node, commands: list[Command], stopping: threading.Event) -> float:
         result = 0.0
-        with closing(connect(node)) as connection:
+        with node.connect() as connection:
             while not stopping.wait(0.002):
                 result = max(result, *(milliseconds(connection, command) for command in commands))
         return result
 
-    with cluster(1) as nodes, ThreadPoolExecutor(2 * len(nodes)) as pool:
+    with running(1) as nodes, ThreadPoolExecutor(2 * len(nodes)) as pool:
         for before, after in ((1, 4), (4, 16), (16, 2), (2, 1)):
             stopping = threading.Event()
             singles = [pool.submit(longest, node, [["SET", key, VALUE] for key in spread_keys("single", 4)], stopping) for node in nodes]
@@ -153,21 +136,21 @@ def recovery(options: Options) -> None:
     """Measures how long the keys of a transaction cannot be written after its coordinator has died."""
 
     def write_until_killed(node: Node, keys: list[str]) -> None:
-        with suppress(OSError), closing(connect(node)) as connection:
+        with suppress(OSError), node.connect() as connection:
             while True:
                 connection.pipeline(mset(keys))
 
-    with cluster(4) as nodes, ThreadPoolExecutor(1) as pool:
+    with running(4) as nodes, ThreadPoolExecutor(1) as pool:
         coordinator, survivor, keys = nodes[0], nodes[1], spread_keys("locked", 4)
         seconds = []
         for _ in range(options.rounds):
             # In the worst case a group loses its leader together with the coordinator.
-            until("the coordinator leads a group", 60, lambda: coordinator.name in [group["leader"] for group in serving_groups(survivor, 0)])
+            until("the coordinator leads a group", 60, lambda: coordinator.name in survivor.leaders())
             writer = pool.submit(write_until_killed, coordinator, keys)
             time.sleep(options.seconds)
             coordinator.kill()
             start = time.monotonic()
-            with closing(connect(survivor)) as connection:
+            with survivor.connect() as connection:
                 for key in keys:
                     until(f"{key} is written", 60, lambda: connection.pipeline(["SET", key, VALUE]) == ["OK"])
             seconds.append(time.monotonic() - start)
@@ -179,13 +162,13 @@ def recovery(options: Options) -> None:
 
 def cpu(options: Options) -> None:
     if not options.baseline:
-        row("CPU per command", "not measured without --baseline")
+        row("CPU per command", "not measured without --baseline", "")
         return
     for groups in (1, 16):
-        with cluster(groups, options.baseline) as baseline, cluster(groups) as current:
+        with running(groups, options.baseline) as baseline, running(groups) as current:
             if groups > 1:
                 # An ordered pipeline over several groups would be a transaction.
-                call(current[0], ["NAMESPACE", "SET", 0, "pipelines", "unordered"])
+                current[0].call("NAMESPACE", "SET", 0, "pipelines", "unordered")
             for command in (["SET", "key:__rand_int__", VALUE], ["GET", "key:__rand_int__"]):
                 for depth in (1, 16):
                     # Many short rounds expose both builds to the same disturbances.
@@ -197,15 +180,12 @@ def cpu(options: Options) -> None:
 
 def main() -> None:
     parts: dict[str, Callable[[Options], None]] = {part.__name__: part for part in (queue, latency, pipelines, regroup, recovery, cpu)}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("parts", nargs="*", metavar="PART")
+    parser = argument_parser(__doc__, rounds=3)
+    parser.add_argument("parts", nargs="*", type=one_of(parts), metavar="PART")
     parser.add_argument("--baseline", metavar="PROGRAM")
-    parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1, help="the approximate length of one measurement")
     options = parser.parse_args()
-    if unknown := set(options.parts) - parts.keys():
-        parser.error(f"no such part: {', '.join(sorted(unknown))}")
-    print("| three nodes | measured | target |\n| --- | --- | --- |")
+    heading("three nodes", "measured", "target")
     for name in options.parts or parts:
         parts[name](options)
 

@@ -7,11 +7,12 @@ order, or if a crate with ordered folders has an unlisted file outside them. An 
 the name, not for one that re-exports it. Tests are ignored.
 """
 
-import argparse
 import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+
+from kvtools.harness.options import argument_parser
 
 # The maximum number of files in a ring.
 RING_MAX = 4
@@ -165,7 +166,7 @@ def reach(edges: dict[Name, set[Name]], start: Name) -> set[Name]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argument_parser(__doc__)
     parser.add_argument("--list", action="store_true", help="list the files of each ring")
     parser.add_argument("root", nargs="?", type=Path)
     options = parser.parse_args()

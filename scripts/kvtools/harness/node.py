@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 from kvtools.harness.network import Net, free_ports
-from kvtools.harness.resp import RESP, TIMEOUT
+from kvtools.harness.resp import TIMEOUT
 from kvtools.harness.server import Server
 from kvtools.harness.web import Request
 
-HTTP, PEER = 8379, 7379
+RESP, HTTP, PEER = 6379, 8379, 7379
 
 
 class Node(Server):

@@ -8,7 +8,6 @@ from typing import Any, Self
 # The characters of a `str` stand for single bytes, in both directions.
 Word = bytes | str | int | float
 Command = Sequence[Word]
-RESP = 6379
 
 # Longer than the 5 s for which a node retries, so that its own verdict is usually seen.
 TIMEOUT = 7.0
@@ -58,7 +57,7 @@ def encode(*commands: Command) -> bytes:
 class Connection:
     """All methods raise OSError if the connection breaks or times out. With `binary`, strings are returned as bytes."""
 
-    def __init__(self, host: str, port: int = RESP, timeout: float = TIMEOUT, binary: bool = False) -> None:
+    def __init__(self, host: str, port: int, timeout: float = TIMEOUT, binary: bool = False) -> None:
         self.socket = socket.create_connection((host, port), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")

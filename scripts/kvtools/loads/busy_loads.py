@@ -1,9 +1,10 @@
 """The workloads of `scripts/bench/collection-loads busy`, which read collections while they are written."""
 
-import subprocess
 from typing import NamedTuple
 
-from kvtools.harness.peers import Server
+from kvtools.harness.server import Server
+from kvtools.harness.usage import cpu_us
+from kvtools.loads.redis_benchmark import RedisBenchmark
 
 RANDOM = "__rand_int__"
 DISTINCT = 100_000_000
@@ -53,13 +54,11 @@ LOADS = [
 
 def run(server: Server, parts: list[Part]) -> float:
     """Runs the commands concurrently, and returns the CPU µs per command."""
-    def begin(part: Part) -> subprocess.Popen[bytes]:
+    def begin(part: Part) -> RedisBenchmark:
         clients, pipeline = (16, 8) if part.times >= 1_000 else (1, 1)
-        words = ["-p", server.port, "-c", clients, "-P", pipeline, "-n", part.times, "-r", part.values]
-        return subprocess.Popen(["redis-benchmark", "-q", *map(str, words), *part.words], stdout=subprocess.DEVNULL)
+        return RedisBenchmark(server, part.words, clients, pipeline, part.times, part.values)
 
-    before = server.cpu_us()
-    for process in [begin(part) for part in parts]:
-        if process.wait() != 0:
-            raise subprocess.CalledProcessError(process.returncode, process.args)
-    return (server.cpu_us() - before) / max(1, sum(part.times for part in parts))
+    before = cpu_us(server)
+    for benchmark in [begin(part) for part in parts]:
+        benchmark.result()
+    return (cpu_us(server) - before) / max(1, sum(part.times for part in parts))

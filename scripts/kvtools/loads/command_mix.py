@@ -1,15 +1,14 @@
 """A realistic mix of commands from all families, and clients that send it to a node."""
 
 import random
-import socket
 import sys
 from collections.abc import Callable
-from typing import BinaryIO
 
-from kvtools.harness.peers import Words, encode
+from kvtools.harness.resp import Command, encode, errors_in
+from kvtools.harness.server import Server
 
 # Generates the commands of one step. Its argument is a function that returns a random number below a bound.
-Family = Callable[[Callable[[int], int]], list[Words]]
+Family = Callable[[Callable[[int], int]], list[Command]]
 
 CLIENTS = 32
 KEYS = 20_000
@@ -21,20 +20,20 @@ def name(kind: str, number: int) -> str:
     return f"{kind}:{number:010}"
 
 
-def strings(draw: Callable[[int], int]) -> list[Words]:
+def strings(draw: Callable[[int], int]) -> list[Command]:
     key, others = name("text", draw(KEYS)), [name("text", draw(KEYS)) for _ in range(8)]
     pairs = [word for other in others for word in (f"{{{key}}}{other}", "v" * draw(200))]
-    choices: list[Words] = [
+    choices: list[Command] = [
         ("SET", key, "v" * draw(200), "EX", str(1 + draw(100))), ("SET", key, "v", "NX"), ("GET", key), ("APPEND", key, "more"), ("INCR", name("number", draw(KEYS))),
         ("MGET", *others), ("MSET", *pairs), ("DEL", *others), ("EXISTS", key), ("PEXPIRE", key, "500"), ("TTL", key), ("PING",), ("PUBLISH", "news", key),
     ]
     return [choices[draw(len(choices))]]
 
 
-def small_collections(draw: Callable[[int], int]) -> list[Words]:
+def small_collections(draw: Callable[[int], int]) -> list[Command]:
     number, part = draw(KEYS // 10), f"part{draw(16)}"
     hash_, list_, set_, sorted_ = (name(kind, number) for kind in ("hash", "list", "set", "sorted"))
-    choices: list[Words] = [
+    choices: list[Command] = [
         ("HSET", hash_, part, "v" * draw(32)), ("HSET", hash_, f"part{draw(16)}", "v", part, "w"), ("HGET", hash_, part), ("HGETALL", hash_), ("HINCRBY", hash_, "count", "1"), ("HDEL", hash_, part),
         ("LPUSH", list_, part), ("RPUSH", list_, part), ("LPOP", list_), ("LRANGE", list_, "0", "-1"),
         ("SADD", set_, part), ("SISMEMBER", set_, part), ("SMEMBERS", set_), ("SREM", set_, f"part{draw(64)}"),
@@ -43,29 +42,29 @@ def small_collections(draw: Callable[[int], int]) -> list[Words]:
     return [choices[draw(len(choices))]]
 
 
-def growing(draw: Callable[[int], int]) -> list[Words]:
+def growing(draw: Callable[[int], int]) -> list[Command]:
     part = name("part", draw(10 * KEYS))
-    choices: list[Words] = [("LPUSH", "queue", part), ("HSET", "table", part, "value"), ("SADD", "members", part), ("ZADD", "ranking", str(draw(1 << 30)), part)]
+    choices: list[Command] = [("LPUSH", "queue", part), ("HSET", "table", part, "value"), ("SADD", "members", part), ("ZADD", "ranking", str(draw(1 << 30)), part)]
     return [choices[draw(len(choices))]]
 
 
-def large_reads(draw: Callable[[int], int]) -> list[Words]:
+def large_reads(draw: Callable[[int], int]) -> list[Command]:
     part, at = name("part", draw(10 * KEYS)), draw(1000)
-    choices: list[Words] = [
+    choices: list[Command] = [
         ("LRANGE", "queue", str(at), str(at + draw(200))), ("HGET", "table", part), ("SISMEMBER", "members", part), ("ZRANK", "ranking", part),
         ("ZRANGEBYSCORE", "ranking", str(draw(1 << 30)), "+inf", "LIMIT", "0", "10"), ("HSCAN", "table", "0"),
     ]
     return [choices[draw(len(choices))]]
 
 
-def shrinking(draw: Callable[[int], int]) -> list[Words]:
-    choices: list[Words] = [("RPOP", "queue"), ("HDEL", "table", name("part", draw(10 * KEYS))), ("SPOP", "members"), ("ZPOPMIN", "ranking")]
+def shrinking(draw: Callable[[int], int]) -> list[Command]:
+    choices: list[Command] = [("RPOP", "queue"), ("HDEL", "table", name("part", draw(10 * KEYS))), ("SPOP", "members"), ("ZPOPMIN", "ranking")]
     return [choices[draw(len(choices))]]
 
 
-def jobs(draw: Callable[[int], int]) -> list[Words]:
+def jobs(draw: Callable[[int], int]) -> list[Command]:
     waiting, active, stream = (f"{{jobs{number}}}:{kind}" for number in [draw(8)] for kind in ("waiting", "active", "stream"))
-    choices: list[list[Words]] = [
+    choices: list[list[Command]] = [
         [("EVAL", COUNTER, "1", name("limit", draw(KEYS)), "60000")],
         [("LPUSH", waiting, "job"), ("EVAL", JOB, "2", waiting, active, "worker")],
         [("MULTI",), ("LPUSH", waiting, "job"), ("HINCRBY", active, "count", "1"), ("EXEC",), ("BRPOP", waiting, "0.01")],
@@ -79,36 +78,20 @@ def jobs(draw: Callable[[int], int]) -> list[Words]:
 FAMILIES: list[tuple[Family, int]] = [(strings, 1000), (small_collections, 3000), (growing, 3000), (large_reads, 500), (shrinking, 2000), (jobs, 600)]
 
 
-def skip_reply(replies: BinaryIO) -> None:
-    """Reads and discards one reply. Exits on an error, because a failing command trains the wrong code."""
-    left = 1
-    while left:
-        line = replies.readline()
-        if not line or line.startswith(b"-"):
-            sys.exit(f"a command of the mix failed: {line.decode(errors='replace') or 'the connection was closed'}")
-        left -= 1
-        if line.startswith(b"*"):
-            left += max(0, int(line[1:]))
-        elif line.startswith(b"$") and line[1:2] != b"-":
-            replies.read(int(line[1:]) + 2)
-
-
-def send_mix(address: str, share: float) -> None:
+def send_mix(server: Server, share: float) -> None:
     """Sends the fraction `share` of a full run: half of each family's steps singly, half in pipelines of 16.
     """
-    host, port = address.split(":")
     draw = random.Random(1).randrange
-    connections = [socket.create_connection((host, int(port)), timeout=60) for _ in range(CLIENTS)]
-    readers = [connection.makefile("rb") for connection in connections]
+    connections = [server.connect(timeout=60) for _ in range(CLIENTS)]
     for family, steps in FAMILIES:
         for pipeline in (1, 16):
             for _ in range(1 + int(steps * share / 2 / pipeline)):
                 buffers = [[words for _ in range(pipeline) for words in family(draw)] for _ in connections]
-                for connection, data in zip(connections, [b"".join(map(encode, commands)) for commands in buffers]):
-                    connection.sendall(data)
-                for reader, commands in zip(readers, buffers):
-                    for _ in commands:
-                        skip_reply(reader)
-    for reader, connection in zip(readers, connections):
-        reader.close()
+                for connection, data in zip(connections, [encode(*commands) for commands in buffers]):
+                    connection.socket.sendall(data)
+                for connection, commands in zip(connections, buffers):
+                    # A failing command would train the wrong code.
+                    if errors := errors_in([connection.read() for _ in commands]):
+                        sys.exit(f"a command of the mix failed: {errors[0].text}")
+    for connection in connections:
         connection.close()

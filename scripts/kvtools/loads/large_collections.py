@@ -2,20 +2,19 @@
 
 import multiprocessing
 import re
-import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from multiprocessing.connection import Connection
-from pathlib import Path
+from multiprocessing.connection import Connection as Pipe
 
-from kvtools.harness.peers import Words, encode
+from kvtools.harness.resp import Command, Connection, Word, encode
+from kvtools.harness.server import Server
+from kvtools.harness.usage import peak_mib, reset_peaks
 
 # The number of elements that one command adds while the collections are filled.
 BATCH = 1_000
 # The number of commands in the transactions of pops.
 POPS = 6_000
-END = b"$10\r\nend-of-run\r\n"
 TIMEOUT_SECONDS = 300
 
 
@@ -77,37 +76,20 @@ def name_of(case: Case) -> str:
     return line + (" (N/2 elements)" if case.elements else "") + (f", t = {case.source}" if case.source else "")
 
 
-def connect(port: int) -> socket.socket:
-    connection = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return connection
-
-
-def exchange(connection: socket.socket, request: bytes) -> bytes:
-    """Sends commands and returns all their replies, unparsed."""
-    connection.sendall(request + encode(("ECHO", "end-of-run")))
-    replies = bytearray()
-    while not replies.endswith(END):
-        received = connection.recv(1 << 20)
-        assert received, "the server closed the connection"
-        replies += received
-    return bytes(replies[: -len(END)])
-
-
-def probe(port: int, pipe: Connection) -> None:
+def probe(port: int, pipe: Pipe) -> None:
     """Reads another key between each pair of messages on `pipe`, and answers the second with the longest wait."""
-    with connect(port) as connection:
+    with Connection("127.0.0.1", port, TIMEOUT_SECONDS) as connection:
         while pipe.recv():
             longest = 0.0
             while not pipe.poll(0.001):
                 begun = time.perf_counter()
-                exchange(connection, encode(("GET", "other")))
+                connection.exchange(encode(("GET", "other")))
                 longest = max(longest, time.perf_counter() - begun)
             pipe.recv()
             pipe.send(longest * 1e3)
 
 
-def filling(size: int) -> Iterator[Words]:
+def filling(size: int) -> Iterator[Command]:
     """Yields the commands that create the collections. The two sets, and the two sorted sets, overlap by half."""
     for first in range(0, size, BATCH):
         numbers = range(first, first + BATCH)
@@ -121,16 +103,16 @@ def filling(size: int) -> Iterator[Words]:
 
 
 class Sweep:
-    """Collections of one size on a server, whose processes are `pids`."""
+    """Collections of one size on `server`, which is one of the `members` whose memory is measured."""
 
-    def __init__(self, port: int, pids: list[int], size: int) -> None:
-        self.pids, self.size, self.connection = pids, size, connect(port)
-        self.call("FLUSHDB")
-        self.call("SET", "other", "value")
+    def __init__(self, server: Server, members: Sequence[Server], size: int) -> None:
+        self.members, self.size, self.connection = members, size, server.connect(TIMEOUT_SECONDS)
+        self.connection.call("FLUSHDB")
+        self.connection.call("SET", "other", "value")
         for words in filling(size):
-            self.call(*words)
+            self.connection.call(*words)
         self.pipe, theirs = multiprocessing.Pipe()
-        self.prober = multiprocessing.Process(target=probe, args=(port, theirs), daemon=True)
+        self.prober = multiprocessing.Process(target=probe, args=(server.port, theirs), daemon=True)
         self.prober.start()
 
     def close(self) -> None:
@@ -138,14 +120,9 @@ class Sweep:
         self.prober.join()
         self.connection.close()
 
-    def call(self, *words: bytes | str) -> bytes:
-        reply = exchange(self.connection, encode(words))
-        assert not reply.startswith(b"-"), f"{words[0]!r}: {reply[:200]!r}"
-        return reply
-
-    def word(self, text: str) -> bytes | str:
+    def word(self, text: str) -> Word:
         if dumped := re.fullmatch(r"\{dump:(\w+)\}", text):
-            return self.call("DUMP", dumped[1]).partition(b"\r\n")[2][:-2]
+            return str(self.connection.call("DUMP", dumped[1]))
         return text.format(half=self.size // 2, last=f"m{self.size - 1}")
 
     def request(self, case: Case) -> bytes:
@@ -154,26 +131,16 @@ class Sweep:
         return b"".join(encode((*map(self.word, line.split()), *elements)) for line in lines)
 
     def run(self, case: Case) -> Result:
-        self.call("DEL", "t", "u")
+        self.connection.call("DEL", "t", "u")
         if case.source:
-            self.call("COPY", case.source, "t")
+            self.connection.call("COPY", case.source, "t")
         request = self.request(case)
-        for pid in self.pids:
-            # Writing 5 resets the peak of resident memory.
-            Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")
+        reset_peaks(self.members)
         self.pipe.send(True)
         begun = time.perf_counter()
-        replies = exchange(self.connection, request)
+        replies = self.connection.exchange(request)
         ms = (time.perf_counter() - begun) * 1e3
         self.pipe.send(True)
         # A bulk reply is binary, and could contain anything.
         error = None if replies.startswith(b"$") else re.search(rb"(?:^|\r\n)-([A-Z]{3,} [^\r]*)", replies)
-        return Result(ms, self.pipe.recv(), max(map(peak_mib, self.pids)), error[1].decode() if error else "")
-
-
-def peak_mib(pid: int) -> float:
-    """Returns the peak resident memory since the last reset."""
-    status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
-    found = re.search(r"^VmHWM:\s+(\d+) kB", status, re.MULTILINE)
-    assert found, "the server has exited"
-    return int(found[1]) / 1024
+        return Result(ms, self.pipe.recv(), peak_mib(self.members), error[1].decode() if error else "")

@@ -1,21 +1,16 @@
 """Runs redis-benchmark against local nodes in rounds of a given length, so that variants can take turns."""
 
-import subprocess
-import sys
 import time
 from collections.abc import Callable
 from statistics import median
 
-from kvtools.harness.local_nodes import Node
+from kvtools.harness.node import Node
 from kvtools.harness.resp import Command
+from kvtools.harness.usage import cpu_us
+from kvtools.loads.redis_benchmark import RedisBenchmark
 
 CLIENTS = 64
 RANDOM_KEYS = 10_000
-
-
-def cpu_microseconds(nodes: list[Node]) -> float:
-    # The CPU clock of a process is exact, whereas the ticks in /proc are too coarse for differences of a few percent.
-    return sum(time.clock_gettime(~node.process.pid << 3 | 2) for node in nodes) * 1e6
 
 
 class Load:
@@ -30,16 +25,13 @@ class Load:
 
     def run(self) -> int:
         """Returns the number of commands."""
-        processes = []
+        benchmarks = []
         for index, node in enumerate(self._nodes):
             clients = len(range(index, CLIENTS, len(self._nodes)))
-            flags = ["-p", node.resp.rpartition(":")[2], "-c", clients, "-P", self._depth, "-n", clients * self._depth * self._pipelines]
-            words = map(str, ["redis-benchmark", *flags, "-r", RANDOM_KEYS, "--csv", *self._command])
-            processes.append(subprocess.Popen(list(words), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True))
-        for process in processes:
-            errors = process.communicate(timeout=120)[1]
-            if process.returncode or "Error" in errors:
-                sys.exit(f"{self._command[0]} failed: {errors}")
+            count = clients * self._depth * self._pipelines
+            benchmarks.append(RedisBenchmark(node, self._command, clients, self._depth, count, RANDOM_KEYS))
+        for benchmark in benchmarks:
+            benchmark.result(timeout=120)
         return CLIENTS * self._depth * self._pipelines
 
     def rate(self) -> float:
@@ -47,9 +39,9 @@ class Load:
         return self.run() / (time.monotonic() - start)
 
     def cpu_per_command(self) -> float:
-        before = cpu_microseconds(self._nodes)
+        before = cpu_us(*self._nodes)
         commands = self.run()
-        return (cpu_microseconds(self._nodes) - before) / commands
+        return (cpu_us(*self._nodes) - before) / commands
 
 
 def in_turns(rounds: int, *measurements: Callable[[], float]) -> list[float]:

@@ -6,15 +6,16 @@ The workloads run on one node, on a node with more data than memory, and on thre
 them reaches is optimized for size. Every node is shut down cleanly, because only then does it write its
 profile.
 """
-import argparse
 import signal
 import subprocess
 import sys
 
-from kvtools.harness.local_nodes import Machine, Node, shards_of, wait_healthy
+from kvtools.harness.cluster import Cluster, leader_first, wait_healthy
+from kvtools.harness.node import Node
+from kvtools.harness.options import argument_parser
 from kvtools.loads.command_mix import send_mix
 
-arguments = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+arguments = argument_parser(__doc__)
 arguments.add_argument("--share", type=float, default=1, help="the fraction of a full run to execute")
 share = arguments.parse_args().share
 
@@ -41,11 +42,10 @@ def stop(*nodes: Node) -> None:
             sys.exit(f"{node.name} exited with status {node.process.returncode}")
 
 
-def standalone(machine: Machine) -> None:
-    node = machine.node("alone", "--memory", "1GiB", "--durability", "written")
-    node.start()
+def standalone(cluster: Cluster) -> None:
+    node = cluster.add("--memory", "1GiB", "--durability", "written").start()
     strings(node, 100_000)
-    send_mix(node.resp, share)
+    send_mix(node, share)
     stop(node)
     # After the restart the node replays its log, and its caches are empty.
     node.start("--durability", "synced")
@@ -53,25 +53,22 @@ def standalone(machine: Machine) -> None:
     stop(node)
 
 
-def beyond_memory(machine: Machine) -> None:
+def beyond_memory(cluster: Cluster) -> None:
     """Exercises flushes, compactions and table reads."""
-    node = machine.node("small", "--memory", "64MiB", "--durability", "written")
-    node.start()
+    node = cluster.add("--memory", "64MiB", "--durability", "written").start()
     bench(node, 1_500_000, "--get 0 --pipeline 32 --keys 500000")
     bench(node, 300_000, "--get 100 --pipeline 16 --keys 500000")
-    send_mix(node.resp, share / 4)
+    send_mix(node, share / 4)
     stop(node)
 
 
-def three(machine: Machine) -> None:
-    nodes = machine.three()
+def three(cluster: Cluster) -> None:
     # One node leads all shards. It comes first, so that the profile covers both leading and forwarding.
-    leader = shards_of(nodes[0])["0", 0]["leader"]
-    nodes.sort(key=lambda node: node.name != leader)
+    nodes = leader_first(cluster.start(3))
     strings(nodes[0], 20_000)
     strings(nodes[1], 20_000)
     bench(nodes[1], 20_000, "--get 100 --read follower")
-    send_mix(nodes[1].resp, share / 5)
+    send_mix(nodes[1], share / 5)
     stop(nodes[2])
     bench(nodes[0], 300_000, "--get 0 --pipeline 32 --keys 1000000")
     nodes[2].start()
@@ -81,5 +78,5 @@ def three(machine: Machine) -> None:
 
 
 for part in (standalone, beyond_memory, three):
-    with Machine() as machine:
-        part(machine)
+    with Cluster() as cluster:
+        part(cluster)

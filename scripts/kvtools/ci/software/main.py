@@ -21,6 +21,7 @@ from kvtools.harness.checks import Checks
 from kvtools.harness.cluster import Cluster, wait_healthy
 from kvtools.harness.groups import check_crossed_and_released, regrouping, set_groups
 from kvtools.harness.node import Node
+from kvtools.harness.options import one_of
 
 PROGRAMS = os.path.dirname(os.path.abspath(__file__))
 DEFAULT_SETUPS = ["standalone", "four-groups", "growing"]
@@ -188,11 +189,9 @@ class Suite:
 def main() -> None:
     arq_python, modules, *arguments = sys.argv[1:]
     parser = argparse.ArgumentParser(prog="scripts/ci/software")
-    parser.add_argument("setups", nargs="*", default=DEFAULT_SETUPS, metavar="SETUP", help=", ".join(SETUPS))
+    parser.add_argument("setups", nargs="*", type=one_of(SETUPS), default=DEFAULT_SETUPS, metavar="SETUP", help=", ".join(SETUPS))
     parser.add_argument("--only", default="", metavar="TEXT", help="run only the checks whose names contain this text")
     options = parser.parse_args(arguments)
-    if unknown := set(options.setups) - set(SETUPS):
-        parser.error(f"no such setup: {', '.join(sorted(unknown))}")
     suite = Suite(arq_python, modules, options.only)
     for setup in options.setups:
         with Cluster() as cluster:
