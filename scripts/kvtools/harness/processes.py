@@ -14,7 +14,7 @@ def run(*words: object, check: bool = True, timeout: float = 150, **options: Any
     done = subprocess.run(command, text=True, timeout=timeout, **options)
     if check and done.returncode != 0:
         raise AssertionError(f"{' '.join(command)}: exit status {done.returncode}: {done.stdout[-3000:]}{(done.stderr or '')[-3000:]}")
-    return done.stdout
+    return str(done.stdout)
 
 
 def kill(process: subprocess.Popen[Any]) -> None:

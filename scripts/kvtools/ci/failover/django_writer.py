@@ -7,7 +7,7 @@ import sys
 
 from django.conf import settings
 from django.core.cache import cache
-from django_redis import get_redis_connection  # type: ignore[import-not-found]
+from django_redis import get_redis_connection
 
 from kvtools.ci.failover.writer import key_of, parse_addresses, write_forever
 

@@ -253,7 +253,7 @@ def test_haproxy(rig: Rig) -> None:
 
     def answers() -> bool:
         with contextlib.suppress(RedisError), connect(f"127.0.0.1:{port}") as store:
-            return store.ping()
+            return bool(store.ping())
         return False
 
     until("HAProxy answers", DEADLINE, answers)

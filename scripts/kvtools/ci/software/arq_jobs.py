@@ -8,8 +8,8 @@ import sys
 import time
 from typing import Any
 
-from arq import Retry, Worker, create_pool  # type: ignore[import-not-found]
-from arq.connections import RedisSettings  # type: ignore[import-not-found]
+from arq import Retry, Worker, create_pool
+from arq.connections import RedisSettings
 
 DATABASE = 11
 JOBS = 50
@@ -25,7 +25,7 @@ async def add(_: dict[str, Any], number: int) -> int:
     return number + 1
 
 
-async def succeed_at_third_try(context: dict[str, Any]) -> int:
+async def succeed_at_third_try(context: dict[str, Any]) -> Any:
     if context["job_try"] < 3:
         raise Retry(defer=POLL_SECONDS)
     return context["job_try"]
@@ -35,7 +35,7 @@ def settings(port: str) -> Any:
     return RedisSettings(host="127.0.0.1", port=int(port), database=DATABASE)
 
 
-async def result(job: Any) -> int:
+async def result(job: Any) -> Any:
     return await job.result(timeout=WITHIN_SECONDS, poll_delay=POLL_SECONDS)
 
 

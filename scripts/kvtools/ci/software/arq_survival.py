@@ -5,8 +5,8 @@ import sys
 from collections.abc import Coroutine
 from typing import Any
 
-from arq import Worker, create_pool  # type: ignore[import-not-found]
-from arq.connections import RedisSettings  # type: ignore[import-not-found]
+from arq import Worker, create_pool
+from arq.connections import RedisSettings
 
 from kvtools.ci.software.survival import run_until_input_ends
 
@@ -30,7 +30,7 @@ async def main() -> None:
         # With an explicit id, a retry adds nothing if the first attempt succeeded.
         call(queue.enqueue_job("add", number, _job_id=f"job-{number}"))
 
-    def count_left() -> int:
+    def count_left() -> Any:
         return call(queue.zcard("arq:queue"))
 
     worker = Worker([add], redis_settings=settings, poll_delay=0.05, handle_signals=False)

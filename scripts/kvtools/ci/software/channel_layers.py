@@ -7,8 +7,8 @@ import asyncio
 import sys
 from typing import Any
 
-from channels_redis.core import RedisChannelLayer  # type: ignore[import-not-found]
-from channels_redis.pubsub import RedisPubSubChannelLayer  # type: ignore[import-not-found]
+from channels_redis.core import RedisChannelLayer
+from channels_redis.pubsub import RedisPubSubChannelLayer
 from redis import Redis
 
 DATABASE = 3

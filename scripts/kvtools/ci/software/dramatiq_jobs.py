@@ -9,10 +9,10 @@ import sys
 import time
 from typing import Any
 
-import dramatiq  # type: ignore[import-not-found]
-from dramatiq.brokers.redis import RedisBroker  # type: ignore[import-not-found]
-from dramatiq.results import ResultFailure, Results  # type: ignore[import-not-found]
-from dramatiq.results.backends import RedisBackend  # type: ignore[import-not-found]
+import dramatiq
+from dramatiq.brokers.redis import RedisBroker
+from dramatiq.results import ResultFailure, Results
+from dramatiq.results.backends import RedisBackend
 from redis import Redis
 
 DATABASE = 10
@@ -50,7 +50,7 @@ def check(broker: Any) -> None:
     adder, retried = broker.get_actor("add"), broker.get_actor("succeed_at_third_try")
     backend = broker.get_results_backend()
 
-    def result(message: Any) -> int:
+    def result(message: Any) -> Any:
         return message.get_result(backend=backend, block=True, timeout=WITHIN_MS)
 
     messages = [adder.send(number) for number in range(JOBS)]

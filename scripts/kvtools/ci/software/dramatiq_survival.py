@@ -2,8 +2,8 @@
 
 import sys
 
-import dramatiq  # type: ignore[import-not-found]
-from dramatiq.brokers.redis import RedisBroker  # type: ignore[import-not-found]
+import dramatiq
+from dramatiq.brokers.redis import RedisBroker
 
 from kvtools.ci.software.survival import run_until_input_ends
 
