@@ -16,6 +16,7 @@ import pytest
 from kvtools.ci.backups.object_storage import KEY, SECRET, Proxy, Rule, Storage
 from kvtools.ci.backups.rig import Rig, assert_no_secrets
 from kvtools.harness.cluster import Cluster
+from kvtools.harness.node import Node
 from kvtools.harness.processes import kill, run
 from kvtools.harness.wait import until
 from kvtools.harness.web import Request, Response
@@ -37,6 +38,11 @@ def storage() -> Iterator[Storage]:
 @pytest.fixture
 def rig(cluster: Cluster, storage: Storage) -> Rig:
     return Rig(cluster, storage, prefix=cluster.directory.name)
+
+
+def poll(node: Node, path: str) -> str:
+    """Returns the body of any response, because a node that has just started may still refuse requests."""
+    return Request(node.http, "GET", path).send().body.decode()
 
 
 @on_one_and_three
@@ -106,14 +112,14 @@ def test_namespace(rig: Rig, count: int) -> None:
 def test_schedule(rig: Rig, count: int) -> None:
     rig.proxy.rule = lambda request: Response(403) if request.method == "PUT" and "/backups/" in request.path else request.send()
     nodes = rig.cluster.start(count, "--backup-to", rig.url, "--backup-every", "1s", "--backup-keep", "2s")
-    until("every node shows the reason", 120, lambda: all("status 403" in node.get("/v1/status") for node in nodes), every=0.2)
-    assert "backup_old" in nodes[0].get("/v1/status")
+    until("every node shows the reason", 120, lambda: all("status 403" in poll(node, "/v1/status") for node in nodes), every=0.2)
+    assert "backup_old" in poll(nodes[0], "/v1/status")
 
     def has_succeeded() -> bool:
-        return any("\nkvorum_backup_last_success_timestamp_seconds " in node.get("/metrics") for node in nodes)
+        return any("\nkvorum_backup_last_success_timestamp_seconds " in poll(node, "/metrics") for node in nodes)
     assert not has_succeeded()
     rig.proxy.rule = Request.send
-    until("the problem ends", 120, lambda: has_succeeded() and "backup_old" not in nodes[0].get("/v1/status"), every=0.2)
+    until("the problem ends", 120, lambda: has_succeeded() and "backup_old" not in poll(nodes[0], "/v1/status"), every=0.2)
     name = until("the control plane has a leader", 120, lambda: nodes[0].view()["control"])
     [leader] = [node for node in nodes if node.name == name]
     rig.call(leader, "SET", "key", "value")
@@ -136,9 +142,9 @@ def test_restart(rig: Rig) -> None:
     assert node.stop(120) == 0
     rig.proxy.rule = lambda _: Response(403)
     node.start()
-    until("the problem begins", 120, lambda: "backup_old" in node.get("/v1/status"))
+    until("the problem begins", 120, lambda: "backup_old" in poll(node, "/v1/status"))
     rig.proxy.rule = Request.send
-    until("the problem ends", 120, lambda: "backup_old" not in node.get("/v1/status"))
+    until("the problem ends", 120, lambda: "backup_old" not in poll(node, "/v1/status"))
     assert len(rig.times()) == 1
     assert_no_secrets(node.log.read_text())
 
