@@ -1,6 +1,6 @@
 """Sends the same random requests to a real Redis and to three nodes whose databases have several replica groups.
 
-Usage: compare_groups.py REDIS_PORT SEEDS COMMANDS. Each seed runs on four groups, and then with a regroup every
+Arguments: REDIS_PORT SEEDS COMMANDS. Each seed runs on four groups, and then with a regroup every
 second. KVORUM names the binary, and SEED the first seed.
 """
 

@@ -1,6 +1,6 @@
 """Checks the metrics, alert rules and dashboard with Prometheus' own tools.
 
-Usage: metrics.py DIRECTORY, where DIRECTORY contains prometheus and promtool
+Arguments: DIRECTORY, where DIRECTORY contains prometheus and promtool
 """
 
 import json

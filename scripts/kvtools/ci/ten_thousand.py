@@ -1,6 +1,6 @@
 """Stores or reads ten thousand records over one pipelined connection.
 
-Usage: ten_thousand.py store|read PORT
+Arguments: store|read PORT
 """
 import socket
 import sys

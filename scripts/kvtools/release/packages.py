@@ -1,4 +1,4 @@
-"""Builds and tests the packages. Usage: packages.py PROGRAM DIRECTORY (see scripts/release/package)"""
+"""Builds and tests the packages. Arguments: PROGRAM DIRECTORY (see scripts/release/package)"""
 
 import glob
 import os

@@ -3,7 +3,7 @@
 Each client writes its whole pipeline before it reads a reply. The clients are redis-py, valkey-glide (whose
 Rust core derives from redis-rs), and a plain socket.
 
-Usage: python pipelines.py PORT
+Arguments: PORT
 """
 
 import sys

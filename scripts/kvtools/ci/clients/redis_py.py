@@ -1,4 +1,4 @@
-"""Tests basic operations with redis-py. Usage: python redis_py.py PORT"""
+"""Tests basic operations with redis-py. Arguments: PORT"""
 import sys
 
 import redis

@@ -1,6 +1,6 @@
 """Tests basic operations with redis-py's RedisCluster, on the port for cluster clients.
 
-Usage: python redis_py_cluster.py PORT [NODES LEADERS]
+Arguments: PORT [NODES LEADERS]
 """
 import sys
 from collections.abc import Callable

@@ -1,6 +1,6 @@
 """Waits until every node sees database 0 split into GROUPS replica groups, with evenly spread leaders.
 
-Usage: python wait_for_groups.py GROUPS HTTP_PORT…
+Arguments: GROUPS HTTP_PORT…
 """
 
 import json

@@ -1,6 +1,6 @@
 """A Celery producer or worker that runs until it is killed. The worker prints `ok N` for each job that it runs.
 
-Usage: python celery_jobs.py producer|worker DATABASE SENTINEL_ADDRESS…
+Arguments: producer|worker DATABASE SENTINEL_ADDRESS…
 """
 
 import os

@@ -1,6 +1,6 @@
 """Does the same as writer.py with django-redis. It also reads from the cache, for which django-redis uses a replica.
 
-Usage: python django_writer.py NAME primary SENTINEL_ADDRESS…
+Arguments: NAME primary SENTINEL_ADDRESS…
 """
 
 import sys

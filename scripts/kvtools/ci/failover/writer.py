@@ -1,7 +1,7 @@
 """Appends 0, 1, 2… to a list with redis-py until it is killed. With `replica`, it reads a key from a replica instead.
 
-Usage: python writer.py NAME primary|replica SENTINEL_ADDRESS…
-       python writer.py NAME direct ADDRESS
+Arguments: NAME primary|replica SENTINEL_ADDRESS…
+       or: NAME direct ADDRESS
 """
 
 import itertools

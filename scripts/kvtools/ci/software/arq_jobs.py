@@ -1,6 +1,6 @@
 """Tests arq with immediate, delayed and retried jobs. Workers claim a job with WATCH and a transaction.
 
-Usage: python arq_jobs.py PORT…
+Arguments: PORT…
 """
 
 import asyncio

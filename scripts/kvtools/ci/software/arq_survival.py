@@ -1,4 +1,4 @@
-"""Runs arq while nodes join or are killed. Usage: python arq_survival.py DATABASE PORT"""
+"""Runs arq while nodes join or are killed. Arguments: DATABASE PORT"""
 
 import asyncio
 import sys

@@ -4,7 +4,7 @@ A task is a hash, and its id moves between lists and sorted sets. Scripts derive
 that they have popped, so that key is not declared. Workers hold leases, and the tasks of a dead worker are
 requeued.
 
-Usage: python asynq_scripts.py PORT…
+Arguments: PORT…
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Runs asynq's scripts while nodes are killed. Usage: python asynq_survival.py DATABASE PORT…"""
+"""Runs asynq's scripts while nodes are killed. Arguments: DATABASE PORT…"""
 
 import collections
 import json

@@ -1,4 +1,4 @@
-"""Tests that Celery workers, which wait with BRPOP, run each job once. Usage: python celery_jobs.py PORT…"""
+"""Tests that Celery workers, which wait with BRPOP, run each job once. Arguments: PORT…"""
 
 import collections
 

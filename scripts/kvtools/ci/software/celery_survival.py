@@ -1,4 +1,4 @@
-"""Runs Celery while nodes are killed. Usage: python celery_survival.py DATABASE PORT…"""
+"""Runs Celery while nodes are killed. Arguments: DATABASE PORT…"""
 
 import signal
 

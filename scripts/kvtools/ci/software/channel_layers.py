@@ -1,6 +1,6 @@
 """Tests that two Django Channels servers reach each other through both layers of channels-redis.
 
-Usage: python channel_layers.py PORT…
+Arguments: PORT…
 """
 
 import asyncio

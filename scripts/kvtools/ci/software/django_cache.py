@@ -1,4 +1,4 @@
-"""Tests Django's own RedisCache as the shared cache of two web servers. Usage: python django_cache.py PORT…"""
+"""Tests Django's own RedisCache as the shared cache of two web servers. Arguments: PORT…"""
 
 import sys
 

@@ -1,6 +1,6 @@
 """Tests django-redis as the shared cache and session store of several web servers.
 
-Usage: python django_sites.py PORT…
+Arguments: PORT…
 """
 
 import sys

@@ -1,7 +1,7 @@
 """Tests Dramatiq with immediate, delayed and retried jobs. Its broker is one script that declares none of the
 keys that it uses.
 
-Usage: python dramatiq_jobs.py PORT…
+Arguments: PORT…
 """
 
 import logging

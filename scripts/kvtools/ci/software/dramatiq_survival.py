@@ -1,4 +1,4 @@
-"""Runs Dramatiq while nodes join or are killed. Usage: python dramatiq_survival.py DATABASE PORT"""
+"""Runs Dramatiq while nodes join or are killed. Arguments: DATABASE PORT"""
 
 import sys
 

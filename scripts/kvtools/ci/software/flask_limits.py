@@ -1,6 +1,6 @@
 """Tests that web servers share their Flask-Limiter limits, through the storage of the `limits` package.
 
-Usage: python flask_limits.py PORT…
+Arguments: PORT…
 """
 
 import sys

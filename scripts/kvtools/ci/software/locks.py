@@ -1,4 +1,4 @@
-"""Tests that redis-py's Lock is exclusive across nodes. Usage: python locks.py PORT…"""
+"""Tests that redis-py's Lock is exclusive across nodes. Arguments: PORT…"""
 
 import sys
 import threading

@@ -1,6 +1,6 @@
 """Runs the checks of scripts/ci/software on one node and on three.
 
-Usage: main.py ARQ_PYTHON DIRECTORY [ARGUMENT…], where DIRECTORY holds the npm packages and the programs that
+Arguments: ARQ_PYTHON DIRECTORY [ARGUMENT…], where DIRECTORY holds the npm packages and the programs that
 use them, and the arguments are those of scripts/ci/software
 """
 

@@ -1,6 +1,6 @@
 """Tests RQ with immediate, delayed and retried jobs. Each runs once, and its result is a stream entry.
 
-Usage: python rq_jobs.py PORT…
+Arguments: PORT…
 """
 
 import collections

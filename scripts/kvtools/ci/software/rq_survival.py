@@ -1,4 +1,4 @@
-"""Runs RQ while nodes are killed. Usage: python rq_survival.py DATABASE PORT…"""
+"""Runs RQ while nodes are killed. Arguments: DATABASE PORT…"""
 
 import signal
 from contextlib import suppress

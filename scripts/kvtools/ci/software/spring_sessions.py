@@ -1,7 +1,7 @@
 """Sends the commands of Spring Session's indexed repository, which detects the end of a session through
 keyspace events. One web server creates and uses sessions, and another listens.
 
-Usage: python spring_sessions.py PORT…
+Arguments: PORT…
 """
 
 import sys
