@@ -17,16 +17,17 @@ def name_of(item: pytest.Item) -> str:
     return item.name.removeprefix("test_").replace("[", "_").removesuffix("]")
 
 
+class Listing:
+    def pytest_itemcollected(self, item: pytest.Function) -> None:
+        print(f"{name_of(item)}:", *(item.function.__doc__ or "").split())
+
+
 class Scenarios:
     def __init__(self, names: list[str]) -> None:
         self._names = names
 
     def pytest_collection_modifyitems(self, items: list[pytest.Function]) -> None:
         by_name = {name_of(item): item for item in items}
-        if self._names == ["--list"]:
-            for name, item in by_name.items():
-                print(f"{name}:", *(item.function.__doc__ or "").split())
-            pytest.exit("no scenario was run", 0)
         if set(self._names) - by_name.keys():
             raise pytest.UsageError(f"the scenarios are: {' '.join(by_name)}")
         items[:] = [by_name[name] for name in dict.fromkeys(self._names or by_name)]
@@ -47,4 +48,6 @@ if __name__ == "__main__":
     # After an interrupt, pytest still ends the fixtures, and with them the child processes.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     directory, *names = sys.argv[1:]
+    if names == ["--list"]:
+        sys.exit(pytest.main([directory, "--collect-only", "--capture=no", "-o", "addopts=", "-p", "no:terminal", "-p", "no:cacheprovider"], [Listing()]))
     sys.exit(pytest.main([directory, "--quiet", "--capture=no", "--durations=0", "--durations-min=1"], [Scenarios(names)]) != 0)
