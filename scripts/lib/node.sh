@@ -4,9 +4,28 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 kvorum=${KVORUM:-$target/release/kvorum}
 passed=0 failed=0
+# Every Python environment runs the package from the checkout.
+export PYTHONPATH=$root/scripts
 
 # Builds the release binary, unless KVORUM names another one.
 build_release() { [ -n "${KVORUM:-}" ] || (cd "$root" && cargo build --release --quiet); }
+
+# python_environment NAME: installs scripts/requirements/NAME.txt in a virtual environment, and sets `python` to its
+# interpreter.
+python_environment() {
+  local directory
+  directory=$(realpath -m "$target/python/$1")
+  python=$directory/bin/python
+  mkdir -p "$directory" && (
+    # Parallel stages can need the same environment.
+    flock 9
+    [ -x "$directory/bin/pip" ] || python3 -m venv "$directory" || exit 1
+    "$python" -m pip install --quiet --disable-pip-version-check --requirement "$root/scripts/requirements/$1.txt"
+  ) 9>"$directory/lock"
+}
+
+# run_scenarios DIRECTORY [--list | NAME…]: runs scenarios of scripts/kvtools/ci/DIRECTORY with `python`, and exits.
+run_scenarios() { KVORUM=$kvorum exec "$python" -m kvtools.harness.scenarios "$root/scripts/kvtools/ci/$1" "${@:2}"; }
 
 # install_peer PACKAGE=VERSION: installs a server from conda-forge in $target/peers/PACKAGE, or exits.
 install_peer() {
