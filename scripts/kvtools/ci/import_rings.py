@@ -19,14 +19,16 @@ RING_MAX = 4
 
 # The folders of a crate, in order. Each may import only the folders before it.
 FOLDERS = {
-    "node": "base namespaces counters functions pubsub cache execute history runtime orphans eviction repair available route backup admin".split(),
+    "execute": "base namespaces counters functions pubsub cache evaluate history".split(),
+    "node": "manage runtime orphans eviction repair available route backup admin".split(),
     "server": "base memory net acl clients observe execute blocking status session resp sentinel http listen".split(),
 }
 
 # The only files that these crates may have outside their folders. They hold the state that the folders share, or export
 # the crate's API, so the order does not apply to them.
 LOOSE_FILES = {
-    "node": "node local_store session settings fuzz".split(),
+    "execute": "local_store session settings".split(),
+    "node": "node fuzz".split(),
     "server": "shared settings fuzz".split(),
 }
 
