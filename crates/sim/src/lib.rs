@@ -3,8 +3,7 @@
 //! A seed determines a run. It yields a [`plan::Plan`] of the members, network, disks, faults and operations.
 //! The plan is executed in virtual time with the real `kvorum-sync` core on every node, while a ledger
 //! continuously checks the protocol's guarantees. After the faults stop, the group must converge, and the
-//! clients' history must be linearizable. [`torture`] checks the histories of real nodes with the same
-//! search.
+//! clients' history must be linearizable.
 #![forbid(unsafe_code)]
 
 mod client;
@@ -26,7 +25,6 @@ pub mod run;
 mod server;
 pub mod shrink;
 mod times;
-pub mod torture;
 mod trace;
 mod transfers;
 mod tree;

@@ -4,19 +4,15 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
 use kvorum_sim::plan::Plan;
 use kvorum_sim::run::{Outcome, run};
 use kvorum_sim::shrink::{kind, shrink};
-use kvorum_sim::torture;
-use std::net::SocketAddr;
 
 /// Simulates replica groups from a seed; exits with 1 if a run violates a guarantee.
 #[derive(Debug, Parser)]
-#[command(version, about, args_conflicts_with_subcommands = true)]
+#[command(version, about)]
 struct Arguments {
-    #[command(subcommand)]
-    command: Option<Command>,
     /// Run this seed and print the result.
     #[arg(long, conflicts_with = "swarm")]
     seed: Option<u64>,
@@ -50,90 +46,12 @@ impl Arguments {
     }
 }
 
-#[derive(Debug, Subcommand)]
-enum Command {
-    /// Writes to and reads from running nodes while another program injects faults; exits with 1 if a
-    /// guarantee is violated.
-    Torture(Torture),
-}
-
-#[derive(Debug, clap::Args)]
-struct Torture {
-    /// The nodes' RESP addresses.
-    #[arg(long, value_delimiter = ',', required = true)]
-    nodes: Vec<SocketAddr>,
-    /// How long clients write.
-    #[arg(long, default_value_t = 10)]
-    seconds: u64,
-    /// How long the nodes may take afterwards to serve the final verification reads.
-    #[arg(long, default_value_t = 60)]
-    settle_seconds: u64,
-    /// How long one request may take.
-    #[arg(long, alias = "patience-ms", default_value_t = 1000)]
-    timeout_ms: u64,
-    /// The number of register clients, which share a few keys.
-    #[arg(long, default_value_t = 8)]
-    registers: usize,
-    /// The number of ledger clients, which write each key once.
-    #[arg(long, default_value_t = 2)]
-    ledgers: usize,
-    /// The number of probe clients, which measure how long writes are unavailable.
-    #[arg(long, default_value_t = 8)]
-    probes: usize,
-    /// The number of keys that the register clients use at a time.
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..))]
-    keys: u64,
-    /// The seed for the clients' choice of operations. It does not determine their timing.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// Fail if the writes of a key are unavailable for longer than this.
-    #[arg(long)]
-    gap_max_ms: Option<u64>,
-    /// The name of the run, which is the prefix of all its keys.
-    #[arg(long, default_value = "torture")]
-    run: String,
-}
-
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(Command::Torture(torture)) = arguments.command {
-        return torture_nodes(torture);
-    }
     let default_seconds = if arguments.upto.is_some() { u64::MAX } else { 10 };
     match arguments.seed {
         Some(seed) => one(seed, &arguments),
         None => swarm(Duration::from_secs(arguments.swarm.unwrap_or(default_seconds)), &arguments),
-    }
-}
-
-fn torture_nodes(arguments: Torture) -> ExitCode {
-    let limit = arguments.gap_max_ms.map(Duration::from_millis);
-    let settings = torture::Settings {
-        nodes: arguments.nodes,
-        time: Duration::from_secs(arguments.seconds),
-        settle: Duration::from_secs(arguments.settle_seconds),
-        timeout: Duration::from_millis(arguments.timeout_ms),
-        clients: [arguments.registers, arguments.ledgers, arguments.probes],
-        keys: arguments.keys,
-        seed: arguments.seed,
-        run: arguments.run,
-    };
-    match torture::run(settings) {
-        Ok(report) => {
-            println!("{report}");
-            let in_time = limit.is_none_or(|limit| report.longest_gap() <= limit);
-            if !in_time {
-                println!(
-                    "writes were unavailable for longer than {} ms",
-                    limit.unwrap_or_default().as_millis()
-                );
-            }
-            if report.is_good() && in_time { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-        }
-        Err(problem) => {
-            println!("{problem}");
-            ExitCode::FAILURE
-        }
     }
 }
 

@@ -137,8 +137,6 @@ const RETIRED_STILL_USED: &[(&str, &str)] = &[
     ("crates/kvorum/tests/it/tidy.rs", "*"),
     // This banned word is the key of a row stored on disk, so it cannot be renamed.
     ("crates/leaderless/src/rebuild_state.rs", "awake"),
-    // This banned word is the former name of a flag, which is still accepted.
-    ("crates/sim/src/main.rs", "patience"),
 ];
 
 fn metadata() -> Metadata {

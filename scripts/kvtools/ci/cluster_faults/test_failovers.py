@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvtools.ci.cluster_faults.rig import HEALTHY_SECONDS, Clients, busiest_first
+from kvtools.ci.cluster_faults.clients import Clients
+from kvtools.ci.cluster_faults.rig import HEALTHY_SECONDS, busiest_first
 from kvtools.harness.cluster import Cluster, wait_healthy
 from kvtools.harness.groups import set_groups
 from kvtools.harness.node import Node

@@ -6,7 +6,8 @@ import time
 
 import pytest
 
-from kvtools.ci.cluster_faults.rig import HEALTHY_SECONDS, Clients, any_view, busiest_first
+from kvtools.ci.cluster_faults.clients import Clients
+from kvtools.ci.cluster_faults.rig import HEALTHY_SECONDS, any_view, busiest_first
 from kvtools.harness.cluster import Cluster, peers_flag, start_together, wait_healthy
 from kvtools.harness.node import Node
 from kvtools.harness.processes import run
