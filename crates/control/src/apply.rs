@@ -8,8 +8,9 @@ use crate::map::{
 use crate::placement;
 use kvorum_catalog::eviction::Eviction;
 use kvorum_catalog::namespace::{BUILT_IN, Mode, STRONG_NAMESPACES, database_number};
-use kvorum_catalog::settings::{NAMESPACES_MAX, TOTAL_SHARDS_MAX, check_name};
-use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, REPLICATION_MAX};
+use kvorum_catalog::settings::{
+    NAMESPACES_MAX, NamespaceChange, NamespaceSettings, REPLICATION_MAX, TOTAL_SHARDS_MAX, check_name,
+};
 use kvorum_catalog::version::{self, Feature};
 use kvorum_catalog::{Error, ShardRange};
 use kvorum_sync::{Epoch, Members, StoreId};

@@ -4,8 +4,7 @@
 //! A clock is identified by its *origin*: the Unix time at which, according to this clock, the machine
 //! booted. The origin is constant while the clock runs, and moves when the clock is stepped.
 
-use kvorum_catalog::clock::Reading;
-use kvorum_catalog::clock::{BASE_UNIX_MS, Time};
+use kvorum_catalog::clock::{BASE_UNIX_MS, Reading, Time};
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

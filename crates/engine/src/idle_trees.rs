@@ -3,8 +3,7 @@
 //! trigger that flush.
 
 use crate::tree::{Sources, TreeState};
-use crate::types::Sequence;
-use crate::types::TreeId;
+use crate::types::{Sequence, TreeId};
 use crate::wal::LogUsage;
 use parking_lot::Mutex;
 use std::collections::HashMap;

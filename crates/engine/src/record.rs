@@ -9,8 +9,7 @@
 #![warn(clippy::indexing_slicing)]
 
 use crate::codec::put_varint;
-use crate::types::TreeId;
-use crate::types::{KEY_BYTES_MAX, Kind, Space, Version};
+use crate::types::{KEY_BYTES_MAX, Kind, Space, TreeId, Version};
 
 const EXPIRES: u8 = 0x10;
 const TAG: u8 = 0x20;

@@ -28,12 +28,10 @@ use kvorum_catalog::system::System;
 use kvorum_catalog::version::{self, Feature};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::fs::Fs;
-use kvorum_engine::{Batch, Clock, Sequence, Store, Tree};
-use kvorum_engine::{Settings, WalRetention};
+use kvorum_engine::{Batch, Clock, Sequence, Settings, Store, Tree, WalRetention};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU16;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The data directory format that supports large collections stored with one entry per element.

@@ -2,11 +2,10 @@
 //! versions in the slots that differ, and copy differing entries in either direction. Only one request is in
 //! flight at a time, so the caller controls the rate.
 
-use super::Entry;
-use super::Placement;
 use super::mutations::{Mutation, is_mutated};
 use super::replica::{LISTED_MAX, LeaderlessReplica, Refusal};
 use super::wire::{KeyVersion, ReplicaRequest, ReplicaResponse, WriteReason};
+use super::{Entry, Placement};
 use bytes::Bytes;
 use kvorum_model::slot;
 use kvorum_sync::StoreId;

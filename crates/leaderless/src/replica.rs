@@ -18,9 +18,8 @@ use bytes::Bytes;
 use coverage::{CountedRequest, Coverage};
 pub(super) use coverage::{Sources, StartState};
 use hashbrown::HashMap;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::{USER_KEYS_END, sibling_key, user_key, with_user_key};
-use kvorum_catalog::{Error, NamespaceId};
+use kvorum_catalog::{Error, NamespaceId, ShardId};
 use kvorum_engine::{
     Attributes, Batch, Cached, Direction, Durability, Found, FoundKind, FoundVersion, Sequence, Store, Tree,
     View,

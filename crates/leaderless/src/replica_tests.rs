@@ -1,6 +1,5 @@
 use super::*;
-use crate::anti_entropy::RepairMode;
-use crate::anti_entropy::{RepairStep, ShardRepair};
+use crate::anti_entropy::{RepairMode, RepairStep, ShardRepair};
 use kvorum_catalog::Mode;
 use kvorum_catalog::keys::store_settings;
 use kvorum_engine::fs::sim::SimFs;

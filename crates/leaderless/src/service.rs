@@ -17,12 +17,10 @@ use super::wire::{decode_request, decode_response, encode_request, encode_respon
 use super::{Placement, ReplicaRequest, ReplicaResponse, ReplicaStatus};
 use bytes::Bytes;
 use hashbrown::HashMap;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::scan_cursors::ScanCursors;
 use kvorum_catalog::system::System;
 use kvorum_catalog::tasks::blocking;
-use kvorum_catalog::{CAPACITY_WAIT_MAX, Commit};
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{CAPACITY_WAIT_MAX, Commit, Error, Result, ShardId};
 use kvorum_control::{Control, Remaining};
 use kvorum_engine::{Durability, Sequence};
 use kvorum_model::slot;

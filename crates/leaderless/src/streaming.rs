@@ -1,8 +1,7 @@
 //! Data movement between nodes: a rebuild fetches missing entries from each peer in turn, and a handoff moves
 //! the entries that this node should no longer store to their owners.
 
-use super::anti_entropy::RepairMode;
-use super::anti_entropy::{RepairStep, ShardRepair};
+use super::anti_entropy::{RepairMode, RepairStep, ShardRepair};
 use super::mutations::{Mutation, is_mutated};
 use super::replica::{LISTED_MAX, LeaderlessReplica, Refusal};
 use super::{Entry, Placement, ReplicaRequest, ReplicaResponse, WriteReason};

@@ -54,16 +54,16 @@ pub use kvorum_catalog::namespace::{
     DATABASES_MAX, Mode, NamespaceId, SHARDS_DEFAULT, SHARDS_MAX, STRONG_NAMESPACES,
 };
 pub use kvorum_catalog::problem::{Problem, Severity};
-pub use kvorum_catalog::settings::{Conflicts, NamespaceChange, NamespaceSettings, REPLICATION_MAX};
-pub use kvorum_catalog::settings::{MAX_SIZE_MIN_BYTES, NAMESPACES_MAX};
+pub use kvorum_catalog::settings::{
+    Conflicts, MAX_SIZE_MIN_BYTES, NAMESPACES_MAX, NamespaceChange, NamespaceSettings, REPLICATION_MAX,
+};
 pub use kvorum_catalog::users::{Text, Users, UsersChange};
 pub use kvorum_catalog::words::{ReadMode, durability_name, parse_durability};
 pub use kvorum_catalog::{Commit, Error, Result};
 #[doc(hidden)]
 pub use kvorum_catalog::{is_mutated, reach};
 pub use kvorum_catalog::{offload, version};
-pub use kvorum_control::Recovery;
-pub use kvorum_control::{NodeRelease, Upgrade};
+pub use kvorum_control::{NodeRelease, Recovery, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
 #[doc(hidden)]
 pub use kvorum_execute::ExecutionPath;

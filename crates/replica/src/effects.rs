@@ -1,8 +1,7 @@
 //! Executes the effects that the replication core produces.
 
 use crate::attachment::Attachment;
-use crate::outbox::NO_TOKEN;
-use crate::outbox::{ControlReport, Done, Outbox, Send};
+use crate::outbox::{ControlReport, Done, NO_TOKEN, Outbox, Send};
 use crate::replica::ShardReplica;
 use crate::wire::ShardMessage;
 use bytes::Bytes;

@@ -1,8 +1,7 @@
 //! The leader's write path: turns the writes of commands into items, in a batch that the commands share.
 
 use crate::attachment::Attachment;
-use crate::outbox::NO_TOKEN;
-use crate::outbox::Outbox;
+use crate::outbox::{NO_TOKEN, Outbox};
 use crate::replica::ShardReplica;
 use crate::write_set::WriteSet;
 use kvorum_catalog::is_mutated;

@@ -5,8 +5,7 @@ use super::Store;
 use crate::error::{Error, Result};
 use crate::recovery::write_format;
 use crate::tree::{create_empty_directory, link};
-use crate::types::Sequence;
-use crate::types::TreeId;
+use crate::types::{Sequence, TreeId};
 use crate::version::Manifest;
 use std::path::{Path, PathBuf};
 

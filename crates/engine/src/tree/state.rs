@@ -9,8 +9,7 @@ use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, Ta
 use crate::memtable::{HashMemtable, Memtable, Summary};
 use crate::options::{KeySections, TreeSettings};
 use crate::sst::{Access, Head, Reading};
-use crate::types::TreeId;
-use crate::types::{Kind, Sequence, Space, Version};
+use crate::types::{Kind, Sequence, Space, TreeId, Version};
 use crate::version::{Files, FloorKind, Levels, TableFile, TreeRecord};
 use arc_swap::ArcSwap;
 use bytes::Bytes;

@@ -12,8 +12,7 @@ use crate::codec::{Reader, put_prefixed, put_varint};
 use crate::error::{Error, Result};
 use crate::fs::Fs;
 use crate::sst::{TableMeta, hash_file};
-use crate::types::TreeId;
-use crate::types::{Sequence, Version};
+use crate::types::{Sequence, TreeId, Version};
 use std::path::Path;
 
 /// One change to the file set.

@@ -3,8 +3,7 @@
 
 use super::edit::{BlobFile, Change, FloorKind, IngestedMeta};
 use crate::sst::TableMeta;
-use crate::types::Sequence;
-use crate::types::TreeId;
+use crate::types::{Sequence, TreeId};
 use std::collections::BTreeMap;
 
 /// The number of levels, including level 0.

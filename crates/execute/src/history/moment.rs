@@ -3,8 +3,7 @@
 use crate::base::request::Request;
 use kvorum_catalog::NamespaceId;
 use kvorum_history::{Position, Stamp};
-use kvorum_model::ErrorReply;
-use kvorum_model::Run;
+use kvorum_model::{ErrorReply, Run};
 
 /// A past state of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,8 +14,9 @@
 //! metadata entry expires with the last of them; the state keeps the key's own expiry, which `TTL` reports.
 
 use super::members::{Members, Shape};
-use super::{ElementKey, ElementRange, Expanded, Incarnation, Space, merge_changes, name};
-use super::{put_varint, varint};
+use super::{
+    ElementKey, ElementRange, Expanded, Incarnation, Space, merge_changes, name, put_varint, varint,
+};
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::Stop;

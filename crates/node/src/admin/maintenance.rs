@@ -3,10 +3,9 @@
 use crate::node::{Inner, Node};
 use crate::repair::{self, Scrubber};
 use bytes::Bytes;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Mode, NamespaceId, Result};
+use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Sequence, Tree, Version};
 use kvorum_execute::{Namespace, Shard, adjust_windows};
 use kvorum_history::Retention;

@@ -3,8 +3,7 @@
 use crate::node::Node;
 use crate::runtime::Cluster;
 use kvorum_catalog::tasks::{Boxed, join};
-use kvorum_catalog::{Error, Result};
-use kvorum_catalog::{Mode, ShardId};
+use kvorum_catalog::{Error, Mode, Result, ShardId};
 use kvorum_control::Map;
 use kvorum_execute::ReplicationMode;
 use kvorum_leaderless::{LeaderlessService, ReplicaRequest, ReplicaResponse, ReplicaStatus, RequestContext};

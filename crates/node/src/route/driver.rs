@@ -7,8 +7,7 @@
 
 use crate::node::Node;
 use crate::runtime::now;
-use kvorum_catalog::{Commit, Error};
-use kvorum_catalog::{NamespaceId, offload};
+use kvorum_catalog::{Commit, Error, NamespaceId, offload};
 use kvorum_execute::{Fetched, Prefetch, Request, Session, Step, Transaction, TransactionOutcome, Watched};
 use kvorum_model::{ErrorReply, Reply};
 

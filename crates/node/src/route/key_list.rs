@@ -3,10 +3,8 @@
 
 use crate::node::Node;
 use bytes::Bytes;
-use kvorum_catalog::Commit;
-use kvorum_catalog::Result;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::range;
+use kvorum_catalog::{Commit, Result, ShardId};
 use kvorum_engine::{Sequence, Snapshot};
 use kvorum_execute::{KEY_OVERHEAD_BYTES, KeyspaceCommand, PAGE_BYTES, Request, commit};
 use kvorum_model::{ErrorReply, Invariant, Keyspace, literal_prefix, pattern_matches};

@@ -2,11 +2,10 @@
 
 use super::Cluster;
 use super::group_identity::group_of;
-use kvorum_catalog::Result;
-use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::namespace::database_number;
 use kvorum_catalog::reach;
+use kvorum_catalog::{Result, ShardId};
 use kvorum_control::{GroupRow, Map, NamespaceRow, Report};
 use kvorum_execute::{LocalStore, ReplicationMode};
 use kvorum_replica::ReplicaInput;

@@ -6,10 +6,9 @@ use crate::world::{Client, TIMEOUT, World, code, list, run, text};
 use kvorum_history::{Position, Stamp};
 use kvorum_model::Reply;
 use kvorum_node::{
-    Bootstrap, ClusterStatus, Durability, Held, Mode, NamespaceSettings, Node, PeerListener, Request,
-    Session, TransactionOutcome, Watched,
+    Bootstrap, ClusterStatus, Durability, Held, Mode, NamespaceId, NamespaceSettings, Node, PeerListener,
+    Progress, Request, Session, TransactionOutcome, Watched,
 };
-use kvorum_node::{NamespaceId, Progress};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 

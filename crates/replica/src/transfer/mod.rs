@@ -21,9 +21,8 @@ pub(super) use sender::OutgoingTransfers;
 pub use sender::TransferProgress;
 pub(super) use source::{ReadPiece, Source, SourceFailed};
 
-use kvorum_catalog::Result;
 use kvorum_catalog::files as disk;
-use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_catalog::{Result, ShardId, ShardRange};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Commit, Durability, Store};
 use std::path::{Path, PathBuf};

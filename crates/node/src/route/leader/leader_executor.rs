@@ -11,8 +11,7 @@ use crate::route::gateway::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{Error, NamespaceId};
-use kvorum_catalog::{ShardId, ShardRange};
+use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange};
 use kvorum_commit::Scope;
 use kvorum_execute::{
     Command, EvalContext, Evaluated, Fetched, Item, Leader, Needs, PendingRead, PendingReads,

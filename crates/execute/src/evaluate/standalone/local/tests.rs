@@ -1,8 +1,7 @@
 use crate::test_store::TestStore;
 use fastrand::Rng;
 use kvorum_engine::fs::sim::SimFs;
-use kvorum_model::PackedLimits;
-use kvorum_model::Reply;
+use kvorum_model::{PackedLimits, Reply};
 
 #[test]
 fn a_key_that_a_buffer_writes_repeatedly_is_stored_once() {
