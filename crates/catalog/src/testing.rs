@@ -12,7 +12,7 @@ use std::time::Duration;
 /// A clock that only moves when it is set.
 pub struct TestClock {
     unix_ms: AtomicU64,
-    /// The time since boot.
+    /// The time since boot, or 0 while it follows the wall clock.
     boot_ms: AtomicU64,
 }
 
@@ -25,6 +25,11 @@ impl TestClock {
     /// Sets the wall clock.
     pub fn set(&self, unix_ms: u64) {
         self.unix_ms.store(unix_ms, SeqCst);
+    }
+
+    /// Advances the wall clock.
+    pub fn add(&self, ms: u64) {
+        self.unix_ms.fetch_add(ms, SeqCst);
     }
 
     /// Sets the time since boot.
@@ -43,7 +48,8 @@ impl Clock for TestClock {
     }
 
     fn boot(&self) -> Duration {
-        Duration::from_millis(self.boot_ms.load(SeqCst))
+        let boot_ms = self.boot_ms.load(SeqCst);
+        if boot_ms == 0 { self.monotonic() } else { Duration::from_millis(boot_ms) }
     }
 }
 

@@ -40,6 +40,18 @@ pub(crate) fn at_least(least: i64, word: &[u8], text: &'static str) -> Result<us
     number.and_then(|number| usize::try_from(number).ok()).ok_or_else(|| ErrorReply::new(text))
 }
 
+/// Parses the `[COUNT count]` at the end of `LMPOP` and `ZMPOP`.
+pub(crate) fn count_option(options: &[&[u8]]) -> Result<usize, ErrorReply> {
+    match options {
+        [] => Ok(1),
+        [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"COUNT") => {
+            let count = at_least(1, count, "ERR count should be greater than 0")?;
+            if rest.is_empty() { Ok(count) } else { Err(ErrorReply::syntax()) }
+        }
+        _ => Err(ErrorReply::syntax()),
+    }
+}
+
 /// Converts the inclusive indexes `start` and `stop` to a range, clamped to a collection of `length`
 /// elements. Negative indexes count from the end.
 pub(crate) fn places(start: i64, stop: i64, length: usize) -> Range<usize> {

@@ -72,7 +72,7 @@ impl<'s> SnapshotView<'s> {
     }
 }
 
-fn failed(error: kvorum_engine::Error) -> ErrorReply {
+pub(super) fn failed(error: kvorum_engine::Error) -> ErrorReply {
     Error::from(error).error_reply()
 }
 
@@ -116,16 +116,7 @@ impl View for SnapshotView<'_> {
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         let Some(tree) = self.tree(range.owner()) else { return Ok(()) };
-        let direction = if range.is_backward() { Direction::Backward } else { Direction::Forward };
-        let (low, high) = range.bounds();
-        for pair in tree.range(low..high, &self.now(), direction).map_err(failed)?.take(range.elements_max())
-        {
-            let (key, found) = pair.map_err(failed)?;
-            if each(rest_of(&key), &found.value).is_break() {
-                break;
-            }
-        }
-        Ok(())
+        visit_elements(tree, &self.now(), range, each)
     }
 
     fn shard(&self, key: &[u8]) -> u16 {
@@ -167,3 +158,21 @@ impl View for SnapshotView<'_> {
 }
 
 impl Hints for SnapshotView<'_> {}
+
+/// Visits a range of the elements in a tree. Blocks.
+pub(super) fn visit_elements(
+    tree: &Tree,
+    view: &kvorum_engine::View<'_>,
+    range: &ElementRange<'_>,
+    each: Visit<'_>,
+) -> Result<(), Stop> {
+    let direction = if range.is_backward() { Direction::Backward } else { Direction::Forward };
+    let (low, high) = range.bounds();
+    for pair in tree.range(low..high, view, direction).map_err(failed)?.take(range.elements_max()) {
+        let (key, found) = pair.map_err(failed)?;
+        if each(rest_of(&key), &found.value).is_break() {
+            break;
+        }
+    }
+    Ok(())
+}

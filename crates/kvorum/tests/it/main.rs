@@ -31,6 +31,7 @@ mod release_0_3;
 mod released;
 mod repair;
 mod rewind;
+mod rig;
 mod second_cluster;
 mod sentinel;
 mod settings_files;

@@ -3,24 +3,14 @@
 
 mod max_size;
 
-use crate::process::{Client, Node, Reply, program, run};
+use crate::process::{Client, Reply};
 use crate::proxy::{Action, Proxy};
-use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use crate::rig::Rig;
+use std::process::Stdio;
 use std::sync::mpsc;
-use tempfile::{TempDir, tempdir};
 
 /// The database in which the tests write. It is not the one that a new connection selects.
 const DATABASE: &str = "2";
-
-struct Rig {
-    node: Node,
-    client: Client,
-    /// The address that subcommands connect to.
-    address: SocketAddr,
-    proxy: Option<Proxy>,
-    directory: TempDir,
-}
 
 fn call(client: &mut Client, command: &str) -> Reply {
     let reply = client.call(&command.split(' ').collect::<Vec<_>>());
@@ -45,10 +35,8 @@ fn flags_after(output: &str, introduction: &str) -> String {
 }
 
 impl Rig {
-    fn new() -> Rig {
-        let directory = tempdir().expect("a directory");
-        let node = Node::start(&directory.path().join("data"), &[]);
-        let mut rig = Rig { client: node.connect(), address: node.resp, node, proxy: None, directory };
+    fn with_history() -> Rig {
+        let mut rig = Rig::new();
         rig.run("NAMESPACE SET 2 history 1d; SELECT 2");
         rig
     }
@@ -110,7 +98,7 @@ impl Rig {
     }
 
     /// Sends later subcommands through a proxy, which applies `intervene` to the first command that `start` begins.
-    fn intercept(
+    fn intercept_once(
         &mut self,
         start: &'static str,
         intervene: impl FnOnce(&mut Client) -> Action + Send + 'static,
@@ -123,26 +111,6 @@ impl Rig {
         });
         self.address = proxy.address;
         self.proxy = Some(proxy);
-    }
-
-    fn command(&self, arguments: &str) -> Command {
-        let mut command = program();
-        command.current_dir(&self.directory).args(arguments.split(' '));
-        command.args(["--resp", &self.address.to_string()]).env("TZ", "UTC");
-        command
-    }
-
-    /// Runs a subcommand, checks its status and a part of its output, and returns all of that.
-    #[track_caller]
-    fn expect(&self, arguments: &str, status: i32, text: &str) -> String {
-        let output = run(&mut self.command(arguments));
-        let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-        assert!(
-            output.status.code() == Some(status) && printed.contains(text),
-            "{arguments}: {}: {printed}",
-            output.status
-        );
-        printed
     }
 
     #[track_caller]
@@ -159,7 +127,7 @@ impl Rig {
 
 #[test]
 fn a_rewind_undoes_one_period_of_one_prefix_and_can_be_undone() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("MSET c:changed old c:deleted old c:later old c:only-later old c:same old other old");
     let to = rig.cursor();
     rig.run("MSET c:changed bad c:later bad c:same old c:new\x1b[2J bad other bad; DEL c:deleted");
@@ -200,7 +168,7 @@ fn a_rewind_undoes_one_period_of_one_prefix_and_can_be_undone() {
 
 #[test]
 fn a_period_can_end_between_changes_of_one_millisecond() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     let to = rig.cursor();
     let cursors: Vec<_> =
         (0..200).map(|n| (rig.run(&format!("SET k{n} 1; SET common {n}")), rig.cursor()).1).collect();
@@ -213,7 +181,7 @@ fn a_period_can_end_between_changes_of_one_millisecond() {
 /// Regression: these flags had no `--until`, so the one of the original command stayed in effect and nothing was undone.
 #[test]
 fn the_undo_flags_that_are_printed_at_the_start_replace_the_end_of_the_period() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("SET k good");
     let to = rig.cursor();
     rig.run("SET k bad");
@@ -229,7 +197,7 @@ fn the_undo_flags_that_are_printed_at_the_start_replace_the_end_of_the_period() 
 
 #[test]
 fn flushall_is_undone_in_all_databases_that_have_history() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("NAMESPACE SET 5 history 1d; SELECT 5; SET five 5; SELECT 6; SET six 6; SELECT 2");
     let (contents, to) = (rig.fill(), rig.time());
     rig.run("FLUSHALL; SET list3 new");
@@ -250,7 +218,7 @@ fn flushall_is_undone_in_all_databases_that_have_history() {
 
 #[test]
 fn collections_are_read_in_pages_if_dump_is_refused() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     let (contents, to) = (rig.fill(), rig.cursor());
     rig.run("ACL SETUSER pages on >secret ~* +@all -dump; FLUSHDB");
     let flags = format!("--to {to} --user pages --requirepass secret --yes");
@@ -261,7 +229,7 @@ fn collections_are_read_in_pages_if_dump_is_refused() {
 
 #[test]
 fn values_beyond_the_memory_limit_of_a_batch_are_restored() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     (0..8).for_each(|n| drop(rig.run(&format!("SETRANGE big{n} 5000000 {n}"))));
     let to = rig.cursor();
     rig.run("FLUSHDB");
@@ -271,7 +239,7 @@ fn values_beyond_the_memory_limit_of_a_batch_are_restored() {
 
 #[test]
 fn keys_whose_time_to_live_has_ended_stay_gone() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     let to = loop {
         rig.run("SET deleted 1 PX 200; SET renewed 1 PX 200; HSET hash short 1 long 1; HPEXPIRE hash 200 FIELDS 1 short");
         let (to, _) = (rig.cursor(), rig.run("PERSIST renewed"));
@@ -288,7 +256,7 @@ fn keys_whose_time_to_live_has_ended_stay_gone() {
 
 #[test]
 fn bad_arguments_name_their_cause_and_change_nothing() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("NAMESPACE SET 5 history 1d; SET key old");
     let (cursor, earlier, later) = (rig.cursor(), rig.time(), rig.time());
     rig.run("SET key new; ACL SETUSER reader on >secret ~* +@all -set");
@@ -313,19 +281,19 @@ fn bad_arguments_name_their_cause_and_change_nothing() {
 
 #[test]
 fn a_failed_read_is_neither_a_missing_key_nor_the_past() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("SET key old");
     let flags = format!("--to {} --yes", rig.cursor());
     for start in ["DUMP", "PEXPIRETIME key", "HISTORY", "ASOF CURSOR", "SELECT", "WATCH", "MULTI"] {
         for action in [Action::Disconnect, Action::Refuse("TRYAGAIN no leader")] {
             rig.run("SET key new");
-            rig.intercept(start, move |_| action);
+            rig.intercept_once(start, move |_| action);
             rig.rewind(&flags, 0, "restored 1 key and deleted 0");
             assert_eq!(rig.run("GET key"), "old", "{action:?} at {start}");
         }
         for error in ["HISTORYGONE too old", "NOPERM no access"] {
             rig.run("SET key new");
-            rig.intercept(start, move |_| Action::Refuse(error));
+            rig.intercept_once(start, move |_| Action::Refuse(error));
             // A key whose `DUMP` is refused is read with the commands of its type.
             let (status, value) =
                 if (start, error) == ("DUMP", "NOPERM no access") { (0, "old") } else { (1, "new") };
@@ -337,7 +305,7 @@ fn a_failed_read_is_neither_a_missing_key_nor_the_past() {
 
 #[test]
 fn a_concurrent_write_is_kept_or_reported() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("MSET busy old quiet old");
     let to = rig.cursor();
     for start in ["WATCH", "HISTORY", "MULTI", "EXEC"] {
@@ -346,7 +314,7 @@ fn a_concurrent_write_is_kept_or_reported() {
             ("--yes --overwrite", 0, "restored 2 keys and deleted 0; 1 of them was written", "old old"),
         ] {
             rig.run("MSET busy bad quiet bad");
-            rig.intercept(start, |client| (call(client, "SET busy concurrent"), Action::Forward).1);
+            rig.intercept_once(start, |client| (call(client, "SET busy concurrent"), Action::Forward).1);
             rig.rewind(&format!("--to {to} {flag}"), status, text);
             assert_eq!(rig.run("MGET busy quiet"), values, "at {start}");
         }
@@ -355,12 +323,12 @@ fn a_concurrent_write_is_kept_or_reported() {
 
 #[test]
 fn a_write_whose_reply_is_lost_is_not_taken_for_a_later_write() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("SET key old");
     let flags = format!("--to {} --yes", rig.cursor());
     for action in [Action::LoseReply, Action::Disconnect, Action::Refuse("UNKNOWN no majority")] {
         rig.run("MSET key bad new bad");
-        rig.intercept("EXEC", move |_| action);
+        rig.intercept_once("EXEC", move |_| action);
         rig.rewind(&flags, 0, "restored 1 key and deleted 1\n");
         assert_eq!(rig.run("MGET key new"), "old nil");
     }
@@ -368,10 +336,10 @@ fn a_write_whose_reply_is_lost_is_not_taken_for_a_later_write() {
 
 #[test]
 fn a_temporary_key_that_was_changed_is_built_again() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     let (contents, to) = (rig.fill(), rig.cursor());
     rig.run("DEL set2500");
-    rig.intercept("WATCH kvorum-rewind:", |client| {
+    rig.intercept_once("WATCH kvorum-rewind:", |client| {
         let temporary = texts(call(client, "KEYS kvorum-rewind:*")).remove(0);
         (call(client, &format!("SREM {temporary} 7")), Action::Forward).1
     });
@@ -381,12 +349,12 @@ fn a_temporary_key_that_was_changed_is_built_again() {
 
 #[test]
 fn a_killed_rewind_is_completed_by_the_flags_that_it_has_printed() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("NAMESPACE SET 2 history 5m");
     let (contents, to) = (rig.fill(), rig.cursor());
     rig.run("DEL list3 hash3; DEL zset2500; DEL set2500; SET extra bad");
     let ((reached, has_reached), (resume, may_resume)) = (mpsc::channel(), mpsc::channel());
-    rig.intercept("SADD kvorum-rewind:", move |_| {
+    rig.intercept_once("SADD kvorum-rewind:", move |_| {
         reached.send(()).expect("a waiting test");
         may_resume.recv().map_or(Action::Disconnect, |()| Action::Forward)
     });
@@ -407,7 +375,7 @@ fn a_killed_rewind_is_completed_by_the_flags_that_it_has_printed() {
 
 #[test]
 fn a_short_history_is_lengthened_only_while_keys_are_written() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("NAMESPACE SET 2 history 5m; ACL SETUSER limited on >secret ~* +@all -namespace|set");
     let to = rig.cursor();
     for (flags, text) in [
@@ -421,14 +389,14 @@ fn a_short_history_is_lengthened_only_while_keys_are_written() {
         assert_eq!(rig.history_setting(), "5m");
     }
     rig.run("SET key bad");
-    rig.intercept("EXEC", |client| (call(client, "NAMESPACE SET 2 history 3d"), Action::Forward).1);
+    rig.intercept_once("EXEC", |client| (call(client, "NAMESPACE SET 2 history 3d"), Action::Forward).1);
     rig.rewind(&format!("--to {to} --yes"), 0, "deleted 1");
     assert_eq!(rig.history_setting(), "3d");
 }
 
 #[test]
 fn an_export_contains_one_moment_even_if_its_connection_breaks() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     rig.run("NAMESPACE SET 5 history 1d; SELECT 5; SET five old; SELECT 2");
     let (contents, cursor, time) = (rig.fill(), rig.cursor(), rig.time());
     rig.run("FLUSHALL; SET set3 new");
@@ -438,7 +406,7 @@ fn an_export_contains_one_moment_even_if_its_connection_breaks() {
         r#""key":"five","type":"string","value":"old""#,
     );
     rig.expect("export - --format jsonl --at now", 0, "1 read: 1 written");
-    rig.intercept("DUMP set3", |_| Action::Disconnect);
+    rig.intercept_once("DUMP set3", |_| Action::Disconnect);
     rig.expect(&format!("export past.rdb --from 2 --at {cursor}"), 0, "10 read: 10 written");
     rig.expect("import past.rdb --into 7", 0, "10 written");
     rig.run("SELECT 7");
@@ -446,7 +414,7 @@ fn an_export_contains_one_moment_even_if_its_connection_breaks() {
 
     rig.expect(&format!("export all.rdb --at {time}"), 1, "namespace 7 contains keys but has no history");
     rig.expect("export all.rdb --from 2 --at -2d", 1, "HISTORYGONE");
-    rig.intercept("DUMP", |_| Action::Refuse("HISTORYGONE too old"));
+    rig.intercept_once("DUMP", |_| Action::Refuse("HISTORYGONE too old"));
     rig.expect(&format!("export all.rdb --from 2 --at {cursor}"), 1, "HISTORYGONE");
     assert!(!rig.directory.path().join("all.rdb").exists());
 }

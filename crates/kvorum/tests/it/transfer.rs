@@ -4,29 +4,14 @@ mod live_source;
 mod resume;
 mod secrets;
 
-use crate::process::{Client, Node, Reply, encode, program, run};
+use crate::process::{Client, Node, Reply, encode};
 use crate::proxy::{Action, Proxy};
+use crate::rig::Rig;
 use kvorum_transfer::{Endpoint, Error, Silent, copy_namespace};
 use std::fs;
-use std::net::SocketAddr;
-use tempfile::{TempDir, tempdir};
-
-struct Rig {
-    node: Node,
-    client: Client,
-    /// The address that subcommands get as `--resp`.
-    address: SocketAddr,
-    proxy: Option<Proxy>,
-    directory: TempDir,
-}
+use tempfile::tempdir;
 
 impl Rig {
-    fn new() -> Rig {
-        let directory = tempdir().expect("a directory");
-        let node = Node::start(&directory.path().join("data"), &[]);
-        Rig { client: node.connect(), address: node.resp, proxy: None, node, directory }
-    }
-
     fn call(&mut self, command: &str) -> Reply {
         self.client.call(&command.split(' ').collect::<Vec<_>>())
     }
@@ -37,30 +22,6 @@ impl Rig {
 
     fn read(&self, name: &str) -> Vec<u8> {
         fs::read(self.directory.path().join(name)).expect("a file")
-    }
-
-    /// Sends later subcommands through a proxy. `rule` gets each command, and a connection to the node.
-    fn intercept(&mut self, mut rule: impl FnMut(&str, &mut Client) -> Action + Send + 'static) {
-        let mut client = self.node.connect();
-        let proxy = Proxy::start(self.node.resp, move |words| rule(&words.join(" "), &mut client));
-        self.address = proxy.address;
-        self.proxy = Some(proxy);
-    }
-
-    /// Runs a subcommand, checks its status and a part of its output, and returns all of that.
-    #[track_caller]
-    fn expect(&self, command: &str, status: i32, text: &str) -> String {
-        let output = run(program()
-            .current_dir(&self.directory)
-            .args(command.split(' '))
-            .args(["--resp", &self.address.to_string()]));
-        let printed = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
-        assert!(
-            output.status.code() == Some(status) && printed.contains(text),
-            "{command}: {}: {printed}",
-            output.status
-        );
-        printed
     }
 
     /// Waits until every key that has at most 2 ms to live is overdue.

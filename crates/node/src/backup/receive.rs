@@ -8,13 +8,13 @@ use super::folder::{PAGE, Progress, files_dir, write_page};
 use super::merge::{Source, merge};
 use super::page::{BackupFile, FILES, Page};
 use super::restore::{Restored, ensure_empty, is_backup, read_page, restore_with};
-use crate::node::NodeParts;
 use kvorum_catalog::files::{
     Hasher, Output, PIECE_BYTES, copy, create_durably, failed, join, list, parent_of, remove_quietly,
     sync_tree,
 };
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::fs::Fs;
+use kvorum_execute::NodeParts;
 use std::collections::{HashMap, HashSet};
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};

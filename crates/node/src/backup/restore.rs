@@ -3,7 +3,6 @@
 use super::folder::{PAGE, Progress, files_dir};
 use super::merge::{Source, merge};
 use super::page::{BackupFile, Page};
-use crate::node::NodeParts;
 use kvorum_catalog::files::{
     Hasher, Output, create_durably, damaged, failed, join, list, read_pieces, remove_all, remove_quietly,
     sync_tree,
@@ -14,6 +13,7 @@ use kvorum_catalog::system::System;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::fs::{File, Fs};
 use kvorum_engine::{Attributes, Batch, Durability, Store, View};
+use kvorum_execute::NodeParts;
 use kvorum_history::Window;
 use kvorum_replica::promised_epoch;
 use std::io::{self, BufReader, Read};

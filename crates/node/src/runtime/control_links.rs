@@ -35,11 +35,8 @@ impl Links for ControlLinks {
     }
 
     fn ask(&self, address: &str, body: Bytes, deadline: Duration) -> Pending<Result<Bytes, LinkError>> {
-        let (transport, address) = (self.transport.clone(), address.to_owned());
-        Box::pin(async move {
-            let answer = transport.ask(&address, Channel::Control, body, deadline).await;
-            answer.map(|(_, answer)| answer).map_err(failed)
-        })
+        let answer = self.transport.ask(address, Channel::Control, body, deadline);
+        Box::pin(async move { answer.await.map(|(_, answer)| answer).map_err(failed) })
     }
 
     fn ask_any_cluster(

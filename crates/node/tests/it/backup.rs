@@ -104,7 +104,7 @@ fn at_every_operation(
 
 #[test]
 fn a_backup_is_received_atomically() {
-    let clock = TestClock::new();
+    let clock = TestClock::at(crate::support::NOW);
     let (_, node) = begin(&clock);
     let bytes = stream(&node);
     let target = Path::new("/backups/one");
@@ -128,7 +128,7 @@ fn a_backup_is_received_atomically() {
 
 #[test]
 fn a_backup_replaces_an_earlier_one_atomically() {
-    let clock = TestClock::new();
+    let clock = TestClock::at(crate::support::NOW);
     let (_, node) = begin(&clock);
     let (start, target) = (SimFs::new(number("SEED", 1)), Path::new("/backups/one"));
     let first = receive(&start, &stream(&node), target).unwrap();
@@ -159,7 +159,7 @@ fn a_backup_replaces_an_earlier_one_atomically() {
 
 #[test]
 fn a_restored_store_begins_a_new_history_and_refuses_old_cursors() {
-    let clock = TestClock::new();
+    let clock = TestClock::at(crate::support::NOW);
     let (fs, node) = begin(&clock);
     set_history(&node, "1h");
     Client::new(&node).run("SET k old; SET k backed-up");
@@ -178,7 +178,7 @@ fn a_restored_store_begins_a_new_history_and_refuses_old_cursors() {
 
 #[test]
 fn an_interrupted_restore_is_never_served_partially() {
-    let clock = TestClock::new();
+    let clock = TestClock::at(crate::support::NOW);
     let (fs, node) = begin(&clock);
     let source = Path::new("/backup");
     receive(&fs, &stream(&node), source).unwrap();
@@ -221,7 +221,7 @@ fn an_interrupted_restore_is_never_served_partially() {
 /// durable. After a power failure the manifest existed and its files did not.
 #[test]
 fn a_checkpoint_is_kept_until_the_next_one_is_complete() {
-    let clock = TestClock::new();
+    let clock = TestClock::at(crate::support::NOW);
     let (fs, node) = begin(&clock);
     assert!(node.save().unwrap());
     drop(node);
@@ -251,7 +251,7 @@ fn a_checkpoint_is_kept_until_the_next_one_is_complete() {
 
 #[test]
 fn a_store_that_lost_its_epoch_restarts_far_above_all_earlier_epochs() {
-    let clock = TestClock::new();
+    let clock = TestClock::at(crate::support::NOW);
     let (fs, node) = begin(&clock);
     let epoch = node.stats().epoch;
     node.shutdown().unwrap();

@@ -121,7 +121,7 @@ impl World {
             dice,
             fs,
             settings,
-            clock: TestClock::new(),
+            clock: TestClock::at(crate::support::NOW),
             possible: vec![State::new()],
             highest_version: 0,
             acknowledged: 0,

@@ -7,7 +7,7 @@ use kvorum_node::{Commit, Durability, Error, Node, NodeSettings};
 use std::sync::Arc;
 
 fn node_on(fs: &SimFs) -> Node {
-    node_with(fs, &TestClock::new())
+    node_with(fs, &TestClock::at(crate::support::NOW))
 }
 
 fn node_with(fs: &SimFs, clock: &Arc<TestClock>) -> Node {
@@ -121,7 +121,7 @@ fn a_full_disk_that_prevents_raising_the_format_is_reported_as_such() {
 
 #[test]
 fn a_full_disk_refuses_writes_and_recovers() {
-    let (fs, clock) = (SimFs::new(1), TestClock::new());
+    let (fs, clock) = (SimFs::new(1), TestClock::at(crate::support::NOW));
     let node = node_with(&fs, &clock);
     let mut client = Client::new(&node);
     client.run("SET a 1");

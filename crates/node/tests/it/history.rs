@@ -120,7 +120,7 @@ fn a_history_that_was_discarded_does_not_return() {
 
 #[test]
 fn a_cursor_stays_correct_after_a_power_failure_and_a_clock_that_went_back() {
-    let (fs, clock) = (SimFs::new(1), TestClock::new());
+    let (fs, clock) = (SimFs::new(1), TestClock::at(crate::support::NOW));
     let mut settings = NodeSettings::new("/data");
     (settings.durability, settings.memory_bytes) = (Durability::Buffered, 16 << 20);
     let node = try_open(&settings, &clock, Arc::new(fs.clone())).unwrap();

@@ -14,7 +14,9 @@ fn unready(node: &Node) -> Option<String> {
 #[test]
 fn a_node_on_a_full_disk_is_not_ready_until_there_is_room() {
     let fs = SimFs::new(1);
-    let node = try_open(&NodeSettings::new("/data"), &TestClock::new(), Arc::new(fs.clone())).unwrap();
+    let node =
+        try_open(&NodeSettings::new("/data"), &TestClock::at(crate::support::NOW), Arc::new(fs.clone()))
+            .unwrap();
     assert_eq!((unready(&node), node.problems().len()), (None, 0));
     fs.set_capacity(0);
     assert_eq!(unready(&node).as_deref(), Some("read_only"));

@@ -1,5 +1,6 @@
 //! A node in a temporary directory, and a client that drives it as the server does.
 
+pub(crate) use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::{Fs, StdFs};
 use kvorum_engine::{Clock, Parts};
 use kvorum_model::{ErrorReply, Reply};
@@ -8,39 +9,10 @@ use kvorum_node::{
     TransactionOutcome, Watched,
 };
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::time::Duration;
 use tempfile::TempDir;
-
-/// A clock that only moves when it is set.
-pub(crate) struct TestClock(AtomicU64);
 
 /// A day in 2026.
 pub(crate) const NOW: u64 = 1_780_000_000_000;
-
-impl TestClock {
-    pub(crate) fn new() -> Arc<TestClock> {
-        Arc::new(TestClock(AtomicU64::new(NOW)))
-    }
-
-    pub(crate) fn set(&self, unix_ms: u64) {
-        self.0.store(unix_ms, SeqCst);
-    }
-
-    pub(crate) fn add(&self, ms: u64) {
-        self.0.fetch_add(ms, SeqCst);
-    }
-}
-
-impl Clock for TestClock {
-    fn monotonic(&self) -> Duration {
-        Duration::from_millis(self.unix_ms())
-    }
-
-    fn unix_ms(&self) -> u64 {
-        self.0.load(SeqCst)
-    }
-}
 
 /// A temporary directory and a clock, on which nodes are opened one after the other.
 pub(crate) struct World {
@@ -55,7 +27,7 @@ impl World {
         let mut settings = NodeSettings::new(dir.path().join("data"));
         settings.durability = Durability::Written;
         settings.memory_bytes = 32 << 20;
-        World { _dir: dir, clock: TestClock::new(), settings }
+        World { _dir: dir, clock: TestClock::at(NOW), settings }
     }
 
     pub(crate) fn open(&self) -> Node {

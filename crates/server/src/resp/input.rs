@@ -75,8 +75,7 @@ impl Input {
             wire.set_used(MemoryUse::Input, 0);
             self.local.input()
         };
-        debug_assert!(self.end <= self.buffer.len(), "the input is within the buffer");
-        let unused = self.buffer.get(self.start..self.end).unwrap_or_default();
+        let unused = self.buffer.get(self.start..self.end).expect_or_default();
         if let Some(front) = other.get_mut(..unused.len()) {
             front.copy_from_slice(unused);
         }

@@ -7,7 +7,7 @@ use crate::base::protocol::Protocol;
 use crate::net::local::WorkerState;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{Audience, ErrorReply, Publication, Reply};
+use kvorum_model::{Audience, ErrorReply, Invariant, Publication, Reply};
 use kvorum_node::{Commit, Error};
 use std::io;
 use std::sync::Arc;
@@ -310,8 +310,7 @@ impl Output {
     /// Serves the clients that are blocked on the written keys. They may pop elements before the write is
     /// durable, because their own replies wait for durability too.
     pub(crate) fn wake_waiting(&mut self, shared: &Shared) {
-        debug_assert!(self.known <= self.publishing.len(), "known publications are still queued");
-        let new = self.publishing.get(self.known..).unwrap_or_default();
+        let new = self.publishing.get(self.known..).expect_or_default();
         new.iter().for_each(|(_, message)| shared.wake_waiting(message));
         self.known = self.publishing.len();
     }
@@ -386,15 +385,13 @@ impl Output {
         self.pieces_bytes = 0;
         let mut copied = 0;
         for part in self.dependent.drain(..) {
-            debug_assert!(copied <= part.start, "the parts are in order");
-            self.buffer.extend_from_slice(former.get(copied..part.start).unwrap_or_default());
+            self.buffer.extend_from_slice(former.get(copied..part.start).expect_or_default());
             for _ in 0..part.replies {
                 writer::write(&mut self.buffer, &text, protocol);
             }
             copied = part.end;
         }
-        debug_assert!(copied <= former.len(), "the parts are within the output");
-        self.buffer.extend_from_slice(former.get(copied..).unwrap_or_default());
+        self.buffer.extend_from_slice(former.get(copied..).expect_or_default());
     }
 }
 

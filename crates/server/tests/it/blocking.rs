@@ -10,7 +10,7 @@ pub(crate) fn until_blocked(server: &TestServer, count: usize) {
     while !client.call("INFO clients").contains(&format!("|blocked_clients:{count}|")) {}
 }
 
-fn ask(client: &mut Client, words: &str) {
+pub(crate) fn ask(client: &mut Client, words: &str) {
     client.send(&encode(&words.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
 }
 

@@ -1,17 +1,13 @@
 //! Commands that wait for elements, on three nodes, one of which stops.
 
 use crate::acl_cluster::call_until;
-use crate::blocking::until_blocked;
+use crate::blocking::{ask, until_blocked};
 use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 const JOBS: usize = 200;
-
-fn ask(client: &mut Client, words: &str) {
-    client.send(&encode(&words.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
-}
 
 /// Pushes a job exactly once, however many attempts that takes.
 fn push(client: &mut Client, queue: &str, job: &str) {

@@ -1,14 +1,10 @@
 //! Streams, and clients that wait for their entries. The expected replies are those of Redis.
 
-use crate::blocking::until_blocked;
-use crate::client::{Client, TestServer, encode, start, start_in};
+use crate::blocking::{ask, until_blocked};
+use crate::client::{Client, TestServer, start, start_in};
 use crate::pubsub_cluster::Cluster;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-fn ask(client: &mut Client, words: &str) {
-    client.send(&encode(&words.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
-}
 
 /// Returns a connection that is blocked on `command`, as the server's `nth` blocked client.
 fn waiting(server: &TestServer, command: &str, nth: usize) -> Client {

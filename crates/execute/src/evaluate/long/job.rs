@@ -8,15 +8,16 @@ use super::memory::CommandMemory;
 use super::pieces::{Piece, PieceError, PieceWriter, StandaloneWriter};
 use crate::base::paths::ExecutionPath;
 use crate::evaluate::disk::pending_read::PendingRead;
+use crate::evaluate::snapshot_view::{failed, visit_elements};
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::Error;
 use kvorum_catalog::keys::shard_of;
-use kvorum_engine::{Direction, Found, Tree, View as TreeView};
+use kvorum_engine::{Found, Tree, View as TreeView};
 use kvorum_model::{
     Args, Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Hints, Incarnation, Label, Meta,
     Pace, Record, Reply, ScriptCall, Staging, Stop, Value, View, ViewSettings, Visit, merge_changes,
-    no_scripts, rest_of,
+    no_scripts,
 };
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
@@ -109,16 +110,7 @@ impl JobView<'_> {
     fn visit(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         merge_changes(self.shard(range.owner()), range, &self.call.input.changes, each, |range, each| {
             let Some(tree) = self.tree(range.owner())? else { return Ok(()) };
-            let direction = if range.is_backward() { Direction::Backward } else { Direction::Forward };
-            let (low, high) = range.bounds();
-            let entries = tree.range(low..high, &TreeView::newest(), direction).map_err(failed)?;
-            for entry in entries.take(range.elements_max()) {
-                let (key, found) = entry.map_err(failed)?;
-                if each(rest_of(&key), &found.value).is_break() {
-                    break;
-                }
-            }
-            Ok(())
+            visit_elements(tree, &TreeView::newest(), range, each)
         })
     }
 
@@ -146,10 +138,6 @@ impl JobView<'_> {
         self.has_staged.set(true);
         self.retry(|writer| writer.write(shard_of(self.call.namespace, owner), piece))
     }
-}
-
-fn failed(error: kvorum_engine::Error) -> ErrorReply {
-    Error::from(error).error_reply()
 }
 
 impl Staging for JobView<'_> {

@@ -127,8 +127,7 @@ fn execute_directly(
     loop {
         let before = executed;
         for is_write in [false, true] {
-            debug_assert!(executed <= requests.len(), "no more requests were executed than given");
-            let rest = requests.get(executed..).unwrap_or_default();
+            let rest = requests.get(executed..).expect_or_default();
             let (count, sequence, durability) = match is_write {
                 false => direct_reads::answer(local, session, rest, replies, guard, capacity),
                 true => direct_writes::write(local, session, rest, replies, guard),

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 
 impl Rig {
     fn limited() -> Rig {
-        let mut rig = Rig::new();
+        let mut rig = Rig::with_history();
         rig.run("NAMESPACE SET 2 max-size 10MiB");
         rig
     }
@@ -95,11 +95,11 @@ fn a_past_value_that_cannot_fit_changes_nothing() {
 /// Regression test: the temporary key of a killed rewind stayed for ever.
 #[test]
 fn a_temporary_key_expires_and_is_built_again_if_it_has() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::with_history();
     let (contents, to) = (rig.fill(), rig.cursor());
     rig.run("DEL list2500");
     let (found, lifetime) = mpsc::channel();
-    rig.intercept("WATCH kvorum-rewind:", move |client| {
+    rig.intercept_once("WATCH kvorum-rewind:", move |client| {
         let temporary = texts(call(client, "KEYS kvorum-rewind:*")).remove(0);
         found.send(call(client, &format!("TTL {temporary}"))).expect("a waiting test");
         (call(client, &format!("DEL {temporary}")), Action::Forward).1

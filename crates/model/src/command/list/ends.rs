@@ -7,7 +7,7 @@ use crate::effects::Value;
 use crate::element::{End, List};
 use crate::error::{ErrorReply, Stop};
 use crate::event::{Event, EventClasses, KeyChange};
-use crate::number::at_least;
+use crate::number::{at_least, count_option};
 use crate::packed::{Elements, Packed, Packer, Run};
 use crate::reply::Reply;
 use crate::view::TAG_LIST;
@@ -151,18 +151,7 @@ pub(super) fn parse_several<'r>(words: &'r [&'r [u8]]) -> Result<(&'r [&'r [u8]]
     let (keys, options) = words.split_at_checked(keys).ok_or_else(ErrorReply::syntax)?;
     let (end, options) = options.split_first().ok_or_else(ErrorReply::syntax)?;
     let end = End::read(end)?;
-    let count = match options {
-        [] => 1,
-        [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"COUNT") => {
-            let count = at_least(1, count, "ERR count should be greater than 0")?;
-            if !rest.is_empty() {
-                return Err(ErrorReply::syntax());
-            }
-            count
-        }
-        _ => return Err(ErrorReply::syntax()),
-    };
-    Ok((keys, end, count))
+    Ok((keys, end, count_option(options)?))
 }
 
 /// Takes up to `count` elements from the first list that has any. Returns its key with them.

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::element::Part;
 use crate::error::{ErrorReply, Stop};
 use crate::event::{Event, EventClasses, KeyChange};
-use crate::number::at_least;
+use crate::number::{at_least, count_option};
 use crate::packed::Packed;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, KEYS};
@@ -162,18 +162,7 @@ fn parse_several<'r>(words: &'r [&'r [u8]]) -> Result<(&'r [&'r [u8]], End, usiz
         [end, rest @ ..] if end.eq_ignore_ascii_case(b"MAX") => (End::Highest, rest),
         _ => return Err(ErrorReply::syntax()),
     };
-    let wanted = match options {
-        [] => 1,
-        [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"COUNT") => {
-            let count = at_least(1, count, "ERR count should be greater than 0")?;
-            if !rest.is_empty() {
-                return Err(ErrorReply::syntax());
-            }
-            count
-        }
-        _ => return Err(ErrorReply::syntax()),
-    };
-    Ok((keys, end, wanted))
+    Ok((keys, end, count_option(options)?))
 }
 
 /// Parses `key … timeout`.

@@ -12,7 +12,7 @@ use crate::route::wire::forward_batch::{self, ForwardBatch, Words};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use kvorum_catalog::tasks::Boxed;
-use kvorum_catalog::{Mode, NamespaceId, ShardId};
+use kvorum_catalog::{Invariant, Mode, NamespaceId, ShardId};
 use kvorum_execute::{Command, early_loads, idempotency_record_key};
 use kvorum_sync::{Confirmation, Epoch, Moment, StoreId};
 use std::future::poll_fn;
@@ -189,8 +189,7 @@ async fn resume_blocked<'w>(
     begun: BatchProgress,
     told: oneshot::Receiver<(u64, Vec<CommandOutcome>)>,
 ) -> (PartReplies, u64) {
-    debug_assert!(first <= stuck.commands.len(), "the blocked command is within its batch");
-    let list = stuck.commands.get(first..).unwrap_or_default();
+    let list = stuck.commands.get(first..).expect_or_default();
     let done = leader.finish(list, stuck.marks.get(first..).unwrap_or_default(), begun).await;
     let (mut last, mut all) = told.await.unwrap_or_default();
     let mut read = 0;

@@ -460,8 +460,7 @@ impl<'n> LeaderExecutor<'n> {
                 return Err(NotExecuted::Capacity);
             }
             if let TransactionResult::Blocked(at, needs) = transacted {
-                debug_assert!(at <= list.len(), "the blocked command is within the transaction");
-                let blocked = list.get(at..).unwrap_or_default();
+                let blocked = list.get(at..).expect_or_default();
                 return Ok(Err((epoch, self.work(replica, pending_reads, needs, blocked))));
             }
             let mut items: Vec<_> = item.into_iter().collect();
