@@ -7,7 +7,7 @@ from random import Random
 
 from kvtools.ci.cluster_faults.rig import TIMED, insist
 from kvtools.harness.cluster import Cluster
-from kvtools.harness.resp import Command, Connection, Error
+from kvtools.harness.resp import Command, Error
 from kvtools.torture.history import Outcome, Transaction, find_anomalies
 
 THREADS = 12
@@ -49,11 +49,7 @@ class Clients:
             request = Transaction(f"{rng.getrandbits(64):x}", time.monotonic(), 0, Outcome.UNKNOWN)
             request.appends = [(key, request.name)] if rng.random() < 0.6 else []
             command: Command = ["RPUSH", key, request.name] if request.appends else ["LRANGE", key, 0, -1]
-            try:
-                with Connection(node.host, node.port, timeout=1) as connection:
-                    [reply] = connection.pipeline(command)
-            except OSError as error:
-                reply = Error(f"UNKNOWN {error}")
+            reply = node.attempt(*command, timeout=1)
             request.end = time.monotonic()
             if isinstance(reply, Error):
                 assert reply.expected, f"{node.name} returned {reply} to {command}"
