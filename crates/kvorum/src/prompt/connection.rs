@@ -6,7 +6,7 @@ use super::tls::Tls;
 use kvorum_node::certificates::with_advice;
 use kvorum_transfer::reply::Reply;
 use kvorum_transfer::{Endpoint, Stream};
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 

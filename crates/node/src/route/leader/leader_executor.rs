@@ -14,9 +14,8 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange};
 use kvorum_commit::Scope;
 use kvorum_execute::{
-    Command, EvalContext, Evaluated, Fetched, Item, Leader, Needs, PendingRead, PendingReads,
-    ReadDependencies, Request, TransactionMode, TransactionResult, Waits, Watch, Work, Writer,
-    idempotency_record_key, leader,
+    Command, EvalContext, Evaluated, Fetched, Item, Needs, PendingRead, PendingReads, ReadDependencies,
+    Request, TransactionMode, TransactionResult, Waits, Watch, Work, Writer, idempotency_record_key, leader,
 };
 use kvorum_model::{Invariant, Reply};
 use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};

@@ -1,6 +1,6 @@
 //! The intended differences between paths. The manual lists them in `docs/consistency.md`.
 
-use super::cases::{Case, is_divisible};
+use super::cases::{Case, has_fast_path, is_divisible};
 use super::outcomes::Outcome;
 use super::places::{AVAILABLE, Path, Place};
 use super::ways::Way;
@@ -13,6 +13,10 @@ pub(super) fn is_accepted(path: Path, case: &Case) -> bool {
         && case.fixtures.iter().all(|fixture| fixture.group.is_none_or(|group| group == Group::String));
     let refusals = [
         path.way.is_for_reads() && spec.is_write(),
+        path.way == Way::Strings && !has_fast_path(spec),
+        path.place == Place::SoleReplica
+            && spec.name.starts_with("sort")
+            && case.call.concat().contains(&b'*'),
         path.way == Way::ManyKeys && !is_divisible(spec),
         path.way.is_script() && spec.flags.has(Flags::NOSCRIPT),
         // The version of a write across groups is known only after its commit.

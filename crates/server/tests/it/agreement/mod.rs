@@ -37,15 +37,18 @@ fn paths(place: Place, round: usize) -> Vec<Path> {
         settings: if way == Way::AsOf { HISTORY } else { SETTINGS[turn % SETTINGS.len()] },
         retries: turn % 2 == 0 && !way.is_for_reads(),
     });
-    // The rotation would rarely reach the fast paths, or the events of a follower.
+    // The rotation would rarely reach the events of a follower. The fast paths come first, because a blocking command
+    // switches them off for a while.
     let fixed = [
-        (Way::Pipelined, SETTINGS[0]),
+        (Way::Strings, SETTINGS[0]),
+        (Way::Strings, SETTINGS[3]),
         (Way::ManyKeys, SETTINGS[0]),
         (Way::FollowerRead, EVENTS),
         (Way::StaleRead, EVENTS),
         ([Way::Plain, Way::Pipelined, Way::Http][(round + place as usize) % 3], AVAILABLE),
     ];
-    rotating.chain(fixed.map(|(way, settings)| Path { place, way, settings, retries: false })).collect()
+    let fixed = fixed.map(|(way, settings)| Path { place, way, settings, retries: false });
+    fixed.into_iter().chain(rotating).collect()
 }
 
 /// The nodes of one place, and those with which they are compared.
@@ -104,7 +107,7 @@ fn check(place: Place) {
     for (number, path) in (0..rounds.unwrap_or(1)).flat_map(|round| paths(place, round)).enumerate() {
         let commands = cases::commands_on_keys().zip(number + place as usize..).filter(|(spec, turn)| {
             let is_aimed_at = path.settings == AVAILABLE && spec.group == Group::String
-                || path.way == Way::Pipelined && cases::has_fast_path(spec)
+                || path.way == Way::Strings && cases::has_fast_path(spec)
                 || path.way == Way::ManyKeys && cases::is_divisible(spec);
             rounds.is_some() || is_aimed_at || turn % 4 == 0
         });

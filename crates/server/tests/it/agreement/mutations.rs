@@ -10,16 +10,16 @@ const PLAIN: &str = SETTINGS[0];
 
 /// Each execution path, with a place, a way and settings that lead to it.
 const SEARCHES: [(ExecutionPath, Place, Way, &str); 16] = [
-    (ExecutionPath::DirectRead, Place::Standalone, Way::Pipelined, PLAIN),
-    (ExecutionPath::DirectWrite, Place::Standalone, Way::Pipelined, PLAIN),
+    (ExecutionPath::DirectRead, Place::Standalone, Way::Strings, PLAIN),
+    (ExecutionPath::DirectWrite, Place::Standalone, Way::Strings, PLAIN),
     (ExecutionPath::Standalone, Place::Standalone, Way::Plain, PLAIN),
     (ExecutionPath::Chunked, Place::Standalone, Way::ManyKeys, PLAIN),
     (ExecutionPath::LongScript, Place::Standalone, Way::LongScript, PLAIN),
     (ExecutionPath::LongCommand, Place::Standalone, Way::Http, PLAIN),
     (ExecutionPath::Paged, Place::Standalone, Way::Pipelined, PLAIN),
     (ExecutionPath::Past, Place::Standalone, Way::AsOf, HISTORY),
-    (ExecutionPath::LeaderRead, Place::Leader, Way::Pipelined, PLAIN),
-    (ExecutionPath::BlindWrite, Place::Leader, Way::Pipelined, PLAIN),
+    (ExecutionPath::LeaderRead, Place::Leader, Way::Strings, PLAIN),
+    (ExecutionPath::BlindWrite, Place::Leader, Way::Strings, PLAIN),
     (ExecutionPath::Leader, Place::Leader, Way::Plain, PLAIN),
     (ExecutionPath::Block, Place::Leader, Way::Multi, PLAIN),
     (ExecutionPath::Available, Place::Leader, Way::Pipelined, AVAILABLE),

@@ -18,6 +18,8 @@ pub(super) const MARKERS: [&str; 4] = ["a", "b", "c", "d"];
 pub(super) enum Way {
     Plain,
     Pipelined,
+    /// In pipelines of only those commands that have a fast path.
+    Strings,
     /// With so many other keys that the command is executed in parts.
     ManyKeys,
     Multi,
@@ -112,7 +114,11 @@ impl<'s> Sender<'s> {
 
     /// Returns the reply to each case. With `has_ids`, each write has a request id that depends only on its position.
     pub(super) fn send(&mut self, cases: &[Case], has_ids: bool) -> Vec<Values> {
-        let depth = if matches!(self.way, Way::Pipelined | Way::HttpMulti) { PIPELINE_DEPTH } else { 1 };
+        let depth = if matches!(self.way, Way::Pipelined | Way::Strings | Way::HttpMulti) {
+            PIPELINE_DEPTH
+        } else {
+            1
+        };
         let runs = cases.chunk_by(|first, second| first.fast_path() == second.fast_path());
         let mut all = Vec::new();
         for chunk in runs.flat_map(|run| run.chunks(depth)) {
