@@ -2,7 +2,7 @@
 
 use super::cases::Case;
 use super::fixtures::{Fixture, reads_of};
-use super::grammar::{Words, words};
+use super::grammar::{SCRIPT, Words, words};
 use super::places::{Nodes, Path};
 use super::values::{Values, is_error, pipeline, receive};
 use super::ways::{MARKERS, Sender};
@@ -30,6 +30,8 @@ pub(super) fn observe(
 ) -> Vec<Outcome> {
     let server = nodes.create(namespace, path);
     let mut client = server.connect();
+    // Another node's `SCRIPT LOAD` would reach this one only if it answered within a second.
+    succeed(&mut client, &[["SCRIPT", "LOAD", SCRIPT].map(Vec::from).into()]);
     let fixtures = Vec::from_iter(cases.iter().flat_map(|case| &case.fixtures));
     succeed(&mut client, &[words(&format!("SELECT {namespace}"))]);
     succeed(&mut client, &Vec::from_iter(fixtures.iter().flat_map(|fixture| fixture.commands())));

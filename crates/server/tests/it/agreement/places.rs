@@ -1,7 +1,7 @@
 //! The nodes to which commands are sent, and the namespaces in which they run.
 
 use super::fixtures::{PACKED, SHORT_ELEMENTS_MAX};
-use super::grammar::{LIBRARY, SCRIPT};
+use super::grammar::LIBRARY;
 use super::ways::Way;
 use crate::client::{TestServer, encode, start_on};
 use crate::pubsub_cluster::{Cluster, wait_until};
@@ -93,10 +93,8 @@ impl Nodes {
             Nodes::Three(Cluster::with_settings(configure))
         };
         let mut client = nodes.first().connect();
-        for (command, code) in [("SCRIPT", SCRIPT), ("FUNCTION", LIBRARY)] {
-            client.send(&encode(&[command.as_bytes(), b"LOAD", code.as_bytes()]));
-            client.bytes();
-        }
+        client.send(&encode(&[b"FUNCTION", b"LOAD", LIBRARY.as_bytes()]));
+        client.bytes();
         nodes
     }
 
