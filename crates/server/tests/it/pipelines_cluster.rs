@@ -133,3 +133,15 @@ fn scripts_are_loaded_and_flushed_on_all_nodes() {
         }
     }
 }
+
+/// Regression test: the record of a call subtracted the estimated size of an event from its real size.
+#[test]
+fn a_write_can_follow_a_read_that_publishes_an_event() {
+    let cluster = Cluster::new();
+    cluster.connect(0).script(&[("NAMESPACE SET 0 events Km", "+OK|")]);
+    let mut listener = cluster.connect(0);
+    listener.call("PSUBSCRIBE __keyspace@*");
+    for at in 0..3 {
+        assert_eq!(pipeline(&mut cluster.connect(at), &format!("GET absent, INCR {at}")), ["$-1|", ":1|"]);
+    }
+}

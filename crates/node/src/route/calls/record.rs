@@ -118,9 +118,10 @@ impl CallRecorder {
         let bytes = reply_bytes(&evaluated.reply);
         let fits = |bytes_max| self.value.len() as u64 - self.read_bytes + bytes <= bytes_max;
         if bytes_max.map_or(self.read_bytes + bytes <= READ_BYTES_MAX, fits) {
-            self.read_bytes += if bytes_max.is_none() { bytes } else { 0 };
+            let before = self.value.len();
             self.value.put_u8(REPLY);
             reply::put(&evaluated.reply, &mut self.value);
+            self.read_bytes += if bytes_max.is_none() { (self.value.len() - before) as u64 } else { 0 };
         } else {
             self.value.put_u8(if evaluated.item.is_some() { EXECUTED } else { NO_EFFECT });
         }
