@@ -15,7 +15,7 @@ use kvorum_execute::{
     TransactionOutcome, batch,
 };
 use kvorum_history::Stamp;
-use kvorum_model::{ErrorReply, Reply};
+use kvorum_model::{Audience, ErrorReply, Reply};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
@@ -31,6 +31,14 @@ static POOL: LazyLock<Option<Runtime>> = LazyLock::new(|| {
 });
 
 type Answer = Result<QueryResult, QueryError>;
+
+/// Keeps only the messages that a script has published. A key that was missing in the past causes no notification now.
+fn without_events(mut reply: Reply) -> Reply {
+    let mut messages = Vec::new();
+    reply.take_messages(&mut messages);
+    messages.retain(|message| message.audience != Audience::Caches && !message.channel.starts_with(b"__key"));
+    reply.publishing(messages)
+}
 
 impl Node {
     /// Resolves a time or cursor to a state that can no longer change. A cursor within a commit stands for the whole commit.
@@ -57,19 +65,14 @@ impl Node {
         rules: Option<&Bytes>,
         requests: &[Request<'_>],
     ) -> Vec<Reply> {
-        let Some(first) = requests.first() else { return Vec::new() };
+        if requests.is_empty() {
+            return Vec::new();
+        }
         // A script is evaluated by itself, because it is known only afterwards whether it writes.
         let is_plain = |request: &&Request<'_>| moment.check(request).is_ok() && !request.spec.runs_scripts();
         let count = requests.iter().take(COMMANDS_MAX).take_while(is_plain).count().max(1);
-        let mut replies = match self.evaluate_past(moment, rules, &requests[..count], false).await {
-            Ok(replies) => replies,
-            Err(error) => vec![Reply::Error(error)],
-        };
-        if !first.spec.runs_scripts() {
-            // A key that was missing in the past causes no notification now.
-            replies.iter_mut().for_each(|reply| reply.take_messages(&mut Vec::new()));
-        }
-        replies
+        let replies = self.evaluate_past(moment, rules, &requests[..count], false).await;
+        replies.unwrap_or_else(|error| vec![Reply::Error(error)])
     }
 
     /// Executes a transaction in the past.
@@ -106,7 +109,7 @@ impl Node {
                 }
                 Some(TaskResult::Done(replies)) => Ok(replies
                     .into_iter()
-                    .map(|reply| self.inner.mutation.apply(ExecutionPath::Past, reply))
+                    .map(|reply| self.inner.mutation.apply(ExecutionPath::Past, without_events(reply)))
                     .collect()),
                 Some(TaskResult::Refused(error)) => Err(error),
                 _ => Err(unexpected()),

@@ -27,10 +27,10 @@ pub(super) fn is_accepted(path: Path, case: &Case) -> bool {
 }
 
 /// Removes from an outcome, or from that of the reference, what is meant to differ on a path.
-pub(super) fn remove_differences(path: Path, case: &Case, outcome: &mut Outcome) {
+pub(super) fn remove_differences(path: Path, is_reference: bool, case: &Case, outcome: &mut Outcome) {
     // A key that was absent in the past causes no notification now.
-    if !path.has_events() || path.way == Way::AsOf {
-        outcome.events.clear();
+    if !path.has_events() || is_reference && path.way == Way::AsOf {
+        outcome.events.iter_mut().for_each(Vec::clear);
     }
     if path.way == Way::StaleRead && case.spec.flags.has(Flags::LABELLED) {
         outcome.reply.retain(|label| label != "stable" && !label.starts_with("stale:"));

@@ -79,14 +79,14 @@ impl Comparison {
         cases.retain(|case| is_accepted(path, case));
         let cases_min = if path.way == Way::ManyKeys { 5 } else { 10 };
         assert!(cases.len() > cases_min, "{path:?} accepts too few calls");
-        let namespace = format!("path-{}", rng.u32(..));
+        let namespace = format!("path-{}", fastrand::u32(..));
         let begun_ms = reference.first().node.now_ms();
         let [expected, found] =
             [(reference, Path::REFERENCE, None), (nodes, path, mutation)].map(|(nodes, taken, mutation)| {
                 let mut outcomes = outcomes::observe(nodes, &namespace, taken, &cases, mutation);
                 for (case, outcome) in cases.iter().zip(&mut outcomes) {
                     variation::remove_variation(case, outcome, begun_ms);
-                    remove_differences(path, case, outcome);
+                    remove_differences(path, taken == Path::REFERENCE, case, outcome);
                 }
                 outcomes
             });

@@ -42,9 +42,12 @@ fn a_difference_on_any_execution_path_is_noticed() {
                 })
             };
             // The calls are random, and not every fixture is large enough for the paths of large collections.
-            let is_noticed =
-                (0..20).any(|_| !comparison.disagreements(path, commands(), Some(mutation)).is_empty());
-            assert!(is_noticed, "{mutation:?}");
+            let seed = (0..20).find(|seed| {
+                comparison.rng.seed(*seed);
+                !comparison.disagreements(path, commands(), Some(mutation)).is_empty()
+            });
+            comparison.rng.seed(seed.unwrap_or_else(|| panic!("{mutation:?} was not noticed")));
+            assert_eq!(comparison.disagreements(path, commands(), None), [""; 0], "without {mutation:?}");
         }
     }
 }

@@ -70,6 +70,7 @@ impl Way {
         };
         match self {
             Way::Multi | Way::HttpMulti => vec![words("MULTI"), call, words("EXEC")],
+            Way::AsOf if call.len().is_multiple_of(2) => Way::Multi.wrap(case),
             Way::WideMulti => vec![words("MULTI"), call, words("DEL {a} {b} {c} {d}"), words("EXEC")],
             Way::Script => {
                 script(SCRIPT, case.fixtures.iter().map(|fixture| fixture.key.clone().into()).collect())
