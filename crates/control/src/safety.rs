@@ -119,14 +119,14 @@ pub(crate) fn missing_replicas(map: &Map, view: &View, store: StoreId) -> usize 
 }
 
 /// Returns whether a node holds current replicas of all its groups, has fetched its entries of available
-/// namespaces, and has become a control plane voter in place of a voter that it replaces. No group may
+/// namespaces, and has become a control plane voter in place of a voter that it replaces. No other group may
 /// still be waiting to drop a removed member.
 pub(crate) fn has_caught_up(map: &Map, view: &View, store: StoreId) -> bool {
     let removed_voters = map.voters.iter().filter(|voter| map.state(**voter) == NodeState::Left).count();
     let awaits_vote = removed_voters > 0 && 2 * removed_voters < map.voters.len();
     // A removed member still counts towards the size of a majority. A group of four that has one cannot lose
-    // another member, although it has all three of its replicas.
-    let awaits_removal = map.groups.values().any(|row| {
+    // another member, although it has all three of its replicas. A new store becomes a member only afterwards.
+    let awaits_removal = map.groups.values().filter(|row| !row.members().contains(store)).any(|row| {
         let stays = |member: &StoreId| map.state(*member) != NodeState::Left;
         row.members().is_majority(row.members().as_slice().iter().copied().filter(stays))
             && ![row.members(), row.acting()].iter().flat_map(|members| members.as_slice()).all(stays)

@@ -274,6 +274,7 @@ fn a_node_has_not_caught_up_while_a_group_lists_a_removed_member() {
     case.map.apply(&Change::Join { store: new, info: info(D), replaces: Some(D) }).unwrap();
     case.hear_all();
     assert_eq!(safety::missing_replicas(&case.map, &case.view, new), 0);
+    assert!(safety::has_caught_up(&case.map, &case.view, A), "a restarted member does not wait");
     assert!(!safety::has_caught_up(&case.map, &case.view, new));
     run(&mut case, 30);
     assert!(safety::has_caught_up(&case.map, &case.view, new));
