@@ -120,7 +120,7 @@ impl LongRead {
         }
         match self.source {
             Source::Here { mut pages, depends_on } => {
-                let (page, pages) = blocking(move || (pages.next(), pages)).await?;
+                let (page, pages) = blocking(move || (pages.next_page(), pages)).await?;
                 let left = pages.left();
                 Ok((page?, LongRead { left, first: None, source: Source::Here { pages, depends_on } }))
             }

@@ -233,7 +233,7 @@ fn run(seed: u64, bug: Option<Bug>) -> usize {
 
 #[test]
 fn a_consumer_misses_and_repeats_nothing_and_all_replicas_keep_the_history() {
-    assert!(seeds(12).into_iter().map(|seed| run(seed, None)).sum::<usize>() > 0);
+    assert!(seeds(12).map(|seed| run(seed, None)).sum::<usize>() > 0);
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl LeaderExecutor<'_> {
         };
         let begun = blocking(move || {
             let mut pages = Pages::begin(state, &asked)?;
-            Some((pages.left(), pages.next(), pages))
+            Some((pages.left(), pages.next_page(), pages))
         });
         let (all, page, pages) = match begun.await {
             Ok(Some((all, Ok(page), pages))) => (all, page, pages),
@@ -119,7 +119,7 @@ pub(crate) async fn next_page(node: &Node, id: u64) -> ForwardReply {
     let gone = || ForwardReply::Refused("ERR the rest of this reply was discarded".to_owned());
     let (open, clock) = (&node.inner.open_reads, &node.inner.clock);
     let Some(mut pages) = open.take(id) else { return gone() };
-    let Ok((page, pages)) = blocking(move || (pages.next(), pages)).await else { return gone() };
+    let Ok((page, pages)) = blocking(move || (pages.next_page(), pages)).await else { return gone() };
     let Some(cluster) = node.inner.cluster.get() else { return gone() };
     let left = pages.left();
     if left > 0 {
