@@ -1,13 +1,15 @@
-"""Clients that append to lists and read them while a scenario injects faults."""
+"""Clients that read strings and append to them, also with conditional writes, while a scenario injects faults."""
 
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import pairwise
 from random import Random
+from typing import Any
 
 from kvtools.ci.cluster_faults.rig import TIMED, insist
 from kvtools.harness.cluster import Cluster
-from kvtools.harness.resp import Command, Error
+from kvtools.harness.node import Node
+from kvtools.harness.resp import Command, Error, Word
 from kvtools.torture.history import Outcome, Transaction, find_anomalies
 
 THREADS = 12
@@ -32,31 +34,49 @@ class Clients:
         """Waits for the clients, and checks that their history is linearizable and that no write was lost."""
         for run in self._runs:
             run.result()
-        final = {key: insist(self._nodes[0], "LRANGE", key, 0, -1) for key in KEYS}
-        assert not (anomalies := find_anomalies(self._history, final)), anomalies[:10]
+        for node in self._nodes:
+            final = {key: _values(insist(node, "GET", key)) for key in KEYS}
+            assert not (anomalies := find_anomalies(self._history, final)), anomalies[:10]
         gap_ms = max(map(self._longest_gap_ms, KEYS))
         print(f"  {len(self._history)} requests; the writes of a key paused for at most {gap_ms:.0f} ms")
         assert not (TIMED and self._gap_max_ms) or gap_ms <= self._gap_max_ms
 
     def _longest_gap_ms(self, key: str) -> float:
-        ends = [each.end for each in self._history if each.outcome is Outcome.COMMITTED and (key, each.name) in each.appends]
+        ends = [each.end for each in self._history if each.outcome is Outcome.COMMITTED and key in dict(each.appends)]
         assert ends, f"no write of {key} was acknowledged"
         return 1000 * max(later - earlier for earlier, later in pairwise(sorted([*ends, self._end])))
 
     def _run(self, rng: Random) -> None:
+        node = rng.choice(self._nodes)
         while time.monotonic() < self._end:
-            node, key = rng.choice(self._nodes), rng.choice(KEYS)
-            request = Transaction(f"{rng.getrandbits(64):x}", time.monotonic(), 0, Outcome.UNKNOWN)
-            request.appends = [(key, request.name)] if rng.random() < 0.6 else []
-            command: Command = ["RPUSH", key, request.name] if request.appends else ["LRANGE", key, 0, -1]
-            reply = node.attempt(*command, timeout=1)
-            request.end = time.monotonic()
-            if isinstance(reply, Error):
-                assert reply.expected, f"{node.name} returned {reply} to {command}"
-                request.outcome = Outcome.ABORTED if reply.not_executed else Outcome.UNKNOWN
-            else:
-                request.outcome = Outcome.COMMITTED
-                request.reads = [] if request.appends else [(key, reply)]
-            self._history.append(request)
-            # The pause limits the rate, which keeps the lists short.
-            time.sleep(0.03)
+            key = rng.choice(KEYS)
+            read, reply = self._send(rng, node, "GETV", key)
+            if read.outcome is Outcome.COMMITTED:
+                log, version, label = reply
+                # Any other label says that a write is in flight.
+                read.reads = [(key, _values(log))] if label == "stable" else []
+                value = f"{rng.getrandbits(40):x}"
+                # A conditional write that succeeded with an outdated version would lose the appends in between.
+                conditional: Command = ["SETV", key, f"{log or ''}{value},", "IFVERSION", version]
+                write, _ = self._send(rng, node, *(conditional if rng.random() < 0.5 else ["APPEND", key, f"{value},"]))
+                write.appends = [(key, value)]
+            # Frequent changes would keep all clients waiting for an isolated node, and so lengthen the gaps.
+            if read.outcome is not Outcome.COMMITTED or rng.random() < 0.01:
+                node = rng.choice(self._nodes)
+            # The pause limits the rate, which keeps the logs short.
+            time.sleep(0.05)
+
+    def _send(self, rng: Random, node: Node, *command: Word) -> tuple[Transaction, Any]:
+        """Sends a command and adds it to the history."""
+        start = time.monotonic()
+        reply = node.attempt(*command, timeout=1)
+        request = Transaction(f"{rng.getrandbits(64):x}", start, time.monotonic(), Outcome.COMMITTED)
+        if isinstance(reply, Error):
+            assert reply.expected or reply.code == "CONFLICT", f"{node.name} returned {reply} to {command}"
+            request.outcome = Outcome.UNKNOWN if reply.code == "UNKNOWN" else Outcome.ABORTED
+        self._history.append(request)
+        return request, reply
+
+
+def _values(log: str | None) -> list[str]:
+    return (log or "").split(",")[:-1]
