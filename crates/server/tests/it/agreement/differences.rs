@@ -32,6 +32,13 @@ pub(super) fn remove_differences(path: Path, is_reference: bool, case: &Case, ou
     if !path.has_events() || is_reference && path.way == Way::AsOf {
         outcome.events.iter_mut().for_each(Vec::clear);
     }
+    // The record of a transaction across groups is written before its versions are known.
+    if path.place == Place::Groups
+        && case.spec.reports_version
+        && outcome.retry.last().is_some_and(|version| version == "0")
+    {
+        outcome.retry.clear();
+    }
     if path.way == Way::StaleRead && case.spec.flags.has(Flags::LABELLED) {
         outcome.reply.retain(|label| label != "stable" && !label.starts_with("stale:"));
     }
