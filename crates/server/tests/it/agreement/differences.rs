@@ -32,6 +32,14 @@ pub(super) fn remove_differences(path: Path, is_reference: bool, case: &Case, ou
     if !path.has_events() || is_reference && path.way == Way::AsOf {
         outcome.events.iter_mut().for_each(Vec::clear);
     }
+    // As in Redis, a script gets the members of a set in lexical order if `SORT` is told not to sort.
+    if path.way.is_script()
+        && case.spec.name.starts_with("sort")
+        && case.fixtures.iter().any(|fixture| fixture.group == Some(Group::Set))
+        && case.call.contains(&b"BY".to_vec())
+    {
+        outcome.reply.clear();
+    }
     // The record of a transaction across groups is written before its versions are known.
     if path.place == Place::Groups
         && case.spec.reports_version
