@@ -66,7 +66,8 @@ pub(super) fn observe(
 }
 
 fn succeed(client: &mut Client, commands: &[Words]) -> Vec<Values> {
-    let replies = pipeline(client, commands);
+    // A pipeline across groups gets no reply before its end. On a busy machine, a long one exceeds the client's timeout.
+    let replies = Vec::from_iter(commands.chunks(32).flat_map(|chunk| pipeline(client, chunk)));
     for (command, reply) in commands.iter().zip(&replies) {
         assert!(!is_error(reply), "{}: {reply:?}", command.join(&b' ').escape_ascii());
     }
