@@ -106,7 +106,7 @@ pub(crate) fn call_with_retry(client: &mut Client, words: &[&str]) -> Reply {
 
 /// Returns whether an error means that the command was definitely not executed, for lack of a leader.
 fn refused(text: &str) -> bool {
-    ["CLUSTERDOWN", "TRYAGAIN", "LOADING", "BUSY", "NOREPLICAS"].iter().any(|code| text.starts_with(code))
+    ["CLUSTERDOWN", "TRYAGAIN", "LOADING", "BUSY"].iter().any(|code| text.starts_with(code))
 }
 
 /// Writes each key once, and sends the number of every acknowledged one. An unknown outcome is not an

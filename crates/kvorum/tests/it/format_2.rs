@@ -6,8 +6,8 @@
 //! left out.
 
 use crate::backup::{restore, succeeded};
-use crate::cluster::call_with_retry;
 use crate::process::{Node, Reply, run};
+use crate::released::call_with_retry;
 use kvorum_testkit::copy_directory;
 use std::path::{Path, PathBuf};
 use std::process::Command;

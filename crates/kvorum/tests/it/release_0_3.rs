@@ -5,9 +5,9 @@
 //! when the data was written.
 
 use crate::backup::{restore, succeeded};
-use crate::cluster::call_with_retry;
 use crate::format_2::unpack_from;
 use crate::process::{Client, Reply};
+use crate::released::call_with_retry;
 use kvorum_engine::{Clock, SystemClock};
 use kvorum_node::{Bootstrap, ClusterSettings, Node, NodeParts, NodeSettings, PeerListener, version};
 use kvorum_server::{Server, ServerSettings, ShutdownHandle};

@@ -7,7 +7,6 @@
 //! with a namespace, key, version and value on each line.
 
 use crate::backup::{restore, succeeded};
-use crate::cluster::call_with_retry;
 use crate::process::{Client, Node, Reply};
 use kvorum_testkit::copy_directory;
 use std::path::{Path, PathBuf};
@@ -24,6 +23,17 @@ fn fixture(name: &str) -> PathBuf {
 /// Returns the value that is large enough to be stored separately from its key.
 fn large() -> String {
     (0..6000).map(|number| format!("{number:05}")).collect()
+}
+
+/// Retries a command until a leader accepts it.
+pub(crate) fn call_with_retry(client: &mut Client, words: &[&str]) -> Reply {
+    loop {
+        match client.call(words) {
+            Reply::Error(text)
+                if ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS"].iter().any(|code| text.starts_with(code)) => {}
+            reply => return reply,
+        }
+    }
 }
 
 /// Asserts that a node has exactly the keys in `list`.

@@ -36,7 +36,7 @@ pub(super) fn remove_differences(path: Path, is_reference: bool, case: &Case, ou
     if path.way.is_script()
         && case.spec.name.starts_with("sort")
         && case.fixtures.iter().any(|fixture| fixture.group == Some(Group::Set))
-        && case.call.contains(&b"BY".to_vec())
+        && case.call.windows(2).any(|pair| pair[0] == b"BY" && !pair[1].contains(&b'*'))
     {
         outcome.reply.clear();
     }
