@@ -7,6 +7,7 @@ mod connection;
 mod resp;
 mod run;
 mod scripts;
+mod slots;
 mod workload;
 
 use clap::Parser;
@@ -26,6 +27,9 @@ struct Options {
     /// Writes the data that the load expects, instead of running it.
     #[arg(long)]
     fill: bool,
+    /// Connects each client to all servers, and sends each command to the server of its key.
+    #[arg(long, conflicts_with = "fill")]
+    cluster: bool,
     #[arg(long, default_value_t = 50)]
     clients: usize,
     /// The number of commands that a client sends before it reads their replies.
@@ -43,7 +47,8 @@ struct Options {
 
 fn run(options: &Options) -> io::Result<()> {
     let workload = Workload::new(options.load, &options.shape);
-    let run = Run::connect(&options.addresses, options.clients, workload)?;
+    let slots = options.cluster.then(|| run::fetch_slots(&options.addresses)).transpose()?;
+    let run = Run::connect(&options.addresses, options.clients, slots, workload)?;
     let pace = options.rate.map_or(Pace::Pipeline(options.pipeline), Pace::Rate);
     let tally = match options.fill {
         true => run.fill()?,

@@ -2,6 +2,7 @@
 
 use crate::connection::{Awaited, Connection};
 use crate::resp::{encode, reply_length};
+use crate::slots::Slots;
 use crate::workload::Workload;
 use hdrhistogram::Histogram;
 use mio::{Events, Interest, Poll, Token, Waker};
@@ -48,6 +49,9 @@ pub(crate) struct Run {
     poll: Poll,
     events: Events,
     connections: Vec<Connection>,
+    /// The number of consecutive connections that belong to one client.
+    width: usize,
+    slots: Option<Slots>,
     buffer: Vec<u8>,
     workload: Workload,
     tally: Tally,
@@ -57,12 +61,17 @@ impl Run {
     pub(crate) fn connect(
         addresses: &[SocketAddr],
         clients: usize,
+        slots: Option<Slots>,
         mut workload: Workload,
     ) -> io::Result<Run> {
         let (poll, mut connections) = (Poll::new()?, Vec::new());
-        for (index, address) in addresses.iter().cycle().take(clients.max(1)).enumerate() {
+        let width = if slots.is_some() { addresses.len() } else { 1 };
+        for (index, address) in addresses.iter().cycle().take(clients.max(1) * width).enumerate() {
             let mut socket = TcpStream::connect(address)?;
-            workload.digest = load_script(&mut socket, workload.script())?;
+            if index < addresses.len() {
+                workload.digest =
+                    call(&mut socket, &[b"SCRIPT", b"LOAD", workload.script().as_bytes()])?.into();
+            }
             let mut connection = Connection::new(socket)?;
             poll.registry().register(
                 &mut connection.socket,
@@ -77,6 +86,8 @@ impl Run {
             poll,
             events: Events::with_capacity(1024),
             connections,
+            width,
+            slots,
             buffer: vec![0; 256 << 10],
             workload,
             tally,
@@ -86,7 +97,8 @@ impl Run {
     /// Writes the initial data.
     pub(crate) fn fill(mut self) -> io::Result<Tally> {
         let mut steps = 0..self.workload.fill_steps();
-        self.in_closed_loop(|workload, connection, due| {
+        self.in_closed_loop(|workload, client, due| {
+            let connection = &mut client[0];
             while connection.awaited.is_empty() && !steps.is_empty() {
                 let next = steps.by_ref().take(FILL_PIPELINE);
                 let commands = next.map(|step| workload.fill(step, &mut connection.output)).sum();
@@ -99,21 +111,26 @@ impl Run {
     pub(crate) fn measure(mut self, pace: Pace, duration: Duration) -> io::Result<Tally> {
         let (begun, mut misses) = (self.tally.begun, 0);
         let begun_ms = SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis() as u64;
-        let mut add_command = |workload: &mut Workload, connection: &mut Connection, due: Instant| {
-            let cached_key = match connection.missing_keys.pop() {
+        let (slots, mut command) = (self.slots.take(), Vec::new());
+        let mut add_command = |workload: &mut Workload, client: &mut [Connection], due: Instant| {
+            let missing = client.iter_mut().find_map(|connection| connection.missing_keys.pop());
+            let output = if slots.is_some() { &mut command } else { &mut client[0].output };
+            let cached_key = match missing {
                 Some(key) => {
-                    workload.set(key, &mut connection.output);
+                    workload.set(key, output);
                     misses += 1;
                     None
                 }
-                None => workload.next(begun_ms + (due - begun).as_millis() as u64, &mut connection.output),
+                None => workload.next(begun_ms + (due - begun).as_millis() as u64, output),
             };
+            let connection = &mut client[slots.as_ref().map_or(0, |slots| slots.server_of(&command))];
+            connection.output.append(&mut command);
             connection.awaited.push_back(Awaited { due, cached_key });
         };
         match pace {
-            Pace::Pipeline(depth) => self.in_closed_loop(|workload, connection, now| {
+            Pace::Pipeline(depth) => self.in_closed_loop(|workload, client, now| {
                 let commands = if now < begun + duration { depth } else { 0 };
-                (0..commands).for_each(|_| add_command(workload, connection, now));
+                (0..commands).for_each(|_| add_command(workload, client, now));
             })?,
             Pace::Rate(rate) => self.in_open_loop(rate, duration, add_command)?,
         }
@@ -123,16 +140,16 @@ impl Run {
     /// Calls `refill` for each client that has all its replies, until that adds no more commands.
     fn in_closed_loop(
         &mut self,
-        mut refill: impl FnMut(&mut Workload, &mut Connection, Instant),
+        mut refill: impl FnMut(&mut Workload, &mut [Connection], Instant),
     ) -> io::Result<()> {
-        let mut refill = |workload: &mut Workload, connection: &mut Connection, now| {
-            if connection.awaited.is_empty() {
-                refill(workload, connection, now);
+        let mut refill = |workload: &mut Workload, client: &mut [Connection], now| {
+            if client.iter().all(|connection| connection.awaited.is_empty()) {
+                refill(workload, client, now);
             }
         };
-        for connection in &mut self.connections {
-            refill(&mut self.workload, connection, Instant::now());
-            connection.send()?;
+        for client in self.connections.chunks_mut(self.width) {
+            refill(&mut self.workload, client, Instant::now());
+            client.iter_mut().try_for_each(Connection::send)?;
         }
         while self.is_waiting() {
             self.handle_events(&mut refill)?;
@@ -144,7 +161,7 @@ impl Run {
         &mut self,
         rate: f64,
         duration: Duration,
-        mut add_command: impl FnMut(&mut Workload, &mut Connection, Instant),
+        mut add_command: impl FnMut(&mut Workload, &mut [Connection], Instant),
     ) -> io::Result<()> {
         let (begun, timer) = (self.tally.begun, Waker::new(self.poll.registry(), TIMER)?);
         // The thread ends with the process.
@@ -158,10 +175,10 @@ impl Run {
             while TICK * tick < duration && TICK * tick <= begun.elapsed() {
                 let total = ((TICK * tick).as_secs_f64() * rate) as usize;
                 for index in std::mem::replace(&mut sent, total)..total {
-                    let clients = self.connections.len();
+                    let clients = self.connections.len() / self.width;
                     add_command(
                         &mut self.workload,
-                        &mut self.connections[index % clients],
+                        &mut self.connections[index % clients * self.width..][..self.width],
                         begun + TICK * tick,
                     );
                 }
@@ -183,32 +200,41 @@ impl Run {
     /// Waits for replies, and calls `after_replies` for each client that has received some.
     fn handle_events(
         &mut self,
-        after_replies: &mut impl FnMut(&mut Workload, &mut Connection, Instant),
+        after_replies: &mut impl FnMut(&mut Workload, &mut [Connection], Instant),
     ) -> io::Result<()> {
         self.poll.poll(&mut self.events, Some(REPLY_TIMEOUT))?;
         if self.events.is_empty() {
             return Err(io::Error::other("the server does not reply"));
         }
         for event in &self.events {
-            let Some(connection) = self.connections.get_mut(event.token().0) else { continue };
+            let Token(index) = event.token();
+            let Some(client) = self.connections.chunks_mut(self.width).nth(index / self.width) else {
+                continue;
+            };
             if event.is_readable() {
                 let now = Instant::now();
                 let latencies_us = &mut self.tally.latencies_us;
-                connection.receive(&mut self.buffer, |awaited| {
+                client[index % self.width].receive(&mut self.buffer, |awaited| {
                     *latencies_us += (now - awaited.due).as_micros() as u64;
                 })?;
-                after_replies(&mut self.workload, connection, now);
+                after_replies(&mut self.workload, client, now);
             }
-            connection.send()?;
+            client.iter_mut().try_for_each(Connection::send)?;
         }
         Ok(())
     }
 }
 
-/// Returns the digest of the script.
-fn load_script(socket: &mut TcpStream, script: &str) -> io::Result<Vec<u8>> {
+/// Asks the first server where the hash slots are.
+pub(crate) fn fetch_slots(addresses: &[SocketAddr]) -> io::Result<Slots> {
+    let nodes = call(&mut TcpStream::connect(addresses)?, &[b"CLUSTER", b"NODES"])?;
+    Slots::parse(&nodes, addresses).ok_or_else(|| io::Error::other("the servers do not have all slots"))
+}
+
+/// Executes a command that returns a string.
+fn call(socket: &mut TcpStream, words: &[&[u8]]) -> io::Result<String> {
     let (mut command, mut reply) = (Vec::new(), Vec::new());
-    encode(&mut command, &[b"SCRIPT", b"LOAD", script.as_bytes()]);
+    encode(&mut command, words);
     socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
     socket.write_all(&command)?;
     while reply_length(&reply).is_none() {
@@ -216,6 +242,8 @@ fn load_script(socket: &mut TcpStream, script: &str) -> io::Result<Vec<u8>> {
         socket.read_exact(&mut byte)?;
         reply.extend(byte);
     }
-    let digest = reply.strip_prefix(b"$40\r\n").map(|digest| digest.trim_ascii().to_vec());
-    digest.ok_or_else(|| io::Error::other(format!("SCRIPT LOAD: {}", reply.escape_ascii())))
+    match String::from_utf8_lossy(&reply).split_once('\n') {
+        Some((header, text)) if header.starts_with('$') => Ok(text.trim().to_owned()),
+        _ => Err(io::Error::other(format!("{}: {}", words[0].escape_ascii(), reply.escape_ascii()))),
+    }
 }

@@ -28,6 +28,8 @@ pub(crate) enum Load {
     Queue,
     /// `GET`, and a `SET` of each key that is missing.
     Cache,
+    /// 90 % `GET` and 10 % `SET`.
+    Strings,
     Get,
     Set,
 }
@@ -105,7 +107,7 @@ impl Workload {
     pub(crate) fn fill(&mut self, step: u32, output: &mut Vec<u8>) -> usize {
         let (load, is_key, mut commands) = (self.load, step < self.shape.keys, 0);
         let has = |part| load == part || load == Load::Mix;
-        if is_key && (has(Load::Sessions) || load == Load::Get) {
+        if is_key && (has(Load::Sessions) || matches!(load, Load::Get | Load::Strings)) {
             self.set_session(step, output);
             commands += 1;
         }
@@ -149,12 +151,12 @@ impl Workload {
         let queue = Name::of(b"pending:", key % QUEUES).0;
         let mut number = itoa::Buffer::new();
         match (load, self.random.u8(..100)) {
-            (Load::Sessions, 0..55) | (Load::Get | Load::Cache, _) => {
+            (Load::Sessions, 0..55) | (Load::Strings, 0..90) | (Load::Get | Load::Cache, _) => {
                 encode(output, &[b"GET", &name(b"session:")]);
             }
             (Load::Sessions, 55..85) => encode(output, &[b"GETEX", &name(b"session:"), b"EX", b"3600"]),
             (Load::Sessions, _) => self.set_session(key, output),
-            (Load::Set, _) => self.set(key, output),
+            (Load::Set | Load::Strings, _) => self.set(key, output),
             (Load::Hashes, 0..30) => encode(output, &[b"HGET", &name(b"profile:"), field]),
             (Load::Hashes, 30..55) => encode(output, &[b"HGETALL", &name(b"profile:")]),
             (Load::Hashes, 55..80) => encode(output, &[b"HSET", &name(b"profile:"), field, self.value(16)]),

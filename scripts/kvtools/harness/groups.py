@@ -2,6 +2,7 @@
 
 import itertools
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -35,6 +36,21 @@ def set_groups(nodes: Sequence[Node], databases: list[int], count: int) -> None:
 def wait_spread(nodes: Sequence[Node], count: int) -> None:
     """Waits until the leaders of the `count` groups of database 0 are spread evenly."""
     until("the leaders are spread", 120, lambda: is_spread(nodes[0].leaders(), count, len(nodes)), every=0.2)
+
+
+def wait_steady(observers: Sequence[Node], seconds: float = 15) -> None:
+    """Waits until the clusters of these nodes have moved no leader or replica of database 0 for `seconds`."""
+    seen: object = None
+    since = time.monotonic()
+
+    def is_steady() -> bool:
+        nonlocal seen, since
+        places = [(group["leader"], group["members"]) for node in observers for group in node.groups()]
+        if places != seen:
+            seen, since = places, time.monotonic()
+        return time.monotonic() - since >= seconds
+
+    until("the groups stay in place", 600, is_steady, every=1)
 
 
 def is_spread(leaders: list[str], groups: int, nodes: int) -> bool:
