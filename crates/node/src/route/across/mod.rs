@@ -8,4 +8,5 @@ mod lock_free;
 mod order;
 pub(super) mod queue;
 pub(super) mod recovery;
+mod steps;
 mod submit;

@@ -1,35 +1,19 @@
 //! Divides a pipeline into steps, so that its commands take effect in order whatever their groups.
 
 use super::queue::{BYTES_MAX, TASKS_MAX};
+use super::steps::{Method, Span, Step, plan, steps_for};
 use crate::route::gateway::layout::{Layout, shards_used};
+use crate::route::gateway::retry::TIMEOUT_MS;
+use crate::route::gateway::router::millis;
 use crate::route::gateway::router::{FirstAttempt, ReadOptions, Router};
 use crate::route::gateway::split::is_divisible;
+use kvorum_catalog::ShardRange;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_execute::{ATOMIC_KEYS_MAX, Request, Session, request_bytes};
+use kvorum_model::ErrorReply;
 use kvorum_model::Reply;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// The groups that a command uses.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Span {
-    None,
-    /// The group that begins with this shard.
-    One(ShardId),
-    Several,
-    /// Several groups, but the command need not be atomic: it is a stale read, or has very many keys.
-    Divided,
-}
-
-/// How the next commands of a pipeline are executed, and their number.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Next {
-    /// The leaders of their groups execute them concurrently.
-    AtLeaders(usize),
-    /// This node coordinates them.
-    Across(usize),
-}
 
 impl Router<'_> {
     /// Executes requests that have keys or that need no data. If the replies are large in total, returns only the
@@ -46,7 +30,7 @@ impl Router<'_> {
         let has_begun = tried.is_some() || session.has_partial_replies();
         if has_begun
             || !layout.can_cross_groups()
-            || self.next_step(&layout, requests, options.read) == Next::AtLeaders(requests.len())
+            || self.concurrent(&layout, requests, options.read) == requests.len()
         {
             return self.at_leaders(layout, requests, options, session, tried).await;
         }
@@ -57,39 +41,79 @@ impl Router<'_> {
     async fn step_by_step(
         &self,
         requests: &[Request<'_>],
+        mut options: ReadOptions<'_>,
+        session: &mut Session,
+    ) -> Vec<Reply> {
+        if options.read == ReadMode::Stale && requests.iter().any(|request| request.spec.is_write()) {
+            // As in one group, the reads must see the writes of their own pipeline.
+            options.read = ReadMode::Leader;
+        }
+        let _counted = self.node.inner.across.count_pipeline();
+        let mut replies = Vec::with_capacity(requests.len());
+        // A failed read does not end its pipeline, whose later steps must not each wait for the same group.
+        let mut timed_out: Vec<(Method, ErrorReply)> = Vec::new();
+        while replies.len() < requests.len() {
+            let (layout, start) = (self.layout(), replies.len());
+            for Step { method, end } in self.next_steps(&layout, &requests[start..], options.read) {
+                while let Some(next @ [_, ..]) = requests.get(replies.len()..start + end) {
+                    let (before, begun_ms) = (replies.len(), millis());
+                    if let Some((_, error)) = timed_out.iter().find(|(failed, _)| *failed == method) {
+                        replies.resize(start + end, Reply::Error(error.clone()));
+                    } else if method != Method::Snapshot || timed_out.is_empty() {
+                        replies.extend(self.step(method, &layout, next, options.skip(before), session).await);
+                    }
+                    if let Some(error) = replies[before..].last().and_then(Reply::error)
+                        && error.code() == "TRYAGAIN"
+                        && method != Method::AtLeaders(None)
+                        && millis() >= begun_ms + TIMEOUT_MS
+                    {
+                        timed_out.push((method, error.clone()));
+                    }
+                    self.node.refuse_after_interruption(session, requests, &mut replies, before);
+                    if options.has_enough() || session.has_partial_replies() {
+                        return replies;
+                    }
+                    if method == Method::Snapshot {
+                        break;
+                    }
+                }
+            }
+        }
+        replies
+    }
+
+    /// Returns the replies to the leading `requests`.
+    async fn step(
+        &self,
+        method: Method,
+        layout: &Layout,
+        requests: &[Request<'_>],
         options: ReadOptions<'_>,
         session: &mut Session,
     ) -> Vec<Reply> {
-        let mut replies = Vec::with_capacity(requests.len());
-        loop {
-            let (layout, rest) = (self.layout(), &requests[replies.len()..]);
-            let next @ (Next::AtLeaders(count) | Next::Across(count)) =
-                self.next_step(&layout, rest, options.read);
-            let id = options
-                .id
-                .and_then(|(at, id)| Some((at.checked_sub(replies.len()).filter(|at| *at < count)?, id)));
-            // The step with the idempotency key must be reached in this call, so no earlier one may stop halfway.
-            let own = ReadOptions { id: id.or(options.id.map(|(_, id)| (usize::MAX, id))), ..options };
-            let before = replies.len();
-            replies.extend(match next {
-                Next::AtLeaders(_) => self.at_leaders(layout, &rest[..count], own, session, None).await,
-                Next::Across(_) => {
-                    let replies = match self
-                        .read_without_locks(&layout, &rest[..count], session.expects_short_replies)
-                        .await
-                    {
-                        Some(replies) => replies,
-                        None => self.run_across(&rest[..count], id, &mut session.written).await,
-                    };
-                    options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);
-                    replies
+        let id = options.id.filter(|(at, _)| *at < requests.len());
+        let replies = match method {
+            Method::AtLeaders(_) => {
+                let route = self.node.short_route(self.cluster, session, requests).filter(|_| id.is_none());
+                let Some(route) = route else {
+                    return Box::pin(self.at_leaders(layout.clone(), requests, options, session, None)).await;
+                };
+                match self.node.try_short_route(self.cluster, route, session, requests).await {
+                    Ok(replies) => replies,
+                    Err((layout, tried)) => {
+                        return Box::pin(self.at_leaders(layout, requests, options, session, Some(tried)))
+                            .await;
+                    }
                 }
-            });
-            self.node.refuse_after_interruption(session, requests, &mut replies, before);
-            if replies.len() >= requests.len() || options.has_enough() || session.has_partial_replies() {
-                return replies;
             }
-        }
+            Method::Snapshot => {
+                let read = self.read_without_locks(layout, requests, session.expects_short_replies);
+                Box::pin(read).await.unwrap_or_default()
+            }
+            Method::Locked => Box::pin(self.run_across(requests, id, &mut session.written)).await,
+        };
+        options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);
+        replies
     }
 
     fn span(&self, layout: &Layout, request: &Request<'_>, read: ReadMode) -> Span {
@@ -109,34 +133,36 @@ impl Router<'_> {
         }
     }
 
-    fn next_step(&self, layout: &Layout, requests: &[Request<'_>], read: ReadMode) -> Next {
-        let spans = || requests.iter().map(|request| self.span(layout, request, read));
-        let in_first_group = count_in_one_group(spans());
-        if in_first_group == requests.len() {
-            return Next::AtLeaders(in_first_group);
+    /// Returns the number of leading requests that their leaders can execute without waiting for each other.
+    fn concurrent(&self, layout: &Layout, requests: &[Request<'_>], read: ReadMode) -> usize {
+        let spans = requests.iter().map(|request| self.span(layout, request, read));
+        if requests.len() > 1 && self.is_ordered(requests, read) {
+            count_in_one_group(spans)
+        } else {
+            spans.take_while(|span| *span != Span::Several).count()
         }
+    }
+
+    /// Returns the steps for at least the first of `requests`.
+    fn next_steps(&self, layout: &Layout, requests: &[Request<'_>], read: ReadMode) -> Vec<Step> {
         // Only the leader of a key can give each write a version of its own, and knows how often the key is used.
         let needs_leader =
             |Request { spec, args, .. }: &Request<'_>| (spec.uses_version)(*args) || spec.reads_access_count;
-        let mut bytes = 0;
-        let fits = |(request, span): &(&Request<'_>, Span)| {
+        let (is_ordered, mut bytes) = (self.is_ordered(requests, read), 0);
+        let in_batch = |request: &Request<'_>| {
+            let span = self.span(layout, request, read);
             bytes += request_bytes(request);
-            bytes <= BYTES_MAX && *span != Span::Divided && !needs_leader(request)
+            let may_join = if is_ordered { span != Span::Divided } else { span == Span::Several };
+            (may_join && bytes <= BYTES_MAX && !needs_leader(request))
+                .then(|| (span, request.spec.is_write()))
         };
-        let batch: Vec<Span> =
-            requests.iter().zip(spans()).take(TASKS_MAX).take_while(fits).map(|(_, span)| span).collect();
-        if !self.is_ordered(requests, read) {
-            return match spans().take_while(|span| *span != Span::Several).count() {
-                0 => Next::Across(batch.iter().take_while(|span| **span == Span::Several).count().max(1)),
-                count => Next::AtLeaders(count),
-            };
-        }
-        // Two groups in turn take two commits, as a transaction across them does, and need no locks.
-        let in_two_groups = in_first_group + count_in_one_group(batch.iter().copied().skip(in_first_group));
-        match spans().next() {
-            Some(Span::Divided) => Next::AtLeaders(1),
-            _ if in_first_group > 0 && in_two_groups >= batch.len() => Next::AtLeaders(in_first_group),
-            _ => Next::Across(batch.len().max(1)),
+        let steps =
+            plan(requests.iter().take(TASKS_MAX).map_while(in_batch), self.node.inner.across.pipelines());
+        let concurrent = self.concurrent(layout, requests, read);
+        match requests.first().map(|first| self.span(layout, first, read)) {
+            _ if steps.last().is_some_and(|last| last.end > concurrent) => steps,
+            Some(span) if is_ordered || concurrent == 0 => steps_for(span, concurrent.max(1)).collect(),
+            _ => steps_for(Span::Divided, concurrent).collect(),
         }
     }
 

@@ -87,6 +87,8 @@ pub(super) enum Obstacle {
 #[derive(Default)]
 pub(crate) struct TaskQueue {
     state: Mutex<State>,
+    /// Each pipeline over several groups holds a reference to this.
+    pipelines: Arc<()>,
     /// When each script was last found to use an undeclared key of another group.
     undeclared: Mutex<BTreeMap<u64, Moment>>,
 }
@@ -96,11 +98,25 @@ struct State {
     waiting: Vec<Queued>,
     running: BTreeMap<u64, (Moment, Scopes)>,
     last_number: u64,
+    /// When all waiting tasks were found blocked, unless a task has arrived or a batch has ended since. Each task asks for
+    /// a batch regularly, and searching the queue for each would take quadratic time.
+    blocked_at: Option<Moment>,
 }
 
 impl TaskQueue {
+    /// Adds one to [`TaskQueue::pipelines`] until the result is dropped.
+    pub(super) fn count_pipeline(&self) -> Arc<()> {
+        Arc::clone(&self.pipelines)
+    }
+
+    /// Returns the number of pipelines over several groups that this node is executing.
+    pub(super) fn pipelines(&self) -> usize {
+        Arc::strong_count(&self.pipelines) - 1
+    }
+
     pub(super) fn push(&self, queued: Queued) {
-        let waiting = &mut self.state.lock().waiting;
+        let State { waiting, blocked_at, .. } = &mut *self.state.lock();
+        *blocked_at = None;
         waiting.insert(waiting.partition_point(|other| other.arrived <= queued.arrived), queued);
     }
 
@@ -113,7 +129,8 @@ impl TaskQueue {
         let (state, now) = (&mut *self.state.lock(), now());
         let quick =
             state.running.values().filter(|(begun, _)| now.micros_since(*begun) < SLOW_MICROS).count();
-        if quick >= QUICK_BATCHES_MAX || state.running.len() >= BATCHES_MAX {
+        let is_unchanged = state.blocked_at.is_some_and(|at| now.micros_since(at) < SLOW_MICROS);
+        if is_unchanged || quick >= QUICK_BATCHES_MAX || state.running.len() >= BATCHES_MAX {
             return None;
         }
         let mut blocked = Scopes::new();
@@ -144,6 +161,7 @@ impl TaskQueue {
             bytes += queued.task.bytes;
             tasks.push(queued);
         }
+        state.blocked_at = tasks.is_empty().then_some(now);
         tasks.first()?;
         state.last_number += 1;
         state.running.insert(state.last_number, (now, scopes));
@@ -152,7 +170,10 @@ impl TaskQueue {
 
     /// Reports that a batch holds no more locks.
     pub(super) fn end(&self, number: u64) {
-        self.state.lock().running.remove(&number);
+        let mut state = self.state.lock();
+        if state.running.remove(&number).is_some() {
+            state.blocked_at = None;
+        }
     }
 
     /// Remembers that a request has used an undeclared key of another group.

@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering::Relaxed;
 const CLOSE_MS_MIN: u64 = 1_000;
 
 /// The outcome of one attempt.
-type Tried = Result<ForwardReply, RetryReason>;
+pub(crate) type Tried = Result<ForwardReply, RetryReason>;
 
 /// A call that has been sent, or is about to be. Dropping it gives the call up.
 pub(crate) struct OpenCall {

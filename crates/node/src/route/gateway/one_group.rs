@@ -1,34 +1,27 @@
-//! The short route for a pipeline in a namespace that is one replica group. Nothing needs to be split or merged,
+//! The short route for a pipeline whose keys are all in one replica group. Nothing needs to be split or merged,
 //! and the first attempt nearly always succeeds. Otherwise the router continues from its outcome.
 
-use super::fan_out::{call_leader, confirmed_epoch, each_part, execute_here};
 use super::layout::Layout;
-use super::retry::{RetryReason, TIMEOUT_MS};
+use super::layout::shards_used;
 use super::router::{FirstAttempt, Router};
-use super::shared_writes::can_share_call;
 use crate::node::Node;
-use crate::route::wire::forward_batch::{self, EncodedList};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{Mode, ShardId};
 use kvorum_execute::{ATOMIC_KEYS_MAX, ReplicationMode, Request, Session};
 use kvorum_model::{Reply, Run};
-use kvorum_sync::{Epoch, StoreId};
+use kvorum_sync::StoreId;
 use std::sync::Arc;
 
-/// The maximum size of a pipeline on this route, which copies forwarded commands once more.
+/// The maximum size of a pipeline on this route.
 const BYTES_MAX: usize = 128 << 10;
-
-/// The maximum size of one connection's commands in a call that it shares with others.
-const SHARED_BYTES_MAX: usize = 16 << 10;
 
 /// The group and the leader to which all requests of a pipeline go.
 pub(crate) struct ShortRoute {
     layout: Layout,
     shard: ShardId,
     leader: StoreId,
-    writes: bool,
 }
 
 impl Node {
@@ -39,7 +32,7 @@ impl Node {
         session: &Session,
         requests: &[Request<'_>],
     ) -> Option<ShortRoute> {
-        let namespace = requests.first()?.namespace;
+        let first @ &Request { namespace, .. } = requests.first()?;
         let is_replicated = namespace.mode() == Mode::Strong
             && cluster.standalone.replication_mode() == ReplicationMode::Replicated;
         if !is_replicated
@@ -49,8 +42,11 @@ impl Node {
         {
             return None;
         }
-        let (map, shard) = (cluster.control.map(), ShardId { namespace: namespace.id(), index: 0 });
-        let (_, row) = map.group_of(shard).filter(|(shards, _)| shards.count == namespace.shards())?;
+        let map = cluster.control.map();
+        let (group, row) = match map.group_of(ShardId { namespace: namespace.id(), index: 0 })? {
+            whole @ (shards, _) if shards.count == namespace.shards() => whole,
+            _ => map.group_of(shards_used(namespace, first.spec, first.args)?.first)?,
+        };
         let (_, leader) = row.manager()?;
         let (mut writes, mut words, mut bytes) = (false, 0, 0);
         for Request { namespace: of, spec, args } in requests {
@@ -59,15 +55,19 @@ impl Node {
             if *of != namespace || !matches!(spec.run, Run::Data(_)) || spec.runs_scripts() || !has_key {
                 return None;
             }
+            if group.count < namespace.shards()
+                && (spec.makes_keys(*args) || !group.covers(shards_used(namespace, spec, *args)?))
+            {
+                return None;
+            }
             (writes, words) = (writes || spec.is_write(), words + args.len());
             bytes += args.words().iter().map(|word| word.len()).sum::<usize>();
         }
         let is_for_leader = writes || self.read_mode(session, namespace) == ReadMode::Leader;
         (is_for_leader && words <= ATOMIC_KEYS_MAX && bytes <= BYTES_MAX).then(|| ShortRoute {
             layout: Layout(map),
-            shard,
+            shard: group.first,
             leader,
-            writes,
         })
     }
 
@@ -80,11 +80,15 @@ impl Node {
         requests: &[Request<'_>],
     ) -> Result<Vec<Reply>, FirstAttempt> {
         let ShortRoute { shard, leader, .. } = route;
-        let tried = if can_share_call(session, requests) {
-            self.write_in_shared_call(cluster, leader, shard, session, requests).await
-        } else {
-            self.send_alone(cluster, &route, session, requests).await
-        };
+        let (lost_answer, waits) = (&*session.lost_answer, &*session.waits);
+        let router = Router { node: self, cluster, own_shards: false, lost_answer, waits };
+        let attempt = router.begin_attempt(
+            leader,
+            shard,
+            requests.iter().map(Request::command),
+            session.expects_short_replies,
+        );
+        let tried = router.finish_attempt(attempt, now()).await;
         let is_reply = |outcome: &CommandOutcome| matches!(outcome, CommandOutcome::Reply(_));
         match tried {
             Ok(ForwardReply::CommandOutcome { all, last })
@@ -99,60 +103,4 @@ impl Node {
             tried => Err((route.layout, tried)),
         }
     }
-
-    /// Sends the requests of one connection. If any of them writes, they form a call that no other connection shares.
-    async fn send_alone(
-        &self,
-        cluster: &Arc<Cluster>,
-        &ShortRoute { ref layout, shard, leader, writes }: &ShortRoute,
-        session: &mut Session,
-        requests: &[Request<'_>],
-    ) -> Result<ForwardReply, RetryReason> {
-        let commands = || requests.iter().map(Request::command);
-        let open = writes
-            .then(|| self.begin_call(&layout.0, shard, requests.len(), None, TIMEOUT_MS * 1000))
-            .flatten();
-        let own_call = open.as_ref().map(|open| open.call);
-        let mut tried = if leader == cluster.me {
-            let batch = forward_batch::for_own_group(TIMEOUT_MS as u32, shard, commands(), None, own_call);
-            execute_here(self, leader, batch, &session.waits)
-                .await
-                .and_then(|mut all| all.pop().ok_or(RetryReason::Lost))
-        } else {
-            let (encoded, begun) = (forward_batch::encode_commands(commands()), now());
-            // A call is answered as a whole, so only commands that take little time share one.
-            let is_quick = commands().all(|(spec, _)| spec.reads_string || spec.writes_string.is_some());
-            let tried = if is_quick && session.expects_short_replies && encoded.len() <= SHARED_BYTES_MAX {
-                self.inner
-                    .batcher
-                    .calls
-                    .join(self, (leader, shard, writes), (own_call, encoded), call)
-                    .await
-                    .ok()
-            } else {
-                call(self.clone(), (leader, shard, writes), vec![(own_call, encoded)]).await.pop()
-            };
-            session.waits.forwarded(begun);
-            tried.unwrap_or(Err(RetryReason::Lost))
-        };
-        if let Some(open) = open.and_then(|open| self.end_if_known(open, &mut tried)) {
-            let (lost_answer, waits) = (&*session.lost_answer, &*session.waits);
-            tried = Router { node: self, cluster, own_shards: false, lost_answer, waits }
-                .close(open, tried)
-                .await;
-        }
-        tried
-    }
-}
-
-/// Sends the encoded commands of several connections to a leader, and returns the outcome for each connection.
-async fn call(
-    node: Node,
-    (leader, shard, writes): (StoreId, ShardId, bool),
-    lists: Vec<EncodedList>,
-) -> Vec<Result<ForwardReply, RetryReason>> {
-    let Some(cluster) = node.inner.cluster.get() else { return Vec::new() };
-    let (epoch, count) = (if writes { Epoch::ZERO } else { confirmed_epoch(cluster, shard) }, lists.len());
-    let body = forward_batch::encode_lists(TIMEOUT_MS as u32, shard, epoch, lists);
-    each_part(call_leader(cluster, leader, shard, body, count).await, count)
 }

@@ -55,6 +55,12 @@ pub(crate) struct ReadOptions<'w> {
 }
 
 impl ReadOptions<'_> {
+    /// Returns the options for the requests that follow the first `count`.
+    pub(crate) fn skip(self, count: usize) -> Self {
+        // A key that has been passed belongs to no request, but still keeps the call from stopping halfway.
+        ReadOptions { id: self.id.map(|(at, id)| (at.checked_sub(count).unwrap_or(usize::MAX), id)), ..self }
+    }
+
     /// Returns whether the replies so far should be sent before more is executed. Never true with an
     /// idempotency key, which applies to the whole call.
     pub(crate) fn has_enough(&self) -> bool {
@@ -115,7 +121,7 @@ impl Router<'_> {
         merging.reply_bytes_max = self.node.inner.limits.reply_bytes_max;
         let first = match tried {
             Some(tried) => vec![Some(tried)],
-            None => self.first_attempt(&parts, options).await,
+            None => self.first_attempt(&parts, options, session.expects_short_replies).await,
         };
         let all = self.run(&parts, requests, options, first).await;
         let is_whole =

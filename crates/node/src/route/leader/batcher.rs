@@ -79,7 +79,12 @@ async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot:
         for batch in batches {
             let CommandBatch { shard, namespace, until, confirmation, .. } = batch;
             let leader = LeaderExecutor::new(&node, cluster, namespace, shard, until);
-            begin(LeaderExecutor { confirmation, ..leader }, batch, &mut running, &mut replies);
+            begin(
+                LeaderExecutor { confirmation, delays_others: true, ..leader },
+                batch,
+                &mut running,
+                &mut replies,
+            );
         }
     });
     let executed_at = now();

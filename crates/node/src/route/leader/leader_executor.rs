@@ -38,6 +38,8 @@ pub(crate) struct LeaderExecutor<'n> {
     pub(crate) confirmation: Option<Confirmation>,
     /// The call that the request is, unless it shares the executor with others.
     pub(crate) call: Option<&'n Call>,
+    /// Whether the replies for other connections may be waiting for this request.
+    pub(crate) delays_others: bool,
 }
 
 /// The context for one access to the leader's replica while its latch is held.
@@ -95,7 +97,17 @@ impl<'n> LeaderExecutor<'n> {
         shard: ShardId,
         until: Moment,
     ) -> Self {
-        LeaderExecutor { node, cluster, shard, namespace, until, waits: None, confirmation: None, call: None }
+        LeaderExecutor {
+            node,
+            cluster,
+            shard,
+            namespace,
+            until,
+            waits: None,
+            confirmation: None,
+            call: None,
+            delays_others: false,
+        }
     }
 
     /// Returns an executor for work that belongs to no single connection, or `None` outside a cluster.

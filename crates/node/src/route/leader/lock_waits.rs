@@ -14,6 +14,9 @@ use std::time::Duration;
 
 /// How long a request waits before its sender is asked to repeat it.
 const WAIT_MICROS_MAX: u64 = 1_000_000;
+
+/// The same for a request that delays others. Its repetition waits alone.
+const SHARED_WAIT_MICROS_MAX: u64 = 10_000;
 /// How often a waiting request checks for events that do not wake it, such as the end of a long command.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
@@ -40,8 +43,9 @@ impl LeaderExecutor<'_> {
     /// Waits a limited time until `is_ready` accepts the lock table, and returns whether it has.
     async fn await_locks(&self, mut is_ready: impl FnMut(&mut Locks) -> bool) -> Result<bool, NotExecuted> {
         reach!("call/waits-for-locks");
+        let micros_max = if self.delays_others { SHARED_WAIT_MICROS_MAX } else { WAIT_MICROS_MAX };
         // Half of the request's time is left for its commit.
-        let until = now().after_micros(WAIT_MICROS_MAX.min(self.until.micros_since(now()) / 2));
+        let until = now().after_micros(micros_max.min(self.until.micros_since(now()) / 2));
         loop {
             let unlocked = self.cluster.signals.unlocked.notified();
             let is_ready = self.with_transactions(|all| is_ready(&mut all.locks))?;
@@ -50,6 +54,10 @@ impl LeaderExecutor<'_> {
             }
             _ = tokio::time::timeout(CHECK_EVERY, unlocked).await;
         }
+    }
+
+    fn holders(&self, keys: &Scope) -> Result<Vec<GrantId>, NotExecuted> {
+        self.with_transactions(|all| all.locks.holders(keys).collect())
     }
 
     /// Returns whether the locks on `keys` all belong to batches that are still being evaluated. Their coordinators
@@ -71,7 +79,7 @@ impl LeaderExecutor<'_> {
         loop {
             match self.await_locks(|locks| locks.holders(keys).next().is_none()).await {
                 Ok(true) => return Ok(reservation),
-                _ if !self.is_occupied(keys) => return Err(CommandOutcome::Again),
+                _ if self.delays_others || !self.is_occupied(keys) => return Err(CommandOutcome::Again),
                 _ if !self.may_take_long() => return Err(CommandOutcome::NeedsTime),
                 _ => {}
             }
@@ -128,6 +136,7 @@ impl LeaderExecutor<'_> {
                 .map(|grant| (grant, locks.is_granted(grant)))
                 .ok_or(NotExecuted::Capacity)
         })?;
+        let holders = if is_granted { Vec::new() } else { self.holders(scope)? };
         if is_granted
             || *may_wait
                 && self.await_locks(|locks| !locks.renew(grant, now()) || locks.is_granted(grant)).await?
@@ -135,6 +144,12 @@ impl LeaderExecutor<'_> {
             return self.describe_grant(grant, &request.reads).inspect_err(|_| drop(self.release(grant)));
         }
         self.release(grant)?;
-        Ok(if *may_wait && self.is_occupied(scope) { CommitReply::Occupied } else { CommitReply::No })
+        // Locks that change hands show contention, which is no reason to give up as for an unavailable group.
+        let is_moving = || self.holders(scope).is_ok_and(|now| !now.iter().any(|id| holders.contains(id)));
+        Ok(if *may_wait && (self.is_occupied(scope) || is_moving()) {
+            CommitReply::Occupied
+        } else {
+            CommitReply::No
+        })
     }
 }

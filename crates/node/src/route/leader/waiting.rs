@@ -5,7 +5,7 @@ use crate::route::calls::closed::ClosedCalls;
 use crate::route::calls::slots::CallSlots;
 use crate::route::gateway::retry::RetryReason;
 use crate::route::gatherer::Gatherer;
-use crate::route::wire::forward_batch::{EncodedList, ForwardBatch};
+use crate::route::wire::forward_batch::ForwardBatch;
 use crate::route::wire::forward_codec::ForwardReply;
 use bytes::Bytes;
 use kvorum_catalog::{NamespaceId, ShardId};
@@ -23,10 +23,8 @@ pub(crate) struct Batcher {
     pub(crate) inquiries: Gatherer<(NamespaceId, ShardId), Vec<KeyHash>, Arc<KeyStates>>,
     /// The confirmations of string reads at a leader, with the uncommitted entries that each has read.
     pub(crate) read_rounds: Gatherer<(NamespaceId, ShardId, (Epoch, u64)), Ops, ()>,
-    /// The encoded string commands for a leader. The flag separates writes from reads.
-    pub(crate) calls: Gatherer<(StoreId, ShardId, bool), EncodedList, Result<ForwardReply, RetryReason>>,
-    /// The encoded string writes that share one call.
-    pub(crate) writes: Gatherer<(StoreId, ShardId), Bytes, SharedOutcome>,
+    /// The string commands that share a message to a leader.
+    pub(crate) messages: Gatherer<Destination, SharedCommands, SharedOutcome>,
     pub(crate) slots: CallSlots,
     pub(super) closed: ClosedCalls,
     pub(super) cancellations: Cancellations,
@@ -47,7 +45,23 @@ impl KeyStates {
     }
 }
 
-/// One connection's part of the outcome of a shared call.
+/// The leader and the group to which a message goes. Reads travel apart from writes, so that they wait for no commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Destination {
+    pub(crate) leader: StoreId,
+    pub(crate) shard: ShardId,
+    pub(crate) writes: bool,
+}
+
+/// One connection's part of a shared message.
+pub(crate) struct SharedCommands {
+    pub(crate) encoded: Bytes,
+    pub(crate) count: usize,
+    /// Whether the commands form one list with those of other connections.
+    pub(crate) is_joined: bool,
+}
+
+/// One connection's part of the outcome of a shared message.
 pub(crate) struct SharedOutcome {
     pub(crate) tried: Result<ForwardReply, RetryReason>,
     /// Whether the reply was lost, so that the call had to be closed.

@@ -1,5 +1,5 @@
-//! Several lists of commands in one body on the `Forward` channel: those of one connection for several groups, or
-//! those of several connections for one group.
+//! Several lists of commands in one body on the `Forward` channel: those of several connections for one group or,
+//! from earlier releases, those of one connection for several groups.
 //!
 //! ```text
 //! batch   := version 2, 4 or 7 (1) · timeout in ms (4) · parts to the end
@@ -13,7 +13,6 @@
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::route::calls::Call;
-use crate::route::gateway::split::ShardPart;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_execute::{Command, DecodeError, Field, Reader, put_bytes, put_count};
@@ -75,23 +74,6 @@ pub(crate) struct BatchPart {
     commands: Range<usize>,
 }
 
-/// Builds a batch for the local node from these per-group command lists, without encoding and decoding a
-/// message.
-pub(crate) fn for_own_node<'p, 'r: 'p>(
-    timeout_ms: u32,
-    parts: &(impl Iterator<Item = &'p ShardPart<'r>> + Clone),
-    calls: &[Option<Call>],
-) -> ForwardBatch {
-    let mut first = 0;
-    let asked = parts.clone().zip(calls).map(|(part, call)| {
-        let commands = first..first + part.pieces.len();
-        first = commands.end;
-        BatchPart { shard: part.shard, epoch: None, record_key: None, call: *call, commands }
-    });
-    let commands = parts.clone().flat_map(|part| &part.pieces).map(|piece| (piece.spec, piece.args()));
-    copy_commands(timeout_ms, asked.collect(), commands)
-}
-
 /// Builds a batch for the local node from commands for one group. `record_key` is set if their first write has an
 /// idempotency key.
 pub(crate) fn for_own_group<'c>(
@@ -102,16 +84,8 @@ pub(crate) fn for_own_group<'c>(
     call: Option<Call>,
 ) -> ForwardBatch {
     let part = BatchPart { shard, epoch: None, record_key, call, commands: 0..commands.len() };
-    copy_commands(timeout_ms, SmallVec::from_buf([part]), commands)
-}
-
-fn copy_commands<'c>(
-    timeout_ms: u32,
-    parts: SmallVec<[BatchPart; 1]>,
-    commands: impl Iterator<Item = Command<'c>> + Clone,
-) -> ForwardBatch {
     let bytes = commands.clone().flat_map(|(_, args)| args.words()).map(|word| word.len()).sum();
-    let (mut body, count) = (Vec::with_capacity(bytes), parts.last().map_or(0, |part| part.commands.end));
+    let (mut body, count) = (Vec::with_capacity(bytes), commands.len());
     let (mut ends, mut words) = (SmallVec::with_capacity(count), SmallVec::with_capacity(3 * count));
     let mut specs = SmallVec::with_capacity(count);
     for (spec, args) in commands {
@@ -123,31 +97,7 @@ fn copy_commands<'c>(
         ends.push(words.len());
         specs.push(spec);
     }
-    ForwardBatch { body: body.into(), timeout_ms, parts, ends, words, specs }
-}
-
-/// Encodes a batch of per-group command lists. `epoch_of` returns the epoch that this node confirms for a
-/// group. `calls` has an entry for each part.
-pub(crate) fn encode<'p, 'r: 'p>(
-    timeout_ms: u32,
-    parts: impl Iterator<Item = &'p ShardPart<'r>> + Clone,
-    epoch_of: impl Fn(&ShardPart<'_>) -> Epoch,
-    calls: &[Option<Call>],
-) -> Bytes {
-    let bytes: usize =
-        parts.clone().flat_map(|part| &part.pieces).map(|piece| command_bytes(piece.args())).sum();
-    let mut to = BytesMut::with_capacity(bytes + calls.len() * PART_BYTES);
-    let version = if calls.iter().any(Option::is_some) { WITH_CALLS } else { WITH_EPOCHS };
-    to.put_u8(version);
-    to.put_u32_le(timeout_ms);
-    for (part, call) in parts.zip(calls) {
-        put_group(part.shard, epoch_of(part), &mut to);
-        if version == WITH_CALLS {
-            call.put(&mut to);
-        }
-        put_commands(part.pieces.iter().map(|piece| (piece.spec, piece.args())), &mut to);
-    }
-    to.freeze()
+    ForwardBatch { body: body.into(), timeout_ms, parts: SmallVec::from_buf([part]), ends, words, specs }
 }
 
 /// The commands of one connection, and their call.
@@ -160,40 +110,61 @@ pub(crate) fn encode_commands<'c>(commands: impl ExactSizeIterator<Item = Comman
     to.freeze()
 }
 
-/// Joins the results of [`encode_commands`] into one list. Also returns the number of commands in each.
-pub(crate) fn concatenate(lists: &[Bytes]) -> (Bytes, Vec<usize>) {
-    let split = || lists.iter().filter_map(|list| list.split_first_chunk());
-    let counts: Vec<usize> = split().map(|(count, _)| u32::from_le_bytes(*count) as usize).collect();
-    let mut to = BytesMut::with_capacity(lists.iter().map(Bytes::len).sum());
-    put_count(counts.iter().sum(), &mut to);
-    split().for_each(|(_, commands)| to.put_slice(commands));
-    (to.freeze(), counts)
+/// Joins the results of [`encode_commands`] into one list. Also returns the number of its commands.
+pub(crate) fn concatenate<'l>(lists: impl Iterator<Item = &'l Bytes> + Clone) -> (Bytes, usize) {
+    let mut to = BytesMut::with_capacity(lists.clone().map(Bytes::len).sum());
+    let split = lists.filter_map(|list| list.split_first_chunk());
+    let count = split.clone().map(|(count, _)| u32::from_le_bytes(*count) as usize).sum();
+    put_count(count, &mut to);
+    split.for_each(|(_, commands)| to.put_slice(commands));
+    (to.freeze(), count)
 }
 
-/// Encodes a batch for one group, with a part for each connection.
+/// Encodes a batch with one list of commands.
+pub(crate) fn encode<'c>(
+    timeout_ms: u32,
+    shard: ShardId,
+    epoch: Epoch,
+    call: Option<Call>,
+    commands: impl ExactSizeIterator<Item = Command<'c>> + Clone,
+) -> Bytes {
+    let bytes: usize = commands.clone().map(|(_, args)| command_bytes(args)).sum();
+    let mut to = begin_batch(timeout_ms, call.is_some(), bytes + PART_BYTES);
+    begin_part(shard, epoch, call, &mut to);
+    put_commands(commands, &mut to);
+    to.freeze()
+}
+
+/// Encodes a batch for one group, with a part for each list.
 pub(crate) fn encode_lists(timeout_ms: u32, shard: ShardId, epoch: Epoch, lists: Vec<EncodedList>) -> Bytes {
-    let mut to = BytesMut::with_capacity(lists.iter().map(|(_, list)| list.len() + PART_BYTES).sum());
-    let has_calls = lists.iter().any(|(call, _)| call.is_some());
-    to.put_u8(if has_calls { WITH_CALLS } else { WITH_EPOCHS });
-    to.put_u32_le(timeout_ms);
+    let bytes = lists.iter().map(|(_, list)| list.len() + PART_BYTES).sum();
+    let mut to = begin_batch(timeout_ms, lists.iter().any(|(call, _)| call.is_some()), bytes);
     for (call, list) in lists {
-        put_group(shard, epoch, &mut to);
-        if has_calls {
-            call.put(&mut to);
-        }
+        begin_part(shard, epoch, call, &mut to);
         to.put_slice(&list);
     }
     to.freeze()
 }
 
-fn command_bytes(args: Args<'_>) -> usize {
+fn begin_batch(timeout_ms: u32, has_calls: bool, bytes: usize) -> BytesMut {
+    let mut to = BytesMut::with_capacity(bytes);
+    to.put_u8(if has_calls { WITH_CALLS } else { WITH_EPOCHS });
+    to.put_u32_le(timeout_ms);
+    to
+}
+
+/// Returns the approximate size of an encoded command.
+pub(crate) fn command_bytes(args: Args<'_>) -> usize {
     COMMAND_BYTES + args.words().iter().map(|word| word.len()).sum::<usize>()
 }
 
-fn put_group(shard: ShardId, epoch: Epoch, to: &mut BytesMut) {
+fn begin_part(shard: ShardId, epoch: Epoch, call: Option<Call>, to: &mut BytesMut) {
     to.put_u16_le(shard.namespace);
     to.put_u16_le(shard.index);
     to.put_u32_le(epoch.into());
+    if to.first() == Some(&WITH_CALLS) {
+        call.put(to);
+    }
 }
 
 fn put_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>>, to: &mut BytesMut) {
@@ -320,7 +291,7 @@ pub(crate) fn decode_replies(body: Bytes, parts: usize) -> Result<Vec<ForwardRep
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::gateway::split::SplitRequests;
+
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_execute::Request;
 
@@ -338,45 +309,26 @@ mod tests {
 
     #[test]
     fn a_batch_round_trips_and_a_truncated_one_yields_only_complete_parts() {
-        let commands: [&[&[u8]]; 5] = [
-            &[b"SET", b"{a}1", b"x"],
-            &[b"SET", b"{b}1", b""],
-            &[b"GET", b"{a}1"],
-            &[b"MSET", b"{c}1", b"1", b"{c}2", b"2"],
-            &[b"GET", b"{b}1"],
-        ];
-        let requests: Vec<Request<'_>> =
-            commands.iter().map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap()).collect();
-        let parts = SplitRequests::of(&Default::default(), &requests).parts;
-        let expected: Vec<_> = parts
-            .iter()
-            .map(|part| {
-                let words = |at: usize| commands[at].iter().map(|word| word.to_vec()).collect();
-                (part.shard, part.pieces.iter().map(|piece| words(piece.at)).collect())
-            })
-            .collect();
-        let call = |slot| (slot != 1).then_some(Call { session: 9, slot, number: 3, epoch: Epoch::ZERO });
-        let calls: Vec<_> = (0..parts.len() as u64).map(call).collect();
-        let own = for_own_node(77, &parts.iter(), &calls);
-        assert_eq!((own.timeout_ms, shown(&own)), (77, expected.clone()));
-        let words = own.words();
-        for (part, asked) in parts.iter().zip(&own.parts) {
-            let resolved = own.resolved(asked, &words).unwrap();
-            let specs = part.pieces.iter().zip(resolved);
-            specs.for_each(|(piece, (spec, args))| {
-                assert_eq!((piece.spec.name, piece.args().words()), (spec.name, args.words()));
-            });
-        }
-        let epoch_of = |part: &ShardPart<'_>| Epoch::new(u32::from(part.shard.index % 3)).unwrap();
-        for has_calls in [false, true] {
-            let calls: Vec<_> = calls.iter().map(|call| call.filter(|_| has_calls)).collect();
-            let epochs = parts.iter().map(|part| Some(epoch_of(part)).filter(|epoch| *epoch != Epoch::ZERO));
-            let epochs: Vec<_> = epochs.collect();
-            let body = encode(77, parts.iter(), epoch_of, &calls);
+        let words: [&[&[u8]]; 3] =
+            [&[b"SET", b"a", b""], &[b"GET", b"a"], &[b"MSET", b"b", b"1", b"c", b"2"]];
+        let commands = words.map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap().command());
+        let (shard, epoch) = (ShardId { namespace: 3, index: 4 }, Epoch::new(5).unwrap());
+        let list: Vec<Vec<_>> =
+            words.iter().map(|words| words.iter().map(|word| word.to_vec()).collect()).collect();
+        let expected = [(shard, list.clone()), (shard, list[..1].to_vec())];
+        let pieces = commands.map(|command| encode_commands([command].into_iter()));
+        let (joined, count) = concatenate(pieces.iter());
+        assert_eq!(count, 3);
+        for call in [None, Some(Call { session: 9, slot: 2, number: 3, epoch })] {
+            let own = for_own_group(77, shard, commands.into_iter(), None, call);
+            assert_eq!((own.timeout_ms, &shown(&own)[..]), (77, &expected[..1]));
+            let body =
+                encode_lists(77, shard, epoch, vec![(call, joined.clone()), (None, pieces[0].clone())]);
+            assert!(body.starts_with(&encode(77, shard, epoch, call, commands.into_iter())));
             let asks = decode(body.clone()).unwrap();
-            assert_eq!((asks.timeout_ms, shown(&asks)), (77, expected.clone()));
-            assert_eq!(asks.parts.iter().map(|part| part.epoch).collect::<Vec<_>>(), epochs);
-            assert_eq!(asks.parts.iter().map(|part| part.call).collect::<Vec<_>>(), calls);
+            assert_eq!((asks.timeout_ms, &shown(&asks)[..]), (77, &expected[..]));
+            let senders: Vec<_> = asks.parts.iter().map(|part| (part.epoch, part.call)).collect();
+            assert_eq!(senders, [(Some(epoch), call), (Some(epoch), None)]);
             for cut in 0..body.len() {
                 if let Ok(asks) = decode(body.slice(..cut)) {
                     let found = shown(&asks);

@@ -1,0 +1,231 @@
+//! Sends a connection's commands for one replica group to its leader, once. If that fails, the router continues from
+//! the outcome.
+//!
+//! The string commands of all connections that are ready on a thread share a message for each group. A message is
+//! answered as a whole, so one for several groups would let a group without a majority delay the others. The transport
+//! still writes all messages for a node at once, and that node executes them with one sync.
+
+use super::detached::DetachedRouting;
+use super::retry::{RetryReason, TIMEOUT_MS};
+use super::router::{ANSWER_WITHIN, Router};
+use crate::node::Node;
+use crate::route::calls::gateway::{OpenCall, Tried};
+use crate::route::gatherer::MEMBERS_MAX;
+use crate::route::leader::batcher;
+use crate::route::leader::waiting::{Destination, SharedCommands, SharedOutcome};
+use crate::route::wire::forward_batch::{self, EncodedList, ForwardBatch};
+use crate::route::wire::forward_codec::{COMMANDS_MAX, ForwardReply};
+use crate::runtime::{Cluster, Exchange, with_data};
+use bytes::Bytes;
+use kvorum_catalog::ShardId;
+use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_execute::{Command, FORWARD_BYTES_MAX, Waits};
+use kvorum_sync::{Epoch, Moment, StoreId};
+use kvorum_transport::{CallError, Channel};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The maximum size of one connection's commands in a shared message.
+const SHARED_BYTES_MAX: usize = 16 << 10;
+
+/// The maximum number and size of one connection's commands that are joined with others into one list. For writes, that
+/// saves the record which each [call](crate::route::calls) stores on every replica.
+const JOINED_MAX: usize = 4;
+const JOINED_BYTES_MAX: usize = 4 << 10;
+const _: () = assert!(MEMBERS_MAX * JOINED_MAX <= COMMANDS_MAX);
+
+/// An attempt that [`Router::finish_attempt`] completes.
+pub(super) enum BegunAttempt {
+    /// Another task sends the commands, so the attempt advances without being polled.
+    Shared(StoreId, oneshot::Receiver<SharedOutcome>),
+    Local(Option<OpenCall>, Box<ForwardBatch>),
+    Remote(Option<OpenCall>, Destination, Bytes),
+}
+
+impl Router<'_> {
+    /// Prepares `commands` for the `leader` of the group of `shard`. `are_short` says that short replies are expected.
+    pub(super) fn begin_attempt<'c>(
+        &self,
+        leader: StoreId,
+        shard: ShardId,
+        commands: impl ExactSizeIterator<Item = Command<'c>> + Clone,
+        are_short: bool,
+    ) -> BegunAttempt {
+        let (mut writes, mut are_strings, mut are_blind, mut bytes) = (false, true, true, 0);
+        for (spec, args) in commands.clone() {
+            writes |= spec.is_write();
+            are_strings &= spec.reads_string || spec.writes_string.is_some();
+            are_blind = are_blind && spec.writes_string.is_some_and(|write| write(args, 0).is_some());
+            bytes += forward_batch::command_bytes(args);
+        }
+        let (to, count, is_local) =
+            (Destination { leader, shard, writes }, commands.len(), leader == self.cluster.me);
+        // The writes of a list run in order, so none of a joined one may need the disk.
+        let is_joined = (are_blind || !writes) && count <= JOINED_MAX && bytes <= JOINED_BYTES_MAX;
+        if are_short && are_strings && bytes <= SHARED_BYTES_MAX && (!is_local || is_joined && writes) {
+            let shared =
+                SharedCommands { encoded: forward_batch::encode_commands(commands), count, is_joined };
+            return BegunAttempt::Shared(
+                leader,
+                self.node.inner.batcher.messages.join(self.node, to, shared, send_shared),
+            );
+        }
+        let open = self.begin_call_to(to, count);
+        let call = open.as_ref().map(|open| open.call);
+        if is_local {
+            let batch = forward_batch::for_own_group(TIMEOUT_MS as u32, shard, commands, None, call);
+            return BegunAttempt::Local(open, Box::new(batch));
+        }
+        let has_reads = commands.clone().any(|(spec, _)| !spec.is_write());
+        let epoch = if has_reads { confirmed_epoch(self.cluster, shard) } else { Epoch::ZERO };
+        BegunAttempt::Remote(open, to, forward_batch::encode(TIMEOUT_MS as u32, shard, epoch, call, commands))
+    }
+
+    /// Waits for the outcome of an attempt that was begun at the time `begun`.
+    pub(super) async fn finish_attempt(&self, attempt: BegunAttempt, begun: Moment) -> Tried {
+        let (open, replies) = match attempt {
+            BegunAttempt::Shared(leader, outcome) => {
+                let SharedOutcome { tried, was_lost } = outcome.await.map_err(|_| RetryReason::Lost)?;
+                if leader == self.cluster.me {
+                    self.waits.committed(begun, 0);
+                } else {
+                    self.waits.forwarded(begun);
+                }
+                if was_lost {
+                    self.lost_answer.store(true, Relaxed);
+                }
+                return tried;
+            }
+            BegunAttempt::Local(open, batch) => {
+                (open, execute_here(self.node, self.cluster.me, *batch, self.waits).await)
+            }
+            BegunAttempt::Remote(open, to, body) => {
+                let replies = call_leader(self.cluster, to.leader, to.shard, body, 1).await;
+                self.waits.forwarded(begun);
+                (open, replies)
+            }
+        };
+        self.end_call(open, replies.and_then(|mut all| all.pop().ok_or(RetryReason::Lost))).await
+    }
+
+    fn begin_call_to(&self, to: Destination, commands: usize) -> Option<OpenCall> {
+        let begin =
+            || self.node.begin_call(&self.cluster.control.map(), to.shard, commands, None, TIMEOUT_MS * 1000);
+        to.writes.then(begin).flatten()
+    }
+
+    /// Sends encoded lists, each with its number of commands, in one message. Returns the outcome of each.
+    async fn send_lists(&self, to: Destination, lists: Vec<(Bytes, usize)>) -> Vec<Tried> {
+        let open: Vec<_> = lists.iter().map(|(_, count)| self.begin_call_to(to, *count)).collect();
+        let calls = open.iter().map(|open| open.as_ref().map(|open| open.call));
+        let lists: Vec<EncodedList> = calls.zip(lists).map(|(call, (encoded, _))| (call, encoded)).collect();
+        let epoch = if to.writes { Epoch::ZERO } else { confirmed_epoch(self.cluster, to.shard) };
+        let body = forward_batch::encode_lists(TIMEOUT_MS as u32, to.shard, epoch, lists);
+        let replies = if to.leader != self.cluster.me {
+            call_leader(self.cluster, to.leader, to.shard, body, open.len()).await
+        } else if let Ok(batch) = forward_batch::decode(body) {
+            execute_here(self.node, to.leader, batch, self.waits).await
+        } else {
+            Err(RetryReason::NotSent)
+        };
+        let (mut all, mut closing) = (each_part(replies, open.len()), Vec::<Boxed<'_, ()>>::new());
+        for (open, tried) in open.into_iter().zip(&mut all) {
+            if let Some(open) = open.and_then(|open| self.node.end_if_known(open, tried)) {
+                closing.push(Box::pin(async move { *tried = self.close(open, tried.clone()).await }));
+            }
+        }
+        join(closing).await;
+        all
+    }
+}
+
+/// Sends the commands of several connections, and returns the outcome for each connection.
+async fn send_shared(node: Node, to: Destination, members: Vec<SharedCommands>) -> Vec<SharedOutcome> {
+    let Some(cluster) = node.inner.cluster.get() else { return Vec::new() };
+    let separate = members.iter().filter(|member| !member.is_joined);
+    let mut lists: Vec<_> = separate.map(|member| (member.encoded.clone(), member.count)).collect();
+    let has_joined = lists.len() < members.len();
+    if has_joined {
+        let joined = members.iter().filter(|member| member.is_joined);
+        lists.push(forward_batch::concatenate(joined.map(|member| &member.encoded)));
+    }
+    let detached = DetachedRouting::default();
+    let mut outcomes = detached.router(&node, cluster).send_lists(to, lists).await;
+    let mut joined = match outcomes.pop_if(|_| has_joined) {
+        Some(Ok(ForwardReply::CommandOutcome { last, all })) => Ok((last, all.into_iter())),
+        other => Err(other),
+    };
+    let (mut separate, was_lost) = (outcomes.into_iter(), detached.has_lost_answer());
+    let own = |member: &SharedCommands| {
+        let tried = match &mut joined {
+            _ if !member.is_joined => separate.next()?,
+            Ok((last, all)) => {
+                Ok(ForwardReply::CommandOutcome { last: *last, all: all.take(member.count).collect() })
+            }
+            Err(failure) => failure.clone()?,
+        };
+        Some(SharedOutcome { tried, was_lost })
+    };
+    members.iter().map_while(own).collect()
+}
+
+/// Returns the epoch that this node's replica of a group follows, or zero. It confirms the leader for reads.
+fn confirmed_epoch(cluster: &Cluster, shard: ShardId) -> Epoch {
+    cluster.confirmation(shard).map_or(Epoch::ZERO, |confirmation| confirmation.epoch)
+}
+
+/// Returns the outcome for each of the `count` parts of a batch.
+fn each_part(answers: Result<Vec<ForwardReply>, RetryReason>, count: usize) -> Vec<Tried> {
+    let (mut all, missing) = match answers {
+        Ok(replies) => (replies.into_iter().map(Ok).collect(), RetryReason::Lost),
+        Err(reason) => (Vec::new(), reason),
+    };
+    all.resize(count, Err(missing));
+    all
+}
+
+/// Executes a batch on this node, whose store is `me`.
+async fn execute_here(
+    node: &Node,
+    me: StoreId,
+    asked: ForwardBatch,
+    waits: &Waits,
+) -> Result<Vec<ForwardReply>, RetryReason> {
+    // If the node is shutting down, the outcome is unknown.
+    let answers = batcher::execute(node, me, asked).await.ok_or(RetryReason::Lost)?;
+    if let Some(executed_at) = answers.executed_at {
+        waits.committed(executed_at, answers.read_micros);
+    }
+    Ok(answers.all)
+}
+
+/// Sends a batch of `parts` parts for the group of `shard` to the node `to`.
+async fn call_leader(
+    cluster: &Cluster,
+    to: StoreId,
+    shard: ShardId,
+    body: Bytes,
+    parts: usize,
+) -> Result<Vec<ForwardReply>, RetryReason> {
+    if body.len() > FORWARD_BYTES_MAX {
+        // The batch is too large for one message. The retry divides it.
+        return Err(RetryReason::NotSent);
+    }
+    // Allow extra time for the reply to a request that times out on the other node.
+    let within = ANSWER_WITHIN + Duration::from_millis(250);
+    cluster.exchanges.note(Exchange::Request);
+    let called = cluster.transport.call(to, with_data(shard), Channel::Forward, body, within).await;
+    match called {
+        Ok(body) => forward_batch::decode_replies(body, parts).map_err(|expected| {
+            let from = cluster.control.name(to);
+            tracing::warn!(from, ?expected, "malformed response to forwarded commands");
+            RetryReason::Lost
+        }),
+        Err(CallError::NotSent(_)) => Err(RetryReason::NotSent),
+        Err(CallError::Lost(_)) => Err(RetryReason::Lost),
+        // The other node refused the call without executing anything, so the commands can safely be
+        // retried.
+        Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
+    }
+}
