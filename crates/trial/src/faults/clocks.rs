@@ -55,15 +55,21 @@ pub(super) async fn all_ahead(cluster: &Cluster, mut rng: Rng) {
     let impaired = cluster.expectations.impair(&nodes);
     nodes.iter().for_each(|node| step(node, millis));
     hold(cluster, &mut rng, &format!("all clocks are {millis} ms ahead")).await;
-    let mut survivors = &["first", "second", "third", "early"][..];
-    for value in survivors {
-        client.retry(&[words!["SET", "kept", value], words!["SET", "changed", value]]).await;
+    let mut survivors = vec!["first", "second", "third", "early"];
+    let mut unacknowledged = Vec::new();
+    for &value in &survivors {
+        let writes = [words!["SET", "kept", value], words!["SET", "changed", value]];
+        if client.attempt(&writes).await != Some(vec!["OK".into(); 2]) {
+            // The attempt may still take effect, and wins if its node has adopted the wrong time before the others.
+            unacknowledged.push(value);
+            client.retry(&writes).await;
+        }
     }
     // Each node chooses the size of its correction, so a replica that has missed the last write may move an
     // earlier one above it.
     if rng.bool() {
         await_clean(cluster).await;
-        survivors = &["early"];
+        survivors.retain(|value| *value == "early" || unacknowledged.contains(value));
     }
     nodes.iter().for_each(|node| step(node, -millis));
     // Writes during a correction must not make another one necessary.

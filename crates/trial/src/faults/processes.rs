@@ -6,6 +6,7 @@ use crate::dice::Dice;
 use crate::node::{Node, Role, names};
 use fastrand::Rng;
 use kvorum_world::{Exit, Survival};
+use std::time::Duration;
 
 const SIGTERM: i32 = 15;
 
@@ -24,6 +25,17 @@ pub(super) async fn kill_and_restart(cluster: &Cluster, rng: &mut Rng, reserved:
 
 pub(super) async fn power_loss(cluster: &Cluster, mut rng: Rng) {
     let reserved = Reservation::of(&victims(cluster, &mut rng).await);
+    if rng.chance(0.3) {
+        // Slow syncs give clients the time to read what the power failure will undo.
+        let _impaired = cluster.expectations.impair(&reserved.0);
+        let set = |time| {
+            reserved.0.iter().for_each(|node| node.machine.change(|conditions| conditions.sync_time = time))
+        };
+        set(Duration::from_millis(200));
+        hold(cluster, &mut rng, &format!("the syncs of {} become slow", names(&reserved.0))).await;
+        set(cluster.setup.hardware.conditions.sync_time);
+        return switch_off_and_on(cluster, &mut rng, &reserved).await;
+    }
     // Little is unsynced at a random moment, so the power usually fails just after a node has begun to write.
     super::traps::await_sync(cluster, &reserved.0).await;
     cluster.world.sleep(cluster.setup.hardware.conditions.sync_time.mul_f64(2.0 * rng.f64())).await;
