@@ -12,8 +12,8 @@ pub const OLDEST: u16 = 3;
 /// The newest cluster version that this build can run. The cluster version decides what a node may store.
 pub const NEWEST: u16 = 5;
 
-/// Something that is stored in a form that earlier releases cannot read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Something that is stored in a form that earlier releases cannot read. Features are ordered by their version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Feature {
     /// One replicated log for several shards, and the namespace setting `groups`.
     ReplicaGroups,
@@ -40,6 +40,12 @@ pub enum Feature {
     ShortCursors,
     /// Numbered databases beyond 15.
     MoreDatabases,
+    /// Reads for a transaction across groups that need no lock, read ahead, or use the index of a sorted set.
+    BatchQueries,
+    /// The planner's trials of splits, its advice, and its moves of distant leaders.
+    PlannerTrials,
+    /// The namespace setting `leader-zone`.
+    LeaderZone,
 }
 
 impl Feature {
@@ -58,6 +64,9 @@ impl Feature {
             Feature::GroupReads => (5, "reading a replica group in one round trip"),
             Feature::ShortCursors => (5, "a short cursor"),
             Feature::MoreDatabases => (5, "a database beyond 15"),
+            Feature::BatchQueries => (5, "locking only the undeclared keys that a script uses"),
+            Feature::PlannerTrials => (5, "checking the result of a split"),
+            Feature::LeaderZone => (5, "the setting leader-zone"),
         }
     }
 

@@ -74,7 +74,8 @@ pub struct Coordinator {
 impl Coordinator {
     /// Starts a batch that needs locks in `groups` groups.
     pub fn new(groups: usize, rules: Rules) -> Coordinator {
-        let round = (0..groups).map(|group| (group, Step::TryLock)).collect();
+        let locks = (0..groups).map(|group| (group, Step::TryLock));
+        let round = if groups == 0 { vec![(0, Step::Evaluate)] } else { locks.collect() };
         let (phase, locked, prepared) = (Phase::Locking, BTreeSet::new(), Vec::new());
         Coordinator {
             rules,

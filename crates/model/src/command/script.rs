@@ -97,8 +97,8 @@ const SCRIPT: &[CommandSpec] = &[
         .flags(Flags::NOSCRIPT.with(Flags::ALLOW_BUSY))
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .differs(
-            "Aborts this node's long-running script even if it has called write commands, and discards its \
-             writes.",
+            "Aborts a long-running script even if it has called write commands, and discards its writes. If \
+             this node runs none, each other node aborts its oldest one.",
         )
         .docs("2.6.0", "Aborts a long-running script."),
     CommandSpec::new("script|help", 2, Group::Scripting, Run::Answer(explain))

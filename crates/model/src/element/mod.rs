@@ -252,6 +252,11 @@ impl Clone for ElementRange<'_> {
 }
 
 impl<'k> ElementRange<'k> {
+    /// Returns the range with the [bounds](ElementRange::bounds) `low` and `high` in the collection under `owner`.
+    pub fn between(owner: &'k [u8], low: &[u8], high: &[u8], is_backward: bool) -> ElementRange<'k> {
+        ElementRange { owner, low: low.into(), high: high.into(), is_backward, limit: usize::MAX }
+    }
+
     /// Returns the range of all entries of one kind (`space`) in a collection, such as a sorted set's members
     /// by score.
     pub(crate) fn all(owner: &'k [u8], incarnation: Incarnation, space: Space) -> ElementRange<'k> {

@@ -1,5 +1,6 @@
 //! Repeats `SCRIPT LOAD` and `SCRIPT FLUSH` on the other nodes, because a load balancer may send the next command to
 //! any of them. A node that cannot be reached misses the change, which its clients see as `NOSCRIPT` or a stale cache.
+//! `SCRIPT KILL` is passed on too, because a script may run on any node.
 
 use crate::shared::Shared;
 use base64::Engine as _;
@@ -32,6 +33,13 @@ pub(crate) fn answer(shared: &Shared, question: &Value) -> Result<Value, String>
     };
     let text = STANDARD.decode(text).map_err(|error| error.to_string())?;
     shared.node.load_script(&text).map(Value::from).map_err(|error| error.text().to_owned())
+}
+
+/// Asks the other nodes to kill their oldest long script or function, and returns whether any had one.
+pub(crate) async fn kill_elsewhere(shared: &Shared, is_function: bool) -> bool {
+    let question = json!({ "ask": "kill", "function": is_function }).to_string();
+    let answers = Box::pin(shared.node.ask_servers(question.as_bytes())).await;
+    answers.iter().any(|node| node.answer.as_deref() == Ok(b"true"))
 }
 
 /// Returns whether the arguments of `SCRIPT FLUSH` are valid.

@@ -28,6 +28,7 @@ fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
         Some("log") => Ok(log::own(shared, limit)),
         Some("clients") => Ok(clients::own(shared, limit)),
         Some("script") => scripts_of_nodes::answer(shared, question),
+        Some("kill") => Ok(shared.node.kill_script(question["function"] == true).is_ok().into()),
         Some("disconnect") => Ok(clients::disconnect_here(shared, number("id")).into()),
         _ => Err("the node runs an earlier release, which does not support this query".to_owned()),
     }

@@ -376,9 +376,7 @@ impl Pipeline {
             Admitted::Exec => return self.exec(wire).await,
             Admitted::Watch(args) => self.watch(args, wire).await?,
             Admitted::Own(CommandSpec { run: Run::Session(command), .. }, args)
-                if session::waits_for_replicas(*command)
-                    || session::is_waiting(*command)
-                    || session::is_blocking_config_set(*command, args) =>
+                if session::waits_for_replicas(*command) || session::may_wait(*command, args) =>
             {
                 self.wait_for(*command, args, wire).await?
             }

@@ -1,8 +1,9 @@
 //! The checks before a command is executed: whether it exists, whether it is permitted, and which component
 //! executes it.
 
+use super::Session;
 use super::commands::pubsub::{check_subscriber_command, is_subscribing};
-use super::{Session, is_waiting};
+use super::kinds::is_waiting;
 use crate::acl::check_debug;
 use crate::base::endpoint::Endpoint;
 use kvorum_model::{

@@ -15,11 +15,10 @@ mod waiting;
 
 pub(crate) use admission::{Admitted, is_http};
 pub(crate) use commands::client::{REQUEST_ID_BYTES_MAX, request_id};
-pub(crate) use commands::config::is_blocking_config_set;
 pub(crate) use commands::in_script::execute_for_script;
 pub(crate) use commands::pubsub::{Confirmation, is_subscribe, is_subscribing, publish};
 pub(crate) use commands::transaction::{Executed, run_queue};
-pub(crate) use kinds::{changes_connection, is_waiting, needs_connection, waits_for_replicas};
+pub(crate) use kinds::{changes_connection, may_wait, needs_connection, waits_for_replicas};
 pub(crate) use queue::Queue;
 pub(crate) use refusals::writes_keys;
 pub(crate) use rights::FAILED_LOGIN_PAUSE;

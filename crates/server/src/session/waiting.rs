@@ -50,6 +50,9 @@ impl Session {
             SessionCommand::ConfigRewrite => {
                 self.shared.rewrite_settings().await.unwrap_or_else(Reply::Error)
             }
+            SessionCommand::ScriptKill | SessionCommand::FunctionKill => {
+                self.kill_script_anywhere(command == SessionCommand::FunctionKill).await
+            }
             SessionCommand::ScanPermitted => self.scan_permitted(args).await,
             SessionCommand::AsOf => self.as_of(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::History => self.history(args).await.unwrap_or_else(Reply::Error),

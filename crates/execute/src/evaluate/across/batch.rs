@@ -12,6 +12,7 @@ use crate::base::request::Request;
 use crate::base::watched::{Presence, Watch};
 use crate::evaluate::abort_rule::AbortRule;
 use crate::evaluate::idempotency::{IdempotencyRecord, recorded_reply, reused_id};
+use crate::evaluate::seeds::seed_of;
 use crate::evaluate::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
@@ -52,6 +53,8 @@ struct Evaluation<'e> {
     reply_bytes: u64,
     /// The number of collections that the batch has created.
     incarnations: u16,
+    /// The number of commands that the current task has begun.
+    commands: usize,
 }
 
 /// Evaluates `tasks`. Fails with the index of a group whose lock may have been lost. Blocks.
@@ -71,21 +74,25 @@ pub fn evaluate(
         bytes: 0,
         reply_bytes: 0,
         incarnations: 0,
+        commands: 0,
     };
     let mut results = Vec::with_capacity(tasks.len());
     for task in tasks {
+        batch.commands = 0;
+        groups.key_reads.set(0);
         let result = match &task.watched {
             _ if !results.is_empty() && batch.is_full() => Ok(TaskResult::Deferred(Deferral::Full)),
             Some(watched) => task.with_requests(|requests| batch.transaction(task, requests, watched)),
             None => task.with_requests(|requests| batch.pipeline(task, requests)),
         };
         groups.lost.get().map_or(Ok(()), Err)?;
-        results.push(result.unwrap_or_else(|stop| match stop {
-            Stop::Error(error) => TaskResult::Refused(error),
-            Stop::WouldRead | Stop::TooLong => {
-                TaskResult::Deferred(groups.deferral.take().unwrap_or(Deferral::Full))
+        results.push(match (result, groups.deferral.take(), groups.discovery.take().finish(task)) {
+            (Ok(result), _, None) => result,
+            (Err(Stop::Error(error)), _, None) => TaskResult::Refused(error),
+            (_, stopped, discovered) => {
+                TaskResult::Deferred(stopped.or(discovered).unwrap_or(Deferral::Full))
             }
-        }));
+        });
     }
     Ok(batch.finish(results))
 }
@@ -104,9 +111,13 @@ impl Evaluation<'_> {
             let record = task.record.as_ref().filter(|(of, _)| *of == at).map(|(_, key)| key);
             let reply = match self.single(task, request, record) {
                 Ok(reply) => reply,
-                Err(Stop::Error(error)) => Reply::Error(error),
+                Err(Stop::Error(error)) if !self.groups.is_dry_run() => Reply::Error(error),
                 Err(stop) if replies.is_empty() => return Err(stop),
-                Err(_) => break,
+                Err(_) => {
+                    // The command begins the next task of its connection.
+                    self.groups.discovery.take();
+                    break;
+                }
             };
             self.reply_bytes += reply.value_bytes();
             replies.push(reply);
@@ -175,7 +186,9 @@ impl Evaluation<'_> {
             stored: GroupsView::new(self.groups, namespace),
             layers,
             may_take_long: self.may_take_long,
+            seed: seed_of(*task.seed.get_or_init(|| self.groups.local.cursors.lock().draw()), self.commands),
         };
+        self.commands += 1;
         let reply = state.evaluate(run, request, &mut effects)?;
         let after = self.incarnations.checked_add(effects.requested_incarnations());
         let after =
@@ -247,6 +260,7 @@ impl Evaluation<'_> {
         requests: &[Request<'_>],
         reply: impl FnOnce() -> Reply,
     ) -> Result<(), Stop> {
+        self.groups.end_dry_run()?;
         let record = record.filter(|_| !own.is_empty());
         let record = record
             .map(|key| (key, IdempotencyRecord::new(&key.tree_key, requests, &reply(), self.groups.now_ms)));

@@ -19,6 +19,7 @@ pub(super) struct CommandState<'c> {
     pub(super) layers: [&'c Effects<'static>; 2],
     /// Whether the command may take long, because no other task waits for it.
     pub(super) may_take_long: bool,
+    pub(super) seed: u64,
 }
 
 impl CommandState<'_> {
@@ -31,7 +32,7 @@ impl CommandState<'_> {
     ) -> Result<Reply, Stop> {
         let groups = self.stored.groups;
         request.spec.keys_of(request.args).try_for_each(|key| self.stored.use_key(key))?;
-        let seed = groups.local.cursors.lock().draw();
+        let seed = self.seed;
         let scripts = |view: &dyn View, call: &ScriptCall<'_>, effects: &mut Effects<'_>| {
             self.run_script(view, call, effects)
         };
@@ -61,19 +62,29 @@ impl CommandState<'_> {
             namespace,
             all_keys: Some(&all_keys),
             long: Some(self),
+            query_micros: Some(&groups.query_micros),
             clock_ms: groups.now_ms,
             blocks: Cell::new(false),
         };
+        groups.query_micros.set(0);
+        let was_dry_run = groups.is_dry_run();
         let code = env.local.scripts.find(call.name)?;
         if let Some(reply) = script::run_briefly(&env, &code, call, groups.now_ms, effects)? {
-            sample.finish();
+            if !groups.is_dry_run() {
+                sample.finish();
+            }
             return Ok(reply);
         }
         self.check_may_take_long()?;
         // The script that has the turn may be waiting for this memory.
         self.stored.memory.drop_elements();
         let _turn = groups.local.long_scripts.turn.lock();
-        script::run_to_end(&env, &code, call, groups.now_ms, effects)?.ok_or(Stop::WouldRead)
+        let outcome = script::run_to_end(&env, &code, call, groups.now_ms, effects);
+        if matches!(outcome, Err(Stop::Error(_))) && !was_dry_run {
+            // The script was killed or has exceeded a limit. It has no effects, and must not run again under more locks.
+            groups.discovery.take();
+        }
+        outcome?.ok_or(Stop::WouldRead)
     }
 
     /// Refuses to show a script the version of a write of its batch, which is not assigned until the batch commits.

@@ -1,11 +1,14 @@
 //! The groups that a batch has locked, and what its evaluation has read from them.
 
+use super::discovery::Discovery;
 use super::query::{Query, QueryResult, StoredEntry};
 use super::task::Deferral;
 use crate::base::commit_records::lock_of;
 use crate::base::limits::ATOMIC_KEYS_MAX;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
+use kvorum_catalog::boot_time::now;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::{GrantId, Scope};
 use kvorum_model::{ErrorReply, Stop, expired_since};
@@ -16,6 +19,9 @@ use std::sync::Arc;
 /// The size at which the entries that were read are dropped, and the memory of an entry besides its content.
 const CACHE_BYTES_MAX: usize = 4 << 20;
 const ENTRY_BYTES: usize = 128;
+
+/// The number of user keys that a task reads one by one, before it also asks for their neighbours.
+const SINGLE_READS: usize = 32;
 
 /// A group in which the batch holds a lock.
 pub struct LockedGroup {
@@ -32,7 +38,8 @@ pub enum QueryError {
     Failed(ErrorReply),
 }
 
-/// Sends a query about a shard to its leader under a lock, and blocks until it is answered.
+/// Sends a query about a shard to its leader under a lock, and blocks until it is answered. The grant is zero
+/// for the reads of a dry run, and for those of the past.
 pub(crate) type Ask<'a> = &'a dyn Fn(GrantId, ShardId, Query) -> Result<QueryResult, QueryError>;
 /// Entries by shard and tree key.
 pub type Entries = HashMap<(ShardId, Bytes), StoredEntry>;
@@ -47,6 +54,13 @@ pub struct Groups<'g> {
     pub(super) now_ms: u64,
     entries: RefCell<Entries>,
     cached_bytes: Cell<usize>,
+    /// The number of user keys that the current task has asked for.
+    pub(super) key_reads: Cell<usize>,
+    /// The time that the reads of the current script have taken, in microseconds.
+    pub(super) query_micros: Cell<u64>,
+    pub(super) discovery: RefCell<Discovery>,
+    /// Whether elements were staged, which changes a collection without changing its version.
+    pub(super) has_staged: Cell<bool>,
     /// The keys that must stay locked until the batch has ended.
     pub(super) used: RefCell<BTreeMap<ShardId, Scope>>,
     /// The latest expiry time that the batch has treated as past.
@@ -66,6 +80,7 @@ impl<'g> Groups<'g> {
         now_ms: u64,
         entries: Entries,
     ) -> Groups<'g> {
+        let (key_reads, query_micros, discovery, has_staged) = Default::default();
         let (cached_bytes, used, expired_ms, deferral, lost) = Default::default();
         Groups {
             local,
@@ -74,6 +89,10 @@ impl<'g> Groups<'g> {
             now_ms,
             entries: entries.into(),
             cached_bytes,
+            key_reads,
+            query_micros,
+            discovery,
+            has_staged,
             used,
             expired_ms,
             deferral,
@@ -85,6 +104,25 @@ impl<'g> Groups<'g> {
     pub(super) fn of(&self, shard: ShardId) -> Option<(usize, &LockedGroup)> {
         let index = self.locked.partition_point(|group| group.shards.first <= shard).checked_sub(1)?;
         self.locked.get(index).filter(|group| group.shards.contains(shard)).map(|group| (index, group))
+    }
+
+    /// Returns whether the batch reads the present state from leaders that know all kinds of queries.
+    pub(super) fn has_all_queries(&self) -> bool {
+        self.local.has(Feature::BatchQueries)
+            && self.locked.first().is_none_or(|group| group.grant != GrantId::ZERO)
+    }
+
+    pub(super) fn is_locked(&self, shard: ShardId, lock: u64) -> bool {
+        self.of(shard).is_some_and(|(_, group)| group.scope.contains(lock))
+    }
+
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.discovery.borrow().is_dry_run()
+    }
+
+    /// Ends a dry run, before something that it must not or cannot do.
+    pub(super) fn end_dry_run(&self) -> Result<(), Stop> {
+        if self.is_dry_run() { Err(Stop::WouldRead) } else { Ok(()) }
     }
 
     /// Stops the current command, in a way that a script cannot catch.
@@ -109,7 +147,7 @@ impl<'g> Groups<'g> {
     }
 
     /// Defers the task unless all keys of a namespace are locked.
-    pub(super) fn check_all_locked(&self, namespace: NamespaceId) -> Result<(), Stop> {
+    fn check_all_locked(&self, namespace: NamespaceId) -> Result<(), Stop> {
         let is_locked = |shard| self.of(shard).is_some_and(|(_, group)| group.scope == Scope::All);
         if ShardId::all_of(namespace).all(is_locked) {
             Ok(())
@@ -139,13 +177,21 @@ impl<'g> Groups<'g> {
         )
     }
 
+    fn timed_ask(&self, grant: GrantId, shard: ShardId, query: Query) -> Result<QueryResult, QueryError> {
+        // As in one group, storing the result of a long command does not count against a script.
+        let begun = (!matches!(query, Query::Stage { .. })).then(now);
+        let result = (self.ask)(grant, shard, query);
+        self.query_micros.update(|sum| sum + begun.map_or(0, |begun| now().micros_since(begun)));
+        result
+    }
+
     /// Sends a query about keys that the batch has used.
     pub(super) fn query(&self, shard: ShardId, query: Query) -> Result<QueryResult, Stop> {
         let (index, group) = self.of(shard).ok_or_else(unexpected)?;
         if self.lost.get().is_some() {
             return Err(Stop::WouldRead);
         }
-        (self.ask)(group.grant, shard, query).map_err(|error| match error {
+        self.timed_ask(group.grant, shard, query).map_err(|error| match error {
             QueryError::Failed(error) => Stop::Error(error),
             QueryError::Interrupted => {
                 self.lost.set(Some(index));
@@ -154,7 +200,7 @@ impl<'g> Groups<'g> {
         })
     }
 
-    /// Uses a user key or an idempotency record, and returns its entry.
+    /// Uses an idempotency record, and returns its entry.
     pub(super) fn locked_entry(
         &self,
         namespace: NamespaceId,
@@ -167,22 +213,64 @@ impl<'g> Groups<'g> {
 
     /// Returns the entry under a tree key that the batch's locks cover.
     pub(super) fn entry(&self, place: (ShardId, Bytes), with_value: bool) -> Result<StoredEntry, Stop> {
-        let is_enough = |entry: &&StoredEntry| !with_value || !entry.exists || entry.value.is_some();
-        if let Some(entry) = self.entries.borrow().get(&place).filter(is_enough) {
-            return Ok(entry.clone());
+        if let Some(entry) = self.cached(&place, with_value) {
+            return Ok(entry);
         }
-        let QueryResult::Entry { entry } =
-            self.query(place.0, Query::Entry { key: place.1.clone(), with_value })?
-        else {
-            return Err(unexpected());
+        match self.query(place.0, Query::Entry { key: place.1.clone(), with_value })? {
+            QueryResult::Entry { entry } => Ok(self.cache(place, entry)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Returns the entry of a user key, which is only a guess unless the key is locked.
+    pub(super) fn user_entry(&self, place: (ShardId, Bytes), with_value: bool) -> Result<StoredEntry, Stop> {
+        if let Some(entry) = self.cached(&place, with_value) {
+            return Ok(entry);
+        }
+        self.key_reads.update(|count| count + 1);
+        let (shard, key) = place.clone();
+        let is_locked = self.is_locked(shard, lock_of(&key));
+        let query = if self.key_reads.get() > SINGLE_READS && self.has_all_queries() {
+            Query::Entries { key, with_value }
+        } else {
+            Query::Entry { key, with_value }
         };
+        let result = if is_locked {
+            self.query(shard, query)?
+        } else {
+            // The next run finds out what is wrong with the group, when it asks for the lock.
+            self.timed_ask(GrantId::ZERO, shard, query).map_err(|_| Stop::WouldRead)?
+        };
+        let (entry, following) = match result {
+            QueryResult::Entry { entry } => (entry, Vec::new()),
+            QueryResult::Entries { entry, following } => (entry, following),
+            _ => return Err(unexpected()),
+        };
+        // A guess must never be taken for the value of a locked key.
+        for (key, entry) in
+            following.into_iter().filter(|(key, _)| is_locked == self.is_locked(shard, lock_of(key)))
+        {
+            self.cache((shard, key), entry);
+        }
+        Ok(self.cache(place, entry))
+    }
+
+    fn cached(&self, place: &(ShardId, Bytes), with_value: bool) -> Option<StoredEntry> {
+        self.entries
+            .borrow()
+            .get(place)
+            .filter(|entry| !with_value || !entry.exists || entry.value.is_some())
+            .cloned()
+    }
+
+    fn cache(&self, place: (ShardId, Bytes), entry: StoredEntry) -> StoredEntry {
         if self.cached_bytes.get() > CACHE_BYTES_MAX {
             self.forget_entries();
         }
         self.cached_bytes
             .update(|bytes| bytes + ENTRY_BYTES + place.1.len() + entry.value.as_ref().map_or(0, Bytes::len));
         self.entries.borrow_mut().insert(place, entry.clone());
-        Ok(entry)
+        entry
     }
 
     pub(super) fn forget_entries(&self) {

@@ -6,9 +6,11 @@
 pub mod batch;
 pub mod changes;
 mod command;
+mod discovery;
 pub mod groups;
 mod keyspace;
 mod lookups;
+pub mod members;
 pub mod query;
 pub mod task;
 mod view;

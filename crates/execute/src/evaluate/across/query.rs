@@ -9,12 +9,18 @@ use crate::evaluate::keyspace::walk::PastTrees;
 use crate::evaluate::keyspace::{Answer, KeyspaceCommand};
 use crate::local_store::LocalStore;
 use bytes::{Bytes, BytesMut};
+use kvorum_catalog::keys::USER_KEYS_END;
 use kvorum_catalog::{Error, NamespaceId, Result, ShardRange};
 use kvorum_engine::{Cached, Direction, FoundKind, FoundVersion, Tree, View};
 use kvorum_model::{Args, ErrorReply, Run, resolve_forwarded};
+use std::ops::Bound;
 
 /// The size at which a page of elements ends.
-const PAGE_BYTES: usize = 256 << 10;
+pub(super) const PAGE_BYTES: usize = 256 << 10;
+
+/// The number of user keys that are read ahead, and the maximum size of their values.
+const FOLLOWING_MAX: usize = 64;
+const FOLLOWING_BYTES_MAX: usize = 4 << 10;
 
 /// A request about one shard, under a lock. Keys are tree keys, and ranges exclude `high`.
 #[derive(Debug, Clone, PartialEq)]
@@ -46,6 +52,18 @@ pub enum Query {
         owner: Bytes,
         elements: Vec<ElementWrite>,
     },
+    /// Like `Entry` for a user key, and may also return some of the keys after it.
+    Entries {
+        key: Bytes,
+        with_value: bool,
+    },
+    /// Reads a range of the collection under the user key `owner` through the leader's caches and indexes.
+    Members {
+        owner: Bytes,
+        low: Bytes,
+        high: Bytes,
+        read: MemberRead,
+    },
 }
 fields!(enum Query {
     1 => Entry { key, with_value },
@@ -53,7 +71,42 @@ fields!(enum Query {
     3 => Count { low, high },
     4 => Keyspace { words, hidden, now_ms },
     5 => Stage { owner, elements },
+    6 => Entries { key, with_value },
+    7 => Members { owner, low, high, read },
 });
+
+/// What is wanted of a range of elements.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum MemberRead {
+    Page {
+        is_backward: bool,
+        limit: u64,
+    },
+    Count,
+    /// See [`kvorum_model::Hints::anchor`].
+    Anchor {
+        rank: u64,
+    },
+}
+
+fields!(enum MemberRead {
+    1 => Page { is_backward, limit },
+    2 => Count {},
+    3 => Anchor { rank },
+});
+
+impl MemberRead {
+    /// Returns the query that needs no index, if there is one.
+    pub(super) fn without_index(self, low: Bytes, high: Bytes) -> Option<Query> {
+        match self {
+            MemberRead::Page { is_backward, limit } => {
+                Some(Query::Elements { low, high, is_backward, limit })
+            }
+            MemberRead::Count => Some(Query::Count { low, high }),
+            MemberRead::Anchor { .. } => None,
+        }
+    }
+}
 
 /// The answer to a [`Query`].
 #[derive(Debug, Clone, PartialEq)]
@@ -74,12 +127,21 @@ pub enum QueryResult {
         keys: Vec<Bytes>,
         expired: Option<u64>,
     },
+    Entries {
+        entry: StoredEntry,
+        following: Vec<(Bytes, StoredEntry)>,
+    },
+    Anchor {
+        anchor: Option<(Bytes, u64)>,
+    },
 }
 fields!(enum QueryResult {
     1 => Entry { entry },
     2 => Elements { entries, is_complete },
     3 => Number { number },
     4 => Keyspace { number, keys, expired },
+    5 => Entries { entry, following },
+    6 => Anchor { anchor },
 });
 
 /// The newest state of a key in its tree.
@@ -122,6 +184,11 @@ impl LockedTree<'_> {
                 self.elements(low, high, *is_backward, *limit)
             }
             Query::Count { low, high } => self.count(low, high).map(|number| QueryResult::Number { number }),
+            Query::Entries { key, with_value } => self.entries(key, *with_value),
+            Query::Members { low, high, read, .. } => match read.without_index(low.clone(), high.clone()) {
+                Some(query) => self.answer(&query)?,
+                None => Ok(QueryResult::Anchor { anchor: None }),
+            },
             Query::Keyspace { .. } | Query::Stage { .. } => return None,
         })
     }
@@ -132,6 +199,19 @@ impl LockedTree<'_> {
         }
         let found = self.tree.get(key, &self.view)?;
         Ok(self.describe(found.as_ref().map(version_of), found.map(|found| found.value)))
+    }
+
+    fn entries(&self, key: &[u8], with_value: bool) -> Result<QueryResult> {
+        let (bounds, mut following) = ((Bound::Excluded(key), Bound::Excluded(USER_KEYS_END)), Vec::new());
+        // Tombstones count towards the limit, so that a long run of them is not crossed for each key.
+        let range = self.tree.range(bounds, &self.view, Direction::Forward)?.with_tombstones().keys_only();
+        for next in range.take(FOLLOWING_MAX) {
+            let (key, _) = next?;
+            let mut entry = self.cached_entry(&key).map_or_else(|| self.entry(&key, false), Ok)?;
+            entry.value.take_if(|value| value.len() > FOLLOWING_BYTES_MAX);
+            following.push((key, entry));
+        }
+        Ok(QueryResult::Entries { entry: self.entry(key, with_value)?, following })
     }
 
     fn describe(&self, found: Option<FoundVersion>, value: Option<Bytes>) -> StoredEntry {

@@ -18,8 +18,12 @@ pub struct Task {
     pub mode: TransactionMode,
     /// The index of the command that has an idempotency key (0 in a transaction), and the key of its record.
     pub(crate) record: Option<(usize, LockedKey)>,
-    /// The keys that the task is known to use.
-    pub keys: Vec<LockedKey>,
+    /// The keys that the commands name.
+    keys: Vec<LockedKey>,
+    /// The further keys that its dry runs have used.
+    pub(super) undeclared: Mutex<Vec<LockedKey>>,
+    /// Makes the random choices of a dry run and of the next run the same.
+    pub(super) seed: std::sync::OnceLock<u64>,
     /// The databases that `FLUSHALL` clears; empty if the task has none. More may come into use while it waits.
     databases: Mutex<Vec<NamespaceId>>,
     /// The size of the commands.
@@ -56,13 +60,20 @@ pub enum Deferral {
     Full,
     /// The task takes long, so it needs a batch of its own.
     Long,
-    /// The task uses a key that it has not declared, so it needs locks on this whole namespace.
+    /// The task has used keys of this namespace that were not locked. [`Task::for_each_key`] now includes them.
+    MoreKeys(NamespaceId),
+    /// The task needs locks on this whole namespace.
     AllKeys(NamespaceId),
 }
 
 impl LockedKey {
-    fn of(namespace: NamespaceId, key: &[u8], is_read: bool) -> LockedKey {
+    pub(super) fn of(namespace: NamespaceId, key: &[u8], is_read: bool) -> LockedKey {
         LockedKey { namespace, shard: shard_of(namespace, key), tree_key: user_key(key).into(), is_read }
+    }
+
+    /// Returns the approximate memory of the key and its lock.
+    pub(super) fn bytes(&self) -> usize {
+        2 * size_of::<LockedKey>() + self.tree_key.len()
     }
 
     pub fn lock(&self) -> u64 {
@@ -96,7 +107,23 @@ impl Task {
         let commands =
             requests.iter().map(|request| (request.namespace, request.spec, Words::of(request.args)));
         let mode = TransactionMode::Multi;
-        Task { commands: commands.collect(), watched, mode, record, keys, databases: Mutex::default(), bytes }
+        let (undeclared, seed, databases) = Default::default();
+        Task { commands: commands.collect(), watched, mode, record, keys, undeclared, seed, databases, bytes }
+    }
+
+    /// Returns whether each command is atomic by itself.
+    pub fn is_pipeline(&self) -> bool {
+        self.watched.is_none()
+    }
+
+    /// Visits the keys that the task is known to use.
+    pub fn for_each_key(&self, visit: impl FnMut(&LockedKey)) {
+        self.keys.iter().chain(&*self.undeclared.lock()).for_each(visit);
+    }
+
+    /// Returns the memory of the keys that dry runs have found.
+    pub fn undeclared_bytes(&self) -> usize {
+        self.undeclared.lock().iter().map(LockedKey::bytes).sum()
     }
 
     /// Returns the databases that `FLUSHALL` clears.

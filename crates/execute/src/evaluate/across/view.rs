@@ -3,16 +3,20 @@
 use super::changes::element_write;
 use super::groups::{Groups, unexpected};
 use super::lookups::Lookups;
+use super::query::MemberRead;
 use super::query::{Query, QueryResult, StoredEntry};
 use crate::base::commit_records::{ElementWrite, user_lock};
 use crate::evaluate::long::memory::CommandMemory;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, user_key};
 use kvorum_catalog::{NamespaceId, ShardId};
+use kvorum_commit::{GrantId, SERIAL_MAX};
+use kvorum_model::Anchor;
 use kvorum_model::{
     Effects, ElementChanges, ElementKey, ElementRange, Hints, Incarnation, Label, Meta, Record, Reply,
     ScriptCall, Staging, Stop, TAG_HASH, View, ViewSettings, Visit, no_scripts, rest_of,
 };
+use kvorum_sync::Epoch;
 use std::cell::RefCell;
 
 /// The number of elements in the first page of a range, and the factor by which each further page grows. Many
@@ -42,31 +46,69 @@ impl<'v> GroupsView<'v> {
         shard_of(self.namespace, key)
     }
 
-    /// See [`Groups::use_key`].
+    /// Records the use of a key. If it is not locked, the command continues as a dry run.
     pub(super) fn use_key(&self, key: &[u8]) -> Result<(), Stop> {
-        self.groups.use_key(self.namespace, self.shard_of(key), user_lock(key))
+        let (shard, lock) = (self.shard_of(key), user_lock(key));
+        if self.groups.is_locked(shard, lock) || !self.groups.has_all_queries() {
+            return self.groups.use_key(self.namespace, shard, lock);
+        }
+        self.groups.discovery.borrow_mut().add(self.namespace, key);
+        Ok(())
     }
 
     pub(super) fn entry(&self, key: &[u8], with_value: bool) -> Result<StoredEntry, Stop> {
-        self.groups.locked_entry(self.namespace, (self.shard_of(key), user_key(key).into()), with_value)
+        self.use_key(key)?;
+        self.groups.user_entry((self.shard_of(key), user_key(key).into()), with_value)
+    }
+
+    /// Returns the shard of a large collection. A dry run ends here unless the collection is locked, because its elements
+    /// might not match its metadata.
+    fn locked_shard(&self, owner: &[u8]) -> Result<ShardId, Stop> {
+        let shard = self.shard_of(owner);
+        if self.groups.is_dry_run() && !self.groups.is_locked(shard, user_lock(owner)) {
+            Err(Stop::WouldRead)
+        } else {
+            Ok(shard)
+        }
+    }
+
+    fn has_indexes(&self) -> bool {
+        self.groups.has_all_queries() && !self.groups.has_staged.get()
+    }
+
+    fn read_range(&self, range: &ElementRange<'_>, read: MemberRead) -> Result<QueryResult, Stop> {
+        let (shard, (low, high)) = (self.locked_shard(range.owner())?, bounds(range));
+        // The leader uses its indexes under its latch, which a long read must not hold.
+        let is_indexed = match read {
+            MemberRead::Page { limit, .. } => {
+                (range.is_by_score() || range.is_pending()) && limit as usize <= FIRST_PAGE * PAGE_GROWTH
+            }
+            MemberRead::Count | MemberRead::Anchor { .. } => range.is_by_score(),
+        };
+        let query = if is_indexed && self.has_indexes() {
+            Some(Query::Members { owner: Bytes::copy_from_slice(range.owner()), low, high, read })
+        } else {
+            read.without_index(low, high)
+        };
+        query.map_or(Ok(QueryResult::Anchor { anchor: None }), |query| self.groups.query(shard, query))
     }
 
     pub(super) fn is_live(&self, entry: &StoredEntry) -> bool {
         entry.exists && !self.groups.is_expired_in(self.namespace, entry.expires_at)
     }
 
-    fn number(&self, key: &[u8], query: Query) -> Result<u64, Stop> {
-        match self.groups.query(self.shard_of(key), query)? {
-            QueryResult::Number { number } => Ok(number),
-            _ => Err(unexpected()),
-        }
-    }
-
     fn stage(&self, owner: &[u8], elements: Vec<ElementWrite>) -> Result<u64, Stop> {
+        self.groups.end_dry_run()?;
+        self.groups.has_staged.set(true);
         // An element of the new collection may have been found absent before.
         self.groups.forget_entries();
         self.lookups.borrow_mut().forget(self.shard_of(owner));
-        self.number(owner, Query::Stage { owner: Bytes::copy_from_slice(owner), elements })
+        number(
+            &self.groups.query(
+                self.shard_of(owner),
+                Query::Stage { owner: Bytes::copy_from_slice(owner), elements },
+            )?,
+        )
     }
 
     fn visit(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
@@ -75,14 +117,9 @@ impl<'v> GroupsView<'v> {
         // A command that asks for a moderate number of elements usually reads all of them.
         let mut page = if left <= FIRST_PAGE * PAGE_GROWTH { left } else { FIRST_PAGE };
         while left > 0 && low < high {
-            let query = Query::Elements {
-                low: low.clone(),
-                high: high.clone(),
-                is_backward,
-                limit: page.min(left) as u64,
-            };
+            let read = MemberRead::Page { is_backward, limit: page.min(left) as u64 };
             let QueryResult::Elements { entries, is_complete } =
-                self.groups.query(self.shard_of(range.owner()), query)?
+                self.read_range(&range.within(&low, &high), read)?
             else {
                 return Err(unexpected());
             };
@@ -96,6 +133,10 @@ impl<'v> GroupsView<'v> {
         }
         Ok(())
     }
+}
+
+fn number(result: &QueryResult) -> Result<u64, Stop> {
+    if let QueryResult::Number { number } = result { Ok(*number) } else { Err(unexpected()) }
 }
 
 fn bounds(range: &ElementRange<'_>) -> (Bytes, Bytes) {
@@ -150,7 +191,7 @@ impl View for GroupsView<'_> {
     }
 
     fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
-        self.lookups.borrow_mut().get(self.groups, self.shard_of(key.owner()), key.tree_key())
+        self.lookups.borrow_mut().get(self.groups, self.locked_shard(key.owner())?, key.tree_key())
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
@@ -163,11 +204,12 @@ impl View for GroupsView<'_> {
 
     /// Returns the id of the group's lock, which is unique in the shard and above all of its versions.
     fn next_version(&self, key: &[u8]) -> u64 {
-        self.groups.of(self.shard_of(key)).map_or(0, |(_, group)| group.grant.version())
+        let in_dry_run = GrantId::new(Epoch::ZERO, SERIAL_MAX + 1);
+        self.groups.of(self.shard_of(key)).map_or(in_dry_run, |(_, group)| group.grant).version()
     }
 
     fn has_all_slots(&self) -> Result<bool, Stop> {
-        self.groups.check_all_locked(self.namespace).map(|()| true)
+        Ok(true)
     }
 
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
@@ -198,8 +240,19 @@ impl View for GroupsView<'_> {
 
 impl Hints for GroupsView<'_> {
     fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
-        let (low, high) = bounds(range);
-        let count = if low < high { self.number(range.owner(), Query::Count { low, high })? } else { 0 };
+        let (low, high) = range.bounds();
+        let count = if low < high { number(&self.read_range(range, MemberRead::Count)?)? } else { 0 };
         Ok(Some(count.min(range.elements_max() as u64)))
+    }
+
+    fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
+        match self.read_range(range, MemberRead::Anchor { rank })? {
+            QueryResult::Anchor { anchor } => Ok(anchor.map(|(key, before)| (key[..].into(), before))),
+            _ => Err(unexpected()),
+        }
+    }
+
+    fn anchored_every(&self) -> Option<usize> {
+        usize::try_from(self.groups.local.ranks.every().filter(|_| self.has_indexes())?).ok()
     }
 }

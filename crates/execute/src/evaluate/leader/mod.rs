@@ -219,7 +219,7 @@ impl<'g> EvalContext<'g> {
         if self.shards.count == 1 { self.shards.first } else { shard_of(self.namespace, key) }
     }
 
-    fn evaluation<'r>(
+    pub(super) fn evaluation<'r>(
         &'g self,
         isolation: Isolation,
         idempotency_key: Option<(usize, &'g [u8])>,

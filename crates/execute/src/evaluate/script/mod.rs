@@ -41,6 +41,10 @@ const LATCHED_INSTRUCTIONS_MAX: u64 = 100_000;
 /// instructions are too slow for the instruction budget to do so in time.
 const LATCHED_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 
+/// A script across groups uses little CPU time while it waits for its reads. They may take this multiple of its
+/// limit, because it holds locks meanwhile.
+const WAITING_FACTOR: u32 = 4;
+
 const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL.";
 
 /// The environment that a script runs in.
@@ -60,6 +64,8 @@ pub(crate) struct ScriptEnv<'s> {
     pub(super) all_keys: Option<ReadAll<'s>>,
     /// Set if the script's commands can be executed as long commands.
     pub(super) long: Option<&'s dyn LongHost>,
+    /// The time that reads from other groups have taken so far, in microseconds.
+    pub(super) query_micros: Option<&'s Cell<u64>>,
     /// The time that `TIME` returns, in Unix milliseconds.
     pub(super) clock_ms: u64,
     /// Set once the script calls a command that cannot run under the latches.
@@ -357,6 +363,14 @@ impl Host for Running<'_, '_, '_> {
     fn interrupted(&self) -> Option<Ended> {
         if (self.bounds.is_killed)() {
             return Some(Ended::Interrupted(ErrorReply::new(KILLED)));
+        }
+        if let Some(micros) = self.env.query_micros
+            && let limit_ms = self.env.local.long_scripts.time_max_ms.saturating_mul(WAITING_FACTOR.into())
+            && micros.get() / 1000 > limit_ms
+        {
+            return Some(Ended::Interrupted(ErrorReply::new(format!(
+                "ERR script aborted without changes: its reads from several replica groups are over the limit of {limit_ms} ms ({WAITING_FACTOR} times max_script_time)"
+            ))));
         }
         self.timer.exceeds(self.bounds.cpu_time_max).then_some(Ended::OverBudget)
     }

@@ -125,6 +125,7 @@ impl LongScript {
             all_keys: Some(&all_keys),
             long: None,
             clock_ms: self.clock_ms,
+            query_micros: None,
             blocks: Cell::new(false),
         };
         let mut effects = Effects::new();

@@ -113,10 +113,12 @@ fn groups_of(layout: &Layout, tasks: &[Queued]) -> Vec<Group> {
             locks.entry(shards).or_insert_with_key(empty).scope = Scope::All;
         }
     }
-    for key in tasks.iter().flat_map(|queued| &queued.task.keys) {
-        let lock = locks.entry(layout.group(key.shard)).or_insert_with_key(empty);
-        lock.scope.insert(key.lock());
-        lock.reads.extend(key.is_read.then(|| (key.shard, key.tree_key.clone())));
+    for queued in tasks {
+        queued.task.for_each_key(|key| {
+            let lock = locks.entry(layout.group(key.shard)).or_insert_with_key(empty);
+            lock.scope.insert(key.lock());
+            lock.reads.extend(key.is_read.then(|| (key.shard, key.tree_key.clone())));
+        });
     }
     let group = |mut lock: LockRequest| {
         lock.reads.truncate(READS_MAX);
@@ -237,6 +239,9 @@ impl Batch<'_> {
             entries.extend(state.entries.drain());
             self.time_ms = self.time_ms.max(state.time_ms);
         }
+        if self.groups.is_empty() {
+            self.time_ms = self.router.node.inner.time.now();
+        }
         let tasks = tasks.iter().map(|queued| Arc::clone(&queued.task)).collect();
         let input = Input { tasks, locked, entries, now_ms: self.time_ms, may_take_long };
         let Ok(mut evaluated) =
@@ -347,17 +352,21 @@ impl Batch<'_> {
         counters.batches.fetch_add(1, Relaxed);
         counters.aborted_batches.fetch_add(u64::from(outcome == Outcome::Aborted), Relaxed);
         for queued in tasks {
-            _ = queued.reply.send(match (outcome, results.next(), failed.map(|at| &self.groups[at])) {
-                (Outcome::Committed, Some(result), _)
-                | (Outcome::Unknown, Some(result @ TaskResult::Deferred(_)), _) => {
-                    counters.committed.fetch_add(u64::from(matches!(result, TaskResult::Done(_))), Relaxed);
-                    Attempted::Done(result, Arc::clone(&items))
-                }
-                (Outcome::Aborted, _, Some(group)) => {
-                    Attempted::Aborted(group.lock.shards, group.state.lock().obstacle.clone())
-                }
-                _ => Attempted::Unknown,
-            });
+            _ = queued.reply.send(
+                match (outcome, results.next(), failed.and_then(|at| self.groups.get(at))) {
+                    (Outcome::Committed, Some(result), _)
+                    | (Outcome::Unknown, Some(result @ TaskResult::Deferred(_)), _) => {
+                        counters
+                            .committed
+                            .fetch_add(u64::from(matches!(result, TaskResult::Done(_))), Relaxed);
+                        Attempted::Done(result, Arc::clone(&items))
+                    }
+                    (Outcome::Aborted, _, Some(group)) => {
+                        Attempted::Aborted(group.lock.shards, group.state.lock().obstacle.clone())
+                    }
+                    _ => Attempted::Unknown,
+                },
+            );
         }
     }
 }

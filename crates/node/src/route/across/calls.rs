@@ -11,6 +11,7 @@ use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId};
+use kvorum_execute::MemberRead;
 use kvorum_execute::Query;
 use kvorum_model::ErrorReply;
 use kvorum_sync::OpId;
@@ -39,7 +40,12 @@ impl Router<'_> {
         let to = self.leader(shard, None).await.map_err(|_| CallFailure::NotExecuted)?;
         let is_scan = matches!(
             request,
-            CommitRequest::Query { query: Query::Keyspace { .. } | Query::Count { .. }, .. }
+            CommitRequest::Query {
+                query: Query::Keyspace { .. }
+                    | Query::Count { .. }
+                    | Query::Members { read: MemberRead::Count | MemberRead::Anchor { .. }, .. },
+                ..
+            }
         );
         let timeout_ms = if is_scan { LONG_TIMEOUT_MS } else { TIMEOUT_MS };
         let send = async {

@@ -12,7 +12,7 @@ use kvorum_execute::{
     Entries, EvaluatedTasks, Groups, LockedGroup, Query, QueryError, QueryResult, Task, batch,
 };
 use kvorum_model::ErrorReply;
-use kvorum_replica::ShardReplica;
+use kvorum_replica::{ReplicaRole, ShardReplica};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
@@ -63,7 +63,7 @@ impl Router<'_> {
     }
 }
 
-/// Answers a query directly if this node leads its group, and otherwise through `remote`. Blocks.
+/// Answers a query directly if this node has a suitable replica, and otherwise through `remote`. Blocks.
 fn ask(
     node: &Node,
     remote: &mpsc::Sender<RemoteQuery>,
@@ -72,7 +72,17 @@ fn ask(
     query: Query,
 ) -> Answer {
     let namespaces = &node.inner.namespaces;
-    if namespaces.read_replica(shard, ShardReplica::leads) == Some(true) {
+    let can_answer = |replica: &ShardReplica| {
+        replica.leads()
+            || grant == GrantId::ZERO && matches!(replica.role(), ReplicaRole::Following { leader: Some(_) })
+    };
+    if namespaces.read_replica(shard, can_answer) == Some(true) {
+        // Reading ahead saves only round trips.
+        let query = if let Query::Entries { key, with_value } = query {
+            Query::Entry { key, with_value }
+        } else {
+            query
+        };
         let leader = namespaces
             .get(shard.namespace)
             .and_then(|known| LeaderExecutor::shared(node, known.id, shard, TIMEOUT_MS));

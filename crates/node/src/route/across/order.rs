@@ -2,6 +2,7 @@
 
 use super::queue::{BYTES_MAX, TASKS_MAX};
 use super::steps::{Method, Span, Step, plan, steps_for};
+use super::undeclared::Need;
 use crate::route::gateway::layout::{Layout, shards_used};
 use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::gateway::router::millis;
@@ -118,7 +119,9 @@ impl Router<'_> {
 
     fn span(&self, layout: &Layout, request: &Request<'_>, read: ReadMode) -> Span {
         let Request { namespace, spec, args } = *request;
-        let is_wide = self.node.inner.across.expects_undeclared(request);
+        // A script without declared keys must not depend on one particular group.
+        let has_no_keys = || spec.runs_scripts() && !self.own_shards && spec.keys_of(args).next().is_none();
+        let is_wide = self.node.inner.across.undeclared.expects(request, Need::OtherGroups) || has_no_keys();
         let shards =
             if is_wide { Some(ShardRange::all_of(namespace)) } else { shards_used(namespace, spec, args) };
         match shards.map(|shards| (shards, layout.group(shards.first))) {

@@ -3,6 +3,7 @@
 //! Tasks that conflict with a running batch wait here and form the next one, so any number of them on the same keys
 //! share one commit. The queue holds at most one task for each connection.
 
+use super::undeclared::UndeclaredKeys;
 use crate::runtime::now;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::Scope;
@@ -23,10 +24,6 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 const QUICK_BATCHES_MAX: usize = 2;
 pub(super) const SLOW_MICROS: u64 = 20_000;
 const BATCHES_MAX: usize = 64;
-/// How long, and for how many scripts, a node remembers the use of an undeclared key in another group.
-const UNDECLARED_MICROS: u64 = 1_000_000;
-const UNDECLARED_MAX: usize = 1_024;
-
 /// The keys to lock in each namespace.
 pub(super) type Scopes = BTreeMap<NamespaceId, Scope>;
 
@@ -89,8 +86,7 @@ pub(crate) struct TaskQueue {
     state: Mutex<State>,
     /// Each pipeline over several groups holds a reference to this.
     pipelines: Arc<()>,
-    /// When each script was last found to use an undeclared key of another group.
-    undeclared: Mutex<BTreeMap<u64, Moment>>,
+    pub(crate) undeclared: UndeclaredKeys,
 }
 
 #[derive(Default)]
@@ -158,7 +154,7 @@ impl TaskQueue {
                 continue;
             }
             extend(&mut scopes, &queued.scopes);
-            bytes += queued.task.bytes;
+            bytes += queued.task.bytes + queued.task.undeclared_bytes();
             tasks.push(queued);
         }
         state.blocked_at = tasks.is_empty().then_some(now);
@@ -175,33 +171,6 @@ impl TaskQueue {
             state.blocked_at = None;
         }
     }
-
-    /// Remembers that a request has used an undeclared key of another group.
-    pub(crate) fn note_undeclared(&self, request: &Request<'_>) {
-        let (mut all, now) = (self.undeclared.lock(), now());
-        all.retain(|_, noted| now.micros_since(*noted) < UNDECLARED_MICROS);
-        if all.len() >= UNDECLARED_MAX {
-            all.pop_first();
-        }
-        all.insert(script_hash(request), now);
-    }
-
-    /// Returns whether a request should lock all keys at once, because its script has recently needed that.
-    pub(crate) fn expects_undeclared(&self, request: &Request<'_>) -> bool {
-        if !request.spec.runs_scripts() && !request.spec.makes_keys(request.args)
-            || self.undeclared.lock().is_empty()
-        {
-            return false;
-        }
-        let hash = script_hash(request);
-        self.undeclared.lock().get(&hash).is_some_and(|noted| now().micros_since(*noted) < UNDECLARED_MICROS)
-    }
-}
-
-/// Identifies a script by the arguments before its number of keys. Works alike for `SORT` with patterns.
-fn script_hash(Request { namespace, args, .. }: &Request<'_>) -> u64 {
-    let name = args.from(1).iter().take_while(|word| kvorum_model::parse_u64(word).is_none());
-    name.fold(namespace.id().into(), |seed, word| xxh3_64_with_seed(word, seed))
 }
 
 fn overlap(one: &Scopes, other: &Scopes) -> bool {

@@ -1,6 +1,7 @@
 //! Passes a connection's requests to batches until one of them commits.
 
 use super::batch::start_batches;
+use super::lock_plan::LockPlan;
 use super::queue::{Attempted, GroupItems, Obstacle, Queued, SLOW_MICROS, Scopes, Sharing};
 use crate::route::gateway::databases::is_flush_all;
 use crate::route::gateway::retry::{
@@ -17,6 +18,7 @@ use kvorum_execute::{
 };
 use kvorum_model::{ErrorReply, Reply, Run};
 use kvorum_transport::gather;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -67,27 +69,26 @@ impl Router<'_> {
         }
     }
 
-    /// Returns the locks that a task is expected to need.
-    async fn scopes_of(&self, task: &Task, requests: &[Request<'_>]) -> Result<Scopes, ErrorReply> {
-        let mut scopes = Scopes::new();
-        task.keys.iter().for_each(|key| scopes.entry(key.namespace).or_default().insert(key.lock()));
+    /// Returns the namespaces of which the commands of a task use all keys.
+    async fn whole_namespaces(
+        &self,
+        task: &Task,
+        requests: &[Request<'_>],
+    ) -> Result<BTreeSet<NamespaceId>, ErrorReply> {
+        let mut whole = BTreeSet::new();
         for request in requests {
-            let has_no_keys = request.spec.runs_scripts() && task.keys.is_empty();
             if is_flush_all(request) {
                 // The other commands of the task may be the first to use their databases.
                 let named = requests.iter().filter(|other| !is_flush_all(other)).map(|other| other.namespace);
                 let mut databases = self.databases_in_use().await?;
                 databases.extend(named.filter(|namespace| namespace.number().is_some()));
-                scopes.extend(databases.iter().map(|database| (*database, Scope::All)));
                 task.add_databases(&databases);
-            } else if matches!(request.spec.run, Run::Keyspace(_))
-                || has_no_keys
-                || self.node.inner.across.expects_undeclared(request)
-            {
-                scopes.insert(request.namespace, Scope::All);
+                whole.extend(databases);
+            } else if matches!(request.spec.run, Run::Keyspace(_)) {
+                whole.insert(request.namespace);
             }
         }
-        Ok(scopes)
+        Ok(whole)
     }
 
     async fn run_task(
@@ -103,7 +104,7 @@ impl Router<'_> {
         {
             Box::pin(full.await_eviction(SPACE_WAIT_MAX)).await;
         }
-        let mut scopes = self.scopes_of(&task, requests).await.map_err(Failure::NotExecuted)?;
+        let whole = self.whole_namespaces(&task, requests).await.map_err(Failure::NotExecuted)?;
         // All writes of a batch to a group get one version, which must not stand for several values of a key.
         let uses_versions = requests.iter().any(|request| (request.spec.uses_version)(request.args));
         let mut retries = Retries {
@@ -112,7 +113,9 @@ impl Router<'_> {
             arrived: now(),
         };
         let task = Arc::new(task);
+        let mut locks = LockPlan::new(&task, requests, &self.node.inner.across.undeclared, whole);
         loop {
+            let scopes = locks.scopes();
             scopes
                 .keys()
                 .try_for_each(|namespace| self.check_namespace(*namespace))
@@ -124,17 +127,10 @@ impl Router<'_> {
                 Attempted::Done(TaskResult::Changed, _) => return Err(Failure::Changed),
                 Attempted::Done(TaskResult::Refused(error), _) => return Err(Failure::NotExecuted(error)),
                 Attempted::Done(TaskResult::Deferred(why), _) => {
-                    match why {
-                        Deferral::Full => {}
-                        Deferral::Long => retries.sharing = Sharing::Long,
-                        Deferral::AllKeys(namespace) => {
-                            let script = requests.iter().find(|request| request.spec.runs_scripts());
-                            script
-                                .into_iter()
-                                .for_each(|script| self.node.inner.across.note_undeclared(script));
-                            scopes.insert(namespace, Scope::All);
-                        }
+                    if why == Deferral::Long {
+                        retries.sharing = Sharing::Long;
                     }
+                    locks.defer(why);
                     continue;
                 }
                 Attempted::Unknown if requests.iter().all(|request| !request.spec.is_write()) => {
@@ -147,9 +143,7 @@ impl Router<'_> {
                 }
                 Attempted::Aborted(shards, obstacle) => (shards, obstacle),
             };
-            let locks_all =
-                scopes.iter().any(|(of, scope)| of.id() == shards.first.namespace && *scope == Scope::All);
-            if locks_all || task.keys.iter().any(|key| shards.contains(key.shard)) {
+            if locks.fail_at(shards) {
                 self.pause(retries.next(self, shards, obstacle).map_err(Failure::NotExecuted)?).await;
             }
         }

@@ -4,6 +4,7 @@ use super::interruption::refusal_after_reply;
 use super::layout::Layout;
 use super::router::{PartResult, ReadOptions, Router, set};
 use super::split::{Piece, ShardPart, unknown};
+use crate::route::across::undeclared::Need;
 use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{NamespaceId, ShardRange};
@@ -22,11 +23,11 @@ impl Router<'_> {
     pub(crate) fn must_reroute(&self, part: &ShardPart<'_>, namespace: NamespaceId, left: &[usize]) -> bool {
         let (layout, next) = (self.layout(), left.first().and_then(|at| part.pieces.get(*at)));
         let is_wide = |piece: &Piece<'_>| {
-            self.node.inner.across.expects_undeclared(&Request {
-                namespace,
-                spec: piece.spec,
-                args: piece.args(),
-            })
+            self.node
+                .inner
+                .across
+                .undeclared
+                .expects(&Request { namespace, spec: piece.spec, args: piece.args() }, Need::OtherGroups)
         };
         match next.is_some_and(is_wide) && layout.can_cross_groups() {
             true => !layout.is_one_group(ShardRange::all_of(namespace)),
@@ -44,7 +45,11 @@ impl Router<'_> {
         for ((spec, args), _) in
             list.iter().zip(outcomes).filter(|(_, outcome)| **outcome == CommandOutcome::OtherGroups)
         {
-            self.node.inner.across.note_undeclared(&Request { namespace, spec, args: *args });
+            self.node
+                .inner
+                .across
+                .undeclared
+                .note(&Request { namespace, spec, args: *args }, Need::OtherGroups);
         }
     }
 

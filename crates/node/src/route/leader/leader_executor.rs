@@ -487,7 +487,7 @@ impl<'n> LeaderExecutor<'n> {
 
     /// Returns the work, such as a disk read, that must be done before the first command of `list` can
     /// continue.
-    fn work(
+    pub(super) fn work(
         &self,
         replica: &ShardReplica,
         pending_reads: &mut PendingReads,

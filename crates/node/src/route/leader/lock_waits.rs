@@ -41,9 +41,17 @@ impl LeaderExecutor<'_> {
     }
 
     /// Waits a limited time until `is_ready` accepts the lock table, and returns whether it has.
-    async fn await_locks(&self, mut is_ready: impl FnMut(&mut Locks) -> bool) -> Result<bool, NotExecuted> {
-        reach!("call/waits-for-locks");
+    async fn await_locks(&self, is_ready: impl FnMut(&mut Locks) -> bool) -> Result<bool, NotExecuted> {
         let micros_max = if self.delays_others { SHARED_WAIT_MICROS_MAX } else { WAIT_MICROS_MAX };
+        self.await_locks_for(micros_max, is_ready).await
+    }
+
+    async fn await_locks_for(
+        &self,
+        micros_max: u64,
+        mut is_ready: impl FnMut(&mut Locks) -> bool,
+    ) -> Result<bool, NotExecuted> {
+        reach!("call/waits-for-locks");
         // Half of the request's time is left for its commit.
         let until = now().after_micros(micros_max.min(self.until.micros_since(now()) / 2));
         loop {
@@ -68,22 +76,52 @@ impl LeaderExecutor<'_> {
         matches!(self.with_transactions(|all| is_running(&all.locks)), Ok(Some(true)))
     }
 
-    /// Waits until none of `keys` is locked. They stay free while the result exists.
-    pub(super) async fn await_unlock(&self, keys: &Scope) -> Result<Reservation, CommandOutcome> {
+    fn reserve(&self, keys: &Scope) -> Result<Reservation, CommandOutcome> {
         let id = self
             .with_transactions(|all| all.locks.reserve(keys.clone()))
             .ok()
             .flatten()
             .ok_or(CommandOutcome::Again)?;
-        let reservation = Reservation { cluster: Arc::clone(self.cluster), shard: self.shard, id };
+        Ok(Reservation { cluster: Arc::clone(self.cluster), shard: self.shard, id })
+    }
+
+    /// Waits until the locks on `keys` that are held now have ended.
+    async fn await_holders(&self, keys: &Scope) -> Result<(), CommandOutcome> {
+        let holders = self.holders(keys).map_err(|_| CommandOutcome::Again)?;
+        let are_running = |all: &mut Transactions| {
+            all.locks.ids().filter(|id| holders.contains(id)).all(|id| all.locks.is_granted(id))
+        };
         loop {
-            match self.await_locks(|locks| locks.holders(keys).next().is_none()).await {
-                Ok(true) => return Ok(reservation),
-                _ if self.delays_others || !self.is_occupied(keys) => return Err(CommandOutcome::Again),
+            match self.await_locks(|locks| !locks.holders(keys).any(|id| holders.contains(&id))).await {
+                Ok(true) => return Ok(()),
+                _ if self.delays_others || !matches!(self.with_transactions(are_running), Ok(true)) => {
+                    return Err(CommandOutcome::Again);
+                }
                 _ if !self.may_take_long() => return Err(CommandOutcome::NeedsTime),
                 _ => {}
             }
         }
+    }
+
+    /// Waits until none of `keys` is locked. They stay free while the result exists.
+    pub(super) async fn await_unlock(&self, keys: &Scope) -> Result<Reservation, CommandOutcome> {
+        let reservation = self.reserve(keys)?;
+        self.await_holders(keys).await.map(|()| reservation)
+    }
+
+    /// Like [`LeaderExecutor::await_unlock`] for a read of all keys, which must not make other transactions wait for a
+    /// slow one. It reserves the keys only briefly, because overlapping short transactions would otherwise starve it.
+    pub(super) async fn await_gap(&self) -> Result<Reservation, CommandOutcome> {
+        for micros_max in [SHARED_WAIT_MICROS_MAX, WAIT_MICROS_MAX / 10, WAIT_MICROS_MAX] {
+            self.await_holders(&Scope::All).await?;
+            let reservation = self.reserve(&Scope::All)?;
+            let is_free =
+                self.await_locks_for(micros_max, |locks| locks.holders(&Scope::All).next().is_none()).await;
+            if matches!(is_free, Ok(true)) {
+                return Ok(reservation);
+            }
+        }
+        Err(CommandOutcome::Again)
     }
 
     /// Like [`LeaderExecutor::at_leader`], but first waits until none of `keys` is locked.

@@ -1,8 +1,9 @@
 //! Answers the queries of a batch that holds a lock in this leader's group. Nothing else writes the locked keys,
-//! so they are read without the latch.
+//! so they are read without the latch, except through the indexes of sorted sets.
 
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::pieces::ReplicatedWriter;
+use super::prefetched::Prefetched;
 use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::wire::commit_messages::CommitReply;
 use bytes::Bytes;
@@ -13,12 +14,17 @@ use kvorum_engine::View;
 use kvorum_execute::{
     ElementWrite, LockedTree, Piece, PieceError, PieceWriter, Query, QueryResult, add_elements, scan_group,
 };
+use kvorum_execute::{Prefetch, read_members};
 use kvorum_model::ElementChanges;
+use kvorum_replica::ShardReplica;
 use kvorum_replica::Trees;
 
 /// The maximum size of one value that comes with a lock, and that of all of them.
 const GRANTED_VALUE_BYTES_MAX: usize = 16 << 10;
 const GRANTED_BYTES_MAX: usize = 256 << 10;
+
+/// How often a query loads data for the indexes before it reads the tree directly.
+const LOADS_MAX: usize = 8;
 
 /// The state of a group at a moment when a lock was held.
 struct LockedState {
@@ -39,17 +45,26 @@ impl LockedState {
 }
 
 impl LeaderExecutor<'_> {
-    /// Renews a lock. Fails if it has been lost.
+    /// Renews a lock. Fails if it has been lost. A dry run has the grant zero, and may read any replica.
     fn locked_state(&self, grant: GrantId) -> Result<LockedState, NotExecuted> {
+        let state = |replica: &ShardReplica| LockedState {
+            shards: replica.group().shards,
+            trees: replica.trees().clone(),
+            without_tombstones: replica.without_tombstones().version(),
+            time_ms: replica.time_ms(self.node.inner.time.now()),
+        };
+        if grant == GrantId::ZERO {
+            return self
+                .node
+                .inner
+                .namespaces
+                .read_replica(self.shard, state)
+                .ok_or(NotExecuted::NotLeader(None));
+        }
         self.at_leader_to(false, |replica, _, turn, _| {
             let all = replica.transactions_mut().filter(|all| all.locks.is_granted(grant));
             all.ok_or(NotExecuted::NotLeader(None))?.locks.renew(grant, turn.now);
-            Ok(LockedState {
-                shards: replica.group().shards,
-                trees: replica.trees().clone(),
-                without_tombstones: replica.without_tombstones().version(),
-                time_ms: replica.time_ms(self.node.inner.time.now()),
-            })
+            Ok(state(replica))
         })
     }
 
@@ -109,7 +124,7 @@ impl LeaderExecutor<'_> {
     pub(crate) fn query_blocking(&self, grant: GrantId, query: &Query) -> Result<QueryResult, NotExecuted> {
         let state = self.locked_state(grant)?;
         let tree = state.tree(self.shard).ok_or(NotExecuted::NotLeader(None))?;
-        if let Query::Entry { key, .. } = query {
+        if let Query::Entry { key, .. } | Query::Entries { key, .. } = query {
             self.note_uses(std::iter::once(key), state.time_ms);
         }
         let result = match query {
@@ -119,11 +134,40 @@ impl LeaderExecutor<'_> {
             Query::Stage { owner, elements } => {
                 Ok(QueryResult::Number { number: self.stage(grant, owner, elements)? })
             }
-            query => tree.answer(query).ok_or(NotExecuted::Capacity)?,
+            query => self
+                .read_indexed(query)
+                .map(Ok)
+                .or_else(|| tree.answer(query))
+                .ok_or(NotExecuted::Capacity)?,
         };
         // If the read has found damage, this fails, and the batch runs again under the next leader.
         self.locked_state(grant)?;
         result.map_err(|error| NotExecuted::Refused(error.resp()))
+    }
+
+    /// Answers [`Query::Members`]. After any failure, a read of the tree finds the result or the error. Blocks.
+    fn read_indexed(&self, query: &Query) -> Option<QueryResult> {
+        let Query::Members { owner, low, high, read } = query else { return None };
+        let mut prefetched = Prefetched::default();
+        for _ in 0..LOADS_MAX {
+            let tried = self.at_leader_to(false, |replica, pending_reads, turn, _| {
+                let context = self.context(replica, pending_reads, &prefetched, turn)?;
+                let (epoch, read) =
+                    (context.next.epoch(), read_members(&context, owner, low, high, *read).ok());
+                Ok(read
+                    .map(|read| read.map_err(|needs| (epoch, self.work(replica, pending_reads, needs, &[])))))
+            });
+            let (epoch, work) = match tried.ok()?? {
+                Ok(result) => return Some(result),
+                Err(miss) => miss,
+            };
+            // Another epoch has ended the lock, so the caller discards a result from older data.
+            let fetched =
+                Prefetch::new(&self.node.inner.local, work, std::mem::take(&mut prefetched.fetched)).run();
+            (prefetched.epoch, prefetched.fetched) =
+                (epoch, Some(fetched).filter(|fetched| fetched.error.is_none())?);
+        }
+        None
     }
 
     /// Replicates a piece of a new collection, and returns its version. The lock keeps the orphan sweep away.

@@ -4,6 +4,7 @@
 
 use super::in_flight::InFlight;
 use super::leader_executor::{LeaderExecutor, NotExecuted, check_shards};
+use super::prefetched::Reservation;
 use crate::route::gateway::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
@@ -11,6 +12,7 @@ use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, Result, ShardRange};
+use kvorum_commit::Contact;
 use kvorum_commit::Scope;
 use kvorum_engine::{Found, Snapshot, Tree, View};
 use kvorum_execute::{
@@ -25,6 +27,7 @@ use std::collections::BTreeSet;
 const QUICK_KEYS_MAX: u64 = 200_000;
 
 /// The kind of scan.
+#[derive(Clone)]
 pub(crate) enum ShardScan {
     Page {
         after: Option<Bytes>,
@@ -96,39 +99,59 @@ impl LeaderExecutor<'_> {
 
     /// Scans several shards of the group as they are at one moment.
     pub(crate) async fn scan_shards(&self, shards: ShardRange, whole: ShardScan) -> ForwardReply {
-        let looked = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
-            check_shards(replica, shards)?;
-            let inner = &*self.node.inner;
-            let dependencies =
-                ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
-            let seen = self.seen(replica, shards, replica.time_ms(inner.time.now()));
-            Ok((seen, self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out)))
-        });
-        let (seen, in_flight) = match looked.await {
-            Ok(looked) => looked,
-            Err(reply) => return reply,
-        };
-        let last_time_ms = seen.last_time_ms;
-        if self.needs_time(&seen, &whole) {
-            return ForwardReply::one(0, CommandOutcome::NeedsTime);
-        }
-        let (is_page, node) = (matches!(whole, ShardScan::Page { .. }), self.node.clone());
-        let walked =
-            match tokio::task::spawn_blocking(move || whole.walk(&seen, &node.inner.key_counts)).await {
-                Ok(Ok(walked)) => walked,
-                Ok(Err(error)) => return ForwardReply::Refused(error.resp()),
-                Err(error) => return ForwardReply::Refused(format!("ERR storage: {error}")),
-            };
-        let mut completions = vec![in_flight];
-        if walked.expired_at > last_time_ms {
-            match self.carry_time() {
-                Ok(carrier) => completions.push(carrier),
+        let mut gap = None;
+        loop {
+            match self.try_scan(shards, whole.clone(), gap).await {
+                Ok(Some(reply)) => return reply,
+                Ok(None) => {}
                 Err(not) => return not.answer(1),
             }
+            gap = match self.await_gap().await {
+                Ok(gap) => Some(gap),
+                Err(outcome) => return ForwardReply::one(0, outcome),
+            };
         }
-        for wait in completions {
+    }
+
+    /// Returns `None` if the scan must wait for transactions across groups. As for a read of one key, that is the case
+    /// if a write is prepared, or if a key that may be locked has expired.
+    async fn try_scan(
+        &self,
+        shards: ShardRange,
+        whole: ShardScan,
+        gap: Option<Reservation>,
+    ) -> Result<Option<ForwardReply>, NotExecuted> {
+        let looked = self.at_leader(|replica, pending_reads, turn, out| {
+            check_shards(replica, shards)?;
+            let contact = replica.transactions().ok_or(NotExecuted::Capacity)?.locks.contact(None);
+            if contact == Contact::Written {
+                return Ok(None);
+            }
+            let dependencies =
+                ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
+            let seen = self.seen(replica, shards, replica.time_ms(self.node.inner.time.now()));
+            Ok(Some((
+                contact,
+                seen,
+                self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
+            )))
+        });
+        drop(gap);
+        let Some((contact, seen, in_flight)) = looked? else { return Ok(None) };
+        let last_time_ms = seen.last_time_ms;
+        if self.needs_time(&seen, &whole) {
+            return Ok(Some(ForwardReply::one(0, CommandOutcome::NeedsTime)));
+        }
+        let (is_page, node) = (matches!(whole, ShardScan::Page { .. }), self.node.clone());
+        let walked = kvorum_catalog::tasks::blocking(move || whole.walk(&seen, &node.inner.key_counts)).await;
+        let walked = walked.map_err(|error| NotExecuted::Refused(error.resp()))?;
+        if contact == Contact::Locked && walked.expired_at > 0 {
+            return Ok(None);
+        }
+        let carrier = (walked.expired_at > last_time_ms).then(|| self.carry_time()).transpose()?;
+        for wait in std::iter::once(in_flight).chain(carrier) {
             if !self.settle(wait).await.are_reads_confirmed() {
-                return ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again] };
+                return Err(NotExecuted::Capacity);
             }
         }
         if is_page && let ForwardReply::Page { next: Some(key), .. } = &walked.answer {
@@ -136,7 +159,7 @@ impl LeaderExecutor<'_> {
             let index = ScanPosition { shard: self.namespace.index_of(key), after: Some(key.clone()) };
             self.node.inner.cursors.lock().give(self.namespace, &index);
         }
-        walked.answer
+        Ok(Some(walked.answer))
     }
 
     /// Takes a snapshot of the shard, with `now_ms` as the time for expiry.

@@ -253,9 +253,7 @@ impl Running<'_> {
                 let name = spec.name.to_ascii_uppercase().replace('|', " ");
                 Reply::Error(ErrorReply::new(format!("ERR {name} requires a Redis protocol connection")))
             }
-            Run::Session(command)
-                if session::is_waiting(command) || session::is_blocking_config_set(command, args) =>
-            {
+            Run::Session(command) if session::may_wait(command, args) => {
                 let reply = self.execution.session.wait_for(command, args).await;
                 if session::writes_keys(spec.run) {
                     self.interruption = self.execution.session.interruption_by(&reply);

@@ -1,6 +1,6 @@
 //! `SCRIPT …`: the scripts that this node knows.
 
-use crate::execute::scripts_of_nodes::is_valid_flush;
+use crate::execute::scripts_of_nodes::{is_valid_flush, kill_elsewhere};
 use crate::session::Session;
 use kvorum_model::{Args, ErrorReply, Reply};
 
@@ -20,6 +20,14 @@ impl Session {
         }
         self.shared.node.forget_scripts();
         Ok(Reply::Ok)
+    }
+
+    pub(crate) async fn kill_script_anywhere(&mut self, is_function: bool) -> Reply {
+        match self.kill_script(is_function) {
+            // A Redis Cluster client asks every node itself.
+            Err(_) if !self.node.own_shards && kill_elsewhere(&self.shared, is_function).await => Reply::Ok,
+            here => here.unwrap_or_else(Reply::Error),
+        }
     }
 
     pub(crate) fn kill_script(&self, is_function: bool) -> Result<Reply, ErrorReply> {

@@ -1,0 +1,94 @@
+//! Chooses the locks for each attempt of a task.
+//!
+//! A task locks the keys that it declares, and those that its dry runs have found. Some scripts use other keys each time,
+//! as when they number jobs by a contended counter. To finish at all, they then lock all keys *as a precaution*.
+
+use super::queue::Scopes;
+use super::undeclared::{Need, UndeclaredKeys, may_use_undeclared};
+use kvorum_catalog::{NamespaceId, ShardRange, reach};
+use kvorum_commit::Scope;
+use kvorum_execute::{Deferral, Request, Task};
+use std::collections::BTreeSet;
+
+/// The number of dry runs after which a task locks all keys.
+const DRY_RUNS_MAX: usize = 3;
+
+/// What is known about the keys of a task.
+pub(super) struct LockPlan<'p> {
+    task: &'p Task,
+    requests: &'p [Request<'p>],
+    history: &'p UndeclaredKeys,
+    /// The namespaces of which the task needs all keys.
+    needed: BTreeSet<NamespaceId>,
+    precautions: BTreeSet<NamespaceId>,
+    dry_runs_left: usize,
+}
+
+impl<'p> LockPlan<'p> {
+    pub(super) fn new(
+        task: &'p Task,
+        requests: &'p [Request<'p>],
+        history: &'p UndeclaredKeys,
+        needed: BTreeSet<NamespaceId>,
+    ) -> LockPlan<'p> {
+        let unpredictable = requests.iter().filter(|request| history.expects(request, Need::AllKeys));
+        let precautions = unpredictable.map(|request| request.namespace).collect();
+        // A dry run of a pipeline covers one script, so each would otherwise take two batches of its own.
+        let has_several =
+            task.is_pipeline() && requests.iter().filter(|request| may_use_undeclared(request)).count() > 1;
+        LockPlan {
+            task,
+            requests,
+            history,
+            needed,
+            precautions,
+            dry_runs_left: if has_several { 1 } else { DRY_RUNS_MAX },
+        }
+    }
+
+    pub(super) fn scopes(&self) -> Scopes {
+        let mut scopes: Scopes =
+            self.needed.union(&self.precautions).map(|namespace| (*namespace, Scope::All)).collect();
+        self.task.for_each_key(|key| scopes.entry(key.namespace).or_default().insert(key.lock()));
+        // A script may declare no keys, but its namespace must still be checked.
+        self.scripts().for_each(|script| _ = scopes.entry(script.namespace).or_default());
+        scopes
+    }
+
+    /// Adapts the locks after an evaluation that has had no effect.
+    pub(super) fn defer(&mut self, why: Deferral) {
+        match why {
+            Deferral::Full => return,
+            Deferral::Long => return self.drop_precautions(),
+            Deferral::MoreKeys(_) if self.dry_runs_left > 1 => {
+                reach!("commit/keys-discovered");
+                return self.dry_runs_left -= 1;
+            }
+            Deferral::MoreKeys(namespace) => self.precautions.insert(namespace),
+            Deferral::AllKeys(namespace) => self.needed.insert(namespace),
+        };
+        self.scripts().take(1).for_each(|script| self.history.note(script, Need::AllKeys));
+    }
+
+    /// Notes that the group of `shards` has made a batch abort. Returns whether this task had asked for locks there.
+    pub(super) fn fail_at(&mut self, shards: ShardRange) -> bool {
+        let covers = |all: &BTreeSet<NamespaceId>| {
+            all.iter().any(|namespace| namespace.id() == shards.first.namespace)
+        };
+        let (mut is_needed, is_precaution) = (covers(&self.needed), covers(&self.precautions));
+        self.task.for_each_key(|key| is_needed |= shards.contains(key.shard));
+        if is_precaution && !is_needed {
+            self.drop_precautions();
+        }
+        is_needed || is_precaution
+    }
+
+    fn drop_precautions(&mut self) {
+        self.precautions.clear();
+        self.dry_runs_left = DRY_RUNS_MAX;
+    }
+
+    fn scripts(&self) -> impl Iterator<Item = &Request<'p>> {
+        self.requests.iter().filter(|request| may_use_undeclared(request))
+    }
+}
