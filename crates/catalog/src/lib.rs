@@ -29,6 +29,7 @@ pub mod testing;
 pub mod users;
 pub mod version;
 pub mod words;
+pub mod zone;
 
 pub use commit::{CAPACITY_WAIT_MAX, Commit};
 pub use error::{Error, Result};

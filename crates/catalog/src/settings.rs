@@ -6,6 +6,7 @@ use crate::eviction::Eviction;
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
 use crate::version::Feature;
 use crate::words::{ReadMode, durability_as_word, durability_name, events_as_letters, parse_durability};
+use crate::zone::{self, Zone};
 use kvorum_engine::Durability;
 use kvorum_model::EventClasses;
 use serde::{Deserialize, Serialize};
@@ -80,10 +81,13 @@ pub struct NamespaceSettings {
     /// Strong namespaces only: which keys are deleted to stay below `bytes_max`.
     #[serde(default, skip_serializing_if = "Eviction::is_off")]
     pub eviction: Eviction,
+    /// Strong namespaces only: the zone in which the leaders run while it has a healthy node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_zone: Option<Zone>,
 }
 
 /// A change of one setting.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the variants mirror the fields of NamespaceSettings")]
 pub enum NamespaceChange {
     Mode(Mode),
@@ -101,6 +105,7 @@ pub enum NamespaceChange {
     /// The node that receives the change fills in the time.
     ExpiryHeldSince(Option<u64>),
     Eviction(Eviction),
+    LeaderZone(Option<Zone>),
 }
 
 impl NamespaceSettings {
@@ -121,6 +126,7 @@ impl NamespaceSettings {
             unordered_pipelines: false,
             expiry_held_since: None,
             eviction: Eviction::Off,
+            leader_zone: None,
         }
     }
 
@@ -138,7 +144,7 @@ impl NamespaceSettings {
             if let NamespaceChange::Shards(shards) = change {
                 settings.shards = *shards;
             }
-            settings.take(*change);
+            settings.take(change.clone());
         }
         settings.check()?;
         Ok(settings)
@@ -160,7 +166,7 @@ impl NamespaceSettings {
             if !fixed.is_empty() {
                 return Err(Error::Invalid(format!("{fixed} cannot be changed after creation")));
             }
-            settings.take(*change);
+            settings.take(change.clone());
         }
         settings.check()?;
         Ok(settings)
@@ -179,6 +185,7 @@ impl NamespaceSettings {
             NamespaceChange::BytesMax(bytes) => self.bytes_max = bytes,
             NamespaceChange::Groups(groups) => self.groups = groups,
             NamespaceChange::UnorderedPipelines(unordered) => self.unordered_pipelines = unordered,
+            NamespaceChange::LeaderZone(zone) => self.leader_zone = zone,
             NamespaceChange::Eviction(policy) => self.eviction = policy,
             NamespaceChange::ExpiryHeldSince(since) => {
                 self.expiry_held_since = since.map(|since| self.expiry_held_since.unwrap_or(since));
@@ -209,6 +216,7 @@ impl NamespaceSettings {
             Mode::Available if self.read != plain.read => invalid(only("read", "strong")),
             Mode::Available if self.events != plain.events => invalid(only("events", "strong")),
             Mode::Available if self.groups != plain.groups => invalid(only("groups", "strong")),
+            Mode::Available if self.leader_zone.is_some() => invalid(only("leader-zone", "strong")),
             Mode::Available if self.unordered_pipelines => invalid(only("pipelines", "strong")),
             Mode::Available if self.expiry_held_since.is_some() => invalid(only("expiry", "strong")),
             Mode::Available if !self.eviction.is_off() => invalid(only("eviction", "strong")),
@@ -248,6 +256,7 @@ impl NamespaceSettings {
         pairs.extend((!self.eviction.is_off()).then(|| ("eviction", self.eviction.name().to_owned())));
         pairs.extend(self.groups.map(|groups| ("groups", groups.to_string())));
         pairs.extend(self.unordered_pipelines.then(|| ("pipelines", "unordered".to_owned())));
+        pairs.extend(self.leader_zone.clone().map(|zone| ("leader-zone", zone.into())));
         pairs.extend(self.expiry_held_since.map(|_| ("expiry", "held".to_owned())));
         pairs
     }
@@ -265,6 +274,7 @@ impl NamespaceSettings {
             .or(self.unordered_pipelines.then_some(Feature::PipelineOrder))
             .or(self.expiry_held_since.map(|_| Feature::HeldExpiry))
             .or((!self.eviction.is_off()).then_some(Feature::Eviction))
+            .max(self.leader_zone.as_ref().map(|_| Feature::LeaderZone))
     }
 }
 
@@ -276,6 +286,7 @@ impl NamespaceChange {
             NamespaceChange::Groups(_) => Some(Feature::ReplicaGroups),
             NamespaceChange::UnorderedPipelines(_) => Some(Feature::PipelineOrder),
             NamespaceChange::ExpiryHeldSince(_) => Some(Feature::HeldExpiry),
+            NamespaceChange::LeaderZone(_) => Some(Feature::LeaderZone),
             NamespaceChange::Eviction(_) => Some(Feature::Eviction),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)
@@ -309,6 +320,10 @@ impl NamespaceChange {
             "pipelines" => {
                 (parse_unordered(value).map(NamespaceChange::UnorderedPipelines), "ordered or unordered")
             }
+            "leader-zone" if default || value.eq_ignore_ascii_case("any") => {
+                (Some(NamespaceChange::LeaderZone(None)), "")
+            }
+            "leader-zone" => (parse_zone(value), zone::NAME_RULE),
             "expiry" => (parse_expiry(value), "active or held"),
             "eviction" if default => (Some(NamespaceChange::Eviction(Eviction::Off)), ""),
             "eviction" => (Eviction::from_name(value).map(NamespaceChange::Eviction), Eviction::NAMES),
@@ -346,7 +361,7 @@ impl NamespaceChange {
             ),
             _ => {
                 return Err(Error::Invalid(format!(
-                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction"
+                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction, leader-zone"
                 )));
             }
         };
@@ -377,6 +392,10 @@ fn parse_unordered(word: &str) -> Option<bool> {
         "unordered" => Some(true),
         _ => None,
     }
+}
+
+fn parse_zone(word: &str) -> Option<NamespaceChange> {
+    zone::is_name(word).then(|| NamespaceChange::LeaderZone(Some(word.to_owned().into())))
 }
 
 fn parse_expiry(word: &str) -> Option<NamespaceChange> {
@@ -477,6 +496,7 @@ mod tests {
             "mode=available max-size=50GiB",
             "max-size=1048577",
             "max-size=1GiB eviction=Volatile-LRU",
+            "leader-zone=eu-West:1",
         ] {
             let settings = made(text).unwrap();
             let pairs = settings.pairs();

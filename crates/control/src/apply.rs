@@ -102,6 +102,7 @@ impl Map {
             row.settings.check()?;
             let mut row = NamespaceRow { active: false, ..row.clone() };
             row.settings.groups.take_if(|_| !Feature::ReplicaGroups.is_in(lowest));
+            row.settings.leader_zone.take_if(|_| !Feature::LeaderZone.is_in(lowest));
             row.settings.unordered_pipelines &= Feature::PipelineOrder.is_in(lowest);
             row.settings.expiry_held_since.take_if(|_| !Feature::HeldExpiry.is_in(lowest));
             if !Feature::Eviction.is_in(lowest) {

@@ -95,8 +95,9 @@ impl Change {
             Change::CreateNamespace { settings, .. } | Change::NewDatabase { settings, .. } => {
                 settings.feature()
             }
-            Change::SetNamespace { changes, .. } => changes.iter().find_map(NamespaceChange::feature),
-            Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } | Change::Decide(_) => {
+            Change::SetNamespace { changes, .. } => changes.iter().filter_map(NamespaceChange::feature).max(),
+            Change::Decide(step) => Some(step.feature()),
+            Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } => {
                 Some(Feature::ReplicaGroups)
             }
             Change::Found { .. }

@@ -11,7 +11,12 @@ pub(crate) fn log(map: &Map, step: &Step) {
             let decision = map.decisions.running.iter().find(|decision| decision.first == *first);
             (decision, if *is_done { "done" } else { "abandoned" })
         }
-        Step::Hold(_) | Step::Release(_) | Step::Adopt(_) => return,
+        Step::Hold(_)
+        | Step::Release(_)
+        | Step::Adopt(_)
+        | Step::BeginTrial(_)
+        | Step::EndTrial(_)
+        | Step::Explain(_) => return,
     };
     let Some(decision) = decision else { return };
     let group = format!("{}/{}", map.namespace_name(decision.first.namespace), decision.shards());

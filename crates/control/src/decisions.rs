@@ -2,6 +2,8 @@
 //! plane therefore completes what its predecessor began and does not undo it, and every node can show why a
 //! group has changed.
 
+use crate::obstacle::Obstacle;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_sync::StoreId;
 use serde::{Deserialize, Serialize};
@@ -47,6 +49,12 @@ pub enum Reason {
     Idle,
     /// Most commands arrive at another node.
     Clients,
+    /// A split has not helped.
+    Ineffective,
+    /// The namespace prefers another zone.
+    Zone,
+    /// The leader is far from the other nodes.
+    Distance,
 }
 
 impl Reason {
@@ -59,6 +67,9 @@ impl Reason {
             Reason::Crossing => "crossing",
             Reason::Idle => "idle",
             Reason::Clients => "clients",
+            Reason::Ineffective => "ineffective",
+            Reason::Zone => "zone",
+            Reason::Distance => "distance",
         }
     }
 }
@@ -87,10 +98,27 @@ impl Decision {
     }
 }
 
+/// A split for load whose result has not been checked yet, with the measurements from before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    pub(crate) first: ShardId,
+    pub(crate) count: u16,
+    /// The commands per second.
+    pub(crate) rate: u64,
+    /// The load of the leader or of the latch, whichever was higher, in thousandths.
+    pub(crate) load_permille: u64,
+}
+
+impl Trial {
+    pub(crate) fn shards(&self) -> ShardRange {
+        ShardRange { first: self.first, count: self.count }
+    }
+}
+
 /// A temporary ban on the changes that would undo a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Hold {
-    /// Groups of this namespace were merged because of crossing commands, so it is not split.
+    /// Groups of this namespace had to be merged although they were busy, so it is not split.
     Splits(u16),
     /// This node was overloaded, so it gets more load only to relieve another overloaded node.
     Node(StoreId),
@@ -111,13 +139,38 @@ pub enum Step {
     /// Records a decision, unless another one is running for any of its shards.
     Begin(Decision),
     /// Ends the running decision that begins at the shard `first`.
-    End { first: ShardId, is_done: bool },
+    End {
+        first: ShardId,
+        is_done: bool,
+    },
     /// Activates a hold.
     Hold(Hold),
     /// Releases an active hold, or forgets a released one.
     Release(Hold),
     /// Records that a namespace needs the several groups that it already has.
     Adopt(u16),
+    BeginTrial(Trial),
+    /// Ends the trial that begins at this shard.
+    EndTrial(ShardId),
+    /// Replaces the list of overloaded groups that are not split.
+    Explain(Vec<(ShardId, Obstacle)>),
+}
+
+impl Step {
+    /// Returns the feature that the cluster version must include before this step may be stored.
+    pub(crate) fn feature(&self) -> Feature {
+        match self {
+            Step::Begin(Decision {
+                reason: Reason::Ineffective | Reason::Zone | Reason::Distance, ..
+            })
+            | Step::BeginTrial(_)
+            | Step::EndTrial(_)
+            | Step::Explain(_) => Feature::PlannerTrials,
+            Step::Begin(_) | Step::End { .. } | Step::Hold(_) | Step::Release(_) | Step::Adopt(_) => {
+                Feature::ReplicaGroups
+            }
+        }
+    }
 }
 
 /// The decisions in the cluster map.
@@ -129,6 +182,11 @@ pub struct Decisions {
     pub ended: VecDeque<(Decision, bool)>,
     /// The number of completed decisions, by the name of the action and by reason.
     pub completed: BTreeMap<String, BTreeMap<Reason, u64>>,
+    /// The overloaded groups that are not split, each by its first shard.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<(ShardId, Obstacle)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) trials: Vec<Trial>,
     pub(crate) holds: Vec<HoldState>,
     /// The namespaces whose groups the planner has chosen, as opposed to an operator or an earlier release.
     pub(crate) adopted: BTreeSet<u16>,
@@ -160,9 +218,17 @@ impl Decisions {
             Step::Release(hold) => {
                 self.holds.retain_mut(|state| state.hold != *hold || std::mem::take(&mut state.is_active));
             }
+            Step::BeginTrial(trial) if self.is_on_trial(trial.shards()) => return false,
+            Step::BeginTrial(trial) => self.trials.push(*trial),
+            Step::EndTrial(first) => self.trials.retain(|trial| trial.first != *first),
+            Step::Explain(obstacles) => self.obstacles.clone_from(obstacles),
             Step::Adopt(namespace) => return self.adopted.insert(*namespace),
         }
         true
+    }
+
+    pub(crate) fn is_on_trial(&self, shards: ShardRange) -> bool {
+        self.trials.iter().any(|trial| trial.shards().overlaps(shards))
     }
 
     fn end(&mut self, first: ShardId, is_done: bool) -> bool {
@@ -184,6 +250,7 @@ impl Decisions {
     /// Forgets what the planner has learnt about a namespace whose groups it no longer chooses.
     pub(crate) fn forget(&mut self, namespace: u16) {
         self.adopted.remove(&namespace);
+        self.trials.retain(|trial| trial.first.namespace != namespace);
         self.holds.retain(|state| state.hold != Hold::Splits(namespace));
     }
 }

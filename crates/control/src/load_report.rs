@@ -21,6 +21,10 @@ pub struct LoadReport {
     pub commands: Vec<ShardValue>,
     /// The commands per second that used shards on both sides of the boundary before a shard.
     pub crossings: Vec<ShardValue>,
+    /// The commands per second in ordered pipelines over several shards, by the lowest of those.
+    pub pipelined: Vec<ShardValue>,
+    /// The round-trip time within which the node reaches a majority, in microseconds.
+    pub majority_micros: Option<u64>,
     /// The share of the time in which commands held the latch of a group, in thousandths.
     pub latch_permille: Vec<ShardValue>,
     /// The size of each shard on this node in MiB, omitting zeros.
@@ -31,6 +35,7 @@ impl LoadReport {
     /// Shortens the lists of rates, so that the voters can process the reports of hundreds of nodes.
     pub(crate) fn bounded(mut self, random: u64) -> LoadReport {
         thin_out(&mut self.commands, random);
+        thin_out(&mut self.pipelined, random);
         thin_out(&mut self.crossings, random);
         self
     }

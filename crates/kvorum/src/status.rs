@@ -85,6 +85,15 @@ fn tables(cluster: &Value, each: bool, now: u64) -> String {
         text.push('\n');
         text.push_str(&table(&["GROUP", "LEADER", "MEMBERS"], &groups));
     }
+    for group in list(&cluster["planner"]["overloaded"]) {
+        text.extend([
+            "\nThe group ",
+            &show(&group["group"]),
+            " is overloaded, but ",
+            &show(&group["advice"]),
+            ".\n",
+        ]);
+    }
     text.push_str(&decisions(cluster, now));
     let transfers: Vec<_> = list(&cluster["transfers"]).iter().map(transfer).collect();
     if !transfers.is_empty() {

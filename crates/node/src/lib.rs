@@ -62,7 +62,7 @@ pub use kvorum_catalog::words::{ReadMode, durability_name, parse_durability};
 pub use kvorum_catalog::{Commit, Error, Result};
 #[doc(hidden)]
 pub use kvorum_catalog::{is_mutated, reach};
-pub use kvorum_catalog::{offload, version};
+pub use kvorum_catalog::{offload, version, zone};
 pub use kvorum_control::{NodeRelease, Recovery, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
 #[doc(hidden)]
@@ -86,5 +86,5 @@ pub use route::scan_order::ScanOrder;
 pub use route::{Caller, Cancellation, Held, STALE_AGE_MAX_MS, transaction_replies};
 pub use runtime::{
     ClusterStatus, DecisionCount, DecisionStatus, FetchingStatus, GroupStatus, LeavingStatus, NodeStatus,
-    Nodes, PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,
+    Nodes, OverloadedGroup, PlannerStatus, Removal, ReplicaStatus, ShardStatus, TransferStatus,
 };

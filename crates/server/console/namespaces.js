@@ -21,6 +21,7 @@ const SETTINGS = new Map(
     ["replication", { note: "replicas of each key: 1 to 7, or default" }],
     ["groups", { note: "replica groups, each with one leader: 1 to the number of shards, or auto" }],
     ["pipelines", { note: "whether a pipeline takes effect in order across groups", words: ["ordered", "unordered"] }],
+    ["leader-zone", { note: "the zone in which the leaders run, or any" }],
     ["expiry", { note: "held during a migration, so that nothing expires", words: ["active", "held"] }],
     ["durability", { note: "what an acknowledged write survives", words: ["default", "synced", "written", "buffered"] }],
     ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d. A shorter time discards the older ones" }],
@@ -33,7 +34,7 @@ const SETTINGS = new Map(
   ]),
 );
 
-const STRONG_DEFAULTS = { groups: "auto", pipelines: "ordered", eviction: "noeviction" };
+const STRONG_DEFAULTS = { groups: "auto", pipelines: "ordered", "leader-zone": "any", eviction: "noeviction" };
 
 /** Returns all namespaces. The server omits the defaults of some settings. @returns {Promise<Namespace[]>} */
 async function namespaces() {
@@ -107,9 +108,11 @@ function One({ namespace, status, params, onChange }) {
   const shards = (status.cluster?.shards ?? []).filter((shard) => shard.namespace === namespace.name);
   const groups = (status.cluster?.groups ?? []).filter((group) => group.namespace === namespace.name);
   const decisions = (status.cluster?.planner.decisions ?? []).filter((decision) => decision.namespace === namespace.name);
+  const overloaded = (status.cluster?.planner.overloaded ?? []).filter((group) => group.namespace === namespace.name);
   return html`<section>
     <h2>${namespace.name} <small>${namespace.mode}, ${count(namespace.shards)} shards</small></h2>
     <dl class="facts">${[...SETTINGS.keys()].filter((name) => name in namespace).map((name) => html`<${Setting} key=${name} namespace=${namespace} name=${name} onChange=${onChange} />`)}</dl>
+    ${overloaded.map(({ group, advice }) => html`<p key=${group} class="notice warn">The group ${group} is overloaded, but ${advice}.</p>`)}
     ${groups.length > 0 && html`<${Groups} groups=${groups} />`}
     ${shards.length > 0 && html`<${Shards} shards=${shards} chosen=${word(params, "shard")} name=${namespace.name} />`}
     ${decisions.length > 0 && html`<${Decisions} decisions=${decisions} />`}

@@ -47,7 +47,7 @@
  * @property {boolean} sealed
  */
 /** @typedef {{ time: number, namespace: string, group: string, action: string, to: string | null, reason: string, detail: string, state: string }} Decision */
-/** @typedef {{ cluster: string, me: string, control: string | null, trouble: string | null, nodes: ClusterNode[], shards: Shard[], groups: Group[], planner: { decisions: Decision[] } }} Cluster */
+/** @typedef {{ cluster: string, me: string, control: string | null, trouble: string | null, nodes: ClusterNode[], shards: Shard[], groups: Group[], planner: { decisions: Decision[], overloaded: { namespace: string, group: string, advice: string }[] } }} Cluster */
 /** @typedef {{ name: string, keys: Figure, bytes: Figure, reads: Figure, writes: Figure }} NamespaceUse */
 /**
  * @typedef {object} NodeStatus

@@ -89,8 +89,11 @@ impl Round<'_> {
                 let here = of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
                 (here, self.managed.get(&store).copied().unwrap_or_default())
             };
-            let is_ready =
-                |store: &StoreId| self.can_take_over(shard, *store) && headroom.accepts(shard, *store);
+            let is_ready = |store: &StoreId| {
+                self.can_take_over(shard, *store)
+                    && headroom.accepts(shard, *store)
+                    && self.places.allows(shard.namespace, manager, *store)
+            };
             let members = row.members().as_slice().iter().copied();
             let Some(least) = members.filter(is_ready).min_by_key(|store| load(*store)) else { continue };
             let (here, in_all) = load(least);

@@ -236,8 +236,8 @@ impl Round<'_> {
 
     /// Returns the best candidate for leader among the reachable members. Prefers one on a node that stays,
     /// with a correct clock and a sound store, that reaches a majority itself; then the most up-to-date one,
-    /// then the one that is nominated for the fewest groups. The previous nominee is chosen only if there is
-    /// no other.
+    /// then the best placed, then the one that is nominated for the fewest groups. The previous nominee is chosen
+    /// only if there is no other.
     fn best(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
         let members = row.members();
         let acting = row.acting();
@@ -256,7 +256,7 @@ impl Round<'_> {
                 self.unfit.get(&store).map(|at| *at == self.view.now),
                 !self.hears_majority(store, members),
                 std::cmp::Reverse(ahead(store)),
-                managed,
+                (self.places.drawbacks(shard.namespace, store), managed),
                 placement::weight(shard, store),
                 store,
             )

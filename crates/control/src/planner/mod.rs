@@ -11,6 +11,7 @@ mod leaders;
 mod load_tests;
 mod members;
 mod nodes;
+mod places;
 mod policy;
 mod regroup;
 #[cfg(test)]
@@ -91,6 +92,7 @@ struct Round<'a> {
     slow: BTreeSet<StoreId>,
     /// The distribution of replicas over the nodes, including the changes of this planning round.
     spread: spread::Spread<'a>,
+    places: places::Places,
     /// For each group that has one replica too many, the replica that will be removed.
     surplus: BTreeMap<ShardId, StoreId>,
     /// The number of groups that each node is nominated to lead, this round's changes included.
@@ -124,6 +126,7 @@ impl Planner {
             unfit: &self.unfit,
             slow: self.slow_disks.slow(view.now).collect(),
             spread: spread::Spread::of(map, view),
+            places: places::Places::of(map, view),
             surplus: BTreeMap::new(),
             managed: map.managed(),
             learner_count: learning.values().sum(),
@@ -154,7 +157,8 @@ impl Planner {
             round.changes.extend(change);
         }
         if self.policy.is_due(map, view.now) {
-            let steps = self.policy.decide(map, view, &self.config.limits, round.ready(&self.shards));
+            let steps =
+                self.policy.decide(map, view, &self.config.limits, &round.places, round.ready(&self.shards));
             // Balancing must see the new decisions in the map, so it waits for the next round.
             quiet &= steps.is_empty();
             round.changes.extend(steps.into_iter().map(Change::Decide));

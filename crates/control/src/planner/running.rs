@@ -18,7 +18,7 @@ impl<'a> Round<'a> {
             let first = decision.first;
             if let Some(is_done) = self.outcome(decision) {
                 self.changes.push(Change::Decide(Step::End { first, is_done }));
-                if is_done && decision.reason == Reason::Crossing {
+                if is_done && matches!(decision.reason, Reason::Crossing | Reason::Ineffective) {
                     self.changes.push(Change::Decide(Step::Hold(Hold::Splits(first.namespace))));
                 }
                 continue;

@@ -50,6 +50,8 @@ pub struct Totals {
     /// The change in the number of crossing commands at the boundary before each shard. Storing differences
     /// makes a sample equally cheap however many boundaries it crosses.
     crossing_steps: BTreeMap<ShardId, i64>,
+    /// The number of commands in ordered pipelines over several shards, by the lowest of those.
+    pub pipelined: BTreeMap<ShardId, u64>,
     /// The time for which commands held the latch of each group, in microseconds.
     pub latch_micros: BTreeMap<ShardId, u64>,
 }
@@ -129,6 +131,9 @@ impl Traffic {
         }
         if is_atomic {
             totals.add_crossing(whole, commands);
+            if let (Unit::Pipeline { .. }, Some(ShardRange { first, count: 2.. })) = (unit, whole) {
+                *totals.pipelined.entry(first).or_default() += commands as u64 * SAMPLE_EVERY;
+            }
         }
     }
 

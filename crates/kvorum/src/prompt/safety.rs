@@ -40,7 +40,7 @@ pub(super) fn question(
         _ => return None,
     };
     let current = current.and_then(|current| NamespaceSettings::from_changes(&current).ok());
-    let effect = changes.iter().find_map(|change| loss(current.as_ref(), *change, &changes))?;
+    let effect = changes.iter().find_map(|change| loss(current.as_ref(), change, &changes))?;
     Some((target.clone(), format!("{effect} {target}")))
 }
 
@@ -56,11 +56,11 @@ pub(super) fn ask_server(target: &Target, namespace: &str, words: &[&str]) -> Op
 /// known, the worst is assumed.
 fn loss(
     current: Option<&NamespaceSettings>,
-    change: NamespaceChange,
+    change: &NamespaceChange,
     all: &[NamespaceChange],
 ) -> Option<&'static str> {
     let former = current.map(|current| current.eviction);
-    match change {
+    match *change {
         NamespaceChange::HistoryMs(ms) if current.is_none_or(|current| ms < current.history_ms) => {
             Some("permanently discards earlier values from the history of")
         }

@@ -2,6 +2,7 @@
 
 use crate::address::split;
 use kvorum_node::certificates::NameField;
+use kvorum_node::zone;
 use kvorum_node::{Durability, STRONG_NAMESPACES};
 use kvorum_server::AuditTarget;
 use std::collections::BTreeMap;
@@ -216,11 +217,7 @@ pub(super) fn host(text: &str) -> Result<String, String> {
 
 /// Parses the name of a node.
 pub(super) fn node_name(text: &str) -> Result<String, String> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_' | b':');
-    if (1..=64).contains(&text.len()) && text.bytes().all(plain) {
-        return Ok(text.to_owned());
-    }
-    Err(String::from("a name of 1 to 64 letters, digits, `.`, `-`, `_`, `:`"))
+    if zone::is_name(text) { Ok(text.to_owned()) } else { Err(zone::NAME_RULE.to_owned()) }
 }
 
 /// Parses the names and addresses of nodes. The addresses are resolved only when used, because some nodes may

@@ -26,8 +26,19 @@ impl Cluster {
             crossings: scaled(totals.crossings(), 1_000_000, micros),
             commands: scaled(totals.commands, 1_000_000, micros),
             latch_permille: scaled(totals.latch_micros, 1000, micros),
+            pipelined: scaled(totals.pipelined, 1_000_000, micros),
+            majority_micros: self.majority_micros(),
             shard_mib,
         });
+    }
+
+    /// Returns the round-trip time within which this node reaches a majority of the connected nodes.
+    fn majority_micros(&self) -> Option<u64> {
+        let map = self.control.map();
+        let others = map.nodes.keys().filter(|store| **store != self.me && self.transport.is_up(**store));
+        let mut times: Vec<u64> = others.map(|store| self.transport.round_trip_micros(*store)).collect();
+        times.sort_unstable();
+        times.get(times.len().checked_sub(1)? / 2).copied()
     }
 }
 

@@ -11,8 +11,24 @@ pub struct PlannerStatus {
     pub busy: f64,
     /// The running decisions, followed by the latest that have ended, newest first.
     pub decisions: Vec<DecisionStatus>,
+    /// The overloaded groups that are not split.
+    pub overloaded: Vec<OverloadedGroup>,
     /// The number of decisions that the cluster has ever completed.
     pub completed: Vec<DecisionCount>,
+}
+
+/// An overloaded group that the planner does not split.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct OverloadedGroup {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// The name of the group.
+    pub group: String,
+    /// A word for what keeps the group together.
+    pub obstacle: &'static str,
+    /// That reason, and what would help.
+    pub advice: &'static str,
 }
 
 /// One decision of the planner.
@@ -29,7 +45,7 @@ pub struct DecisionStatus {
     pub action: &'static str,
     /// The name of the new leader, if the leader moves.
     pub to: Option<String>,
-    /// `load`, `size`, `disk`, `crossing`, `idle` or `clients`.
+    /// `load`, `size`, `disk`, `crossing`, `idle`, `clients`, `ineffective`, `zone` or `distance`.
     pub reason: &'static str,
     /// The measurements that led to the decision.
     pub detail: String,
@@ -63,7 +79,17 @@ impl PlannerStatus {
                 count,
             })
         });
+        let overloaded = map.decisions.obstacles.iter().map(|(first, obstacle)| {
+            let (obstacle, advice) = obstacle.describe();
+            OverloadedGroup {
+                namespace: map.namespace_name(first.namespace),
+                group: map.group_name(*first),
+                obstacle,
+                advice,
+            }
+        });
         PlannerStatus {
+            overloaded: overloaded.collect(),
             busy: busy_permille as f64 / 1000.0,
             decisions: ended.chain(running).rev().collect(),
             completed: completed.collect(),

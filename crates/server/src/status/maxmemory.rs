@@ -39,7 +39,7 @@ pub(crate) fn change(
     let text = std::str::from_utf8(value).map_err(|_| "argument is not valid UTF-8")?;
     let change = if name == LIMIT { parse_limit(text)? } else { parse_policy(text)? };
     let current = settings(shared, namespace).ok_or("the selected namespace was dropped")?;
-    let changed = current.with(&[change]).map_err(|error| error.to_string())?;
+    let changed = current.with(std::slice::from_ref(&change)).map_err(|error| error.to_string())?;
     Ok((changed != current).then_some(change))
 }
 

@@ -68,7 +68,9 @@ fn no_client_sees_half_of_a_transaction_and_no_update_is_lost() {
 fn a_pipeline_takes_effect_in_order() {
     let (cluster, mut client) = four_groups();
     client.script(&[("MSET a 0 b 0 c 0 d 0", "+OK|")]);
-    let writes: [&[&str]; 2] = [&["INCR a", "INCR b", "INCR c", "INCR d"]; 2];
+    // The short pipeline runs in turns, and the long one under locks.
+    let short = ["INCR a", "INCR b", "INCR c", "INCR d"];
+    let writes: [&[&str]; 2] = [&short, &short.repeat(5)];
     check_during(&cluster, &writes, |reader| {
         for reads in [&["GET d", "GET c", "GET b", "GET a"][..], &["GET d", "GET a"], &["MGET d c b a"]] {
             let seen = numbers(&pipeline(reader, reads).concat());
@@ -78,7 +80,7 @@ fn a_pipeline_takes_effect_in_order() {
     // The leader returns the script unexecuted, and must not execute the next command either.
     let replies =
         pipeline(&mut client, &["SET a 1", "EVAL redis.call('SET','a',redis.call('GET','b')) 1 a", "INCR a"]);
-    assert_eq!(replies[2], ":121|");
+    assert_eq!(replies[2], ":361|");
     client.script(&[("NAMESPACE SET 0 pipelines unordered", "+OK|")]);
     let replies = pipeline(&mut client, &["SET a 1", "SET b 2", "RENAME a c", "INCR c", "GET a"]);
     assert_eq!(replies.concat(), "+OK|+OK|+OK|:2|$-1|");
@@ -158,4 +160,34 @@ fn a_move_is_executed_once_and_only_as_a_whole() {
         assert!(client.call("MOVE a 4").contains("max-size"));
         client.script(&[("GET a", "$1|2|")]);
     }
+}
+
+#[test]
+fn an_endless_script_with_undeclared_keys_blocks_no_writer_and_any_node_can_kill_it() {
+    let (cluster, mut client) =
+        in_four_groups(Cluster::with_settings(|settings| settings.max_script_time_ms = 600_000));
+    let body = "for i = 1, 1e18 do redis.call('INCR', 'k' .. i % 100) end";
+    let library = format!("#!lua name=l\nredis.register_function('endless', function() {body} end)");
+    client.send(&encode(&[b"FUNCTION", b"LOAD", library.as_bytes()]));
+    assert_eq!(client.reply(), "$1|l|");
+    client.send(&encode(&[b"FCALL", b"endless", b"1", b"a"]));
+    let mut same_node = cluster.server(1).connect();
+    while same_node.call("FUNCTION STATS").contains("running_script|$-1|") {}
+    cluster.server(2).connect().script(&[
+        ("MSET b 1 c 1", "+OK|"),
+        ("SET {a}other 1", "+OK|"),
+        ("FUNCTION KILL", "+OK|"),
+    ]);
+    assert!(client.reply().contains("killed by user"));
+    client.script(&[("DBSIZE", ":3|")]);
+}
+
+#[test]
+fn scripts_whose_keys_change_with_each_attempt_finish() {
+    let (cluster, mut client) = four_groups();
+    let add = "EVAL return(redis.call('SET','job:'..redis.call('INCR',KEYS[1]),1,'NX')) 1 a";
+    check_during(&cluster, &[&[add], &[add], &[add], &[add, add]], |reader| {
+        assert!(reader.call("DBSIZE").starts_with(':'))
+    });
+    client.script(&[("GET a", "$3|300|"), ("DBSIZE", ":301|")]);
 }

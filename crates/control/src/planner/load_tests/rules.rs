@@ -8,9 +8,9 @@ use crate::regroup_tests::{done, shard, sizes};
 use kvorum_catalog::settings::NamespaceChange;
 use kvorum_sync::StoreId;
 
-const NOTHING: [&str; 0] = [];
+pub(super) const NOTHING: [&str; 0] = [];
 
-fn loaded(nodes: u64, load: f64, crossing: f64) -> World {
+pub(super) fn loaded(nodes: u64, load: f64, crossing: f64) -> World {
     let mut world = World::new(nodes);
     world.set_load(0, load, crossing);
     world
@@ -24,7 +24,7 @@ fn split(nodes: u64) -> World {
     world
 }
 
-fn set(world: &mut World, change: NamespaceChange) {
+pub(super) fn set(world: &mut World, change: NamespaceChange) {
     done(&mut world.map, &Change::SetNamespace { id: 0, changes: vec![change] });
 }
 

@@ -24,6 +24,7 @@ const COPY_SECONDS: u64 = 5;
 pub(super) struct Demand {
     pub rate: f64,
     pub crossing: f64,
+    pub is_pipelined: bool,
     pub latch: f64,
     pub mib: u64,
     /// The node that receives all commands. Otherwise three nodes share them.
@@ -38,6 +39,9 @@ pub(super) struct World {
     pub demand: BTreeMap<ShardId, Demand>,
     /// How many times longer than normal a node needs for a command.
     pub slowness: BTreeMap<StoreId, f64>,
+    /// Whether all nodes run on one core, so that more groups only add work.
+    pub shares_a_core: bool,
+    pub distant: BTreeSet<StoreId>,
     pub free_gib: BTreeMap<StoreId, u64>,
     /// The largest relative error of a measurement.
     pub noise: f64,
@@ -57,7 +61,7 @@ pub(super) struct World {
 impl World {
     /// Returns a cluster with an unused namespace of 16 shards.
     pub(super) fn new(nodes: u64) -> World {
-        let map = found(&vec![4; nodes as usize], settings(16, None));
+        let map = found(&vec![5; nodes as usize], settings(16, None));
         let mut world = World { map, random: fastrand::Rng::with_seed(1), ..World::default() };
         world.grow(nodes);
         world
@@ -66,7 +70,7 @@ impl World {
     pub(super) fn grow(&mut self, nodes: u64) {
         let all: BTreeSet<StoreId> = (1..=nodes).map(StoreId).collect();
         for &store in &all {
-            self.map.apply(&Change::Join { store, info: info(store, 4), replaces: None }).unwrap();
+            self.map.apply(&Change::Join { store, info: info(store, 5), replaces: None }).unwrap();
             self.view.alive.entry(store).or_insert(self.view.now);
             self.view.hears.insert(store, all.clone());
         }
@@ -115,13 +119,19 @@ impl World {
         let mut measure = |value: f64| (value * (1.0 + self.noise * (2.0 * self.random.f64() - 1.0))) as u64;
         let mut reports = vec![LoadReport::default(); nodes];
         for (number, (&ShardId { namespace, index }, demand)) in self.demand.iter().enumerate() {
+            // Clients wait for their replies, so a saturated leader limits their rate.
+            let leader = self.map.group_of(ShardId { namespace, index }).and_then(|(_, row)| row.manager());
+            let load = leader.map_or(0.0, |(_, leader)| loads[&leader]);
+            let shared = loads.values().sum::<f64>() * (0.8 + 0.2 * loads.len() as f64);
+            let full_rate = FULL_RATE / if self.shares_a_core { shared } else { load }.max(1.0);
             for turn in 0..3 {
                 let gateway = demand.gateway.map_or((number + turn) % nodes, |store| store.0 as usize - 1);
-                reports[gateway].commands.push((namespace, index, measure(demand.rate * FULL_RATE / 3.0)));
+                reports[gateway].commands.push((namespace, index, measure(demand.rate * full_rate / 3.0)));
             }
             let entry = |value: u64| (value > 0).then_some((namespace, index, value));
             let report = &mut reports[number % nodes];
-            report.crossings.extend(entry(measure(demand.crossing * FULL_RATE)));
+            report.crossings.extend(entry(measure(demand.crossing * full_rate)));
+            report.pipelined.extend(entry((demand.rate * full_rate) as u64).filter(|_| demand.is_pipelined));
             report.latch_permille.extend(entry(measure(demand.latch * 1000.0)));
             report.shard_mib.extend(entry(demand.mib));
         }
@@ -129,6 +139,7 @@ impl World {
             let load = loads.get(&store).copied().unwrap_or_default();
             report.busy_permille =
                 measure(1000.0 * if self.is_batching { load.sqrt() } else { load }).min(1000);
+            report.majority_micros = Some(if self.distant.contains(&store) { 40_000 } else { 500 });
             report.free_bytes = self.free_gib.get(&store).map(|gib| gib << 30);
             self.view.loads.insert(store, Arc::new(report));
         }
@@ -174,7 +185,7 @@ impl World {
             self.decisions
                 .push((self.seconds(), format!("{} {}", decision.action.word(), decision.reason.word())));
         }
-        if !matches!(change, Change::Decide(Step::Release(_))) {
+        if !matches!(change, Change::Decide(Step::Release(_) | Step::Explain(_))) {
             (self.changes, self.changed_at) = (self.changes + 1, self.seconds());
         }
     }

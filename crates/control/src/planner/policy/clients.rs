@@ -69,6 +69,7 @@ impl Pass<'_> {
         // A node that leads almost nothing is no worse for a very busy group than its present leader.
         let is_free = self.headroom.load(to) < SPLIT_OFF_MIN && !self.headroom.is_held(Hold::Node(to));
         group.leader != to
+            && self.may_lead(group, to)
             && self.is_ready(group)
             && group.row.members().contains(to)
             && self.ready.nodes.contains(&to)

@@ -36,7 +36,13 @@ impl Pass<'_> {
         match decision.reason {
             Reason::Idle => self.usages.sum(decision.shards()).load > OVERLOADED,
             Reason::Crossing => pairs.all(|(left, right)| crossing_share(left, right) < CROSSING_LOW),
-            Reason::Load | Reason::Size | Reason::Disk | Reason::Clients => false,
+            Reason::Load
+            | Reason::Size
+            | Reason::Disk
+            | Reason::Clients
+            | Reason::Ineffective
+            | Reason::Zone
+            | Reason::Distance => false,
         }
     }
 }

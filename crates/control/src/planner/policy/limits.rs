@@ -45,6 +45,8 @@ pub(crate) struct Limits {
     pub settled: u64,
     /// How long an overload or an excessive size must last.
     pub overloaded_for: u64,
+    /// How long the groups of a split must run undisturbed before they are compared with the former group.
+    pub tried_for: u64,
     /// How long many commands must have crossed a boundary.
     pub crossed_for: u64,
     /// How long groups must have been idle, and the duration of a first hold.
@@ -64,6 +66,7 @@ impl Limits {
             smoothing: seconds(6, 2),
             settled: seconds(10, 3),
             overloaded_for: seconds(60, 3),
+            tried_for: seconds(75, 8),
             crossed_for: seconds(30, 2),
             rest: seconds(600, 15),
             doublings_max: if is_eager { 0 } else { 8 },

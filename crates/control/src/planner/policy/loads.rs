@@ -19,7 +19,7 @@ const LATCH_AS_RATE: f64 = 100_000.0;
 const FULL_RATE_MIN: f64 = 5_000.0;
 
 /// The cost of a command for a follower, relative to its cost for the leader.
-const FOLLOWER_COST: f64 = 0.25;
+pub(super) const FOLLOWER_COST: f64 = 0.25;
 
 /// The measurements of a shard, or their sum over several shards.
 #[derive(Debug, Default, Clone, Copy)]
@@ -28,6 +28,12 @@ pub(super) struct Usage {
     pub rate: f64,
     /// The commands per second that cross the boundary before the first shard.
     pub crossing: f64,
+    /// The rate, averaged over about three times as long.
+    pub steady_rate: f64,
+    /// The commands per second in ordered pipelines over several shards.
+    pub pipelined: f64,
+    /// The commands per second from clients of the leader's own node.
+    pub received: f64,
     /// The share of its leader's time.
     pub load: f64,
     /// The share of the time under the latch.
@@ -40,6 +46,9 @@ impl Usage {
     pub(super) fn join(self, next: Usage) -> Usage {
         Usage {
             rate: self.rate + next.rate,
+            steady_rate: self.steady_rate + next.steady_rate,
+            pipelined: self.pipelined + next.pipelined,
+            received: self.received + next.received,
             crossing: self.crossing,
             load: self.load + next.load,
             latch: self.latch + next.latch,
@@ -47,7 +56,7 @@ impl Usage {
         }
     }
 
-    fn work(self) -> f64 {
+    pub(super) fn work(self) -> f64 {
         self.rate + self.latch * LATCH_AS_RATE
     }
 }
@@ -70,9 +79,23 @@ impl Usages {
                 }
             };
             add(&report.commands, |usage, rate| usage.rate += rate as f64);
+            add(&report.pipelined, |usage, rate| usage.pipelined += rate as f64);
             add(&report.crossings, |usage, rate| usage.crossing += rate as f64);
             add(&report.latch_permille, |usage, permille| usage.latch += permille as f64 / 1000.0);
             add(&report.shard_mib, |usage, mib| usage.bytes = usage.bytes.max(mib.saturating_mul(1 << 20)));
+        }
+        for (first, row) in &map.groups {
+            let Some(report) = row.manager().and_then(|(_, leader)| view.loads.get(&leader)) else {
+                continue;
+            };
+            let from = report
+                .commands
+                .partition_point(|&(namespace, index, _)| ShardId { namespace, index } < *first);
+            let own = by_shard(&report.commands[from..])
+                .take_while(|(shard, _)| row.range(*first).contains(*shard));
+            for (shard, rate) in own {
+                all.get_mut(shard).into_iter().for_each(|usage| usage.received += rate as f64);
+            }
         }
         all
     }
@@ -125,8 +148,12 @@ impl Loads {
                 let Some(usage) = latest.get_mut(shard) else { continue };
                 let share = usage.rate / group.rate.max(1.0);
                 (usage.load, usage.latch) = (load.unwrap_or(0.0) * share, group.latch * share);
+                usage.steady_rate = usage.rate;
                 let Some(before) = before.get(offset) else { continue };
                 let average = |old: f64, new: f64| old + (new - old) * weight;
+                usage.steady_rate = before.steady_rate + (usage.rate - before.steady_rate) * weight / 2.5;
+                usage.pipelined = average(before.pipelined, usage.pipelined);
+                usage.received = average(before.received, usage.received);
                 usage.rate = average(before.rate, usage.rate);
                 usage.crossing = average(before.crossing, usage.crossing);
                 usage.load = load.map_or(before.load, |_| average(before.load, usage.load));

@@ -18,7 +18,7 @@ impl Pass<'_> {
     }
 
     /// The merged group will be stored by the members of the first one.
-    fn fits(&self, first: &Group<'_>, shards: ShardRange) -> bool {
+    pub(super) fn fits(&self, first: &Group<'_>, shards: ShardRange) -> bool {
         first.row.members().as_slice().iter().all(|store| self.has_space(shards, *store))
     }
 

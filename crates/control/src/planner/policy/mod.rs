@@ -2,16 +2,21 @@
 //! planner carries the decisions out. See `docs/replica-groups.md` for the rules.
 
 mod clients;
+mod costs;
 mod expiry;
 mod headroom;
 mod limits;
 mod loads;
 mod merges;
+mod obstacles;
 mod overload;
 mod pass;
 mod splits;
 mod streaks;
+mod trials;
+mod zones;
 
+use super::places::Places;
 use headroom::Headroom;
 pub(crate) use limits::Limits;
 pub(super) use pass::Ready;
@@ -42,7 +47,14 @@ impl Policy {
     }
 
     /// Takes in the latest reports, and applies all rules.
-    pub(super) fn decide(&mut self, map: &Map, view: &View, limits: &Limits, ready: Ready) -> Vec<Step> {
+    pub(super) fn decide(
+        &mut self,
+        map: &Map,
+        view: &View,
+        limits: &Limits,
+        places: &Places,
+        ready: Ready,
+    ) -> Vec<Step> {
         self.due = view.now + limits.report_every;
         self.loads.sample(map, view, limits);
         self.streaks.advance(view.now);
@@ -53,10 +65,15 @@ impl Policy {
         });
         let groups: Vec<Group<'_>> = groups.collect();
         let (streaks, incoming, steps) = (&mut self.streaks, BTreeMap::new(), Vec::new());
-        let mut pass = Pass { map, view, limits, usages, streaks, headroom, ready, incoming, steps };
+        let mut pass = Pass { map, view, limits, places, usages, streaks, headroom, ready, incoming, steps };
         for decision in &map.decisions.running {
             pass.reserve(decision);
             pass.review(decision);
+        }
+        let has_trials = Feature::PlannerTrials.is_in(map.cluster_version());
+        if has_trials {
+            pass.check_trials(&groups);
+            pass.place_leaders(&groups);
         }
         pass.relieve_nodes(&groups);
         let are_neighbours = |one: &Group<'_>, next: &Group<'_>| {
@@ -70,6 +87,9 @@ impl Policy {
             }
         }
         self.gateways = pass.follow_clients(&groups);
+        if has_trials {
+            pass.explain_overloads(&groups);
+        }
         pass.release_holds();
         pass.steps
     }

@@ -54,10 +54,10 @@ impl Pass<'_> {
 
     /// Returns the split that yields the largest part that the least busy node could take over.
     fn best_split<'g>(&mut self, groups: &[Group<'g>]) -> Option<(Group<'g>, Cut)> {
-        let to = *self.targets().first()?;
+        let targets = self.targets();
         let best_cut = |group: &Group<'g>| {
             let mut cuts = self.cheap_cuts(group);
-            cuts.retain(|cut| self.improves(group.leader, to, cut.smaller(|usage| usage.load)));
+            cuts.retain(|cut| self.has_room(&targets, group, cut) && self.pays(group, cut));
             let (cut, load) = most_even(&cuts, |usage| usage.load)?;
             (load >= SPLIT_OFF_MIN).then_some((load, (*group, cut)))
         };
@@ -68,8 +68,14 @@ impl Pass<'_> {
             .map(|(_, best)| best)
     }
 
+    /// Returns whether one of `targets` could take over the smaller part of a group.
+    pub(super) fn has_room(&self, targets: &[StoreId], group: &Group<'_>, cut: &Cut) -> bool {
+        let to = targets.iter().find(|to| self.may_lead(group, **to));
+        to.is_some_and(|to| self.improves(group.leader, *to, cut.smaller(|usage| usage.load)))
+    }
+
     /// Returns the nodes that can take over a group, the least busy first.
-    fn targets(&self) -> Vec<StoreId> {
+    pub(super) fn targets(&self) -> Vec<StoreId> {
         let mut nodes: Vec<_> =
             self.ready.nodes.iter().map(|store| (self.headroom.load(*store), *store)).collect();
         nodes.sort_by(|one, other| one.0.total_cmp(&other.0));
@@ -92,7 +98,7 @@ impl Pass<'_> {
             let can_store = |to: &StoreId| {
                 group.row.members().contains(*to) || !only_members && self.has_space(group.shards, *to)
             };
-            let to = nodes.iter().copied().find(can_store)?;
+            let to = nodes.iter().copied().filter(|to| self.may_lead(group, *to)).find(can_store)?;
             self.improves(group.leader, to, group.usage.load).then_some((*group, to))
         };
         let peak = |(group, to): &(Group<'g>, StoreId)| {

@@ -7,6 +7,7 @@ use super::streaks::Streaks;
 use crate::decisions::{Action, Decision, Hold, Reason, Step};
 use crate::detector::View;
 use crate::map::{GroupRow, Map, ShardId};
+use crate::planner::places::Places;
 use kvorum_catalog::ShardRange;
 use kvorum_sync::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ pub(super) struct Pass<'a> {
     pub map: &'a Map,
     pub view: &'a View,
     pub limits: &'a Limits,
+    pub places: &'a Places,
     pub usages: &'a Usages,
     pub streaks: &'a mut Streaks,
     pub headroom: Headroom,
@@ -46,6 +48,16 @@ pub(super) struct Pass<'a> {
 impl Pass<'_> {
     pub(super) fn is_ready(&self, group: &Group<'_>) -> bool {
         self.ready.groups.contains(&group.shards.first)
+    }
+
+    /// Returns the load of a group's leader or of its latch, whichever is higher.
+    pub(super) fn bottleneck(&self, group: &Group<'_>) -> f64 {
+        self.headroom.load(group.leader).max(group.usage.latch)
+    }
+
+    /// Returns whether the node `to` is placed as well as the leader of `group`.
+    pub(super) fn may_lead(&self, group: &Group<'_>, to: StoreId) -> bool {
+        self.places.allows(group.shards.first.namespace, group.leader, to)
     }
 
     /// Makes a decision, unless too many are running. Returns whether it was made.

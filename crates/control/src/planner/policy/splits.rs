@@ -18,6 +18,11 @@ pub(super) struct Cut {
 }
 
 impl Cut {
+    /// Returns the commands per second that cross the boundary.
+    pub(super) fn crossing(&self) -> f64 {
+        self.right.crossing
+    }
+
     /// Returns the measure of the smaller side.
     pub(super) fn smaller(&self, measure: fn(Usage) -> f64) -> f64 {
         measure(self.left).min(measure(self.right))
@@ -31,7 +36,7 @@ pub(super) fn most_even(cuts: &[Cut], measure: fn(Usage) -> f64) -> Option<(Cut,
 }
 
 impl Pass<'_> {
-    fn cuts(&self, group: &Group<'_>) -> Vec<Cut> {
+    pub(super) fn cuts(&self, group: &Group<'_>) -> Vec<Cut> {
         let (mut cuts, mut left, all) = (Vec::new(), Usage::default(), group.usage);
         for (at, usage) in group.shards.iter().zip(self.usages.each(group.shards)) {
             let right = Usage {
@@ -40,6 +45,7 @@ impl Pass<'_> {
                 load: all.load - left.load,
                 latch: all.latch - left.latch,
                 bytes: all.bytes - left.bytes,
+                ..Usage::default()
             };
             cuts.extend((at != group.shards.first).then_some(Cut { at, left, right }));
             left = left.join(*usage);
@@ -79,7 +85,15 @@ impl Pass<'_> {
         let share = percent((cut.right.crossing / group.usage.rate.max(1.0)).min(1.0));
         let detail =
             format!("{cause}, and {share} of the commands cross the boundary before shard {}", cut.at.index);
-        self.is_ready(group) && self.begin(group.shards, Action::Split(cut.at.index), reason, detail)
+        // Another split would hide the effect of the one that is on trial.
+        let must_wait = reason != Reason::Disk && self.map.decisions.is_on_trial(group.shards);
+        let has_begun = !must_wait
+            && self.is_ready(group)
+            && self.begin(group.shards, Action::Split(cut.at.index), reason, detail);
+        if has_begun && reason == Reason::Load {
+            self.begin_trial(group);
+        }
+        has_begun
     }
 
     fn is_split_due(&mut self, group: &Group<'_>, reason: Reason) -> bool {

@@ -3,6 +3,7 @@
 
 use crate::decisions::{Hold, Reason};
 use crate::map::ShardId;
+use crate::obstacle::Obstacle;
 use kvorum_sync::StoreId;
 use std::collections::BTreeMap;
 
@@ -22,6 +23,12 @@ pub(super) enum Condition {
     Held(Hold, bool),
     /// The decision that begins at this shard is running, but copies no data.
     Waiting(ShardId),
+    /// The groups of the trial that begins at this shard are healthy, and nothing changes them.
+    Undisturbed(ShardId),
+    /// A better placed node could lead the group.
+    Misplaced(ShardId),
+    /// The group is overloaded, and this keeps it together.
+    Kept(ShardId, Obstacle),
 }
 
 /// The start time of each condition that holds.

@@ -121,7 +121,7 @@ impl Ranks {
     }
 
     /// Returns the memory usage in bytes.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
 

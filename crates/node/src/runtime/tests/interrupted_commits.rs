@@ -249,3 +249,63 @@ fn a_locked_key_is_neither_seen_expired_nor_swept() {
         assert_eq!(sweep(), 1, "the staged collection was never published");
     });
 }
+
+/// Regression: both locked or reserved all keys, and so waited for every other transaction.
+#[test]
+fn scripts_with_undeclared_keys_and_scans_do_not_wait_for_an_unrelated_lock() {
+    run(async {
+        let world = World::of_two_groups().await;
+        assert_eq!(world.command(0, ReadMode::Leader, "MSET b {a}1 {a}1 {b}2").await, Reply::Ok);
+        let commands = async {
+            for (at, keys) in ["0", "1 b", "1 {a}1"].into_iter().enumerate() {
+                let line =
+                    format!("EVAL return(redis.call('INCR',redis.call('GET',redis.call('GET','b')))) {keys}");
+                assert_eq!(world.command(at, ReadMode::Leader, &line).await, Reply::Integer(at as i64 + 1));
+                assert_eq!(world.command(at, ReadMode::Leader, "DBSIZE").await, Reply::Integer(3));
+            }
+        };
+        within("the commands finish", world.node(0), world.holding(world.lock("a").await, commands)).await;
+    });
+}
+
+/// Regression: a waiting `DBSIZE` reserved all keys, so no other lock was granted.
+#[test]
+fn a_scan_that_waits_for_a_prepared_write_reserves_nothing() {
+    run(async {
+        let world = World::of_two_groups().await;
+        let (home, decision) = world.prepare("1").await;
+        let others = async {
+            let Lock { shards, .. } = world.lock("{a}first").await;
+            for key in 0..50 {
+                assert_eq!(world.command(0, ReadMode::Leader, "GET {a}absent").await, Reply::Nil);
+                let request = LockRequest {
+                    shards,
+                    scope: Scope::from_iter([key]),
+                    may_wait: false,
+                    reads: Vec::new(),
+                };
+                let reply = world.node(0).send_step(shards.first, CommitRequest::Lock { request }).await;
+                assert!(matches!(reply, Some(CommitReply::Granted { .. })), "{reply:?}");
+            }
+            assert!(world.succeeds(home, decision).await);
+        };
+        let (count, ()) =
+            tokio::join!(world.command(1, ReadMode::Leader, "KEYS a"), world.holding(home, others));
+        assert_eq!(count, Reply::Array(vec![Reply::bulk("a")]));
+    });
+}
+
+#[test]
+fn a_write_of_a_locked_key_does_not_hold_up_the_writes_that_share_its_message() {
+    run(async {
+        let world = World::of_two_groups().await;
+        let set = async |line| {
+            let (words, mut session) = (words([line]), Session::new());
+            session.expects_short_replies = true;
+            world.node(0).serve(&mut session, &requests(NamespaceId::ZERO, &words)).await
+        };
+        let lock = world.lock("a").await;
+        let replies = tokio::join!(set("SET a 1"), world.holding(lock, set("SET {a}other 1")));
+        assert_eq!(replies, (vec![Reply::Ok], vec![Reply::Ok]));
+    });
+}

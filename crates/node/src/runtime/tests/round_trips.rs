@@ -154,6 +154,44 @@ fn requests_across_groups_take_the_fewest_round_trips() {
         assert_eq!(fixture.cost_of("MGET a b").await, [4, 0, 0]);
         // Both groups are locked at the same time. Then one prepares and the other decides, which makes five in a row.
         assert_eq!(fixture.cost_of("MSET a 1 b 2").await, [4, 0, 2]);
+        // A short pipeline costs what its commands cost, and a long one what a single command across groups does.
+        assert_eq!(fixture.cost_of("GET a · SET b 2 · GET a").await, [3, 0, 1]);
+        assert_eq!(fixture.cost_of(&["GET a · GET b"; 20].join(" · ")).await, [4, 0, 0]);
+        assert_eq!(fixture.cost_of(&["SET a 1 · SET b 2"; 20].join(" · ")).await, [4, 0, 2]);
+    });
+}
+
+/// Regression: each key cost a round trip, while all keys were locked.
+#[test]
+fn a_script_across_groups_reads_ahead() {
+    run(async {
+        let fixture = Fixture::with_groups(2).await;
+        let pairs: String = (0..1_000).map(|key| format!(" k{key} 1")).collect();
+        fixture.serve(fixture.gateway(), Session::new(), &format!("MSET{pairs}")).await;
+        fixture.take_exchanges();
+        let script = "EVAL local\tn=0;for\t_,k\tin\tipairs(redis.call('KEYS','k*'))do\tn=n+redis.call('GET',k)end;return(n) 0";
+        assert_eq!(fixture.serve(fixture.gateway(), Session::new(), script).await, [Reply::Integer(1_000)]);
+        let requests =
+            fixture.take_exchanges().into_iter().filter(|exchange| *exchange == Exchange::Request).count();
+        assert!(requests < 300, "{requests} requests");
+    });
+}
+
+/// Regression: the members before the wanted one were fetched page by page.
+#[test]
+fn a_rank_across_groups_is_found_by_the_index_of_the_leader() {
+    run(async {
+        let fixture = Fixture::with_groups(2).await;
+        for first in (0..4_000).step_by(200) {
+            let members: String = (first..first + 200).map(|number| format!(" {number} m{number}")).collect();
+            fixture.serve(fixture.gateway(), Session::new(), &format!("ZADD {{a}}set{members}")).await;
+        }
+        let script = "EVAL return{redis.call('ZRANGE',KEYS[1],2000,2000)[1],redis.call('ZREVRANK',KEYS[1],'m999')} 2 {a}set b";
+        let cached = || fixture.world.running().map(|node| node.inner.ranks.bytes()).sum::<u64>();
+        let before = cached();
+        let replies = fixture.serve(fixture.gateway(), Session::new(), script).await;
+        assert_eq!(replies, [Reply::Array(vec![Reply::bulk("m2000"), Reply::Integer(3_000)])]);
+        assert!(cached() > before + 4_000, "the leader has not loaded the set");
     });
 }
 
@@ -161,7 +199,7 @@ fn requests_across_groups_take_the_fewest_round_trips() {
 #[test]
 fn plain_writes_of_many_connections_share_a_record() {
     run(async {
-        let fixture = Fixture::with_groups(1).await;
+        let fixture = Fixture::with_groups(2).await;
         let leader = fixture.world.running().find(|node| !std::ptr::eq(*node, fixture.gateway())).unwrap();
         let tree = leader.inner.tree(kvorum_catalog::ShardId::of(fixture.namespace, 0)).unwrap();
         let records = || tree.entries_with(kvorum_catalog::keys::KeyKind::Request as u8);

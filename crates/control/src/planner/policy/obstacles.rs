@@ -1,0 +1,62 @@
+//! Finds out what keeps overloaded groups together, for the operator.
+
+use super::limits::{CROSSING_LOW, OVERLOADED, RUNNING_MAX, SPLIT_OFF_MIN};
+use super::pass::{Group, Pass};
+use super::splits::Cut;
+use super::streaks::Condition;
+use crate::decisions::{Hold, Step};
+use crate::obstacle::Obstacle;
+
+impl Pass<'_> {
+    /// Lists the groups that cause most of an overload and cannot be split.
+    pub(super) fn explain_overloads(&mut self, groups: &[Group<'_>]) {
+        let (known, mut all) = (&self.map.decisions.obstacles, Vec::new());
+        for group in groups {
+            let (first, load) = (group.shards.first, self.bottleneck(group));
+            let is_cause = load > OVERLOADED && group.usage.load.max(group.usage.latch) >= load / 3.0;
+            if is_cause
+                && !self.map.decisions.is_on_trial(group.shards)
+                && let Some(obstacle) = self.obstacle(group)
+                && (self.streaks.has_lasted(Condition::Kept(first, obstacle), self.limits.overloaded_for)
+                    || known.contains(&(first, obstacle)))
+            {
+                all.push((first, obstacle));
+            }
+        }
+        all.truncate(RUNNING_MAX);
+        if all != *known {
+            self.steps.push(Step::Explain(all));
+        }
+    }
+
+    /// Applies the conditions of a split one after the other, and returns the one that leaves no boundary.
+    fn obstacle(&self, group: &Group<'_>) -> Option<Obstacle> {
+        let (usage, mut cuts) = (group.usage, self.cuts(group));
+        cuts.retain(|cut| cut.smaller(|usage| usage.load.max(usage.latch)) >= SPLIT_OFF_MIN);
+        let Some(fewest) = cuts.iter().map(Cut::crossing).min_by(f64::total_cmp) else {
+            return Some(Obstacle::HotShard);
+        };
+        let crossing = if usage.pipelined > fewest / 2.0 { Obstacle::Pipelines } else { Obstacle::Crossing };
+        cuts.retain(|cut| cut.crossing() < CROSSING_LOW * usage.rate);
+        if cuts.is_empty() {
+            return Some(crossing);
+        } else if !group.is_automatic {
+            return Some(Obstacle::Setting);
+        } else if self.headroom.is_held(Hold::Splits(group.shards.first.namespace)) {
+            return Some(Obstacle::Held);
+        } else if usage.latch > OVERLOADED {
+            return None;
+        }
+        let targets = self.targets();
+        cuts.retain(|cut| self.has_room(&targets, group, cut));
+        if cuts.is_empty() {
+            Some(Obstacle::NoRoom)
+        } else if cuts.iter().any(|cut| self.pays(group, cut)) {
+            None
+        } else if usage.received > usage.rate / 2.0 {
+            Some(Obstacle::Forwarding)
+        } else {
+            Some(if usage.pipelined + fewest >= 1.0 { crossing } else { Obstacle::HotShard })
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Moves leaders into the zone that their namespace prefers, and away from distant nodes.
+
+use super::pass::{Group, Pass};
+use super::streaks::Condition;
+use crate::decisions::{Action, Reason};
+use kvorum_sync::StoreId;
+
+impl Pass<'_> {
+    pub(super) fn place_leaders(&mut self, groups: &[Group<'_>]) {
+        for group in groups {
+            let Some((to, reason)) = self.better_place(group) else { continue };
+            // A distance is measured, so it may be passing.
+            let patience = if reason == Reason::Zone { 0 } else { self.limits.crossed_for };
+            if self.streaks.has_lasted(Condition::Misplaced(group.shards.first), patience)
+                && self.is_ready(group)
+            {
+                let ms = |store| {
+                    self.view.loads.get(&store).and_then(|report| report.majority_micros).unwrap_or(0) / 1000
+                };
+                let (old, new) = (self.name(group.leader), self.name(to));
+                let detail = match reason {
+                    Reason::Zone => format!("{new} is in the namespace's leader-zone, and {old} is not"),
+                    _ => format!(
+                        "{old} reaches a majority in {} ms, and {new} in {} ms",
+                        ms(group.leader),
+                        ms(to)
+                    ),
+                };
+                self.begin(group.shards, Action::MoveLeader(to), reason, detail);
+            }
+        }
+    }
+
+    /// Only an operator's choice of a zone is worth a copy of the data, or a busy node.
+    fn better_place(&self, group: &Group<'_>) -> Option<(StoreId, Reason)> {
+        let (first, members) = (group.shards.first, group.row.members());
+        let drawbacks = |store| self.places.drawbacks(first.namespace, store);
+        let present = Some(drawbacks(group.leader)).filter(|of| of.is_outside_zone || of.is_distant)?;
+        let better = self.ready.nodes.iter().copied().filter(|to| drawbacks(*to) < present);
+        let possible = better.filter_map(|to| {
+            if present.is_outside_zone && !drawbacks(to).is_outside_zone {
+                (members.contains(to) || self.has_space(group.shards, to)).then_some((to, Reason::Zone))
+            } else {
+                (members.contains(to) && self.headroom.accepts(first, to)).then_some((to, Reason::Distance))
+            }
+        });
+        possible.min_by_key(|(to, _)| {
+            (drawbacks(*to), !members.contains(*to), crate::placement::weight(first, *to))
+        })
+    }
+}
