@@ -40,6 +40,7 @@ struct LastHeartbeat {
     control_sync_micros: u64,
     halted: bool,
     behind: bool,
+    congested: Vec<StoreId>,
     map_version: u64,
     problems: Vec<Problem>,
     remaining: Option<Remaining>,
@@ -102,6 +103,8 @@ pub(crate) struct View {
     pub halted: BTreeSet<StoreId>,
     /// Live nodes that are catching up.
     pub behind: BTreeSet<StoreId>,
+    /// Pairs of nodes whose link is too narrow for its data.
+    pub congested: BTreeSet<(StoreId, StoreId)>,
     /// Live nodes whose wall clocks are wrong.
     pub off: BTreeSet<StoreId>,
     /// For each live node, the nodes whose heartbeats it receives.
@@ -223,6 +226,7 @@ impl Detector {
             control_sync_micros: heartbeat.control_sync_micros,
             halted: heartbeat.halted,
             behind: heartbeat.behind,
+            congested: heartbeat.congested,
             map_version: heartbeat.map_version,
             problems: heartbeat.problems,
             remaining: heartbeat.remaining,
@@ -380,6 +384,7 @@ impl Detector {
             if !heard.replicas.is_empty() {
                 view.replicas.insert(store, heard.replicas.clone());
             }
+            view.congested.extend(heard.congested.iter().map(|other| (store, *other)));
             if heard.behind {
                 view.behind.insert(store);
             }

@@ -306,6 +306,7 @@ impl Inner {
         let hears = self.detector.lock().heard(now);
         self.compare_clocks(&map, now);
         let clock = self.clocks.lock().report(self.own_clock());
+        let congested = hears.iter().copied().filter(|store| self.links.is_congested(*store)).collect();
         let mut heartbeat = {
             let mut reports = self.reports.lock();
             reports.prune(&map, now);
@@ -317,6 +318,7 @@ impl Inner {
                 control_sync_micros: self.log_tree.sync_micros(),
                 halted: reports.halted() || self.is_diverged() || self.claims.is_displaced(),
                 behind: reports.behind(),
+                congested,
                 map_version: map.version,
                 problems: reports.problems(),
                 remaining: reports.remaining(),

@@ -80,6 +80,9 @@ pub(crate) struct Heartbeat {
     /// has caught up.
     #[serde(default)]
     pub behind: bool,
+    /// The nodes to which the sender's link is too narrow for its data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub congested: Vec<StoreId>,
     pub map_version: u64,
     #[serde(default)]
     pub problems: Vec<Problem>,
@@ -346,6 +349,7 @@ mod tests {
         let remaining = Some(Remaining { among: vec![StoreId(1)], slots: 1024 });
         let problem = Problem::example();
         let heartbeat = Heartbeat {
+            congested: Vec::new(),
             load: None,
             stored_version: 4,
             available: Some(AvailableReport { placement: Some(u64::MAX), ..AvailableReport::default() }),

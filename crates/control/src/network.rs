@@ -58,6 +58,10 @@ pub trait Links: Send + Sync + 'static {
     fn is_up(&self, store: StoreId) -> bool;
     /// Returns the round-trip time to a peer in microseconds; 0 if it is unknown.
     fn round_trip_micros(&self, store: StoreId) -> u64;
+    /// Returns whether the link to a peer is too narrow for its data.
+    fn is_congested(&self, _store: StoreId) -> bool {
+        false
+    }
     /// Sets the peers and their addresses.
     fn set_peers(&self, peers: &[(StoreId, String)]);
     /// Sets the names of the peers, for messages.

@@ -1,5 +1,6 @@
 //! Runs an established connection: reads frames, writes frames, and checks liveness with pings.
 
+use crate::congestion::DelayMeter;
 use crate::frame::{Decoder, Frame, Kind, Next};
 use crate::read_buffer::ReadBuffer;
 use crate::send_queue::Link;
@@ -91,6 +92,7 @@ impl Connection {
     /// Transfers frames in both directions until the connection ends or its link is closed. Returns the
     /// reason.
     pub(super) async fn run(&self, io: Box<dyn Io>, life: Option<PingSettings>) -> String {
+        self.with_meter(|meter, now| *meter = DelayMeter::new(now));
         let (reader, writer) = tokio::io::split(io);
         tokio::select! {
             reason = self.read(reader) => reason,
@@ -124,10 +126,21 @@ impl Connection {
         format!("nothing received for {} ms", pulse.silent.as_millis())
     }
 
+    /// Runs `work` with the current time if this is a data connection.
+    fn with_meter<T>(&self, work: impl FnOnce(&mut DelayMeter, Instant) -> T) -> Option<T> {
+        let Lane::Data(lane) = self.link.lane else { return None };
+        let now = Instant::now();
+        Some(work(self.link.counts.delays.lock().entry(lane).or_insert_with(|| DelayMeter::new(now)), now))
+    }
+
     async fn write(&self, mut to: impl AsyncWrite + Unpin) -> String {
         let (mut frames, mut buffer) = (Vec::new(), BytesMut::new());
         loop {
             self.link.take(&mut frames).await;
+            let has_data = frames.iter().any(|frame| !matches!(frame.kind, Kind::Ping | Kind::Pong));
+            if has_data && self.with_meter(DelayMeter::begin_ping) == Some(true) {
+                self.link.send_own(Kind::Ping, Bytes::new());
+            }
             let (count, bytes) = (frames.len(), frames.iter().map(Frame::bytes).sum());
             if let Err(error) = write_frames(&mut to, &mut frames, &mut buffer).await {
                 return format!("write failed: {error}");
@@ -188,6 +201,7 @@ impl Connection {
             }
             Kind::Ping => self.link.send_own(Kind::Pong, Bytes::new()),
             Kind::Pong => {
+                self.with_meter(DelayMeter::end_ping);
                 if let Some(sent) = self.pinged.lock().take() {
                     let micros = u64::try_from(sent.elapsed().as_micros()).unwrap_or(u64::MAX);
                     self.link.counts.round_trip_micros.store(micros, Relaxed);

@@ -8,6 +8,7 @@
 mod backoff;
 mod certificate_names;
 mod certificates;
+mod congestion;
 mod connect;
 mod connection;
 mod frame;
@@ -195,6 +196,11 @@ impl Transport {
     /// Returns the latest round-trip time to a node in microseconds, or 0 if it is unknown.
     pub fn round_trip_micros(&self, store: StoreId) -> u64 {
         self.sessions.peers.round_trip_micros(store)
+    }
+
+    /// Returns whether data has been queuing for seconds on its way to or from a connected peer.
+    pub fn is_congested(&self, store: StoreId) -> bool {
+        self.sessions.peers.is_congested(store)
     }
 
     /// Returns a peer's identity, if there is a session with it.

@@ -158,6 +158,11 @@ impl Peers {
         peers.get(&of).map_or(0, |peer| peer.counts.round_trip_micros.load(Relaxed))
     }
 
+    pub(super) fn is_congested(&self, store: StoreId) -> bool {
+        let now = tokio::time::Instant::now();
+        self.is_up(store) && self.counts(store).delays.lock().values().any(|meter| meter.is_congested(now))
+    }
+
     pub(super) fn is_up(&self, store: StoreId) -> bool {
         self.session(store).is_some_and(|session| session.is_whole())
     }

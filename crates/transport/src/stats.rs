@@ -1,6 +1,9 @@
 //! Traffic statistics for each peer.
 
+use crate::congestion::DelayMeter;
 use kvorum_sync::StoreId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The counters for one peer. They persist across its sessions.
@@ -17,6 +20,8 @@ pub(super) struct PeerCounters {
     pub(super) sessions: AtomicU64,
     /// The round-trip time of the last ping.
     pub(super) round_trip_micros: AtomicU64,
+    /// The delay on each data lane.
+    pub(super) delays: Mutex<BTreeMap<u8, DelayMeter>>,
 }
 
 pub(super) fn add(to: &AtomicU64, number: usize) {

@@ -5,7 +5,7 @@
 //! - The leader is dead, or a majority of the members has lost contact with it. This **never** applies while
 //!   a majority hears the leader: if this node does not, the fault may be this node's.
 //! - The manager fails to become leader.
-//! - The leader's node has a much slower disk than the others, a wrong clock or a broken link, or its replica
+//! - The leader's node has a much slower disk than the others, a wrong clock or a broken or congested link, or its replica
 //!   is damaged.
 //!
 //! A draining or leaving node requests the change itself, once the group has nothing in flight, so that no
@@ -145,7 +145,7 @@ impl Round<'_> {
             let stuck = !last.led && !waits && self.view.now.saturating_sub(watched.since) >= STUCK_MICROS;
             let unfit = self.slow.contains(&manager)
                 || self.view.off.contains(&manager)
-                || self.view.has_broken_link(manager)
+                || self.has_bad_link(manager)
                 || self.view.is_damaged(shard, manager);
             return match (stuck, last.led && unfit) {
                 (true, _) => Some(NominationReason::Another(Epoch::ZERO)),
@@ -196,6 +196,10 @@ impl Round<'_> {
         members.is_majority(missing)
     }
 
+    fn has_bad_link(&self, store: StoreId) -> bool {
+        self.view.has_broken_link(store) || self.congested.contains(&store)
+    }
+
     fn hears(&self, listener: StoreId, speaker: StoreId) -> bool {
         listener != speaker && self.view.is_alive(listener) && self.view.hears(listener, speaker)
     }
@@ -226,8 +230,8 @@ impl Round<'_> {
     /// Normally it must have been fit for a while. But requests fail for as long as a leader has a broken link
     /// or a damaged replica, so then it is enough that the member is fit now.
     fn fit_target(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
-        let is_urgent = before
-            .is_some_and(|before| self.view.has_broken_link(before) || self.view.is_damaged(shard, before));
+        let is_urgent =
+            before.is_some_and(|before| self.has_bad_link(before) || self.view.is_damaged(shard, before));
         let is_fit =
             |store: &StoreId| self.unfit.get(store).is_none_or(|at| is_urgent && *at < self.view.now);
         self.transfer_target(shard, row, before)

@@ -6,6 +6,7 @@ mod balance;
 #[cfg(test)]
 mod balance_tests;
 mod config;
+mod congestion;
 mod leaders;
 #[cfg(test)]
 mod load_tests;
@@ -58,6 +59,7 @@ pub(crate) struct Planner {
     /// The nodes whose store or clock was unfit for leading, and when that was last observed.
     unfit: BTreeMap<StoreId, u64>,
     slow_disks: slow_disks::SlowDisks,
+    congestion: congestion::Congestion,
     policy: policy::Policy,
     balanced: u64,
 }
@@ -92,6 +94,7 @@ struct Round<'a> {
     slow: BTreeSet<StoreId>,
     /// The distribution of replicas over the nodes, including the changes of this planning round.
     spread: spread::Spread<'a>,
+    congested: &'a BTreeSet<StoreId>,
     places: places::Places,
     /// For each group that has one replica too many, the replica that will be removed.
     surplus: BTreeMap<ShardId, StoreId>,
@@ -124,6 +127,7 @@ impl Planner {
             view,
             config: &self.config,
             unfit: &self.unfit,
+            congested: &self.congestion.suspects,
             slow: self.slow_disks.slow(view.now).collect(),
             spread: spread::Spread::of(map, view),
             places: places::Places::of(map, view),
@@ -209,9 +213,18 @@ impl Planner {
             }
         }
         self.slow_disks.observe(view);
-        let slow = self.slow_disks.slow(now);
+        let slow = self.slow_disks.slow(now).collect();
+        self.congestion.observe(view, &slow);
         let cut_off = view.broken_links.iter().flat_map(|(one, other)| [*one, *other]);
-        for store in view.halted.iter().chain(&view.off).copied().chain(slow).chain(cut_off) {
+        for store in view
+            .halted
+            .iter()
+            .chain(&view.off)
+            .chain(&self.congestion.suspects)
+            .copied()
+            .chain(slow)
+            .chain(cut_off)
+        {
             self.unfit.insert(store, now);
         }
         self.unfit.retain(|_, at| now.saturating_sub(*at) < UNFIT_MICROS);

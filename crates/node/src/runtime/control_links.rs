@@ -57,6 +57,10 @@ impl Links for ControlLinks {
         self.transport.round_trip_micros(store)
     }
 
+    fn is_congested(&self, store: StoreId) -> bool {
+        self.transport.is_congested(store)
+    }
+
     fn set_peers(&self, peers: &[(StoreId, String)]) {
         self.transport.set_peers(peers);
     }

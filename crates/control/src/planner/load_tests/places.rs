@@ -34,3 +34,18 @@ fn leaders_move_to_the_preferred_zone_even_if_it_is_distant_and_has_no_replica()
     assert_eq!(world.decide(100), NOTHING);
     assert!(world.loads().len() > 1);
 }
+
+/// Regression: a leader whose link could carry heartbeats, but not its data, kept its groups.
+#[test]
+fn leaders_leave_a_congested_link_but_a_narrow_follower_moves_them_only_once() {
+    let mut world = loaded(3, 0.1, 0.0);
+    set(&mut world, NamespaceChange::Groups(Some(6)));
+    world.run(60);
+    for (leader, seconds) in [(1, 4), (2, 2_000)] {
+        world.view.congested = [(StoreId(leader), StoreId(3))].into();
+        world.run(seconds);
+        assert!(world.loads().contains_key(&StoreId(2)) && !world.loads().contains_key(&StoreId(3)));
+        assert_eq!(world.loads().contains_key(&StoreId(1)), leader == 2);
+    }
+    assert!(world.changed_at < 200);
+}

@@ -7,14 +7,13 @@ use super::undeclared::UndeclaredKeys;
 use crate::runtime::now;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::Scope;
-use kvorum_execute::{Request, Task, TaskResult};
+use kvorum_execute::{Task, TaskResult};
 use kvorum_model::ErrorReply;
 use kvorum_sync::{Moment, OpId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The number of tasks or commands, and their size, at which a batch takes no more.
 pub(super) const TASKS_MAX: usize = 1_024;

@@ -11,7 +11,6 @@ use crate::route::gateway::router::{Router, millis};
 use crate::route::gateway::split::{unknown, unknown_transaction};
 use crate::runtime::now;
 use kvorum_catalog::{Mode, NamespaceId, ShardRange};
-use kvorum_commit::Scope;
 use kvorum_execute::{
     Deferral, Request, SPACE_WAIT_MAX, Task, TaskResult, TransactionMode, TransactionOutcome, Watched,
     Written, idempotency_record_key, replace_version,

@@ -13,7 +13,6 @@ use kvorum_catalog::keys::keys_estimate;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, Result, ShardRange};
 use kvorum_commit::Contact;
-use kvorum_commit::Scope;
 use kvorum_engine::{Found, Snapshot, Tree, View};
 use kvorum_execute::{
     Cursor, Cursors, FolderQuery, KeyCounts, Leader, Ops, Page, ReadDependencies, ScanPosition, Walk,

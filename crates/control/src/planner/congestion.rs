@@ -1,0 +1,35 @@
+//! Decides which nodes should not lead because of a congested link. Forwarded commands wait behind its data.
+//!
+//! One link does not show which end is at fault, so a third node takes over. If that node's link to one of the ends becomes
+//! congested too, this end alone is to blame, and the leaders stay where they are.
+
+use crate::detector::View;
+use kvorum_sync::StoreId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long the congested links of a node are remembered after the last one has recovered.
+const REMEMBERED_MICROS: u64 = 600_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Congestion {
+    /// When each node last had a congested link, and the other ends of such links.
+    links: BTreeMap<StoreId, (u64, BTreeSet<StoreId>)>,
+    pub suspects: BTreeSet<StoreId>,
+}
+
+impl Congestion {
+    /// Updates the suspects. The nodes in `slow` have slow disks, which explains why they read their data late.
+    pub(super) fn observe(&mut self, view: &View, slow: &BTreeSet<StoreId>) {
+        let links = view.congested.iter().filter(|(one, other)| !slow.contains(one) && !slow.contains(other));
+        let ends = links.flat_map(|&(one, other)| [(one, other), (other, one)]);
+        self.links.retain(|_, (at, _)| view.now.saturating_sub(*at) < REMEMBERED_MICROS);
+        for (store, other) in ends.clone() {
+            let (at, others) = self.links.entry(store).or_default();
+            *at = view.now;
+            others.insert(other);
+        }
+        let count = |store| self.links.get(&store).map(|(_, others)| others.len());
+        self.suspects =
+            ends.filter(|(store, other)| count(*store) >= count(*other)).map(|(store, _)| store).collect();
+    }
+}
