@@ -4,10 +4,10 @@ use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
 use std::time::{Duration, Instant};
 
-/// Uses undeclared keys of both groups, and so keeps the whole namespace locked until it is killed.
+/// Reads all keys of both groups, and so keeps the whole namespace locked until it is killed.
 const LOCK_ALL: &[u8] = b"#!lua name=locks
     redis.register_function('lock_all', function()
-        redis.call('GET', 'a') redis.call('GET', 'b') while true do end
+        redis.call('DBSIZE') while true do end
     end)";
 
 /// Each command with the way to add a job to its queue `%`, and to count the jobs that no client has taken.

@@ -225,7 +225,12 @@ impl Workload for Order {
                 period - Duration::from_nanos((client.now().as_nanos() % period.as_nanos()) as u64) + jitter,
             )
             .await;
-        let operations = draw(client, &self.0.logs(self.0.batch()), 5);
+        // Long pipelines are executed at once, under locks or as a snapshot.
+        let count_max = client.rng.pick(&[5, 5, 5, 20]);
+        let mut operations = draw(client, &self.0.logs(self.0.batch()), count_max);
+        if operations.len() > 5 && client.rng.bool() {
+            operations.iter_mut().skip(1).for_each(|operation| operation.value = None);
+        }
         self.0.pipeline(client, &operations).await;
     }
 

@@ -4,6 +4,7 @@ use super::workload::Workload;
 use crate::checks::serializability::Fate;
 use crate::clients::resp::{Reply, is_disk_full};
 use crate::clients::{Client, words};
+use crate::dice::Dice;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
@@ -157,7 +158,7 @@ impl Workload for Prefix {
     }
 
     async fn step(&self, client: &mut Client<'_>, _: usize) {
-        let mut keys: Vec<_> = (0..client.rng.usize(2..=4)).map(|_| client.unique()).collect();
+        let mut keys: Vec<_> = (0..client.rng.pick(&[2, 3, 4, 4, 12])).map(|_| client.unique()).collect();
         let write = |key: &String| {
             if client.rng.bool() { words!["SET", key, 1] } else { words!["HSET", key, "field", 1] }
         };

@@ -150,10 +150,10 @@ const NOTICE_TIME: Duration = Duration::from_millis(600);
 /// The time that it gets to put back a job that it has popped.
 const PUT_BACK_TIME: Duration = Duration::from_secs(6);
 
-/// Takes about two simulated seconds, because each reading of the clock takes time. With several groups, its
-/// undeclared keys lock the whole namespace meanwhile.
-const BLOCKER: &str =
-    "for key = 1, 8 do redis.call('INCR', 'abandoned:lock:' .. key) end for _ = 1, ARGV[1] do os.clock() end";
+/// Takes about two simulated seconds, because each reading of the clock takes time. With several groups,
+/// `RANDOMKEY` locks the whole namespace meanwhile.
+const BLOCKER: &str = "redis.call('RANDOMKEY') for key = 1, 8 do redis.call('INCR', 'abandoned:lock:' .. key) end \
+    for _ = 1, ARGV[1] do os.clock() end";
 const BLOCKER_ITERATIONS: u64 = 12_000;
 
 #[derive(Debug)]

@@ -10,8 +10,8 @@ impl Pass<'_> {
         for group in groups {
             let Some((to, reason)) = self.better_place(group) else { continue };
             // A distance is measured, so it may be passing.
-            let patience = if reason == Reason::Zone { 0 } else { self.limits.crossed_for };
-            if self.streaks.has_lasted(Condition::Misplaced(group.shards.first), patience)
+            let delay = if reason == Reason::Zone { 0 } else { self.limits.crossed_for };
+            if self.streaks.has_lasted(Condition::Misplaced(group.shards.first), delay)
                 && self.is_ready(group)
             {
                 let ms = |store| {

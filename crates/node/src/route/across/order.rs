@@ -8,9 +8,9 @@ use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::gateway::router::millis;
 use crate::route::gateway::router::{FirstAttempt, ReadOptions, Router};
 use crate::route::gateway::split::is_divisible;
-use kvorum_catalog::ShardRange;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
+use kvorum_catalog::{ShardRange, is_mutated};
 use kvorum_execute::{ATOMIC_KEYS_MAX, Request, Session, request_bytes};
 use kvorum_model::ErrorReply;
 use kvorum_model::Reply;
@@ -177,6 +177,7 @@ impl Router<'_> {
         };
         !self.own_shards
             && !is_stale
+            && !is_mutated!("pipeline-not-ordered")
             && requests.chunk_by(|one, next| one.namespace == next.namespace).any(wants_order)
     }
 }

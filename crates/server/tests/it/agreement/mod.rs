@@ -119,7 +119,7 @@ fn check(place: Place) {
 /// A new setting belongs in `SETTINGS`, unless it is meant to change outcomes or never concerns a command.
 #[test]
 fn every_setting_of_a_namespace_is_varied() {
-    let exempt = "shards groups replication durability grace read conflicts expiry";
+    let exempt = "shards groups replication durability grace read conflicts expiry leader-zone";
     let error = NamespaceChange::parse("unknown", "").unwrap_err().to_string();
     for setting in error.split_once("the settings are ").unwrap().1.split(", ") {
         assert!(
