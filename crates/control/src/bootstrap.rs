@@ -293,17 +293,29 @@ impl Inner {
         self.links.set_cluster(joined.cluster, 0);
     }
 
-    /// Accepts calls from these nodes. Until there is a map, also keeps sessions open with all known nodes.
+    /// Accepts calls from these nodes. Until the map has the peers, also keeps sessions open with all known nodes.
     pub(super) fn know(&self, nodes: &[(StoreId, String)]) {
         let known = {
             let mut arrival = self.arrival.lock();
             arrival.meet(nodes);
+            if let Some(joined) =
+                arrival.joined.clone().filter(|_| nodes.iter().all(|(store, _)| *store != self.me))
+            {
+                // These nodes come from a part of the log before this node's admission, and may have been replaced since.
+                arrival.meet(&joined.nodes);
+            }
             arrival.known.clone()
         };
         let others: Vec<_> = known.into_iter().filter(|(store, _)| *store != self.me).collect();
-        if !self.map().is_founded() && !others.is_empty() {
+        if !self.has_own_map(&self.map()) && !others.is_empty() {
             self.links.set_peers(&others);
         }
+    }
+
+    /// Returns whether `map` is recent enough to name the peers. A joining node replays the log from its beginning, and
+    /// the early maps may lack the node that sends the rest.
+    pub(super) fn has_own_map(&self, map: &Map) -> bool {
+        map.is_founded() && (map.nodes.contains_key(&self.me) || self.arrival.lock().joined.is_none())
     }
 
     fn wait_for(&self, why: &str) {

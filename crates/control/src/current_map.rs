@@ -67,6 +67,9 @@ impl Inner {
         if !self.map().is_founded() {
             return Err("this node has no cluster yet".to_owned());
         }
+        if self.is_yielding() {
+            return Err("the leadership is moving to another node".to_owned());
+        }
         if self.leads() {
             let confirmed = tokio::time::timeout(timeout, self.raft.ensure_linearizable()).await;
             return confirmed

@@ -3,6 +3,7 @@
 use crate::repair_tests::stop_all;
 use crate::test_network::TestNetwork;
 use crate::tests::{create, has, leader, three};
+use crate::{Bootstrap, Change, NodeState};
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_the_log_does_not_reach_reads_the_current_map_through_another() {
@@ -28,5 +29,30 @@ async fn a_deposed_leader_does_not_pass_its_map_off_as_current() {
     assert!(machines[first].control().current_map().await.is_err());
     network.set_cut(&machines[first], &others, false);
     assert!(has("jobs")(&machines[first].control().current_map().await.unwrap()));
+    stop_all(&mut machines).await;
+}
+
+/// Regression test: each confirmation reached the followers as a heartbeat, so they never elected a successor.
+#[tokio::test(start_paused = true)]
+async fn a_leader_gives_up_its_vote_although_the_map_is_read_all_the_time() {
+    let network = TestNetwork::new();
+    let mut machines = three(&network).await;
+    let (first, mut fourth) = (leader(&machines), network.machine("d", 4));
+    fourth.start(Bootstrap::Join(machines[first].address())).await;
+    fourth.sees("its own row", |map| map.nodes.len() == 4).await;
+    let (store, control) = (machines[first].store_id, fourth.control());
+    control.change(Change::SetNode { store, from: NodeState::Up, to: NodeState::Draining }).await.unwrap();
+    let reads = async {
+        let mut ticks = tokio::time::interval(std::time::Duration::from_millis(100));
+        loop {
+            ticks.tick().await;
+            control.current_map().await.unwrap();
+        }
+    };
+    tokio::select! {
+        _ = fourth.sees("other voters", |map| !map.voters.contains(&store)) => {}
+        () = reads => {}
+    }
+    fourth.stop().await;
     stop_all(&mut machines).await;
 }

@@ -219,6 +219,8 @@ impl Inner {
         let map = self.map();
         if map.is_founded() {
             self.links.set_cluster(map.cluster, map.version);
+        }
+        if self.has_own_map(&map) {
             // Keep connections open to a removed node while it is still in the Raft membership, so that it
             // has time to learn of its removal.
             let told = self.raft_nodes();
@@ -410,7 +412,7 @@ impl Inner {
             self.keep_pace();
             let (map, now) = (self.map(), self.now());
             self.detector.lock().check_clock(&map, now);
-            if self.yields.load(Relaxed) || self.is_diverged() || self.claims.is_displaced() {
+            if self.is_yielding() || self.is_diverged() || self.claims.is_displaced() {
                 // While this node gives up the Raft leadership or its log has diverged, it proposes nothing:
                 // the other voters would take a log entry as a heartbeat, and not hold an election.
                 continue;

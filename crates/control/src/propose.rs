@@ -152,6 +152,9 @@ impl Inner {
 
     /// Proposes to the local Raft instance, or returns `NotLeader` if this node is not the leader.
     pub(super) async fn propose_here(&self, proposal: &Proposal) -> ProposeReply {
+        if self.is_yielding() {
+            return ProposeReply::NotLeader(None);
+        }
         match tokio::time::timeout(
             self.timeout_for_change(ATTEMPT_TIMEOUT),
             write(&self.raft, proposal.clone()),

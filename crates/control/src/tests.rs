@@ -117,6 +117,22 @@ async fn a_node_joins_and_replaces_its_old_store_after_a_wipe() {
     a.stop().await;
 }
 
+/// Regression test: the members in an early part of the log displaced the leader, which had replaced one of them.
+#[tokio::test(start_paused = true)]
+async fn a_joining_node_keeps_the_peers_of_its_admission_while_it_replays_the_log() {
+    let network = TestNetwork::new();
+    let (mut a, mut b) = (network.machine("a", 1), network.machine("b", 2));
+    a.start(Bootstrap::Alone).await;
+    network.set_only(Some("Join"));
+    b.start(Bootstrap::Join(a.address())).await;
+    let joining = &b.control().0;
+    crate::repair_tests::until("it is admitted", || joining.arrival.lock().joined.is_some()).await;
+    joining.know(&[(kvorum_sync::StoreId(9), a.address())]);
+    assert!(joining.links.is_up(a.store_id) && joining.accepts_calls_from(a.store_id));
+    b.stop().await;
+    a.stop().await;
+}
+
 /// Regression test: a call had to be answered within one heartbeat interval, so the log never reached such a node.
 #[tokio::test(start_paused = true)]
 async fn a_node_joins_over_a_long_or_a_narrow_link() {

@@ -77,6 +77,12 @@ impl Inner {
         drop(metrics.wait_for(|now| now.current_term != term).await);
     }
 
+    /// Returns whether this leader is waiting for a successor. It must then neither append nor confirm anything, because
+    /// the other voters would take that for a heartbeat.
+    pub(super) fn is_yielding(&self) -> bool {
+        self.yields.load(Relaxed)
+    }
+
     /// Lets another voter become the Raft leader, by sending nothing until one has.
     async fn yield_lead(&self) {
         reach!("control/leader-yields");

@@ -180,6 +180,8 @@ impl Workload for Abandoned {
 
     async fn step(&self, client: &mut Client<'_>, actor: usize) {
         if actor == 0 {
+            // Each split or merge makes the script start again.
+            client.timeout = 4 * TIMEOUT;
             client.attempt(&[words!["EVAL", BLOCKER, 0, BLOCKER_ITERATIONS]]).await;
             return client.sleep(Duration::from_secs(8)).await;
         }
