@@ -28,8 +28,17 @@ impl Congestion {
             *at = view.now;
             others.insert(other);
         }
-        let count = |store| self.links.get(&store).map(|(_, others)| others.len());
-        self.suspects =
-            ends.filter(|(store, other)| count(*store) >= count(*other)).map(|(store, _)| store).collect();
+        let ends: BTreeSet<_> = ends.collect();
+        let evidence = |store| {
+            let remembered = self.links.get(&store).map_or(0, |(_, others)| others.len());
+            (ends.iter().filter(|(end, _)| *end == store).count(), remembered)
+        };
+        // If both ends have had other congested links too, the data is the cause, and no move would help.
+        let is_suspect = |store, other| evidence(store) > evidence(other) || evidence(other) == (1, 1);
+        self.suspects = ends
+            .iter()
+            .filter(|(store, other)| is_suspect(*store, *other))
+            .map(|(store, _)| *store)
+            .collect();
     }
 }

@@ -187,7 +187,23 @@ fn scripts_whose_keys_change_with_each_attempt_finish() {
     let (cluster, mut client) = four_groups();
     let add = "EVAL return(redis.call('SET','job:'..redis.call('INCR',KEYS[1]),1,'NX')) 1 a";
     check_during(&cluster, &[&[add], &[add], &[add], &[add, add]], |reader| {
-        assert!(reader.call("DBSIZE").starts_with(':'))
+        assert!(reader.call("DBSIZE").starts_with(':'));
     });
     client.script(&[("GET a", "$3|300|"), ("DBSIZE", ":301|")]);
+}
+
+/// Regression: the kill was discarded together with the dry run that an earlier command had begun.
+#[test]
+fn a_script_that_is_killed_in_the_dry_run_of_its_transaction_stays_killed() {
+    let (cluster, mut client) =
+        in_four_groups(Cluster::with_settings(|settings| settings.max_script_time_ms = 600_000));
+    let library = b"#!lua name=l\nredis.register_function('endless', function() while true do end end)";
+    client.send(&encode(&[b"FUNCTION", b"LOAD", library]));
+    assert_eq!(client.reply(), "$1|l|");
+    let first = "EVAL for\ti=1,500000\tdo\tend;return(redis.call('INCR','c')) 2 a b";
+    pipeline(&mut client, &["MULTI", first, "FCALL endless 0"]);
+    client.send(&encode(&[b"EXEC"]));
+    let mut killer = cluster.server(1).connect();
+    while killer.call("FUNCTION KILL") != "+OK|" {}
+    assert_eq!(client.reply(), "*2|:1|-ERR Error running script: Script killed by user with SCRIPT KILL.|");
 }

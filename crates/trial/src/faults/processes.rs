@@ -29,7 +29,7 @@ pub(super) async fn power_loss(cluster: &Cluster, mut rng: Rng) {
         // Slow syncs give clients the time to read what the power failure will undo.
         let _impaired = cluster.expectations.impair(&reserved.0);
         let set = |time| {
-            reserved.0.iter().for_each(|node| node.machine.change(|conditions| conditions.sync_time = time))
+            reserved.0.iter().for_each(|node| node.machine.change(|conditions| conditions.sync_time = time));
         };
         set(Duration::from_millis(200));
         hold(cluster, &mut rng, &format!("the syncs of {} become slow", names(&reserved.0))).await;

@@ -35,7 +35,7 @@ fn cause(world: &mut World, obstacle: Obstacle) {
     match obstacle {
         Obstacle::Setting => set(world, NamespaceChange::Groups(Some(1))),
         Obstacle::HotShard => {
-            world.demand.iter_mut().for_each(|(at, demand)| demand.rate = f64::from(at.index == 5))
+            world.demand.iter_mut().for_each(|(at, demand)| demand.rate = f64::from(at.index == 5));
         }
         Obstacle::Pipelines | Obstacle::Crossing => {
             world.set_load(0, 1.0, 0.9);
@@ -45,7 +45,7 @@ fn cause(world: &mut World, obstacle: Obstacle) {
                 .for_each(|demand| demand.is_pipelined = obstacle == Obstacle::Pipelines);
         }
         Obstacle::NoRoom => {
-            world.distant = world.map.nodes.keys().copied().filter(|store| *store != leader).collect()
+            world.distant = world.map.nodes.keys().copied().filter(|store| *store != leader).collect();
         }
         Obstacle::Forwarding => world.demand.values_mut().for_each(|demand| demand.gateway = Some(leader)),
         Obstacle::Held => unreachable!(),

@@ -1,14 +1,14 @@
-//! Estimates how much a split relieves its leader. The costs are relative to that of a simple command in one group, and
-//! come from `scripts/bench/capacity`.
+//! Estimates how much a split relieves its leader. The costs are relative to that of a simple command in one group.
 
 use super::loads::FOLLOWER_COST;
 use super::pass::{Group, Pass};
 use super::splits::Cut;
 
-/// The cost of receiving a command from a client and forwarding it.
+/// The cost of receiving a command from a client and forwarding it. In `scripts/bench/capacity`, that is what a
+/// follower spends with ordinary clients beyond what it spends with cluster clients.
 const FORWARD_COST: f64 = 1.0;
 
-/// The additional cost of a command that uses two groups.
+/// The additional cost of a command that uses two groups, estimated from its four messages that no other command shares.
 const CROSSING_COST: f64 = 8.0;
 
 /// The share of its leader's load that a split must be expected to remove.

@@ -7,8 +7,8 @@ use crate::decisions::{Action, Reason, Step, Trial};
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::version::Feature;
 
-/// The share of the former rate below which the groups count as slower. Less demand looks the same, but then they are
-/// not needed either.
+/// The share of the former rate below which the groups count as slower. Less demand looks the same as clients that
+/// wait longer, so it undoes a split too.
 const RATE_MIN: f64 = 0.95;
 
 /// The factor by which the rate must have risen, relative to the load of the busiest leader.

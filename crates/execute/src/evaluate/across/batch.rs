@@ -79,7 +79,6 @@ pub fn evaluate(
     let mut results = Vec::with_capacity(tasks.len());
     for task in tasks {
         batch.commands = 0;
-        groups.key_reads.set(0);
         let result = match &task.watched {
             _ if !results.is_empty() && batch.is_full() => Ok(TaskResult::Deferred(Deferral::Full)),
             Some(watched) => task.with_requests(|requests| batch.transaction(task, requests, watched)),
@@ -185,6 +184,7 @@ impl Evaluation<'_> {
         let state = CommandState {
             stored: GroupsView::new(self.groups, namespace),
             layers,
+            task,
             may_take_long: self.may_take_long,
             seed: seed_of(*task.seed.get_or_init(|| self.groups.local.cursors.lock().draw()), self.commands),
         };

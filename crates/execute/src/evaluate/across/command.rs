@@ -2,6 +2,7 @@
 
 use super::keyspace::read_all;
 use super::task::Deferral;
+use super::task::Task;
 use super::view::GroupsView;
 use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
@@ -12,6 +13,9 @@ use kvorum_model::{
 };
 use std::cell::Cell;
 
+/// How often a script may exceed a limit in a dry run.
+const ABORTED_DRY_RUNS_MAX: usize = 3;
+
 /// The state on which a command is evaluated.
 pub(super) struct CommandState<'c> {
     pub(super) stored: GroupsView<'c>,
@@ -20,6 +24,7 @@ pub(super) struct CommandState<'c> {
     /// Whether the command may take long, because no other task waits for it.
     pub(super) may_take_long: bool,
     pub(super) seed: u64,
+    pub(super) task: &'c Task,
 }
 
 impl CommandState<'_> {
@@ -66,6 +71,7 @@ impl CommandState<'_> {
             clock_ms: groups.now_ms,
             blocks: Cell::new(false),
         };
+        self.final_abort().map_or(Ok(()), Err)?;
         groups.query_micros.set(0);
         let was_dry_run = groups.is_dry_run();
         let code = env.local.scripts.find(call.name)?;
@@ -80,11 +86,26 @@ impl CommandState<'_> {
         self.stored.memory.drop_elements();
         let _turn = groups.local.long_scripts.turn.lock();
         let outcome = script::run_to_end(&env, &code, call, groups.now_ms, effects);
-        if matches!(outcome, Err(Stop::Error(_))) && !was_dry_run {
-            // The script was killed or has exceeded a limit. It has no effects, and must not run again under more locks.
-            groups.discovery.take();
+        if let Err(Stop::Error(error)) = &outcome
+            && groups.is_dry_run()
+        {
+            self.task.aborts.lock().push((self.seed, error.clone()));
+            if !was_dry_run
+                && (self.final_abort().is_some() || groups.discovery.borrow().overflows(self.task))
+            {
+                // The script has no effects, so its keys need no locks.
+                groups.discovery.take();
+            }
         }
         outcome?.ok_or(Stop::WouldRead)
+    }
+
+    /// Returns the error of a script that must not run again. A kill is final at once. A limit is not, because the
+    /// inconsistent values of a dry run can send a correct script into an endless loop.
+    fn final_abort(&self) -> Option<ErrorReply> {
+        let aborts = self.task.aborts.lock();
+        let (count, (_, last)) = (1..).zip(aborts.iter().filter(|(seed, _)| *seed == self.seed)).last()?;
+        (count >= ABORTED_DRY_RUNS_MAX || last.text() == script::KILLED).then(|| last.clone())
     }
 
     /// Refuses to show a script the version of a write of its batch, which is not assigned until the batch commits.

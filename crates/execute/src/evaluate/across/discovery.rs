@@ -36,10 +36,14 @@ impl Discovery {
         }
     }
 
+    pub(super) fn overflows(&self, task: &Task) -> bool {
+        task.undeclared_bytes() + self.bytes > BYTES_MAX
+    }
+
     /// Gives the keys to their task. Returns why it must run again, or `None` if this was no dry run.
     pub(super) fn finish(self, task: &Task) -> Option<Deferral> {
         let (&(namespace, _), _) = self.keys.first_key_value()?;
-        if task.undeclared_bytes() + self.bytes > BYTES_MAX {
+        if self.overflows(task) {
             return Some(Deferral::AllKeys(namespace));
         }
         task.undeclared.lock().extend(self.keys.into_values());

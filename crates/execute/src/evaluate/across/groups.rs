@@ -2,6 +2,7 @@
 
 use super::discovery::Discovery;
 use super::query::{Query, QueryResult, StoredEntry};
+use super::read_ahead::ReadAhead;
 use super::task::Deferral;
 use crate::base::commit_records::lock_of;
 use crate::base::limits::ATOMIC_KEYS_MAX;
@@ -19,9 +20,6 @@ use std::sync::Arc;
 /// The size at which the entries that were read are dropped, and the memory of an entry besides its content.
 const CACHE_BYTES_MAX: usize = 4 << 20;
 const ENTRY_BYTES: usize = 128;
-
-/// The number of user keys that a task reads one by one, before it also asks for their neighbours.
-const SINGLE_READS: usize = 32;
 
 /// A group in which the batch holds a lock.
 pub struct LockedGroup {
@@ -54,8 +52,7 @@ pub struct Groups<'g> {
     pub(super) now_ms: u64,
     entries: RefCell<Entries>,
     cached_bytes: Cell<usize>,
-    /// The number of user keys that the current task has asked for.
-    pub(super) key_reads: Cell<usize>,
+    read_ahead: RefCell<ReadAhead>,
     /// The time that the reads of the current script have taken, in microseconds.
     pub(super) query_micros: Cell<u64>,
     pub(super) discovery: RefCell<Discovery>,
@@ -80,7 +77,7 @@ impl<'g> Groups<'g> {
         now_ms: u64,
         entries: Entries,
     ) -> Groups<'g> {
-        let (key_reads, query_micros, discovery, has_staged) = Default::default();
+        let (read_ahead, query_micros, discovery, has_staged) = Default::default();
         let (cached_bytes, used, expired_ms, deferral, lost) = Default::default();
         Groups {
             local,
@@ -89,7 +86,7 @@ impl<'g> Groups<'g> {
             now_ms,
             entries: entries.into(),
             cached_bytes,
-            key_reads,
+            read_ahead,
             query_micros,
             discovery,
             has_staged,
@@ -225,12 +222,12 @@ impl<'g> Groups<'g> {
     /// Returns the entry of a user key, which is only a guess unless the key is locked.
     pub(super) fn user_entry(&self, place: (ShardId, Bytes), with_value: bool) -> Result<StoredEntry, Stop> {
         if let Some(entry) = self.cached(&place, with_value) {
+            self.read_ahead.borrow_mut().note_hit(lock_of(&place.1));
             return Ok(entry);
         }
-        self.key_reads.update(|count| count + 1);
         let (shard, key) = place.clone();
         let is_locked = self.is_locked(shard, lock_of(&key));
-        let query = if self.key_reads.get() > SINGLE_READS && self.has_all_queries() {
+        let query = if self.read_ahead.borrow_mut().note_miss() && self.has_all_queries() {
             Query::Entries { key, with_value }
         } else {
             Query::Entry { key, with_value }
@@ -250,6 +247,7 @@ impl<'g> Groups<'g> {
         for (key, entry) in
             following.into_iter().filter(|(key, _)| is_locked == self.is_locked(shard, lock_of(key)))
         {
+            self.read_ahead.borrow_mut().unused.insert(lock_of(&key));
             self.cache((shard, key), entry);
         }
         Ok(self.cache(place, entry))
@@ -275,6 +273,7 @@ impl<'g> Groups<'g> {
 
     pub(super) fn forget_entries(&self) {
         self.entries.take();
+        self.read_ahead.borrow_mut().unused.clear();
         self.cached_bytes.take();
     }
 }

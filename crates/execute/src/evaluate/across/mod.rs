@@ -12,5 +12,6 @@ mod keyspace;
 mod lookups;
 pub mod members;
 pub mod query;
+mod read_ahead;
 pub mod task;
 mod view;

@@ -18,9 +18,9 @@ use std::ops::Bound;
 /// The size at which a page of elements ends.
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
-/// The number of user keys that are read ahead, and the maximum size of their values.
+/// The number of user keys that are read ahead, and the maximum size of all their values.
 const FOLLOWING_MAX: usize = 64;
-const FOLLOWING_BYTES_MAX: usize = 4 << 10;
+const FOLLOWING_BYTES_MAX: usize = 16 << 10;
 
 /// A request about one shard, under a lock. Keys are tree keys, and ranges exclude `high`.
 #[derive(Debug, Clone, PartialEq)]
@@ -205,10 +205,12 @@ impl LockedTree<'_> {
         let (bounds, mut following) = ((Bound::Excluded(key), Bound::Excluded(USER_KEYS_END)), Vec::new());
         // Tombstones count towards the limit, so that a long run of them is not crossed for each key.
         let range = self.tree.range(bounds, &self.view, Direction::Forward)?.with_tombstones().keys_only();
+        let mut room = FOLLOWING_BYTES_MAX;
         for next in range.take(FOLLOWING_MAX) {
             let (key, _) = next?;
             let mut entry = self.cached_entry(&key).map_or_else(|| self.entry(&key, false), Ok)?;
-            entry.value.take_if(|value| value.len() > FOLLOWING_BYTES_MAX);
+            entry.value.take_if(|value| value.len() > room);
+            room -= entry.value.as_ref().map_or(0, Bytes::len);
             following.push((key, entry));
         }
         Ok(QueryResult::Entries { entry: self.entry(key, with_value)?, following })

@@ -22,6 +22,8 @@ pub struct Task {
     keys: Vec<LockedKey>,
     /// The further keys that its dry runs have used.
     pub(super) undeclared: Mutex<Vec<LockedKey>>,
+    /// The scripts that were killed or have exceeded a limit in a dry run, each by its seed.
+    pub(super) aborts: Mutex<Vec<(u64, ErrorReply)>>,
     /// Makes the random choices of a dry run and of the next run the same.
     pub(super) seed: std::sync::OnceLock<u64>,
     /// The databases that `FLUSHALL` clears; empty if the task has none. More may come into use while it waits.
@@ -107,8 +109,19 @@ impl Task {
         let commands =
             requests.iter().map(|request| (request.namespace, request.spec, Words::of(request.args)));
         let mode = TransactionMode::Multi;
-        let (undeclared, seed, databases) = Default::default();
-        Task { commands: commands.collect(), watched, mode, record, keys, undeclared, seed, databases, bytes }
+        let (aborts, undeclared, seed, databases) = Default::default();
+        Task {
+            commands: commands.collect(),
+            watched,
+            mode,
+            record,
+            keys,
+            aborts,
+            undeclared,
+            seed,
+            databases,
+            bytes,
+        }
     }
 
     /// Returns whether each command is atomic by itself.

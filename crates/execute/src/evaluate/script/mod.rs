@@ -45,7 +45,7 @@ const LATCHED_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 /// limit, because it holds locks meanwhile.
 const WAITING_FACTOR: u32 = 4;
 
-const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL.";
+pub(super) const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL.";
 
 /// The environment that a script runs in.
 pub(crate) struct ScriptEnv<'s> {

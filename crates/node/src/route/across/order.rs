@@ -51,14 +51,16 @@ impl Router<'_> {
         }
         let _counted = self.node.inner.across.count_pipeline();
         let mut replies = Vec::with_capacity(requests.len());
-        // A failed read does not end its pipeline, whose later steps must not each wait for the same group.
+        // A failed read does not end its pipeline, whose later reads must not each wait for the same group.
         let mut timed_out: Vec<(Method, ErrorReply)> = Vec::new();
         while replies.len() < requests.len() {
             let (layout, start) = (self.layout(), replies.len());
             for Step { method, end } in self.next_steps(&layout, &requests[start..], options.read) {
                 while let Some(next @ [_, ..]) = requests.get(replies.len()..start + end) {
                     let (before, begun_ms) = (replies.len(), millis());
-                    if let Some((_, error)) = timed_out.iter().find(|(failed, _)| *failed == method) {
+                    if let Some((_, error)) = timed_out.iter().find(|(failed, _)| *failed == method)
+                        && next.iter().all(|request| !request.spec.is_write())
+                    {
                         replies.resize(start + end, Reply::Error(error.clone()));
                     } else if method != Method::Snapshot || timed_out.is_empty() {
                         replies.extend(self.step(method, &layout, next, options.skip(before), session).await);

@@ -6,6 +6,7 @@ use crate::route::wire::commit_messages::{CommitReply, LockRequest};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
 use kvorum_catalog::reach;
+use kvorum_commit::Contact;
 use kvorum_commit::{GrantId, Locks, Scope};
 use kvorum_execute::{PendingReads, user_lock};
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
@@ -85,9 +86,13 @@ impl LeaderExecutor<'_> {
         Ok(Reservation { cluster: Arc::clone(self.cluster), shard: self.shard, id })
     }
 
-    /// Waits until the locks on `keys` that are held now have ended.
-    async fn await_holders(&self, keys: &Scope) -> Result<(), CommandOutcome> {
-        let holders = self.holders(keys).map_err(|_| CommandOutcome::Again)?;
+    /// Waits until the locks on `keys` that are held now have ended. For [`Contact::Written`], only the logged ones count.
+    async fn await_holders(&self, keys: &Scope, contact: Contact) -> Result<(), CommandOutcome> {
+        let awaited = |all: &mut Transactions| {
+            let counts = |id: &GrantId| contact != Contact::Written || !all.locks.is_granted(*id);
+            all.locks.holders(keys).filter(counts).collect::<Vec<_>>()
+        };
+        let holders = self.with_transactions(awaited).map_err(|_| CommandOutcome::Again)?;
         let are_running = |all: &mut Transactions| {
             all.locks.ids().filter(|id| holders.contains(id)).all(|id| all.locks.is_granted(id))
         };
@@ -106,17 +111,17 @@ impl LeaderExecutor<'_> {
     /// Waits until none of `keys` is locked. They stay free while the result exists.
     pub(super) async fn await_unlock(&self, keys: &Scope) -> Result<Reservation, CommandOutcome> {
         let reservation = self.reserve(keys)?;
-        self.await_holders(keys).await.map(|()| reservation)
+        self.await_holders(keys, Contact::Locked).await.map(|()| reservation)
     }
 
     /// Like [`LeaderExecutor::await_unlock`] for a read of all keys, which must not make other transactions wait for a
     /// slow one. It reserves the keys only briefly, because overlapping short transactions would otherwise starve it.
-    pub(super) async fn await_gap(&self) -> Result<Reservation, CommandOutcome> {
+    /// Locks that are weaker than `contact` may remain.
+    pub(super) async fn await_gap(&self, contact: Contact) -> Result<Reservation, CommandOutcome> {
         for micros_max in [SHARED_WAIT_MICROS_MAX, WAIT_MICROS_MAX / 10, WAIT_MICROS_MAX] {
-            self.await_holders(&Scope::All).await?;
+            self.await_holders(&Scope::All, contact).await?;
             let reservation = self.reserve(&Scope::All)?;
-            let is_free =
-                self.await_locks_for(micros_max, |locks| locks.holders(&Scope::All).next().is_none()).await;
+            let is_free = self.await_locks_for(micros_max, |locks| locks.contact(None) < contact).await;
             if matches!(is_free, Ok(true)) {
                 return Ok(reservation);
             }

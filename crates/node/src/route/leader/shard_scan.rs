@@ -100,26 +100,27 @@ impl LeaderExecutor<'_> {
     pub(crate) async fn scan_shards(&self, shards: ShardRange, whole: ShardScan) -> ForwardReply {
         let mut gap = None;
         loop {
-            match self.try_scan(shards, whole.clone(), gap).await {
-                Ok(Some(reply)) => return reply,
-                Ok(None) => {}
+            let contact = match self.try_scan(shards, whole.clone(), gap).await {
+                Ok(Ok(reply)) => return reply,
+                Ok(Err(_)) if now() >= self.until => return NotExecuted::Capacity.answer(1),
+                Ok(Err(contact)) => contact,
                 Err(not) => return not.answer(1),
-            }
-            gap = match self.await_gap().await {
+            };
+            gap = match self.await_gap(contact).await {
                 Ok(gap) => Some(gap),
                 Err(outcome) => return ForwardReply::one(0, outcome),
             };
         }
     }
 
-    /// Returns `None` if the scan must wait for transactions across groups. As for a read of one key, that is the case
+    /// Returns the kind of lock if the scan must wait for one. As for a read of one key, that is the case
     /// if a write is prepared, or if a key that may be locked has expired.
     async fn try_scan(
         &self,
         shards: ShardRange,
         whole: ShardScan,
         gap: Option<Reservation>,
-    ) -> Result<Option<ForwardReply>, NotExecuted> {
+    ) -> Result<Result<ForwardReply, Contact>, NotExecuted> {
         let looked = self.at_leader(|replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
             let contact = replica.transactions().ok_or(NotExecuted::Capacity)?.locks.contact(None);
@@ -136,16 +137,16 @@ impl LeaderExecutor<'_> {
             )))
         });
         drop(gap);
-        let Some((contact, seen, in_flight)) = looked? else { return Ok(None) };
+        let Some((contact, seen, in_flight)) = looked? else { return Ok(Err(Contact::Written)) };
         let last_time_ms = seen.last_time_ms;
         if self.needs_time(&seen, &whole) {
-            return Ok(Some(ForwardReply::one(0, CommandOutcome::NeedsTime)));
+            return Ok(Ok(ForwardReply::one(0, CommandOutcome::NeedsTime)));
         }
         let (is_page, node) = (matches!(whole, ShardScan::Page { .. }), self.node.clone());
         let walked = kvorum_catalog::tasks::blocking(move || whole.walk(&seen, &node.inner.key_counts)).await;
         let walked = walked.map_err(|error| NotExecuted::Refused(error.resp()))?;
         if contact == Contact::Locked && walked.expired_at > 0 {
-            return Ok(None);
+            return Ok(Err(contact));
         }
         let carrier = (walked.expired_at > last_time_ms).then(|| self.carry_time()).transpose()?;
         for wait in std::iter::once(in_flight).chain(carrier) {
@@ -158,7 +159,7 @@ impl LeaderExecutor<'_> {
             let index = ScanPosition { shard: self.namespace.index_of(key), after: Some(key.clone()) };
             self.node.inner.cursors.lock().give(self.namespace, &index);
         }
-        Ok(Some(walked.answer))
+        Ok(Ok(walked.answer))
     }
 
     /// Takes a snapshot of the shard, with `now_ms` as the time for expiry.

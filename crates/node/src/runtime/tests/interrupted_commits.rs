@@ -268,6 +268,20 @@ fn scripts_with_undeclared_keys_and_scans_do_not_wait_for_an_unrelated_lock() {
     });
 }
 
+/// Regression: a scan that met a prepared write then waited for all locks.
+#[test]
+fn a_scan_waits_for_a_prepared_write_but_not_for_a_slow_transaction_beside_it() {
+    run(async {
+        let world = World::of_two_groups().await;
+        let count = async {
+            world.commit_unresolved("1").await;
+            assert_eq!(world.command(1, ReadMode::Leader, "DBSIZE").await, Reply::Integer(2));
+        };
+        within("the scan ends", world.node(0), world.holding(world.lock("{a}slow").await, Box::pin(count)))
+            .await;
+    });
+}
+
 /// Regression: a waiting `DBSIZE` reserved all keys, so no other lock was granted.
 #[test]
 fn a_scan_that_waits_for_a_prepared_write_reserves_nothing() {
