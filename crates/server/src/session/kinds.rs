@@ -1,8 +1,7 @@
 //! Predicates for commands that need special handling.
 
-use super::commands::config::is_blocking_config_set;
 use super::commands::pubsub::is_subscribing;
-use kvorum_model::{Args, SessionCommand};
+use kvorum_model::SessionCommand;
 
 /// Returns whether a command, such as `SAVE`, may have to wait for the disk or for other nodes, and is
 /// therefore executed asynchronously by [`wait_for`](super::Session::wait_for).
@@ -36,13 +35,6 @@ pub(crate) fn is_waiting(command: SessionCommand) -> bool {
             | C::AsOf
             | C::Changes
     )
-}
-
-/// Like [`is_waiting`], and also true for the commands that wait only outside a transaction.
-pub(crate) fn may_wait(command: SessionCommand, args: Args<'_>) -> bool {
-    is_waiting(command)
-        || is_blocking_config_set(command, args)
-        || matches!(command, SessionCommand::ScriptKill | SessionCommand::FunctionKill)
 }
 
 /// Whether a command is `WAIT` or `WAITAOF`.

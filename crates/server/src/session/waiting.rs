@@ -1,11 +1,20 @@
 //! Commands that wait for the disk or for other nodes. Earlier replies are sent before they start.
 
 use super::Session;
+use super::commands::config::is_blocking_config_set;
 use super::commands::{cluster, function, move_copy, namespace, save};
+use super::kinds::is_waiting;
 use crate::execute::permitted_scan::PermittedScan;
 use crate::execute::scripts_of_nodes;
 use crate::status::info;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand};
+
+/// Like [`is_waiting`], and also true for the commands that wait only outside a transaction.
+pub(crate) fn may_wait(command: SessionCommand, args: Args<'_>) -> bool {
+    is_waiting(command)
+        || is_blocking_config_set(command, args)
+        || matches!(command, SessionCommand::ScriptKill | SessionCommand::FunctionKill)
+}
 
 impl Session {
     /// Does what a command needs from other nodes or the disk, if it is otherwise executed without waiting.

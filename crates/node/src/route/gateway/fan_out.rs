@@ -5,7 +5,7 @@ use super::layout::Layout;
 use super::router::{ReadOptions, Router};
 use super::split::ShardPart;
 use crate::route::calls::gateway::Tried;
-use crate::route::wire::forward_codec::{COMMANDS_MAX, CommandOutcome};
+use crate::route::wire::forward_codec::COMMANDS_MAX;
 use crate::runtime::now;
 use kvorum_catalog::offload;
 use kvorum_catalog::tasks::{Boxed, join};
@@ -59,12 +59,4 @@ impl Router<'_> {
         let words: usize = part.pieces.iter().map(|piece| piece.words.len()).sum();
         (at_leader && words < offload::WORDS_MIN && options.id.is_none()).then_some(leader)
     }
-}
-
-/// Returns whether every command for one group has a final outcome.
-pub(crate) fn is_whole(part: &ShardPart<'_>, all: &[CommandOutcome]) -> bool {
-    let is_open = |outcome: &CommandOutcome| {
-        matches!(outcome, CommandOutcome::Again | CommandOutcome::NeedsTime | CommandOutcome::OtherGroups)
-    };
-    all.len() == part.pieces.len() && !all.iter().any(is_open)
 }

@@ -1,7 +1,6 @@
 //! Routes the commands of a buffer: splits them by group, sends each part to the group's leader, retries
 //! where that is safe, and returns the replies in order.
 
-use super::fan_out::is_whole;
 use super::layout::Layout;
 use super::partial_replies::{self, PartialReplies, outcome_bytes};
 use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
@@ -485,4 +484,12 @@ fn namespace_of(part: &ShardPart<'_>, requests: &[Request<'_>]) -> Option<Namesp
 
 pub(crate) fn millis() -> u64 {
     now().0 / 1000
+}
+
+/// Returns whether every command for one group has a final outcome.
+fn is_whole(part: &ShardPart<'_>, all: &[CommandOutcome]) -> bool {
+    let is_open = |outcome: &CommandOutcome| {
+        matches!(outcome, CommandOutcome::Again | CommandOutcome::NeedsTime | CommandOutcome::OtherGroups)
+    };
+    all.len() == part.pieces.len() && !all.iter().any(is_open)
 }
