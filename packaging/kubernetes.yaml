@@ -1,5 +1,27 @@
-# A cluster of three nodes. docs/kubernetes.md explains how to create the Secret and choose the image.
+# The Helm chart with its default values, written by `scripts/ci/kubernetes generate`. See docs/kubernetes.md.
+---
+# Source: kvorum/templates/disruption-budget.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kvorum
+  labels: { app.kubernetes.io/name: kvorum }
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app.kubernetes.io/name: kvorum }
 
+---
+# Source: kvorum/templates/service-account.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: kvorum
+  labels: { app.kubernetes.io/name: kvorum }
+  annotations: {}
+
+---
+# Source: kvorum/templates/services.yaml
 # Gives each pod a stable name.
 apiVersion: v1
 kind: Service
@@ -16,6 +38,7 @@ spec:
     - { name: resp, port: 6379, targetPort: resp }
     - { name: http, port: 8379, targetPort: http }
 ---
+# Source: kvorum/templates/services.yaml
 # The address for clients. Every ready node accepts every command.
 apiVersion: v1
 kind: Service
@@ -27,17 +50,9 @@ spec:
   ports:
     - { name: resp, port: 6379, targetPort: resp }
     - { name: http, port: 8379, targetPort: http }
+
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: kvorum
-  labels: { app.kubernetes.io/name: kvorum }
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: { app.kubernetes.io/name: kvorum }
----
+# Source: kvorum/templates/stateful-set.yaml
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -45,7 +60,6 @@ metadata:
   labels: { app.kubernetes.io/name: kvorum }
 spec:
   serviceName: kvorum-nodes
-  # KVORUM_PEERS below must list every pod.
   replicas: 3
   # The default policy would wait for the first pod, which cannot become ready without the others.
   podManagementPolicy: Parallel
@@ -55,12 +69,17 @@ spec:
     matchLabels: { app.kubernetes.io/name: kvorum }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: kvorum }
+      labels: {"app.kubernetes.io/name":"kvorum"}
+      annotations: {}
     spec:
+      serviceAccountName: kvorum
+      imagePullSecrets: []
+      nodeSelector: {}
+      tolerations: []
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # On SIGTERM a node transfers the leadership of its groups and flushes its store.
-      terminationGracePeriodSeconds: 120
+      # After the preStop hook, a node transfers the leadership of its groups and flushes its store.
+      terminationGracePeriodSeconds: 1920
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -74,7 +93,6 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: { app.kubernetes.io/name: kvorum }
-      # Remove this constraint if the machines have no zone label.
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -96,48 +114,48 @@ spec:
             - name: KVORUM_ZONE
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
-            - name: KVORUM_PEERS
-              value: >-
-                kvorum-0=kvorum-0.kvorum-nodes.$(POD_NAMESPACE).svc:7379,
-                kvorum-1=kvorum-1.kvorum-nodes.$(POD_NAMESPACE).svc:7379,
-                kvorum-2=kvorum-2.kvorum-nodes.$(POD_NAMESPACE).svc:7379
-            # The pod's own name may not resolve yet when it starts, so it listens on all addresses.
-            - { name: KVORUM_PEER, value: "0.0.0.0:7379" }
-            - { name: KVORUM_RESP, value: "0.0.0.0:6379" }
+            - { name: KVORUM_ADVERTISE, value: "$(KVORUM_NAME).kvorum-nodes.$(POD_NAMESPACE).svc" }
+            - { name: KVORUM_CLUSTER_SECRET_FILE, value: "/secrets/cluster-secret" }
+            - { name: KVORUM_DATA, value: "/data/store" }
             - { name: KVORUM_HTTP, value: "0.0.0.0:8379" }
-            # The root of a volume belongs to root and may contain lost+found.
-            - { name: KVORUM_DATA, value: /data/store }
-            # The rest of the container's memory is left to the page cache and to subcommands.
-            - { name: KVORUM_MEMORY, value: 1GiB }
-            - { name: KVORUM_LOG_FORMAT, value: json }
-            - { name: KVORUM_REQUIREPASS_FILE, value: /secrets/password }
-            - { name: KVORUM_CLUSTER_SECRET_FILE, value: /secrets/cluster-secret }
+            - { name: KVORUM_LOG_FORMAT, value: "json" }
+            - { name: KVORUM_MEMORY, value: "1GiB" }
+            - { name: KVORUM_PEER, value: "0.0.0.0:7379" }
+            - { name: KVORUM_PEERS, value: "kvorum-0=kvorum-0.kvorum-nodes.$(POD_NAMESPACE).svc:7379,kvorum-1=kvorum-1.kvorum-nodes.$(POD_NAMESPACE).svc:7379,kvorum-2=kvorum-2.kvorum-nodes.$(POD_NAMESPACE).svc:7379" }
+            - { name: KVORUM_REQUIREPASS_FILE, value: "/secrets/password" }
+            - { name: KVORUM_RESP, value: "0.0.0.0:6379" }
+            - { name: KVORUM_SHUTDOWN_DELAY, value: "5" }
           envFrom:
             - secretRef: { name: kvorum-backup, optional: true }
           ports:
             - { name: resp, containerPort: 6379 }
             - { name: http, containerPort: 8379 }
             - { name: peer, containerPort: 7379 }
-          # A node does not answer while it replays its log.
+          # With the policy Parallel, a rolling update deletes a pod even while another one is down.
+          lifecycle:
+            preStop:
+              exec:
+                command: [kvorum, cluster, may-stop, --http, "localhost:8379", --wait, "1800"]
+          # A node does not answer while it replays its log or restores a backup.
           startupProbe:
-            httpGet: { path: /healthz, port: http }
+            httpGet: { path: /healthz, port: http, scheme: HTTP }
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 360
+            terminationGracePeriodSeconds: 30
           livenessProbe:
-            httpGet: { path: /healthz, port: http }
+            httpGet: { path: /healthz, port: http, scheme: HTTP }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            terminationGracePeriodSeconds: 30
           # Several failures are required, so that an election does not remove all pods from the Service.
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz, port: http, scheme: HTTP }
             periodSeconds: 3
             timeoutSeconds: 3
             failureThreshold: 3
-          resources:
-            requests: { cpu: "1", memory: 2Gi }
-            limits: { memory: 2Gi }
+          resources: {"limits":{"memory":"2Gi"},"requests":{"cpu":"1","memory":"2Gi"}}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -27,12 +27,21 @@ python_environment() {
 # run_scenarios DIRECTORY [--list | NAME…]: runs scenarios of scripts/kvtools/ci/DIRECTORY with `python`, and exits.
 run_scenarios() { KVORUM=$kvorum exec "$python" -m kvtools.harness.scenarios "$root/scripts/kvtools/ci/$1" "${@:2}"; }
 
-# install_peer PACKAGE=VERSION: installs a server from conda-forge in $target/peers/PACKAGE, or exits.
+# install_peer PACKAGE=VERSION [PROGRAM]: installs a program from conda-forge in $target/peers/PACKAGE, or exits.
 install_peer() {
   local server=${1%=*}
-  [ -x "$target/peers/$server/bin/$server" ] && return
+  [ -x "$target/peers/$server/bin/${2:-$server}" ] && return
   command -v micromamba >/dev/null || { echo "NOT RUN: micromamba is needed to install $server"; exit 77; }
   micromamba create --yes --quiet --prefix "$target/peers/$server" --channel conda-forge "$1" || exit 1
+}
+
+# install_prometheus: unpacks Debian's package in $target/prometheus, or exits. Installing it would start a service.
+install_prometheus() {
+  [ -x "$target/prometheus/usr/bin/promtool" ] || (
+    mkdir -p "$target/prometheus" && cd "$target/prometheus" || exit 1
+    apt-get download -qq prometheus 2>/dev/null || { apt-get update -qq && apt-get download -qq prometheus 2>/dev/null; } || exit 1
+    dpkg -x prometheus_*.deb . && rm prometheus_*.deb
+  ) || { echo "cannot get Debian's package prometheus"; exit 1; }
 }
 
 # require_network_namespaces: exits with 77 unless network namespaces and bridges can be created.

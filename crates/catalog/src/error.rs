@@ -116,6 +116,7 @@ impl Error {
             Error::TooLarge(_) => Cause::TooLarge,
             Error::DiskFull(_) | Error::NamespaceFull(_) => Cause::DiskFull,
             Error::Storage(_) | Error::Unusable(_) => Cause::Storage,
+            Error::Busy { .. } | Error::ReadOnly(_) => Cause::NotWritable,
             _ => Cause::Coded,
         };
         ErrorReply::new(self.resp()).because_of(cause)

@@ -14,6 +14,7 @@ pub mod namespace;
 pub mod namespace_row;
 pub mod offload;
 pub mod op_id;
+pub mod operations;
 pub mod problem;
 pub mod random_key;
 pub mod scan_cursors;

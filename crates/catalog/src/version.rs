@@ -46,6 +46,8 @@ pub enum Feature {
     PlannerTrials,
     /// The namespace setting `leader-zone`.
     LeaderZone,
+    /// The return of a leaving node.
+    CancelledRemovals,
 }
 
 impl Feature {
@@ -67,6 +69,7 @@ impl Feature {
             Feature::BatchQueries => (5, "locking only the undeclared keys that a script uses"),
             Feature::PlannerTrials => (5, "checking the result of a split"),
             Feature::LeaderZone => (5, "the setting leader-zone"),
+            Feature::CancelledRemovals => (5, "cancelling a removal"),
         }
     }
 

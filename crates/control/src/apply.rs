@@ -225,8 +225,8 @@ impl Map {
         let name = &row.info.name;
         match (from, to) {
             (NodeState::Left, _) => return refuse(format!("the node `{name}` has left for good")),
-            (NodeState::Leaving, to) if to != NodeState::Left => {
-                return refuse(format!("the node `{name}` is being removed, and can't come back"));
+            (NodeState::Leaving, NodeState::Down | NodeState::Draining) => {
+                return refuse(format!("the node `{name}` is being removed"));
             }
             (_, NodeState::Leaving | NodeState::Left) if !self.has_others(store) => {
                 return refuse(format!("the node `{name}` is the last one: no other node can keep its data"));

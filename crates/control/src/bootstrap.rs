@@ -25,6 +25,7 @@
 
 use super::Inner;
 use crate::change::Change;
+use crate::discovery::obstacle_to_founding_alone;
 use crate::discovery::{DiscoveryStep, cluster_of, founders, judge};
 use crate::log_tree::FOUNDING;
 use crate::map::{ClusterId, Map, NodeInfo, NodeState};
@@ -50,7 +51,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
 pub enum Bootstrap {
     /// Found a new cluster with only this node, which may have data. Others may join later.
     Alone,
-    /// Found a new cluster of these nodes (names and addresses), including this one. The node has no data.
+    /// Found a new cluster of these nodes (names and addresses), including this one. At most one of them has data.
     Peers(Vec<(String, String)>),
     /// Join the cluster of the node at this address. The joining node has no data.
     Join(String),
@@ -76,6 +77,8 @@ impl Bootstrap {
 pub(super) struct BootstrapProgress {
     /// Whether the Raft log has been initialized, by this node or another.
     pub(super) begun: bool,
+    /// Whether the store has data from outside any cluster.
+    pub(super) has_own_data: bool,
     /// The peer addresses that the node was started with, sorted.
     pub(super) peers: Vec<String>,
     /// The nodes whose calls are accepted, and their addresses.
@@ -211,6 +214,10 @@ impl Inner {
             for (address, asking) in asked {
                 answers.push((address, asking.await.ok().flatten()));
             }
+            if self.arrival.lock().has_own_data {
+                self.found_with_data(&answers).await;
+                continue;
+            }
             // Accept calls from every configured peer that has replied, because one may initialize the Raft
             // log before this node has reached all the others.
             let found = answers
@@ -240,6 +247,15 @@ impl Inner {
             tokio::time::sleep(PAUSE).await;
         }
         std::future::pending::<()>().await;
+    }
+
+    /// Founds a cluster of one if all other peers are empty, and otherwise pauses. It never takes part in theirs.
+    async fn found_with_data(&self, answers: &[(String, Option<Introduction>)]) {
+        match obstacle_to_founding_alone(self.me, answers) {
+            Some(why) => self.wait_for(&why),
+            None => self.begin([(self.me.0, self.info.clone())].into()).await,
+        }
+        tokio::time::sleep(PAUSE).await;
     }
 
     /// Sends join requests to the nodes of a running cluster in turn, until this node is admitted.
@@ -371,6 +387,8 @@ impl Inner {
             BootstrapState::Member { cluster: cluster_of(self.raft_nodes().into_iter()) }
         } else if let Some(joined) = &arrival.joined {
             BootstrapState::Member { cluster: joined.cluster }
+        } else if arrival.has_own_data {
+            BootstrapState::WithData
         } else {
             BootstrapState::New { peers: arrival.peers.clone(), voted: self.has_voted() }
         };

@@ -7,6 +7,7 @@ use crate::heartbeat::{Heartbeat, REPORT_LIFE_MICROS, Report};
 use crate::load_report::LoadReport;
 use crate::map::{Map, NodeState, ShardId};
 use crate::replica_report::ReplicaReport;
+use kvorum_catalog::ShardRange;
 use kvorum_catalog::problem::Problem;
 use kvorum_sync::{Ask, Epoch, OpId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -192,6 +193,18 @@ impl View {
         !self.is_damaged(shard, store) && !self.is_rebuilding(shard, store)
     }
 
+    /// Whether a running member of `group` can read all of `shard`.
+    pub(crate) fn has_sound_copy(&self, group: ShardRange, shard: ShardId, store: StoreId) -> bool {
+        let is_damage_elsewhere = |report: &ReplicaReport| {
+            !report.damaged_shards.contains(&shard)
+                && group.iter().any(|other| report.damaged_shards.contains(&other))
+        };
+        self.is_alive(store)
+            && !self.is_rebuilding(group.first, store)
+            && (!self.is_damaged(group.first, store)
+                || self.replicas.get(&store).is_some_and(is_damage_elsewhere))
+    }
+
     /// The nodes that some leader reports as not caught up.
     pub(crate) fn lagging(&self) -> BTreeSet<StoreId> {
         self.replicas.values().flat_map(|report| &report.lagging).copied().collect()
@@ -282,7 +295,7 @@ impl Detector {
 
     fn find_silent_links(&self, map: &Map, now: u64) -> BTreeSet<(StoreId, StoreId)> {
         let alive: Vec<_> = self.nodes.iter().filter(|(store, _)| self.is_alive(**store, now)).collect();
-        if alive.iter().all(|(_, heard)| heard.hears.len() == alive.len()) {
+        if alive.iter().all(|(_, heard)| heard.hears.iter().eq(alive.iter().map(|(store, _)| *store))) {
             return BTreeSet::new();
         }
         let heard = alive.iter().flat_map(|(store, heard)| heard.hears.iter().chain([*store]));

@@ -66,6 +66,21 @@ pub(super) fn judge(peers: &[String], answers: &[(String, Option<Introduction>)]
     DiscoveryStep::Ready { nodes, first }
 }
 
+/// Returns why the node `me`, which has data, may not found the cluster of its peers yet.
+pub(super) fn obstacle_to_founding_alone(
+    me: StoreId,
+    answers: &[(String, Option<Introduction>)],
+) -> Option<String> {
+    answers.iter().find_map(|(address, answer)| match answer {
+        None => Some(format!("waiting for {address}")),
+        Some(Introduction { store, .. }) if *store == me => None,
+        Some(Introduction { state: BootstrapState::New { voted: false, .. }, .. }) => None,
+        Some(_) => Some(format!(
+            "this node has data, so it cannot join other nodes, and the node at {address} is not empty: start either this node or all others with an empty directory"
+        )),
+    })
+}
+
 /// Chooses the initial voters. Their number is odd, because one more would enlarge the majority without
 /// tolerating more failures.
 pub(super) fn founders(nodes: &BTreeMap<StoreId, NodeInfo>, first: StoreId) -> BTreeMap<u64, NodeInfo> {

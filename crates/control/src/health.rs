@@ -2,9 +2,11 @@
 
 use super::{Control, safety};
 use crate::available::{AvailableReplicas, Fetching};
+use crate::planner::is_slow;
 use crate::replica_report::Transfer;
 use kvorum_catalog::ShardId;
 use kvorum_sync::StoreId;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 /// The health of the cluster according to the heartbeats that one node has received.
@@ -14,6 +16,12 @@ pub struct Health {
     pub has_majority: bool,
     /// Pairs of running nodes of which at least one has not heard the other for several seconds.
     pub broken_links: BTreeSet<(StoreId, StoreId)>,
+    /// Pairs of nodes between which data has been queuing for seconds.
+    pub congested_links: BTreeSet<(StoreId, StoreId)>,
+    /// The nodes whose disks are full, but whose replicas still serve reads and deletes.
+    pub full: BTreeSet<StoreId>,
+    /// The groups that have a damaged replica.
+    pub damaged: BTreeSet<ShardId>,
     /// Replicas that are being rebuilt or are receiving a transfer.
     pub incomplete: BTreeSet<(ShardId, StoreId)>,
     /// The zones whose loss would stop something, with a description of what would stop.
@@ -36,10 +44,17 @@ impl Control {
             without_quorum: available.without_quorum(),
             has_majority: safety::has_majority(&map, &view),
             zones_at_risk: safety::zones_at_risk(&map, &view),
+            congested_links: view
+                .congested
+                .iter()
+                .map(|&(one, other)| (one.min(other), one.max(other)))
+                .collect(),
             broken_links: view.broken_links,
             ..Health::default()
         };
         for (store, report) in view.replicas {
+            health.full.extend(report.is_full.then_some(store));
+            health.damaged.extend(report.damaged);
             let incomplete = report.rebuilding.union(&report.receiving);
             health.incomplete.extend(incomplete.map(|shard| (*shard, store)));
             health.transfers.extend(report.transfers.into_iter().map(|transfer| (store, transfer)));
@@ -121,13 +136,51 @@ impl Control {
         (!safety::has_caught_up(&map, &view, me)).then(|| safety::missing_replicas(&map, &view, me))
     }
 
+    /// Returns a test of whether the planner would leave the leadership of a group with a node.
+    pub fn fit_leaders(&self) -> impl Fn(ShardId, StoreId) -> bool + use<> {
+        let view = self.view();
+        move |group, store| {
+            let is_congested = view.congested.iter().any(|(one, other)| [*one, *other].contains(&store));
+            let has_bad_store =
+                view.halted.contains(&store) || is_slow(&view, store) || !view.is_sound(group, store);
+            !(has_bad_store || is_congested || view.has_broken_link(store) || view.off.contains(&store))
+        }
+    }
+
+    /// Returns the running nodes to which this node's link is broken, each with a node that reaches both.
+    pub fn relays(&self) -> BTreeMap<StoreId, StoreId> {
+        let (view, me) = (self.view(), self.0.me);
+        let is_broken =
+            |one: StoreId, other: StoreId| view.broken_links.contains(&(one.min(other), one.max(other)));
+        let relay_to = |&target: &StoreId| {
+            let reaches_both = |&relay: &StoreId| {
+                [me, target]
+                    .into_iter()
+                    .all(|end| end != relay && view.hears(relay, end) && !is_broken(relay, end))
+            };
+            Some((target, view.alive.keys().copied().find(reaches_both)?))
+        };
+        self.map().nodes.keys().filter(|store| is_broken(me, **store)).filter_map(relay_to).collect()
+    }
+
+    /// Whether another member of the shard's group is running and has no damaged file in that shard.
+    pub fn has_sound_copy(&self, shard: ShardId) -> bool {
+        let (map, view) = (self.map(), self.view());
+        map.group_of(shard).is_some_and(|(group, row)| {
+            row.acting()
+                .as_slice()
+                .iter()
+                .any(|store| *store != self.0.me && view.has_sound_copy(group, shard, *store))
+        })
+    }
+
     /// Whether the planner can be expected to move the leadership of a damaged replica away from this node.
     pub fn has_successor(&self, shard: ShardId) -> bool {
         self.0.leader().is_some() && self.reaches_majority() && self.has_sound_replica(shard)
     }
 
     /// Whether another member of the group is running and has no damaged file, so that it can take over.
-    pub fn has_sound_replica(&self, shard: ShardId) -> bool {
+    fn has_sound_replica(&self, shard: ShardId) -> bool {
         let (map, view) = (self.map(), self.view());
         let members = map.group_of(shard).map(|(_, row)| row.acting().as_slice()).unwrap_or_default();
         let shard = map.group_of(shard).map_or(shard, |(shards, _)| shards.first);

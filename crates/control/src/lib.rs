@@ -140,6 +140,8 @@ pub struct ControlParts {
     pub bootstrap: Bootstrap,
     /// Whether the store has neither data nor the state of a cluster.
     pub is_empty: bool,
+    /// Whether the store has data from outside any cluster, so that it can only found one.
+    pub has_own_data: bool,
     /// Whether an operator has declared that this node replaces one that is permanently gone.
     pub replaces: bool,
     /// The namespaces that a new cluster begins with. Namespaces that hold data are active.

@@ -125,6 +125,9 @@ pub(crate) enum BootstrapState {
         #[serde(default)]
         voted: bool,
     },
+    /// The node belongs to no cluster and has data. It founds one by itself, which its peers then join. To release
+    /// 0.3.0, which cannot decode this, it seems to be down.
+    WithData,
     /// The node belongs to this cluster.
     Member { cluster: ClusterId },
 }

@@ -21,6 +21,10 @@ pub struct ReplicaReport {
     pub receiving: BTreeSet<ShardId>,
     /// Replicas with a damaged file.
     pub damaged: BTreeSet<ShardId>,
+    /// The shards of those replicas in which the files are. Release 0.3.0 does not report them.
+    pub damaged_shards: BTreeSet<ShardId>,
+    /// Whether the disk is full, but all replicas still serve reads and deletes.
+    pub is_full: bool,
     /// Nodes that have not caught up in some group that this node leads.
     pub lagging: BTreeSet<StoreId>,
     /// The mean size of a shard in bytes, by namespace. Namespaces with small shards are left out.
@@ -59,6 +63,8 @@ impl ReplicaReport {
             rebuilding: first(&self.rebuilding),
             receiving: first(&self.receiving),
             damaged: first(&self.damaged),
+            damaged_shards: first(&self.damaged_shards),
+            is_full: self.is_full,
             lagging: self.lagging.clone(),
             shard_bytes: self.shard_bytes.clone(),
             transfers: self.transfers.iter().take(TRANSFERS_MAX).cloned().collect(),

@@ -283,6 +283,7 @@ impl Machine {
             functions: Libraries::default(),
             users: Users::default(),
             is_empty: self.boots == 1,
+            has_own_data: false,
             sentinel: String::new(),
             resp_replica: String::new(),
             synced_at_open,

@@ -47,6 +47,8 @@ pub(crate) struct Stall {
     /// The time at which the next throttled write is allowed, in nanoseconds of the store's clock.
     next_due: AtomicU64,
     refused: AtomicU64,
+    /// The time of the first refusal for full memtables since memory was last freed, in nanoseconds, or 0.
+    blocked_since: AtomicU64,
     /// The size of the largest level 0, in bytes.
     debt: AtomicU64,
     longest_pause_micros: AtomicU64,
@@ -78,6 +80,7 @@ impl Stall {
             flush_bytes_per_second: AtomicU64::new(FLUSH_BYTES_PER_SECOND),
             next_due: AtomicU64::new(0),
             refused: AtomicU64::new(0),
+            blocked_since: AtomicU64::new(0),
             debt: AtomicU64::new(0),
             longest_pause_micros: AtomicU64::new(0),
             turn: Mutex::default(),
@@ -173,6 +176,7 @@ impl Stall {
     /// Returns `now` if the next throttled write is due, and `Busy` otherwise.
     fn due(&self, used: u64, bytes: u64, now: u64) -> Result<u64> {
         if used >= self.limit {
+            _ = self.blocked_since.compare_exchange(0, now, Relaxed, Relaxed);
             return Err(busy(self.flush_nanos(used - self.limit + bytes)));
         }
         let due = self.next_due.load(Relaxed);
@@ -201,6 +205,7 @@ impl Stall {
 
     pub(crate) fn sub(&self, bytes: u64) {
         self.used.fetch_sub(bytes, Relaxed);
+        self.blocked_since.store(0, Relaxed);
         self.eased();
     }
 
@@ -237,6 +242,16 @@ impl Stall {
     /// Records how long a write was delayed.
     pub(crate) fn paused(&self, time: Duration) {
         self.longest_pause_micros.fetch_max(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    pub(crate) fn blocked_for(&self, clock: &dyn Clock) -> Duration {
+        if self.used() < self.limit || self.is_out_of_space() {
+            self.blocked_since.store(0, Relaxed);
+        }
+        match self.blocked_since.load(Relaxed) {
+            0 => Duration::ZERO,
+            since => Duration::from_nanos(now_nanos(clock).saturating_sub(since)),
+        }
     }
 
     pub(crate) fn longest_pause(&self) -> Duration {

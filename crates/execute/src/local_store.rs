@@ -24,6 +24,7 @@ use crate::namespaces::standalone::{StandaloneGuard, StandaloneMode};
 use crate::pubsub::PubSub;
 use crate::settings::{Durability, NodeSettings};
 use kvorum_catalog::clock::{HybridClock, Time};
+use kvorum_catalog::operations::Operations;
 use kvorum_catalog::system::System;
 use kvorum_catalog::version::{self, Feature};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Mode, NamespaceId, Result, ShardId};
@@ -64,6 +65,8 @@ pub struct LocalStore {
     pub accesses: AccessSampler,
     pub timings: Timings,
     pub traffic: Arc<Traffic>,
+    /// The long operations that are running.
+    pub operations: Arc<Operations>,
     pub transaction_counters: Arc<TransactionCounters>,
     /// The caches for large sorted sets: their first members and empty ranges, which let reads skip
     /// tombstones, and the ranks of their members.
@@ -105,6 +108,7 @@ impl LocalStore {
             accesses: AccessSampler::new(time.now()),
             timings,
             traffic: Arc::default(),
+            operations: Arc::new(Operations::new(settings.rates)),
             transaction_counters: Arc::default(),
             time: Arc::new(time),
             // A standalone node uses node slot 0 in its hybrid timestamps. The control plane assigns the

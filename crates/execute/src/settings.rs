@@ -2,6 +2,7 @@
 
 use crate::cache::ranks::RankSettings;
 use kvorum_catalog::namespace::SHARDS_DEFAULT;
+use kvorum_catalog::operations::Rates;
 pub use kvorum_engine::Durability;
 use kvorum_model::PackedLimits;
 use std::fmt;
@@ -29,8 +30,8 @@ pub struct NodeSettings {
     pub max_script_time_ms: u64,
     /// The I/O rate limit of flushes and compactions, in bytes per second. 0 means unlimited.
     pub background_bytes_per_second: u64,
-    /// The read rate limit of the background scrub, in bytes per second. 0 disables the scrub.
-    pub scrub_bytes_per_second: u64,
+    /// The initial rate limits of long operations.
+    pub rates: Rates,
     /// For tests: makes rare paths common, by tiny memtables, short grace periods and frequent sweeps.
     #[doc(hidden)]
     pub stress: bool,
@@ -82,7 +83,7 @@ impl NodeSettings {
             max_value_bytes: None,
             max_script_time_ms: 3_000,
             background_bytes_per_second: 0,
-            scrub_bytes_per_second: 8 << 20,
+            rates: Rates { scrub: 8 << 20, ..Rates::default() },
             stress: false,
             eager_planner: false,
             durability: Durability::Synced,
@@ -131,6 +132,10 @@ pub struct ClusterSettings {
     /// The cluster secret, known to all its nodes and to no other process; `None`: every peer that
     /// reaches the listener is trusted.
     pub secret: Option<Vec<u8>>,
+    /// The secret that other nodes may still have while it is being changed. It is empty if they have none.
+    pub previous_secret: Option<Vec<u8>>,
+    /// Whether nodes without a certificate are accepted, while TLS is being turned on or off.
+    pub is_tls_optional: bool,
     /// The files for mutual TLS between nodes. `None` disables TLS.
     pub tls: Option<PeerTls>,
     /// Called several times a second on the threads that serve other nodes, to release memory that the
@@ -171,6 +176,8 @@ impl ClusterSettings {
             bootstrap: Bootstrap::Alone,
             replaces: false,
             secret: None,
+            previous_secret: None,
+            is_tls_optional: false,
             tls: None,
             tidy: None,
             threads: 0,

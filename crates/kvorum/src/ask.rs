@@ -111,6 +111,11 @@ impl NodeClient<'_> {
         NodeClient { address, authorization, tls, agent: self.agent.clone() }
     }
 
+    /// Lengthens the response timeout, for a request that reads all data.
+    pub(crate) fn with_long_timeout(self) -> Self {
+        NodeClient { agent: agent(Duration::from_secs(7 * 24 * 3600), self.tls.as_ref()), ..self }
+    }
+
     /// Shortens the response timeout, for quick requests that a user is waiting for.
     pub(crate) fn with_short_timeout(self) -> Self {
         NodeClient { agent: agent(SHORT_RESPONSE_TIMEOUT, self.tls.as_ref()), ..self }

@@ -24,7 +24,7 @@ pub(crate) fn check(
         || backup::is_backup(&StdFs, dir).map_err(|error| error.to_string())?
     {
         return match saving {
-            None => check_backup(&source),
+            None => check_backup(settings, &source),
             Some(_) => Err(format!("{source} is a backup: use kvorum restore to create a store from it")),
         };
     }
@@ -64,8 +64,8 @@ fn check_store(engine: &kvorum_engine::Settings, parts: &Parts, dir: &Path) -> R
     report(dir, &checked.map_err(|error| explain(dir, &error))?)
 }
 
-fn check_backup(source: &Source) -> Result<(), String> {
-    let (page, damages) = source.inspect()?;
+fn check_backup(settings: &Settings, source: &Source) -> Result<(), String> {
+    let (page, damages) = source.inspect(settings)?;
     for damage in &damages {
         print_line!("{damage}");
     }

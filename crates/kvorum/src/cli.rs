@@ -1,6 +1,8 @@
 //! The command line. Its flags are generated from the table of settings.
 
-use crate::backup::{NAMESPACE_SETTINGS, S3_SETTINGS, at_flag, backup_command, restore_command};
+use crate::backup::{
+    BUCKET_SETTINGS, NAMESPACE_SETTINGS, READING_SETTINGS, at_flag, backup_command, restore_command,
+};
 use crate::bench;
 use crate::maintenance::Maintenance;
 use crate::namespaces::Action;
@@ -42,6 +44,8 @@ pub(crate) enum Command {
     Maintenance { sources: Sources, command: Maintenance },
     /// Compare the replicas of a cluster.
     ClusterVerify(Sources),
+    /// Write the state of all nodes into an archive.
+    Diagnose { sources: Sources, file: PathBuf },
     /// Run a cluster in one process.
     Playground { nodes: usize },
     /// Send commands to a server of the Redis protocol.
@@ -105,6 +109,9 @@ pub(crate) fn parse() -> Command {
             sources: sources(matches),
             wait: Duration::from_secs(matches.get_one::<u32>("wait").copied().unwrap_or(0).into()),
         },
+        Some(("diagnose", matches)) => {
+            Command::Diagnose { sources: sources(matches), file: folder(matches, "file") }
+        }
         Some(("cluster", matches)) => cluster_command(matches),
         Some(("playground", matches)) => {
             Command::Playground { nodes: matches.get_one::<u64>("nodes").map_or(3, |nodes| *nodes as usize) }
@@ -183,9 +190,11 @@ pub(crate) fn program() -> clap::Command {
         .arg(Arg::new("print").long("print").action(ArgAction::SetTrue).help("Print the settings"))
         .args(flags())
         .args_override_self(true);
-    let backup = backup_command().args(flags_of(&[&OVER_HTTP[..], &S3_SETTINGS].concat()));
-    let restore =
-        restore_command().args(flags_of(&[&["data"][..], &NAMESPACE_SETTINGS, &S3_SETTINGS].concat()));
+    let backup =
+        backup_command().args(flags_of(&[&OVER_HTTP[..], &BUCKET_SETTINGS, &["backup_recipients"]].concat()));
+    let restore = restore_command().args(flags_of(
+        &[&["data", "restore_to"][..], &READING_SETTINGS, &NAMESPACE_SETTINGS, &BUCKET_SETTINGS].concat(),
+    ));
     let saving = |name: &'static str| {
         Arg::new(name).long(name).value_name("TARGET").value_parser(value_parser!(PathBuf))
     };
@@ -201,7 +210,7 @@ pub(crate) fn program() -> clap::Command {
         .arg(saving("rebuild").conflicts_with("salvage").help(
             "Rebuild a lost data directory in TARGET from the complete write-ahead log in DIR (requires wal_retention = all)",
         ))
-        .args(flags_of(&[["wal_dir", "memory", "max_value"], S3_SETTINGS].concat()))
+        .args(flags_of(&[&["wal_dir", "memory", "max_value"][..], &READING_SETTINGS, &BUCKET_SETTINGS].concat()))
         .args_override_self(true);
     let load =
         bench::command().args(flags_of(&[&OVER_HTTP[..], &["resp"]].concat())).args_override_self(true);
@@ -216,6 +225,7 @@ pub(crate) fn program() -> clap::Command {
         .subcommands([backup, restore, check, load])
         .subcommand(prompt::command().args(flags_of(&["resp", "requirepass", "requirepass_file"])).args_override_self(true))
         .subcommand(crate::ready::command().args(flags_of(&["http"])).args_override_self(true))
+        .subcommand(crate::diagnose::command().args(flags_of(&OVER_HTTP)).args_override_self(true))
         .subcommands(crate::transfer::commands(flags_of))
         .subcommands(cluster_subcommands())
         .subcommands(packaging_subcommands())

@@ -51,6 +51,7 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
     cluster.bootstrap = match &settings.join {
         Some(address) => Bootstrap::Join(address.clone()),
         None if settings.peers.is_empty() => Bootstrap::Alone,
+        None if own.is_none() => Bootstrap::Join(settings.peers[0].1.clone()),
         None => Bootstrap::Peers(settings.peers.clone()),
     };
     cluster.zone = settings.zone.clone().unwrap_or_default();
@@ -60,10 +61,19 @@ pub(crate) fn cluster(settings: &Settings, bound: &Bound) -> Result<Option<Clust
         Some(file) => Some(secrets::read_cluster_secret(file)?),
         None => settings.cluster_secret.clone().map(String::into_bytes),
     };
+    cluster.is_tls_optional = settings.cluster_tls_required == Some(false);
+    if settings.cluster_tls_required.is_some() && cluster.tls.is_none() {
+        return Err("--cluster-tls needs --cluster-tls-certificate".to_owned());
+    }
+    cluster.previous_secret = match &settings.cluster_previous_secret_file {
+        Some(file) if file.as_os_str() == "none" => Some(Vec::new()),
+        file => file.as_deref().map(secrets::read_cluster_secret).transpose()?,
+    };
     Ok(Some(cluster))
 }
 
-/// Finds this node's entry in `peers`, by its name or by its address.
+/// Finds this node's entry in `peers`, by its name or by its address. A node that advertises a host which is not
+/// listed is a later addition, and has none.
 fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
     let peers = &settings.peers;
     if peers.is_empty() {
@@ -74,8 +84,19 @@ fn own_entry(settings: &Settings) -> Result<Option<&(String, String)>, String> {
         (None, Some(address)) => peers.iter().find(|(_, known)| known == address),
         (None, None) => None,
     };
+    let is_listed = |host: &str| {
+        peers
+            .iter()
+            .filter_map(|(_, address)| address.rsplit_once(':'))
+            .any(|(listed, _)| listed.trim_matches(['[', ']']) == host)
+    };
     match found {
         Some(own) => Ok(Some(own)),
+        None if settings.advertise.as_ref().is_some_and(|host| !is_listed(host))
+            && settings.peer.is_some() =>
+        {
+            Ok(None)
+        }
         None => Err("cannot find this node in --peers: pass --name with one of the listed names".to_owned()),
     }
 }

@@ -9,6 +9,7 @@ mod certificates;
 mod check;
 mod cli;
 mod cluster;
+mod diagnose;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 mod log;
@@ -84,6 +85,9 @@ fn main() -> ExitCode {
             load(&sources).and_then(|settings| ready::ready(&settings, wait))
         }
         cli::Command::ClusterVerify(sources) => load(&sources).and_then(|settings| verify::verify(&settings)),
+        cli::Command::Diagnose { sources, file } => {
+            load(&sources).and_then(|settings| diagnose::diagnose(&settings, &file))
+        }
         cli::Command::Playground { nodes } => playground::playground(nodes),
         cli::Command::Prompt { sources, matches } => {
             match load(&sources).and_then(|settings| prompt::Options::of(&matches, &settings)) {
@@ -101,6 +105,10 @@ fn main() -> ExitCode {
         cli::Command::Manual(dir) => manual::pages(cli::program(), &dir),
         cli::Command::PrintConfig(sources) => load(&sources).map(|settings| tell!("{}", settings.print())),
     };
+    finish(outcome)
+}
+
+fn finish(outcome: Result<(), String>) -> ExitCode {
     if let (Err(problem), Some(log::Format::Json)) = (&outcome, log::format()) {
         log::tell(tracing::Level::ERROR, "failed", problem.clone());
     }

@@ -1,23 +1,26 @@
-//! `kvorum cluster may-stop`, `kvorum cluster recover` and `kvorum cluster upgrade`.
+//! The subcommands `may-stop`, `recover`, `upgrade` and `cancel` of `kvorum cluster`.
 
 use crate::ask::{HttpRequest, NodeClient, part, retry_for};
 use crate::output::print_line;
 use crate::settings::Settings;
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
+use kvorum_node::operations::OperationKind;
 use serde_json::Value;
 use std::time::Duration;
 
 pub(crate) enum Maintenance {
     /// Checks whether a node may stop, retrying for up to `wait`.
-    MayStop { name: String, wait: Duration },
+    MayStop { name: Option<String>, wait: Duration },
     /// Continues without nodes that are permanently lost.
     Recover { lost: Vec<String>, dry_run: bool },
     /// Shows the cluster version, after raising it if `finalize` is set.
     Upgrade { finalize: bool },
+    /// Cancels the long operations of one kind, on one node or on all.
+    Cancel { kind: String, node: Option<String> },
 }
 
 impl Maintenance {
-    pub(crate) fn commands(flags: &[Arg]) -> [clap::Command; 3] {
+    pub(crate) fn commands(flags: &[Arg]) -> [clap::Command; 4] {
         let command =
             |word, about| clap::Command::new(word).about(about).args(flags).args_override_self(true);
         let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u32));
@@ -25,7 +28,7 @@ impl Maintenance {
             "may-stop",
             "Check that the cluster keeps all its majorities if a node stops now; exits with 1 if not",
         )
-        .arg(Arg::new("name").value_name("NAME").required(true).help("Name of the node"))
+        .arg(Arg::new("node").value_name("NAME").help("Name of the node [default: the setting `name`]"))
         .arg(wait.help("Wait up to this long until the node may stop"));
         let dry_run = Arg::new("dry-run").long("dry-run").action(ArgAction::SetTrue);
         let recover = command("recover", "Continue with the surviving nodes after the permanent loss of a majority; acknowledged writes may be lost")
@@ -34,14 +37,23 @@ impl Maintenance {
         let finalize = Arg::new("finalize").long("finalize").action(ArgAction::SetTrue);
         let upgrade = command("upgrade", "Show the cluster version and the newest version that each node can run")
             .arg(finalize.help("Raise the version, which enables new features; no node can go back to an earlier release afterwards"));
-        [may_stop, recover, upgrade]
+        let cancel = command("cancel", "Cancel long operations that `kvorum cluster status` lists")
+            .arg(
+                Arg::new("kind")
+                    .value_name("KIND")
+                    .required(true)
+                    .value_parser(OperationKind::ALL.map(OperationKind::word))
+                    .help("Kind of the operations"),
+            )
+            .arg(Arg::new("node").value_name("NODE").help("Node that carries them out [default: all]"));
+        [may_stop, recover, upgrade, cancel]
     }
 
     /// Parses the subcommand `word`; `None` if it is not a maintenance command.
     pub(crate) fn of(word: &str, matches: &ArgMatches) -> Option<Maintenance> {
         match word {
             "may-stop" => Some(Maintenance::MayStop {
-                name: matches.get_one::<String>("name").cloned().unwrap_or_default(),
+                name: matches.get_one::<String>("node").cloned(),
                 wait: Duration::from_secs(matches.get_one::<u32>("wait").copied().unwrap_or(0).into()),
             }),
             "recover" => Some(Maintenance::Recover {
@@ -49,6 +61,10 @@ impl Maintenance {
                 dry_run: matches.get_flag("dry-run"),
             }),
             "upgrade" => Some(Maintenance::Upgrade { finalize: matches.get_flag("finalize") }),
+            "cancel" => Some(Maintenance::Cancel {
+                kind: matches.get_one::<String>("kind")?.clone(),
+                node: matches.get_one("node").cloned(),
+            }),
             _ => None,
         }
     }
@@ -56,7 +72,11 @@ impl Maintenance {
     pub(crate) fn run(&self, settings: &Settings) -> Result<(), String> {
         let asked = NodeClient::of(settings, "this command")?;
         match self {
-            Maintenance::MayStop { name, wait } => may_stop(&asked.with_short_timeout(), name, *wait),
+            Maintenance::MayStop { name, wait } => {
+                let name = name.as_ref().or(settings.name.as_ref()).ok_or("pass the name of a node")?;
+                may_stop(&asked.with_short_timeout(), name, *wait)
+            }
+            Maintenance::Cancel { kind, node } => cancel(&asked, kind, node.as_deref()),
             Maintenance::Recover { lost, dry_run } => recover(&asked, lost, *dry_run),
             Maintenance::Upgrade { finalize } => upgrade(&asked, *finalize),
         }
@@ -67,6 +87,16 @@ fn may_stop(asked: &NodeClient<'_>, name: &str, wait: Duration) -> Result<(), St
     let path = format!("/v1/cluster/nodes/{}/may-stop", part(name));
     retry_for(wait, || asked.json(&path, &HttpRequest::Get).map(drop))?;
     print_line!("{name} may stop now");
+    Ok(())
+}
+
+fn cancel(asked: &NodeClient<'_>, kind: &str, node: Option<&str>) -> Result<(), String> {
+    let query = node.map(|name| format!("?node={}", part(name))).unwrap_or_default();
+    let answer = asked.json(&format!("/v1/operations/{kind}{query}"), &HttpRequest::Delete)?;
+    for silent in answer["silent"].as_array().into_iter().flatten() {
+        print_line!("the node {} was not asked: {}", silent["node"], silent["error"]);
+    }
+    print_line!("cancelled operations: {}", answer["cancelled"]);
     Ok(())
 }
 

@@ -1,5 +1,6 @@
 //! `kvorum cluster drain` and `remove`: start the operation on a node and follow it until it completes.
 
+use crate::ask::retry_for;
 use crate::ask::{HttpRequest, NodeClient, part};
 use crate::output::print_line;
 use crate::settings::Settings;
@@ -134,10 +135,24 @@ fn remove(asked: &NodeClient<'_>, name: &str, waits: bool) -> Result<(), String>
         }
         // Poll another node if possible, because the removed node exits when it is done.
         let status = asked.json("/v1/cluster", &HttpRequest::Get)?;
-        match other_node_address(&status, name) {
-            Some(other) => follow(&asked.other(&other), name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
+        let last = match other_node_address(&status, name) {
+            Some(other) => {
+                // That node may not know of the removal yet.
+                let other = asked.other(&other);
+                retry_for(Duration::from_secs(30), || {
+                    let is_current = other.json("/v1/cluster", &HttpRequest::Get)?["version"].as_u64()
+                        >= status["version"].as_u64();
+                    is_current
+                        .then_some(())
+                        .ok_or_else(|| format!("{} has an old cluster map", other.address))
+                })?;
+                follow(&other, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?
+            }
             None => follow(asked, name, REMOVAL_IDLE_POLLS_MAX, left_to_transfer)?,
         };
+        if last["id"] == removal["node"]["id"] {
+            return Err(format!("{name} is not being removed any more: the removal was cancelled"));
+        }
     }
     print_line!("{name} was removed: its data directory is no longer needed");
     Ok(())

@@ -59,14 +59,18 @@ pub(crate) fn settings(
         let changed = TABLE.iter().filter(|setting| (setting.get)(&read) != (setting.get)(&new));
         for setting in changed {
             let is_file = matches!(setting.name, "tls_certificate" | "tls_key");
-            let taken = setting.name == "durability" || is_file && has_files || {
-                let mut taken = false;
-                let Ok(()) = server.change(|server| {
-                    taken = apply_setting(server, setting.name, &new);
-                    Ok::<_, Infallible>(())
-                });
-                taken
-            };
+            let taken = matches!(
+                setting.name,
+                "durability" | "scrub_rate" | "transfer_rate" | "backup_rate" | "verify_rate"
+            ) || is_file && has_files
+                || {
+                    let mut taken = false;
+                    let Ok(()) = server.change(|server| {
+                        taken = apply_setting(server, setting.name, &new);
+                        Ok::<_, Infallible>(())
+                    });
+                    taken
+                };
             if taken {
                 tracing::info!(event = "setting_changed", "{} was changed", setting.name);
             } else {
@@ -79,6 +83,11 @@ pub(crate) fn settings(
         if read.durability != new.durability {
             node.set_durability(new.durability);
         }
+        node.operations().set_rates(new.rates);
+        let Ok(()) = server.change(|server| {
+            server.description = new.describe();
+            Ok::<_, Infallible>(())
+        });
         if !later.is_empty() {
             tracing::warn!(
                 event = "restart_needed",

@@ -13,6 +13,7 @@ use std::io::IsTerminal as _;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 /// The exit status after a second Ctrl-C, as a shell reports for a program killed by `SIGINT`.
@@ -30,6 +31,7 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     // `SIGHUP` must not kill the process, even before the reload handler is installed.
     signal_hook::flag::register(SIGHUP, Arc::default())
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let running = stop_after(Duration::from_secs(settings.shutdown_delay_seconds as u64))?;
     let server = server_settings(settings)?;
     let certificates = certificates::for_clients(settings)?;
     let schedule = Schedule::of(&settings.backup)?;
@@ -47,11 +49,11 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     }
     crate::transfer::warn_of_redis_files(&settings.data);
     let part = node.cluster.clone();
+    crate::backup::restore_at_start(settings, part.as_ref().map(|cluster| &*cluster.name))?;
     let node =
         Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
     check_users(settings, &node)?;
-    let stop = bound.shutdown_handle();
-    stop_on(&[SIGINT, SIGTERM], move || stop.shutdown())?;
+    _ = running.set(bound.shutdown_handle());
     if let Some(file) = sources.file.clone() {
         let (certificates, sources) = (certificates.clone(), sources.clone());
         bound.live_settings().rewrite_with(move |server, durability| {
@@ -88,6 +90,28 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed) }
 }
 
+/// Handles Ctrl-C and `SIGTERM`. Once the result has been set, they shut the server down after `delay`. Until then they end
+/// the program at once, which the kernel would not do for process 1 of a container.
+#[expect(clippy::disallowed_methods, reason = "nothing signals that the load balancers have noticed")]
+fn stop_after(delay: Duration) -> Result<Arc<OnceLock<ShutdownHandle>>, String> {
+    let running = Arc::<OnceLock<ShutdownHandle>>::default();
+    let server = Arc::clone(&running);
+    stop_on(&[SIGINT, SIGTERM], move || {
+        // Opening a store may be cut off at any point.
+        let Some(server) = server.get() else { std::process::exit(0) };
+        server.announce();
+        let later = server.clone();
+        let wait = move || {
+            std::thread::sleep(delay);
+            later.shutdown();
+        };
+        if delay.is_zero() || std::thread::Builder::new().spawn(wait).is_err() {
+            server.shutdown();
+        }
+    })?;
+    Ok(running)
+}
+
 /// Checks the users file if the node is going to load it, so that an error precedes the startup message.
 fn check_users(settings: &Settings, node: &Node) -> Result<(), String> {
     match &settings.users_file {
@@ -111,6 +135,7 @@ fn restart() -> Result<(), String> {
 
 fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
     let mut server = ServerSettings::default();
+    server.description = settings.describe();
     server.allocator = allocator::NAME;
     server.resp = resolve(&settings.resp)?;
     server.resp_cluster = settings.resp_cluster.as_deref().map(resolve).transpose()?;
@@ -160,6 +185,8 @@ fn node_settings(settings: &Settings) -> NodeSettings {
         &settings.tls_key,
         &settings.tls_authority,
         &settings.cluster_secret_file,
+        &settings.cluster_previous_secret_file,
+        &settings.backup.credentials_file,
         &settings.cluster_tls_certificate,
         &settings.cluster_tls_key,
         &settings.cluster_tls_authority,
@@ -169,7 +196,7 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.max_value_bytes = settings.max_value_bytes;
     node.max_script_time_ms = settings.max_script_time_ms as u64;
     node.background_bytes_per_second = settings.background_bytes_per_second;
-    node.scrub_bytes_per_second = settings.scrub_bytes_per_second;
+    node.rates = settings.rates;
     node.stress = settings.stress;
     node.eager_planner = settings.eager_planner;
     if settings.stress {

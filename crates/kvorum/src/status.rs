@@ -21,7 +21,12 @@ pub(crate) fn status(settings: &Settings, shards: bool) -> Result<(), String> {
 
 fn text_of(status: &Value, each: bool) -> String {
     let cluster = &status["cluster"];
-    let serves = if status["ready"] == true { "serves reads and writes" } else { "is not ready" };
+    let is_own_error = |problem: &Value| problem["severity"] == "error" && problem["node"].is_null();
+    let serves = match list(&status["problems"]).iter().any(is_own_error) {
+        _ if status["ready"] != true => "is not ready",
+        true => "is ready, but some requests fail",
+        false => "serves reads and writes",
+    };
     let mut text = match status["node"].as_str() {
         Some(node) => format!("node {node} {serves}"),
         None => format!("a standalone node, which {serves}"),
@@ -37,7 +42,33 @@ fn text_of(status: &Value, each: bool) -> String {
     if !list(&cluster["nodes"]).is_empty() {
         text.push_str(&tables(cluster, each, status["time"].as_u64().unwrap_or(0)));
     }
-    text
+    text + &operations(status)
+}
+
+/// Formats the long operations of all nodes. Transfers have a table of their own.
+fn operations(status: &Value) -> String {
+    let mut rows = Vec::new();
+    for node in list(&status["nodes"]) {
+        let others = list(&node["operations"]).iter().filter(|operation| operation["kind"] != "transfer");
+        rows.extend(
+            others.map(|one| {
+                vec![show(&one["kind"]), show(&node["node"]), show(&one["subject"]), progress(one)]
+            }),
+        );
+    }
+    if rows.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}", table(&["OPERATION", "NODE", "SUBJECT", "PROGRESS"], &rows))
+    }
+}
+
+pub(crate) fn progress(operation: &Value) -> String {
+    match ["done", "total"].map(|name| operation[name].as_u64().unwrap_or(0)) {
+        [_, 0] => "starting".to_owned(),
+        amounts if operation["unit"] == "bytes" => amounts.map(crate::backup::show_size).join(" of "),
+        [done, total] => format!("{done} of {total} {}", show(&operation["unit"])),
+    }
 }
 
 /// Formats each problem with its duration and its remedy.

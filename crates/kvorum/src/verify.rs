@@ -4,10 +4,18 @@ use crate::ask::{HttpRequest, NodeClient, table};
 use crate::output::tell;
 use crate::settings::Settings;
 use serde_json::Value;
+use std::io::Write as _;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::Duration;
 
 /// Prints the shards that differ or could not be compared, and returns an error if there are any.
 pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
-    let verified = NodeClient::of(settings, "this command")?.json("/v1/cluster/verify", &HttpRequest::Get)?;
+    let node = NodeClient::of(settings, "this command")?.with_long_timeout();
+    let verified = std::thread::scope(|scope| {
+        let ((_running, ended), watched) = (mpsc::channel(), node.other(node.address).with_short_timeout());
+        scope.spawn(move || show_progress(&watched, &ended));
+        node.json("/v1/cluster/verify", &HttpRequest::Get)
+    })?;
     let (text, differing) = text_of(&verified);
     tell!("{text}");
     match differing {
@@ -15,6 +23,21 @@ pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
         0 => Err("not all replicas could be compared".to_owned()),
         1 => Err("the replicas of 1 shard differ".to_owned()),
         count => Err(format!("the replicas of {count} shards differ")),
+    }
+}
+
+/// Reports on standard error every few seconds, until the channel is closed.
+fn show_progress(node: &NodeClient<'_>, ended: &Receiver<()>) {
+    while ended.recv_timeout(Duration::from_secs(3)) == Err(RecvTimeoutError::Timeout) {
+        let line = match node.json("/v1/status", &HttpRequest::Get) {
+            Ok(status) => {
+                let mut operations = status["operations"].as_array().into_iter().flatten();
+                operations.rfind(|operation| operation["kind"] == "verify").map(crate::status::progress)
+            }
+            Err(error) => Some(error),
+        };
+        // The comparison goes on even if standard error is closed.
+        _ = line.map(|line| writeln!(std::io::stderr(), "comparing: {line}"));
     }
 }
 

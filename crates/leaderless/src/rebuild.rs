@@ -35,6 +35,7 @@ impl LeaderlessService {
         }
         let local = self.local(host, replica.namespace());
         let moment = LeaseTime { now_ms: local.now_ms, lease_ms: local.lease_ms() };
+        self.rebuild_state.note_departure(replica.namespace(), &placement, self.me)?;
         self.rebuild_state.set_placement(replica, &placement, &self.sources(&map), moment, is_opened)?;
         if is_opened {
             self.open_lease(host, replica);

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use kvorum_catalog::system::System;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Batch, Durability, Store};
+use kvorum_sync::StoreId;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::*};
 
@@ -59,6 +60,18 @@ impl RebuildState {
     /// When this node's liveness lease was last renewed; `None` before its first start.
     pub(super) fn alive_ms(&self) -> Option<u64> {
         Some(self.alive_ms.load(Acquire)).filter(|alive| *alive != NEVER)
+    }
+
+    /// Records that a replica has no slot at all if the node `me` begins or ceases to leave. It hands off its entries
+    /// and misses writes in between, although the rosters before and after are the same. Blocks on disk I/O.
+    pub(super) fn note_departure(&self, namespace: u16, placement: &Placement, me: StoreId) -> Result<()> {
+        let Some(before) = self.complete_placement(namespace)? else { return Ok(()) };
+        let stays = placement.has(me) && placement.rank_in(&before, 0, me).is_some();
+        if stays || before == *placement.roster() || kvorum_catalog::is_mutated!("returning-node-is-complete")
+        {
+            return Ok(());
+        }
+        self.set_complete(namespace, &Roster::default())
     }
 
     /// Switches a replica to `placement`, the set of nodes that determines which keys it stores. If the
@@ -113,7 +126,7 @@ impl RebuildState {
 
     fn is_incomplete(&self, namespace: u16, roster: &Roster) -> Result<bool> {
         Ok(match self.complete_placement(namespace)? {
-            Some(before) => roster.may_promote(&before),
+            Some(before) => before == Roster::default() || roster.may_promote(&before),
             None => u64::from(namespace) <= self.number(FIRST)?.unwrap_or(u64::MAX),
         })
     }

@@ -20,6 +20,8 @@ pub enum Cause {
     DiskFull,
     /// The node's storage engine could not read the data.
     Storage,
+    /// The store accepts no writes at present.
+    NotWritable,
 }
 
 /// Compares only the text, because clients and other nodes see nothing else.
@@ -54,6 +56,11 @@ impl ErrorReply {
         self.1
     }
 
+    /// Returns whether the command has failed because of the node's store, and not because of the data or a setting.
+    pub fn is_store_failure(&self) -> bool {
+        matches!(self.1, Cause::DiskFull | Cause::Storage | Cause::NotWritable) && self.code() != "OOM"
+    }
+
     /// Encodes the error for other nodes. The cause is encoded as trailing newlines, since no error text
     /// contains any; a release without this encoding shows them as spaces.
     pub fn to_wire(&self) -> String {
@@ -62,6 +69,7 @@ impl ErrorReply {
             Cause::TooLarge => "\n",
             Cause::DiskFull => "\n\n",
             Cause::Storage => "\n\n\n",
+            Cause::NotWritable => "\n\n\n\n",
         };
         format!("{}{line_ends}", self.0)
     }
@@ -73,6 +81,7 @@ impl ErrorReply {
             1 => Cause::TooLarge,
             2 => Cause::DiskFull,
             3 => Cause::Storage,
+            4 => Cause::NotWritable,
             _ => Cause::Coded,
         };
         ErrorReply::new(text.to_owned()).because_of(cause)

@@ -62,7 +62,7 @@ pub use kvorum_catalog::words::{ReadMode, durability_name, parse_durability};
 pub use kvorum_catalog::{Commit, Error, Result};
 #[doc(hidden)]
 pub use kvorum_catalog::{is_mutated, reach};
-pub use kvorum_catalog::{offload, version, zone};
+pub use kvorum_catalog::{offload, operations, version, zone};
 pub use kvorum_control::{NodeRelease, Recovery, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 
 use crate::admin::census::Censuses;
 use crate::admin::problems::ProblemTracker;
+use crate::admin::problems::Timeouts;
 use crate::admin::servers::ServerAnswers;
 use crate::available::host::LocalHost;
 use crate::backup::{self, CheckpointTracker};
@@ -19,8 +20,10 @@ use kvorum_execute::{
 };
 use kvorum_leaderless::Host;
 use kvorum_model::Reply;
+use kvorum_transport::CertificateStatus;
 use parking_lot::Mutex;
 use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -49,10 +52,16 @@ pub(crate) struct Inner {
     pub(crate) sweeper: Worker,
     pub(crate) watcher: Worker,
     pub(crate) scrubber: Worker,
+    /// Set when a backup has met a damaged file, which the next scrub will find too.
+    pub(crate) wants_scrub: AtomicBool,
     /// Set when the node must be started again to replace its store.
     pub(crate) wants_restart: tokio::sync::watch::Sender<bool>,
     pub(crate) saves: Arc<CheckpointTracker>,
     pub(crate) ledger: ProblemTracker,
+    pub(crate) timeouts: Timeouts,
+    /// Whether any shard has had a leader since this node started.
+    pub(crate) has_served: AtomicBool,
+    pub(crate) client_certificates: Mutex<Option<CertificateStatus>>,
     /// This node's state for the cluster backup in progress, if there is one.
     pub(crate) part: Mutex<Option<backup::Participation>>,
     /// Commands that are ready to be executed at this node's own replicas.
@@ -135,9 +144,13 @@ impl Node {
             sweeper: Worker::default(),
             watcher: Worker::default(),
             scrubber: Worker::default(),
+            wants_scrub: AtomicBool::default(),
             wants_restart: tokio::sync::watch::Sender::new(false),
             saves: Arc::new(saves),
             ledger: ProblemTracker::default(),
+            timeouts: Timeouts::default(),
+            has_served: AtomicBool::default(),
+            client_certificates: Mutex::default(),
             part: Mutex::default(),
             batcher: Batcher::default(),
             across: TaskQueue::default(),

@@ -22,6 +22,8 @@ pub(super) struct GcWatermarks {
     pub(super) longest_micros: u64,
     /// The earliest time at which the history is trimmed again.
     pub(super) trimmed_next: Moment,
+    /// The time until which tombstones have no grace period, because the disk has been full.
+    pub(super) short_of_space_until: Moment,
     /// The version up to which other replicas can get no log entries or old versions from this one.
     pub(super) history: OpId,
     /// The versions that the trees keep beyond that, for reads of the past.

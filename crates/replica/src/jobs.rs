@@ -16,7 +16,7 @@ pub(super) type Repeat = (StoreId, Lane, Message);
 pub struct Job(Kind, Arc<()>);
 
 enum Kind {
-    Read { transfer: TransferId, source: Box<Source> },
+    Read { transfer: TransferId, source: Box<Source>, replica_for: Option<StoreId> },
     End(Source),
     Repeat { trees: Trees, writes: Vec<Repeat> },
     Receive(ReceiveJob),
@@ -53,9 +53,30 @@ pub(super) enum JobResult {
     Receive(Received),
 }
 
+impl JobDone {
+    /// Returns the size of the piece that the job has read for a transfer, or 0.
+    pub fn read_bytes(&self) -> u64 {
+        if let JobResult::Read { piece: Ok(piece), .. } = &self.result {
+            piece.payload.len() as u64
+        } else {
+            0
+        }
+    }
+}
+
 impl Job {
-    pub(super) fn read(issuer: &Arc<()>, transfer: TransferId, source: Box<Source>) -> Job {
-        Job(Kind::Read { transfer, source }, Arc::clone(issuer))
+    /// Returns the receiver if the job reads for a transfer of files or of a delta, as opposed to a few log items.
+    pub fn sends_replica_to(&self) -> Option<StoreId> {
+        if let Kind::Read { replica_for, .. } = self.0 { replica_for } else { None }
+    }
+
+    pub(super) fn read(
+        issuer: &Arc<()>,
+        transfer: TransferId,
+        source: Box<Source>,
+        replica_for: Option<StoreId>,
+    ) -> Job {
+        Job(Kind::Read { transfer, source, replica_for }, Arc::clone(issuer))
     }
 
     pub(super) fn end(issuer: &Arc<()>, source: Source) -> Job {
@@ -74,7 +95,7 @@ impl Job {
     /// replica.
     pub fn run(self, store: &Store) -> JobDone {
         let result = match self.0 {
-            Kind::Read { transfer, mut source } => {
+            Kind::Read { transfer, mut source, .. } => {
                 let piece = source.read();
                 JobResult::Read { transfer, source, piece }
             }
@@ -93,8 +114,8 @@ impl Job {
     /// Returns the result for a job that cannot be run now.
     pub fn refuse(self) -> JobDone {
         let result = match self.0 {
-            Kind::Read { transfer, source } => {
-                let why = "the queue of disk jobs is full".to_owned();
+            Kind::Read { transfer, source, .. } => {
+                let why = "transfers were cancelled, or the queue of disk jobs is full".to_owned();
                 let piece = Err(SourceFailed { floor: OpId::ZERO, gc_floor: OpId::ZERO, why });
                 JobResult::Read { transfer, source, piece }
             }

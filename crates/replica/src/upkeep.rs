@@ -9,6 +9,9 @@ use kvorum_sync::{Input, Moment, OpId, RoleName};
 /// The minimum interval at which a busy replica trims its history.
 const TRIM_EVERY_MICROS: u64 = 100_000;
 
+/// How long an idle group may keep expired entries.
+const EXPIRY_DELAY_MS: u64 = 10_000;
+
 impl ShardReplica {
     /// Raises the GC watermarks. Call this about once a second.
     ///
@@ -28,6 +31,9 @@ impl ShardReplica {
         if self.halted.is_some() || !self.waiting.is_empty() {
             return Ok(());
         }
+        if self.store.out_of_space().is_some() {
+            self.floors.short_of_space_until = now.after_micros(self.config.tombstone_micros);
+        }
         self.floors.longest_micros = history_micros.max(self.config.tombstone_micros);
         let history = self.raise_history(now, history_micros, OpId::from_version(u64::MAX))?;
         let retention = self.retention();
@@ -41,6 +47,15 @@ impl ShardReplica {
         self.trees.iter().try_for_each(|(_, tree)| tree.set_expiry_floor(expired_ms))?;
         self.announce_watermarks(now, out);
         Ok(())
+    }
+
+    /// Returns whether the leader should propose an empty item. Replicas free expired entries by the time of the last
+    /// item, which stands still while the group gets no writes.
+    pub fn needs_time_for_expiry(&self, passed_ms: u64) -> bool {
+        let item_ms = self.replica.shard_time();
+        self.leads()
+            && passed_ms >= item_ms.saturating_add(EXPIRY_DELAY_MS)
+            && self.trees.iter().any(|(_, tree)| tree.may_expire_between(item_ms, passed_ms))
     }
 
     /// Lets the trees drop versions that were overwritten more than `history_micros` ago, unless the replica
@@ -96,6 +111,10 @@ impl ShardReplica {
     /// Returns the op id up to which every member has either received all deletions or been away for longer
     /// than the tombstone grace period.
     fn tombstone_gc_limit(&self, now: Moment) -> OpId {
+        if now < self.floors.short_of_space_until {
+            // Space matters more than a quick return of an absent member, which can still receive all files.
+            return OpId::MAX;
+        }
         let aged = self.floors.aged(now, self.config.tombstone_micros);
         match self.replica.slowest_applied() {
             Some(slowest) if self.replica.role() == RoleName::Leader => slowest.max(aged),

@@ -2,6 +2,7 @@
 import { Chart, minutesOf, TimeRange } from "./chart.js";
 import { duration, isMissing, micros, percentage, rate, size, time } from "./format.js";
 import { recent, timesOf, together, useHistory } from "./history.js";
+import { Operations } from "./operations.js";
 import { Notice, State, Table } from "./parts.js";
 import { link } from "./route.js";
 import { highest, nodesOf, sum } from "./status.js";
@@ -85,5 +86,6 @@ export function Overview({ status, params }) {
     <${Tiles} rows=${rows} />
     <${Charts} params=${params} />
     <h2>Nodes</h2>
-    <${Table} name="Nodes" columns=${COLUMNS} rows=${rows} id=${(/** @type {NodeRow} */ row) => row.name} />`;
+    <${Table} name="Nodes" columns=${COLUMNS} rows=${rows} id=${(/** @type {NodeRow} */ row) => row.name} />
+    <${Operations} nodes=${rows} />`;
 }

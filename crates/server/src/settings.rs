@@ -37,6 +37,8 @@ impl ConsoleAccess {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ServerSettings {
+    /// The settings of the program as it has last read them, without secrets.
+    pub description: String,
     /// Address of the Redis protocol; port 0 takes any free one.
     pub resp: SocketAddr,
     /// Address of the Redis protocol for cluster clients, which find the node of a key by
@@ -137,6 +139,7 @@ pub(crate) struct LimitCeilings {
 impl Default for ServerSettings {
     fn default() -> Self {
         ServerSettings {
+            description: String::new(),
             resp: (Ipv4Addr::LOCALHOST, 6379).into(),
             resp_cluster: None,
             resp_replica: None,

@@ -33,7 +33,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -43,17 +43,28 @@ use tokio::time::Instant;
 #[derive(Debug, Clone)]
 pub struct ShutdownHandle {
     stopping: Arc<watch::Sender<bool>>,
+    is_announced: Arc<AtomicBool>,
 }
 
 impl ShutdownHandle {
     pub(crate) fn new() -> ShutdownHandle {
-        ShutdownHandle { stopping: Arc::new(watch::Sender::new(false)) }
+        ShutdownHandle { stopping: Arc::new(watch::Sender::new(false)), is_announced: Arc::default() }
     }
 
     /// Starts a graceful shutdown: the server replies to the commands that it has read, then stops. Returns
     /// immediately; further calls have no effect.
     pub fn shutdown(&self) {
         self.stopping.send_replace(true);
+    }
+
+    /// Makes the server report that it is not ready, while it still serves all clients.
+    pub fn announce(&self) {
+        self.is_announced.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether load balancers should send their clients elsewhere.
+    pub(crate) fn is_imminent(&self) -> bool {
+        self.is_announced.load(Ordering::Relaxed) || self.is_stopping()
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -33,6 +33,12 @@ const BACKOFF_MAX: u32 = 6;
 /// timeout.
 const PAUSE_BACKOFF_MAX: u32 = 2;
 
+/// Returns the further attempts that a transfer of files gets after `pieces` pieces, for up to half a minute. Another
+/// source has other files and would start from zero, so the more has arrived, the longer it pays to wait.
+fn earned_tries(transfer_kind: TransferKind, pieces: u64) -> u32 {
+    if transfer_kind == TransferKind::Files { (pieces / 2).min(75) as u32 } else { 0 }
+}
+
 /// A transfer that this replica receives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Incoming {
@@ -183,7 +189,10 @@ impl Incoming {
 
     /// Resends the request after a timeout, and switches to the next source if the current one stays silent.
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
-        let pause_micros = core.config.resend_micros << core.transfer_backoff.min(PAUSE_BACKOFF_MAX);
+        let earned = earned_tries(self.transfer_kind, self.next);
+        let backoff =
+            if earned > 0 { PAUSE_BACKOFF_MAX } else { core.transfer_backoff.min(PAUSE_BACKOFF_MAX) };
+        let pause_micros = core.config.resend_micros << backoff;
         if now.micros_since(self.last_heard) < pause_micros || self.last.is_some() {
             return;
         }
@@ -191,7 +200,7 @@ impl Incoming {
         // While the receiver is waiting for its own disk, the repeated request is only a keep-alive for the
         // source and does not count as an attempt.
         self.tries += u32::from(self.ingested == self.next);
-        if self.tries >= TRIES_MAX << core.transfer_backoff {
+        if self.tries >= (TRIES_MAX << core.transfer_backoff) + earned {
             core.transfer_backoff = (core.transfer_backoff + 1).min(BACKOFF_MAX);
             self.next_source(core, now, out);
         } else {
@@ -381,7 +390,10 @@ impl Servings {
             // finished one keeps the tombstones for the delta that follows, while the receiver installs the
             // files.
             let is_costly = serving.transfer_kind == TransferKind::Files;
-            let time_limit = core.config.resend_micros.saturating_mul(if is_costly { 100 } else { 10 });
+            let earned =
+                if serving.last.is_some() { 0 } else { earned_tries(serving.transfer_kind, serving.read) };
+            let pauses = (earned << PAUSE_BACKOFF_MAX).max(if is_costly { 100 } else { 10 });
+            let time_limit = core.config.resend_micros.saturating_mul(pauses.into());
             let alive = now.micros_since(serving.last_heard) < time_limit;
             if !alive {
                 out.push(Effect::EndServing { transfer: serving.id });

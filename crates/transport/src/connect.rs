@@ -5,6 +5,7 @@ use crate::handshake::{
     Answer, GREETING_BYTES, Greeting, Hello, Purpose, Record, Side, check_same_cluster,
     check_secret_presence, is_proven, judge, prove,
 };
+use crate::handshake::{HAS_NO_TLS, SECRET_MISSING, SECRETS_DIFFER};
 use crate::tls::{self, Tls};
 use crate::types::{Identity, Secret};
 use bytes::Bytes;
@@ -14,11 +15,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// This node's parameters for every handshake.
+#[derive(Clone)]
 pub(super) struct SessionRules<'a> {
     pub(super) identity: Identity,
     pub(super) lanes: u8,
     pub(super) secret: Option<&'a Secret>,
+    pub(super) previous_secret: Option<Option<&'a Secret>>,
     pub(super) tls: Option<Tls>,
+    pub(super) is_tls_optional: bool,
 }
 
 /// The parameters of one outgoing connection.
@@ -62,8 +66,26 @@ impl IncomingConnection {
 /// not started yet.
 pub(super) const UNREACHABLE: &str = "it cannot be reached: ";
 
-/// Connects to `address` and performs the handshake.
+/// Connects to `address` and performs the handshake, with the previous credentials if the other node needs them.
 pub(super) async fn dial(
+    rules: &SessionRules<'_>,
+    address: &str,
+    request: DialRequest,
+) -> Result<Established, String> {
+    let mut rules = rules.clone();
+    loop {
+        let dialled = dial_once(&rules, address, request).await;
+        match dialled.as_ref().map_err(String::as_str) {
+            Err(HAS_NO_TLS) if rules.is_tls_optional && rules.tls.is_some() => rules.tls = None,
+            Err(SECRET_MISSING | SECRETS_DIFFER) if rules.previous_secret.is_some() => {
+                rules.secret = rules.previous_secret.take().flatten();
+            }
+            _ => return dialled,
+        }
+    }
+}
+
+async fn dial_once(
     rules: &SessionRules<'_>,
     address: &str,
     request: DialRequest,
@@ -116,6 +138,9 @@ pub(super) async fn accept(
     (greeting, greeting_bytes): (Greeting, [u8; GREETING_BYTES]),
 ) -> Result<IncomingConnection, String> {
     stream.set_nodelay(true).map_err(ended)?;
+    let mut rules = rules.clone();
+    let is_plain = rules.is_tls_optional && !greeting.tls;
+    rules.tls.take_if(|_| is_plain);
     let answer = Answer::to(&greeting, rules.tls.is_some());
     let answer_bytes = answer.encode();
     stream.write_all(&answer_bytes).await.map_err(ended)?;
@@ -125,6 +150,9 @@ pub(super) async fn accept(
         None => Box::new(stream),
     };
     let (hello, theirs) = read_hello(&mut *io).await?;
+    let secrets = std::iter::once(rules.secret).chain(rules.previous_secret);
+    let mut secrets = secrets.filter(|secret| secret.is_some() == hello.secret);
+    rules.secret = secrets.clone().next().unwrap_or(rules.secret);
     let judged = rules.judge(&hello, None);
     let judged =
         judged.and_then(|()| if hello.purpose == greeting.purpose { Ok(()) } else { Err(out_of_order()) });
@@ -137,12 +165,11 @@ pub(super) async fn accept(
     io.flush().await.map_err(ended)?;
     let (Record::Proof(proof), _) = read_record(&mut *io).await? else { return Err(out_of_order()) };
     let said: [&[u8]; 4] = [&greeting_bytes, &answer_bytes, &theirs, &mine];
-    if !is_proven(rules.secret, Side::Dialer, &said, &proof) {
-        let reason = "the cluster secrets of the two nodes differ: give both the same --cluster-secret-file";
-        refuse(&mut *io, reason).await;
-        return Err(reason.into());
-    }
-    Ok(IncomingConnection { io, hello, proof: prove(rules.secret, Side::Acceptor, &said) })
+    let Some(secret) = secrets.find(|secret| is_proven(*secret, Side::Dialer, &said, &proof)) else {
+        refuse(&mut *io, SECRETS_DIFFER).await;
+        return Err(SECRETS_DIFFER.into());
+    };
+    Ok(IncomingConnection { io, hello, proof: prove(secret, Side::Acceptor, &said) })
 }
 
 impl SessionRules<'_> {

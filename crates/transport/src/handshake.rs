@@ -22,6 +22,13 @@ const RECORD_HEADER_BYTES: usize = 5;
 const CHECKSUM_BYTES: usize = 8;
 pub(super) const RECORD_BYTES_MAX: usize = 4096;
 
+/// The refusals after which a node tries its previous credentials. All releases use these words.
+pub(super) const HAS_NO_TLS: &str = "one node requests TLS, the other has no certificate";
+pub(super) const SECRET_MISSING: &str =
+    "one node has a cluster secret, the other has none: give both the same --cluster-secret-file";
+pub(super) const SECRETS_DIFFER: &str =
+    "the cluster secrets of the two nodes differ: give both the same --cluster-secret-file";
+
 const NONCE_BYTES: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
 const REASON_BYTES_MAX: usize = 1024;
@@ -134,7 +141,7 @@ impl Answer {
         Err(match self.verdict {
             Verdict::Accepted => return Ok(()),
             Verdict::WantsTls => "one node requires TLS, the other has no certificate".into(),
-            Verdict::HasNoTls => "one node requests TLS, the other has no certificate".into(),
+            Verdict::HasNoTls => HAS_NO_TLS.into(),
             Verdict::Versions => format!(
                 "no common version of the peer protocol: the other node speaks {least} to {most}, this one {VERSION_MIN} to {VERSION_MAX}. \
                  Upgrade one release at a time"
@@ -328,7 +335,7 @@ pub(super) fn check_secret_presence(mine: bool, theirs: bool) -> Result<(), Stri
     if mine == theirs {
         return Ok(());
     }
-    Err("one node has a cluster secret, the other has none: give both the same --cluster-secret-file".into())
+    Err(SECRET_MISSING.into())
 }
 
 /// The side that proves knowledge of the secret. The two sides' proofs differ, so that a proof cannot be

@@ -93,6 +93,8 @@ impl Sessions {
             identity: self.identity.read().clone(),
             lanes: self.settings.lanes.max(1),
             secret: self.settings.secret.as_ref(),
+            previous_secret: self.settings.previous_secret.as_ref().map(Option::as_ref),
+            is_tls_optional: self.settings.is_tls_optional,
             tls: self.certificates.as_ref().map(|certificates| certificates.in_use()),
         }
     }

@@ -182,6 +182,10 @@ pub struct TransportSettings {
     pub frame_bytes_max: usize,
     /// The cluster secret: known to all nodes of the cluster, and to no other process.
     pub secret: Option<Secret>,
+    /// What other nodes may still have in place of `secret`, while it is being changed.
+    pub previous_secret: Option<Option<Secret>>,
+    /// Whether nodes without a certificate are accepted, while TLS is being turned on or off.
+    pub is_tls_optional: bool,
     /// The certificate files for mutual TLS between nodes, or `None` for plain TCP.
     pub tls: Option<TlsSettings>,
     /// The timeout for dialling a connection, including its handshake, and for each step of accepting one.
@@ -210,6 +214,8 @@ impl Default for TransportSettings {
             queue_bytes_max: 64 << 20,
             frame_bytes_max: FRAME_BYTES_MAX,
             secret: None,
+            previous_secret: None,
+            is_tls_optional: false,
             tls: None,
             connect_time_max: Duration::from_secs(2),
             ping_every: Duration::from_millis(300),

@@ -39,6 +39,8 @@ pub(crate) struct Node {
     pub(crate) is_paused: Cell<bool>,
     /// Whether its bandwidth is limited.
     pub(crate) has_narrow_link: Cell<bool>,
+    /// Whether its packets are delayed.
+    pub(crate) has_slow_link: Cell<bool>,
     /// Whether it was restarted after its removal, and has logged that it cannot start for that reason.
     pub(crate) refuses_to_start: Cell<bool>,
     /// The number of faults under which the process may fail to start. It is then started again.
@@ -70,6 +72,7 @@ impl Node {
             is_reserved: Cell::default(),
             is_paused: Cell::default(),
             has_narrow_link: Cell::default(),
+            has_slow_link: Cell::default(),
             refuses_to_start: Cell::default(),
             broken_disks: Cell::default(),
         })
@@ -104,6 +107,16 @@ impl Node {
     /// Returns its real data directory, in which everything is then durable.
     pub(crate) fn synced_data(&self) -> PathBuf {
         self.machine.synced_disk().join("data")
+    }
+
+    /// Returns the size of its tables and blobs.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        let data = self.synced_data();
+        let files = ["tables", "blobs"]
+            .into_iter()
+            .flat_map(|directory| std::fs::read_dir(data.join(directory)))
+            .flatten();
+        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
     }
 
     pub(crate) fn erase(&self) {

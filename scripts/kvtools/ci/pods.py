@@ -1,4 +1,4 @@
-"""Runs the pods of the StatefulSet with the manifest's arguments, environment, user and probes.
+"""Runs the pods of the StatefulSet on standard input with its arguments, environment, user, probes and hook.
 
 Each start of a pod gets a new network namespace and address. A private hosts file takes the place of DNS.
 """
@@ -6,19 +6,20 @@ Each start of a pod gets a new network namespace and address. A private hosts fi
 import os
 import re
 import shutil
+import ssl
 import subprocess
-from pathlib import Path
+import sys
+from contextlib import closing
+from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 
 import yaml
 
 from kvtools.harness.cluster import Cluster
-from kvtools.harness.paths import ROOT
-from kvtools.harness.processes import kill
+from kvtools.harness.processes import kill, run
 from kvtools.harness.wait import until
-from kvtools.harness.web import Request
 
-OBJECTS = {(item["kind"], item["metadata"]["name"]): item["spec"] for item in yaml.safe_load_all(Path(ROOT, "packaging/kubernetes.yaml").read_text())}
+OBJECTS = {(item["kind"], item["metadata"]["name"]): item["spec"] for item in yaml.safe_load_all(sys.stdin) if "spec" in item}
 STATEFUL_SET = OBJECTS["StatefulSet", "kvorum"]
 HEADLESS = OBJECTS["Service", STATEFUL_SET["serviceName"]]
 POD = STATEFUL_SET["template"]["spec"]
@@ -27,6 +28,7 @@ PORTS = {port["name"]: port["containerPort"] for port in CONTAINER["ports"]}
 USER = POD["securityContext"]
 NAMESPACE = "shop"
 DOMAIN = f"{STATEFUL_SET['serviceName']}.{NAMESPACE}.svc"
+LOCALHOST = "127.0.0.1 localhost\n"
 PRIVATE_NAMES = 'mount --bind hosts /etc/hosts && mount --bind nsswitch.conf /etc/nsswitch.conf && exec "$@"'
 
 
@@ -38,6 +40,8 @@ class Pod:
         self.mounts["secrets"].mkdir(parents=True)
         for key in ("password", "cluster-secret"):
             (self.mounts["secrets"] / key).write_text(f"the-{key}-of-this-test")
+        if "tls" in self.mounts:
+            shutil.copytree(cluster.directory / "tls", self.mounts["tls"])
         self.new_volume()
         self.start()
 
@@ -55,7 +59,6 @@ class Pod:
             value = variable["value"] if "value" in variable else fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
             value = re.sub(r"\$\((\w+)\)", lambda match: values[match[1]], value)
             values[variable["name"]] = f"{self.root}{value}" if value.startswith("/") else value
-        values["KVORUM_PEERS"] += self.cluster.added_peers
         return values
 
     def spawn(self, words: list[str], output: Any) -> subprocess.Popen[bytes]:
@@ -71,7 +74,11 @@ class Pod:
             self.process = self.spawn(CONTAINER["args"], log)
         self.cluster.cleanup.callback(kill, self.process)
 
+    def pre_stop(self, *flags: str) -> bool:
+        return self.spawn([*CONTAINER["lifecycle"]["preStop"]["exec"]["command"][1:], *flags], subprocess.DEVNULL).wait(300) == 0
+
     def terminate(self) -> None:
+        assert self.pre_stop()
         self.process.terminate()
         assert self.process.wait(POD["terminationGracePeriodSeconds"]) == 0
 
@@ -80,7 +87,10 @@ class Pod:
 
     def execute(self, command: str) -> str:
         """Runs a subcommand as `kubectl exec` would."""
-        process = self.spawn(command.split(), subprocess.PIPE)
+        words = command.split()
+        if "tls" in self.mounts and "--resp" not in words:
+            words = ["cli", "--resp", "localhost:6379", *words[1:]] if words[0] == "cli" else [*words, "--http", "localhost:8379"]
+        process = self.spawn(words, subprocess.PIPE)
         output, errors = process.communicate(timeout=300)
         assert process.returncode == 0, f"{command}: {output!r} {errors!r}"
         return output.decode(errors="replace").strip()
@@ -88,7 +98,16 @@ class Pod:
     def passes(self, probe: str) -> bool:
         assert self.process.poll() is None, f"{self.name} has exited"
         request = CONTAINER[probe]["httpGet"]
-        return Request(f"{self.address}:{PORTS[request['port']]}", "GET", request["path"]).attempt(timeout=60)[0] == 200
+        address = f"{self.address}:{PORTS[request['port']]}"
+        # The kubelet does not verify certificates.
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+        try:
+            with closing(HTTPSConnection(address, timeout=60, context=tls) if request["scheme"] == "HTTPS" else HTTPConnection(address, timeout=60)) as connection:
+                connection.request("GET", request["path"])
+                return connection.getresponse().status == 200
+        except OSError:
+            return False
 
 
 class StatefulSet(Cluster):
@@ -96,11 +115,16 @@ class StatefulSet(Cluster):
         super().__init__(namespaces=11)
         self.numbers = iter(self.net.numbers)
         self.pods: list[Pod] = []
-        self.added_peers = ""
         self.directory.chmod(0o755)
         shutil.copy(self.program, self.directory / "kvorum")
         (self.directory / "nsswitch.conf").write_text("hosts: files\n")
-        (self.directory / "hosts").touch()
+        (self.directory / "hosts").write_text(LOCALHOST)
+        tls = self.directory / "tls"
+        tls.mkdir()
+        options = f"-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=kvorum -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:*.{DOMAIN},DNS:localhost"
+        run("openssl", "req", "-x509", *options.split(), "-keyout", f"{tls}/tls.key", "-out", f"{tls}/tls.crt")
+        (tls / "tls.key").chmod(0o644)
+        shutil.copy(tls / "tls.crt", tls / "ca.crt")
 
     def wait_for(self, probe: str) -> None:
         until(f"all pods pass their {probe}", 180, lambda: all(pod.passes(probe) for pod in self.pods), every=0.2)
@@ -109,7 +133,7 @@ class StatefulSet(Cluster):
         """Updates the names only after the pods have started with missing or outdated ones, and waits for readiness."""
         self.wait_for("startupProbe")
         published = [pod for pod in self.pods if HEADLESS.get("publishNotReadyAddresses") or pod.passes("readinessProbe")]
-        (self.directory / "hosts").write_text("".join(f"{pod.address} {pod.name}.{DOMAIN}\n" for pod in published))
+        (self.directory / "hosts").write_text(LOCALHOST + "".join(f"{pod.address} {pod.name}.{DOMAIN}\n" for pod in published))
         self.wait_for("readinessProbe")
 
     def check_data(self, step: str) -> None:
@@ -138,14 +162,16 @@ def lifecycle(cluster: StatefulSet) -> None:
     until("the zones are known", 60, lambda: "zone-2" in pods[0].execute("cluster status"))
     assert pods[0].execute("backup -").startswith("kvorum backup 2")
     cluster.check_data("a first start with late names")
-    cluster.added_peers = f", kvorum-3=kvorum-3.{DOMAIN}:{PORTS['peer']}"
+    if "sentinel" in PORTS:
+        assert DOMAIN in pods[0].execute("cli --resp localhost:26379 SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")
     for pod in reversed(pods):
         pod.terminate()
         pod.start()
         cluster.publish_names()
     cluster.check_data("a rolling update")
-    for pod in pods[1:]:
-        pod.kill()
+    pods[1].kill()
+    until("the hook keeps a second pod from stopping", 60, lambda: not pods[2].pre_stop("--wait", "0"))
+    pods[2].kill()
     until("a pod without a majority is not ready", 120, lambda: not pods[0].passes("readinessProbe"))
     assert pods[0].passes("livenessProbe")
     pods[0].kill()
@@ -158,7 +184,6 @@ def lifecycle(cluster: StatefulSet) -> None:
     cluster.check_data("a fourth pod")
     pods[0].execute("cluster remove kvorum-3")
     pods.pop().kill()
-    cluster.added_peers = ""
     pods[1].execute("cluster may-stop kvorum-0 --wait 120")
     pods[0].kill()
     pods[0].new_volume()

@@ -16,6 +16,7 @@
 use super::super::detector::DEAD_AFTER_MICROS;
 use super::super::map::{GroupRow, LeaderChange, NodeState, Nomination, ShardId};
 use super::super::placement;
+use super::slow_disks::is_stalled;
 use super::{Change, Round, ShardProgress};
 use kvorum_catalog::is_mutated;
 use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
@@ -225,17 +226,19 @@ impl Round<'_> {
         (Some(best) != before && is_better).then_some(best)
     }
 
-    /// Like [`Round::transfer_target`], but returns only a member with a healthy store and clock.
+    /// Returns a member with a healthy store and clock that can take over from `before`. It may be draining or leaving.
     ///
-    /// Normally it must have been fit for a while. But requests fail for as long as a leader has a broken link
-    /// or a damaged replica, so then it is enough that the member is fit now.
+    /// Normally it must have been fit for a while. But requests fail for as long as a leader has a broken link, a
+    /// stalled store or a damaged replica, so then it is enough that the member is fit now.
     fn fit_target(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
-        let is_urgent =
-            before.is_some_and(|before| self.has_bad_link(before) || self.view.is_damaged(shard, before));
+        let is_urgent = before.is_some_and(|before| {
+            self.has_bad_link(before) || is_stalled(self.view, before) || self.view.is_damaged(shard, before)
+        });
         let is_fit =
             |store: &StoreId| self.unfit.get(store).is_none_or(|at| is_urgent && *at < self.view.now);
-        self.transfer_target(shard, row, before)
-            .filter(|best| is_fit(best) && self.view.is_sound(shard, *best))
+        self.best(shard, row, before)
+            .filter(|best| Some(*best) != before && is_fit(best) && self.view.is_sound(shard, *best))
+            .filter(|best| !(is_mutated!("drain-before-availability") && self.should_not_lead(*best)))
     }
 
     /// Returns the best candidate for leader among the reachable members. Prefers one on a node that stays,
@@ -245,6 +248,7 @@ impl Round<'_> {
     fn best(&self, shard: ShardId, row: &GroupRow, before: Option<StoreId>) -> Option<StoreId> {
         let members = row.members();
         let acting = row.acting();
+        let has_drained_member = members.as_slice().iter().any(|store| self.should_not_lead(*store));
         let ahead = |store: StoreId| {
             let said = self.view.missing.get(&shard).and_then(|by| by.get(&store));
             said.map(|(_, at)| *at).unwrap_or_default()
@@ -253,7 +257,11 @@ impl Round<'_> {
             let managed = self.managed.get(&store).copied().unwrap_or_default();
             (
                 Some(store) == before,
-                !self.view.is_sound(shard, store),
+                // A drain is a preference, and yields to availability.
+                (
+                    !self.view.is_sound(shard, store),
+                    self.unfit.get(&store) == Some(&self.view.now) && has_drained_member,
+                ),
                 self.map.state(store).leader_rank(),
                 self.view.is_receiving(shard, store),
                 self.view.off.contains(&store),

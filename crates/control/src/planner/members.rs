@@ -133,6 +133,10 @@ impl Round<'_> {
     /// one.
     fn learners(&mut self, shard: ShardId, row: &GroupRow) -> Option<Members> {
         let (members, learners) = (row.members(), &row.learners);
+        if self.needs_split_for_repair(shard, row) {
+            // No member could send the whole group to a learner.
+            return (!learners.as_slice().is_empty()).then(|| Members::of(&[]));
+        }
         let lost = |store: &StoreId| {
             let silent = self.view.dead.get(store).map_or(0, |since| self.view.now.saturating_sub(*since));
             silent >= LEARNER_TIMEOUT_MICROS || !self.can_take(*store) || self.view.is_damaged(shard, *store)

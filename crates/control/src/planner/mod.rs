@@ -17,6 +17,7 @@ mod policy;
 mod regroup;
 #[cfg(test)]
 mod regroup_tests;
+mod repair;
 mod running;
 #[cfg(test)]
 mod simulation;
@@ -28,6 +29,7 @@ mod spread_tests;
 mod tests;
 
 pub(crate) use config::PlannerConfig;
+pub(crate) use slow_disks::is_slow;
 
 use super::change::Change;
 use super::detector::View;

@@ -4,6 +4,7 @@
 //! Groups can be merged only if they have the same members. So the others first follow the members of the
 //! first one, by the usual moves of replicas.
 
+use super::repair::parts_for_repair;
 use super::{Round, SETTLED_MICROS, SUCCESS_MICROS, ShardProgress};
 use crate::change::Change;
 use crate::decisions::{Action, Decision};
@@ -43,10 +44,17 @@ impl<'a> Round<'a> {
         let mut stay_sealed: Vec<ShardId> = Vec::new();
         let mut regroupings = self.regroupings();
         regroupings.extend(decisions.iter().filter_map(|decision| self.decided_regrouping(decision)));
+        regroupings.retain(|regrouping| {
+            regrouping.old.iter().all(|(shard, row)| !self.needs_split_for_repair(*shard, row))
+        });
+        regroupings.extend(self.map.groups.iter().filter_map(|(&first, row)| {
+            let new = parts_for_repair(self.map, self.view, first, row)?;
+            Some(Regrouping { old: vec![(first, row)], new })
+        }));
         for regrouping in regroupings {
             let Some(&(first, row)) = regrouping.old.first() else { continue };
             let Some(watched) = progress.get(&first) else { continue };
-            if self.is_complete(first, row) {
+            if self.can_regroup(first, row) {
                 let shards = regrouping.old.iter().map(|(shard, _)| (*shard, row.members().clone()));
                 self.wanted_members.extend(shards);
             }
@@ -133,6 +141,18 @@ impl<'a> Round<'a> {
             && members.iter().all(is_fit)
     }
 
+    pub(super) fn needs_split_for_repair(&self, shard: ShardId, row: &GroupRow) -> bool {
+        parts_for_repair(self.map, self.view, shard, row).is_some()
+    }
+
+    fn can_regroup(&self, shard: ShardId, row: &GroupRow) -> bool {
+        let is_current = |store: &StoreId| !self.view.is_receiving(shard, *store);
+        let is_steady = row.is_led()
+            && row.learners.as_slice().is_empty()
+            && row.members().as_slice().iter().all(is_current);
+        self.is_complete(shard, row) || is_steady && self.needs_split_for_repair(shard, row)
+    }
+
     fn may_seal(&self, regrouping: &Regrouping<'_>, progress: &BTreeMap<ShardId, ShardProgress>) -> bool {
         let since = |at: u64| self.view.now.saturating_sub(at);
         let is_calm = |watched: &ShardProgress| {
@@ -144,7 +164,7 @@ impl<'a> Round<'a> {
         regrouping.old.iter().all(|(shard, row)| {
             row.sealed_in.is_none()
                 && self.wanted_members.get(shard) == Some(row.members())
-                && self.is_complete(*shard, row)
+                && self.can_regroup(*shard, row)
                 && !row.members().as_slice().iter().any(|store| self.view.has_broken_link(*store))
                 && progress.get(shard).is_some_and(is_calm)
         })
@@ -157,7 +177,9 @@ impl<'a> Round<'a> {
         regrouping.old.iter().all(|(shard, row)| {
             let reported = |store: &StoreId| self.view.sealed.get(shard)?.get(store).copied();
             let has_all = |store: &StoreId| {
-                reported(store) == Some(row.register.epoch()) && self.view.is_sound(*shard, *store)
+                reported(store) == Some(row.register.epoch())
+                    && !self.view.is_rebuilding(*shard, *store)
+                    && (!self.view.is_damaged(*shard, *store) || self.needs_split_for_repair(*shard, row))
             };
             row.is_led() && row.members().as_slice().iter().all(has_all)
         })

@@ -40,9 +40,13 @@ impl SlowDisks {
     }
 }
 
+pub(super) fn is_stalled(view: &View, store: StoreId) -> bool {
+    view.sync_micros.get(&store).is_some_and(|micros| *micros >= STALLED_MICROS)
+}
+
 /// Compares a disk with the median of the others that have synced recently. With two others the slower one
 /// counts, and the disk of a single node is never slow.
-fn is_slow(view: &View, store: StoreId) -> bool {
+pub(crate) fn is_slow(view: &View, store: StoreId) -> bool {
     let own = view.sync_micros.get(&store).copied().unwrap_or_default();
     if own < SLOW_MICROS_MIN {
         return false;

@@ -14,7 +14,9 @@ use crate::change::Change;
 use crate::map::NodeState;
 use crate::planner::PROPOSAL_CHANGES_MAX;
 use crate::{Control, ControlError};
+use kvorum_catalog::is_mutated;
 use kvorum_catalog::reach;
+use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -81,9 +83,16 @@ impl Control {
     fn next_recovery_changes(&self, survivors: &BTreeSet<StoreId>, lost: &[StoreId]) -> Vec<Change> {
         reach!("recover/changes-planned");
         let (map, view) = (self.map(), self.view());
+        // The map refuses to remove its last staying node. Release 0.3.0 does not know the return of a leaving node.
+        let leaving = survivors.iter().copied().filter(|store| map.is_leaving(*store));
+        let is_needed = Feature::CancelledRemovals.is_in(map.cluster_version())
+            || leaving.clone().count() == survivors.len();
+        let returns = leaving.filter(|_| is_needed && !is_mutated!("recovery-keeps-removals"));
+        let returns =
+            returns.map(|store| Change::SetNode { store, from: NodeState::Leaving, to: NodeState::Up });
         let gone = lost.iter().copied().filter(|store| !map.has_left(*store));
         let remove = |store| Change::SetNode { store, from: map.state(store), to: NodeState::Left };
-        let mut changes: Vec<Change> = gone.map(remove).collect();
+        let mut changes: Vec<Change> = returns.chain(gone.map(remove)).collect();
         if !changes.is_empty() {
             return changes;
         }

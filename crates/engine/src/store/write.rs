@@ -135,6 +135,11 @@ impl Store {
         Room { seen: self.shared.stall.easings(), shared: Arc::clone(&self.shared) }
     }
 
+    /// Returns how long all writes have been refused because the write buffers are full and no flush has ended.
+    pub fn blocked_for(&self) -> std::time::Duration {
+        self.shared.stall.blocked_for(&*self.shared.parts.clock)
+    }
+
     /// Reports how long a writer that got `Busy` has been delayed so far. The maximum appears in
     /// [`StoreStats::longest_pause`](crate::StoreStats::longest_pause). [`Store::write_waiting`] reports its
     /// own delays.

@@ -287,6 +287,13 @@ impl Tree {
         in_memory.sum::<u64>() + in_tables.sum::<u64>()
     }
 
+    /// Returns whether a table may have entries that expire at or after `from` and before `to`.
+    pub fn may_expire_between(&self, from: u64, to: u64) -> bool {
+        let sources = self.state.sources.load();
+        let mut ranges = sources.levels.tables().filter_map(|table| table.meta.properties.expiry);
+        ranges.any(|(earliest, latest)| earliest < to && latest >= from)
+    }
+
     /// Returns the tree's statistics.
     pub fn stats(&self) -> TreeStats {
         let memory = self.state.memory();

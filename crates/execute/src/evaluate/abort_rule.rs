@@ -1,10 +1,13 @@
 //! Aborts a transaction at its first refused write, if its mode asks for that.
+//!
+//! In every mode, a lack of space or a failure of the store aborts it. In Redis neither can strike in the middle of a
+//! transaction, so programs rely on a sequence such as `COPY` and `DEL` not to lose the value.
 
 use crate::base::limits::effects_bytes;
 use crate::base::request::{Request, TransactionMode, is_composite};
 use crate::namespaces::Table;
 use kvorum_catalog::NamespaceId;
-use kvorum_model::{Effects, ErrorReply, Flags, Reply};
+use kvorum_model::{Cause, Effects, ErrorReply, Flags, Reply};
 use std::collections::BTreeMap;
 
 /// Follows the commands of one evaluation of a transaction.
@@ -28,12 +31,19 @@ impl<'n> AbortRule<'n> {
 
     /// Takes the reply of a command. Fails with its error if the transaction must write nothing.
     pub(super) fn check(&self, request: &Request<'_>, reply: &Reply) -> Result<(), ErrorReply> {
-        reply.error().filter(|_| self.is_on && request.spec.is_write()).cloned().map_or(Ok(()), Err)
+        let aborts = |error: &&ErrorReply| {
+            error.is_store_failure()
+                || error.cause() == Cause::DiskFull
+                || self.is_on && request.spec.is_write()
+        };
+        reply.error().filter(aborts).cloned().map_or(Ok(()), Err)
     }
 
     /// Takes the effects of a command, which has none if it has failed.
     pub(super) fn note(&mut self, request: &Request<'_>, effects: &Effects<'_>) {
-        if self.is_on && request.spec.flags.has(Flags::DENYOOM) && !effects.is_empty() {
+        let is_limited =
+            || self.namespaces.get(request.namespace.id()).is_some_and(|namespace| !namespace.is_unlimited());
+        if request.spec.flags.has(Flags::DENYOOM) && !effects.is_empty() && is_limited() {
             *self.charged.entry(request.namespace).or_default() += effects_bytes(effects);
         }
     }

@@ -1,21 +1,34 @@
 //! The places where backups are stored, and the reading of a backup from any of them.
 
-use super::s3::{self, Repository, show_time};
+use super::bucket::{Download, Repository, Terminal};
+use super::encryption::{Identities, MAGIC};
 use super::stream;
 use crate::meter::ProgressMeter;
 use crate::settings::Settings;
-use crate::settings::backup::BucketUrl;
+use crate::settings::backup::{BucketUrl, Provider, show_time};
 use clap::{Arg, ArgMatches};
 use jiff::Timestamp;
 use kvorum_engine::fs::StdFs;
 use kvorum_node::NodeParts;
-use kvorum_node::backup::{self, Page, Restored};
+use kvorum_node::backup::{self, Page, RestorePoint, Restored};
 use std::fmt;
-use std::io::{self, IsTerminal as _};
+use std::io::{self, BufRead, BufReader, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The settings by which subcommands reach a bucket.
-pub(crate) const S3_SETTINGS: [&str; 3] = ["s3_endpoint", "s3_region", "s3_credentials_file"];
+pub(crate) const BUCKET_SETTINGS: [&str; 7] = [
+    "s3_endpoint",
+    "s3_region",
+    "s3_credentials_file",
+    "s3_addressing",
+    "backup_role",
+    "backup_proxy",
+    "backup_retry_for",
+];
+
+/// The settings of the subcommands that read a backup.
+pub(crate) const READING_SETTINGS: [&str; 2] = ["backup_identity_file", "backup_rate"];
 
 /// The target or source that a command line names.
 pub(crate) enum Location {
@@ -29,15 +42,17 @@ impl Location {
     pub(crate) fn parse(path: &Path) -> Result<Location, String> {
         let text = path.to_string_lossy();
         match text.split_once("://").filter(|(scheme, _)| !scheme.contains('/')) {
-            Some(("s3", _)) => {
+            Some((scheme, _)) if Provider::of(scheme).is_some() => {
                 BucketUrl::parse(&text).map(Location::Bucket).map_err(|form| format!("expected {form}"))
             }
             Some((scheme, _)) => Err(format!(
-                "{scheme}:// is not supported: use a directory, s3://BUCKET/PREFIX, or - for a pipe"
+                "{scheme}:// is not supported: use a directory, s3://, gs:// or az://BUCKET/PREFIX, or - for a pipe"
             )),
             None if text.starts_with("s3:") => {
                 Err("s3: without two slashes is not supported: use s3://BUCKET/PREFIX".to_owned())
             }
+            None if looks_remote(&text) && !path.exists() => Err(
+                "HOST:PATH is not supported: pipe the backup through ssh with -, or write ./ before the name of a local directory".to_owned()),
             None if text == "-" => Ok(Location::Pipe),
             None => Ok(Location::Directory(path.to_owned())),
         }
@@ -48,10 +63,19 @@ impl Location {
     }
 }
 
+/// Returns whether scp would take a path for one on another machine. A time of day in a name is no such sign.
+fn looks_remote(path: &str) -> bool {
+    path.split_once(':').is_some_and(|(host, rest)| {
+        let is_time =
+            host.ends_with(char::is_numeric) && rest.starts_with(char::is_numeric) && !host.contains('@');
+        !host.contains('/') && !is_time
+    })
+}
+
 /// Returns the flag that selects one of the backups in a bucket.
 pub(crate) fn at_flag() -> Arg {
     Arg::new("at").long("at").value_name("TIME").value_parser(parse_time).help(
-        "Use the newest backup in S3 up to this time (2026-12-20T14:00Z) or up to the end of this day in UTC (2026-12-20)",
+        "Use the newest backup in a bucket up to this time (2026-12-20T14:00Z) or up to the end of this day in UTC (2026-12-20)",
     )
 }
 
@@ -66,7 +90,7 @@ fn parse_time(text: &str) -> Result<u64, &'static str> {
 pub(crate) enum Source {
     Directory(PathBuf),
     Pipe,
-    Bucket(Box<Repository>, Box<Page>),
+    Bucket(Box<Download>),
 }
 
 impl Source {
@@ -78,9 +102,9 @@ impl Source {
     ) -> Result<Source, String> {
         match location {
             Location::Bucket(url) => {
-                let repository = Repository::open(&settings.backup, &url)?;
-                let page = repository.select(at_ms)?;
-                Ok(Source::Bucket(Box::new(repository), Box::new(page)))
+                let repository = Repository::open(&settings.backup, &url, Arc::new(Terminal::default()))?;
+                let manifest = repository.select(at_ms, settings.backup.restore_to_ms)?;
+                Ok(Source::Bucket(Box::new(Download::open(settings, repository, manifest)?)))
             }
             _ if at_ms.is_some() => {
                 Err("--at needs s3://…: a directory or a pipe holds only one backup".to_owned())
@@ -97,35 +121,49 @@ impl Source {
         }
     }
 
-    /// Creates a store in `data` from the backup.
-    pub(super) fn restore(&self, data: &Path) -> Result<Restored, String> {
+    /// Creates a store in `data` from the backup. `namespace` is the only one that is needed, if any.
+    pub(super) fn restore(
+        &self,
+        settings: &Settings,
+        data: &Path,
+        namespace: Option<&str>,
+    ) -> Result<Restored, String> {
         let parts = NodeParts::real().map_err(|error| error.to_string())?;
         let meter = ProgressMeter::new("restore");
         let show = &mut |done| meter.show(done);
+        let point = settings
+            .backup
+            .restore_to_ms
+            .map(|time_ms| RestorePoint { time_ms, namespace: namespace.map(str::to_owned) });
+        let point = point.as_ref();
         let restored = match self {
-            Source::Directory(dir) => backup::restore(&parts, dir, data, show),
-            Source::Pipe => backup::restore_stream(&parts, &mut io::stdin().lock(), data, show),
-            Source::Bucket(repository, page) => {
-                backup::restore_stream(&parts, &mut s3::download(repository, page), data, show)
-            }
+            Source::Directory(dir) => backup::restore(&parts, dir, data, point, show),
+            Source::Pipe => backup::restore_stream(&parts, &mut standard_input(settings)?, data, point, show),
+            Source::Bucket(download) => backup::restore_fetched(
+                &parts,
+                &download.page,
+                |position| download.file(position),
+                data,
+                point,
+                show,
+            ),
         };
         meter.end();
         restored.map_err(|error| format!("cannot restore {self} to {}: {error}", data.display()))
     }
 
     /// Reads the whole backup. Returns its manifest and a description of each damaged file.
-    pub(crate) fn inspect(&self) -> Result<(Page, Vec<String>), String> {
+    pub(crate) fn inspect(&self, settings: &Settings) -> Result<(Page, Vec<String>), String> {
         let meter = ProgressMeter::new("check");
         let show = &|bytes, of_bytes| meter.show_bytes(bytes, of_bytes);
         let inspected = match self {
             Source::Directory(dir) => backup::inspect(&StdFs, dir, &mut |done| meter.show(done))
                 .map(|(page, damages)| (page, damages.iter().map(ToString::to_string).collect()))
                 .map_err(|error| error.to_string()),
-            Source::Pipe => {
-                stream::copy(&mut io::stdin().lock(), &mut io::sink(), show).map(|page| (page, Vec::new()))
-            }
-            Source::Bucket(repository, page) => {
-                s3::inspect(repository, page, show).map(|damages| (Page::clone(page), damages))
+            Source::Pipe => stream::copy(&mut standard_input(settings)?, &mut io::sink(), show)
+                .map(|page| (page, Vec::new())),
+            Source::Bucket(download) => {
+                download.inspect(show).map(|damages| (download.page.clone(), damages))
             }
         };
         meter.end();
@@ -133,13 +171,25 @@ impl Source {
     }
 }
 
+/// Returns the backup on standard input, which is decrypted if necessary.
+fn standard_input(settings: &Settings) -> Result<Box<dyn BufRead>, String> {
+    let mut start = Vec::new();
+    let read = io::stdin().take(MAGIC.len() as u64).read_to_end(&mut start);
+    read.map_err(|error| format!("cannot read standard input: {error}"))?;
+    let (is_encrypted, input) = (start == MAGIC, io::Cursor::new(start).chain(io::stdin().lock()));
+    if !is_encrypted {
+        return Ok(Box::new(input));
+    }
+    Ok(Box::new(BufReader::new(Identities::read(settings.backup.identity_file.as_deref())?.open(input)?)))
+}
+
 impl fmt::Display for Source {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Source::Directory(dir) => write!(formatter, "{}", dir.display()),
             Source::Pipe => formatter.write_str("standard input"),
-            Source::Bucket(repository, page) => {
-                write!(formatter, "{} at {}", repository.url(), show_time(page.taken_ms))
+            Source::Bucket(download) => {
+                write!(formatter, "{} at {}", download.repository.url(), show_time(download.page.taken_ms))
             }
         }
     }

@@ -1,19 +1,21 @@
-//! Backups to directories, pipes and S3-compatible storage: their subcommands and the schedule of a node.
+//! Backups to directories, pipes and object storage: their subcommands and the schedule of a node.
 
+mod bucket;
+mod encryption;
 mod location;
 mod namespace;
 mod options;
+mod read_ahead;
 mod restore;
-mod s3;
 mod schedule;
 mod scratch;
 mod stream;
 mod summary;
 mod take;
 
-pub(crate) use location::{Location, S3_SETTINGS, Source, at_flag};
+pub(crate) use location::{BUCKET_SETTINGS, Location, READING_SETTINGS, Source, at_flag};
 pub(crate) use options::{NAMESPACE_SETTINGS, backup_command, restore_command};
-pub(crate) use restore::restore;
+pub(crate) use restore::{restore, restore_at_start};
 pub(crate) use schedule::Schedule;
 pub(crate) use summary::{about, show_size};
 pub(crate) use take::backup;

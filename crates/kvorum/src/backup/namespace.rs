@@ -23,7 +23,7 @@ pub(super) fn restore_namespace(
     // Check the target before the long download, and again after it.
     check_target(&target, into, overwrite)?;
     let scratch = ScratchDir::create(matches.get_one("work-dir").map_or(Path::new("."), PathBuf::as_path))?;
-    tell!("{}", restore_warnings(&source.restore(&scratch.store())?));
+    tell!("{}", restore_warnings(&source.restore(settings, &scratch.store(), Some(name))?));
     let counts = scratch.serve(settings, |node, local| {
         let stored = stored_settings(node, name)?;
         if check_target(&target, into, overwrite)? == NamespaceState::Missing {

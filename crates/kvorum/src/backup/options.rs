@@ -40,8 +40,8 @@ pub(crate) fn backup_command() -> Command {
             "partial",
             "Back up the reachable data even if shards have no leader or replicas are missing, and list what is left out",
         ))
-        .arg(keep.help("After a successful backup to S3, delete the backups that are older, such as 14d"))
-        .arg(switch("list", "List the backups in S3 instead of taking one").conflicts_with("keep"))
+        .arg(keep.help("After a successful backup to a bucket, delete the backups that are older, such as 14d"))
+        .arg(switch("list", "List the backups in a bucket instead of taking one").conflicts_with("keep"))
         .args_override_self(true)
 }
 

@@ -6,6 +6,8 @@ use super::summary::{about, restore_warnings};
 use crate::output::{print_line, tell};
 use crate::settings::Settings;
 use clap::ArgMatches;
+use kvorum_engine::fs::StdFs;
+use kvorum_node::backup::awaits_restore;
 
 /// Restores a backup into the configured data directory, or one namespace into a running node.
 pub(crate) fn restore(settings: &Settings, matches: &ArgMatches) -> Result<(), String> {
@@ -14,10 +16,32 @@ pub(crate) fn restore(settings: &Settings, matches: &ArgMatches) -> Result<(), S
         return restore_namespace(settings, &source, name, matches);
     }
     let data = &settings.data;
-    let restored = source.restore(data)?;
+    let restored = source.restore(settings, data, None)?;
     print_line!("restored {source} to {}: {}", data.display(), about(&restored.page));
     tell!("{}", restore_warnings(&restored));
     print_line!("new store: id {}, epoch {}", restored.store_id, restored.epoch);
     print_line!("serve it with: kvorum --data {}", data.display());
+    Ok(())
+}
+
+/// Restores `restore_from` before a node with an empty directory starts. `name` is its name in a cluster.
+pub(crate) fn restore_at_start(settings: &Settings, name: Option<&str>) -> Result<(), String> {
+    let Some(location) = &settings.backup.restore_from else {
+        return settings
+            .backup
+            .restore_to_ms
+            .map_or(Ok(()), |_| Err("restore_to needs restore_from".to_owned()));
+    };
+    let location = Location::parse(location)?;
+    let is_founder =
+        settings.join.is_none() && settings.peers.first().is_none_or(|(first, _)| Some(&**first) == name);
+    if !is_founder || !awaits_restore(&StdFs, &settings.data).map_err(|error| error.to_string())? {
+        return Ok(());
+    }
+    let source = Source::open(settings, location, None)?;
+    tracing::info!("restoring {source}");
+    let restored = source.restore(settings, &settings.data, None)?;
+    restore_warnings(&restored).lines().for_each(|line| tracing::warn!("{line}"));
+    tracing::info!(event = "backup_restored", "restored {source}: {}", about(&restored.page));
     Ok(())
 }

@@ -1,11 +1,12 @@
 //! Scheduled backups. The bucket is their only state, so any node can continue the schedule.
 
-use super::s3::{Repository, Upload, show_time};
+use super::bucket::{Repository, Supervisor, Terminal, Upload};
 use super::stream::{self, ChunkReader};
 use super::summary::{about, show_size};
-use crate::settings::backup::{BackupSettings, BucketUrl};
+use crate::settings::backup::{BackupSettings, BucketUrl, show_time};
 use kvorum_node::Node;
 use kvorum_node::backup::Held;
+use kvorum_node::operations::{Operation, OperationKind};
 use std::io::BufReader;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -44,13 +45,31 @@ impl Drop for RunningSchedule {
     }
 }
 
+/// One attempt at a scheduled backup.
+struct Run {
+    node: Node,
+    operation: Arc<Operation>,
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl Supervisor for Run {
+    fn is_cancelled(&self) -> bool {
+        self.is_stopping.load(Relaxed) || self.operation.is_cancelled()
+    }
+
+    fn report(&self, trouble: &str) {
+        self.node.set_backup_problem(Some(format!("the scheduled backup is delayed: {trouble}")));
+    }
+}
+
 impl Schedule {
     /// Validates the settings. The storage is not contacted, because a node must start while it is down.
     pub(crate) fn of(settings: &BackupSettings) -> Result<Option<Schedule>, String> {
         let Some(url) = settings.to.clone() else {
             return settings.keep.map_or(Ok(None), |_| Err("backup_keep needs backup_to".to_owned()));
         };
-        Repository::open(settings, &url).map_err(|error| format!("backup_to: {error}"))?;
+        Repository::open(settings, &url, Arc::new(Terminal::default()))
+            .map_err(|error| format!("backup_to: {error}"))?;
         Ok(Some(Schedule { settings: settings.clone(), url, cancelled: Arc::default() }))
     }
 
@@ -58,6 +77,7 @@ impl Schedule {
     pub(crate) fn start(self, node: &Node) -> Result<RunningSchedule, String> {
         let ((stop, stopping), (running, stopped)) = (mpsc::channel(), mpsc::channel());
         let (node, cancelled) = (node.clone(), Arc::clone(&self.cancelled));
+        node.note_backup_schedule();
         let work = move || {
             self.run(&node, &stopping);
             drop(running);
@@ -79,9 +99,13 @@ impl Schedule {
             if !wait.is_zero() {
                 continue;
             }
-            match self.back_up_if_due(node, &id) {
+            let operation = node.operations().begin(OperationKind::Backup, &format!("to {}", self.url));
+            let run =
+                Arc::new(Run { node: node.clone(), operation, is_stopping: Arc::clone(&self.cancelled) });
+            match self.back_up_if_due(&run, &id) {
                 Ok(newest_ms) => (wait, retry_delay) = (self.until_due(node, newest_ms), TICK),
                 Err(_) if self.cancelled.load(Relaxed) => return,
+                Err(_) if run.operation.is_cancelled() => wait = self.settings.every,
                 Err(error) => {
                     node.set_backup_problem(Some(format!("the backup to {} failed: {error}", self.url)));
                     wait = retry_delay;
@@ -96,14 +120,15 @@ impl Schedule {
     }
 
     /// Returns the time of the newest backup, after taking one if necessary.
-    fn back_up_if_due(&self, node: &Node, id: &str) -> Result<u64, String> {
-        let repository = Repository::open(&self.settings, &self.url)?;
+    fn back_up_if_due(&self, run: &Arc<Run>, id: &str) -> Result<u64, String> {
+        let (node, repository) =
+            (&run.node, Repository::open(&self.settings, &self.url, Arc::clone(run) as _)?);
         let mut times = repository.backups()?.times;
         // A backup that a wrong clock dated in the future must not suspend the schedule.
         times.retain(|taken_ms| {
             u128::from(taken_ms.saturating_sub(node.now_ms())) < self.settings.every.as_millis()
         });
-        if let Some(newest) = repository.newest_readable(&times)? {
+        if let Some(newest) = repository.newest_readable(&times)?.map(|manifest| manifest.index) {
             repository.require_owner(&newest, id)?;
             node.record_backup(newest.taken_ms);
             if !self.until_due(node, newest.taken_ms).is_zero() {
@@ -111,14 +136,15 @@ impl Schedule {
                 return Ok(newest.taken_ms);
             }
         }
-        self.back_up(node, &repository)
+        self.back_up(run, &repository)
     }
 
-    fn back_up(&self, node: &Node, repository: &Repository) -> Result<u64, String> {
-        let mut upload = Upload::begin(repository, &self.cancelled)?;
-        let backup = Held::parse(&upload.held()).and_then(|held| node.backup_without(&held));
-        let mut backup =
-            backup.map_err(|error| error.to_string())?.ok_or("another backup is running")?.unrecorded();
+    fn back_up(&self, run: &Run, repository: &Repository) -> Result<u64, String> {
+        let node = &run.node;
+        let mut upload = Upload::begin(repository, &self.settings)?;
+        let backup = Held::parse(&upload.held())
+            .and_then(|held| node.scheduled_backup(&held, Arc::clone(&run.operation)));
+        let mut backup = backup.map_err(|error| error.to_string())?.ok_or("another backup is running")?;
         let chunks =
             std::iter::from_fn(move || backup.next_piece().map_err(|error| error.to_string()).transpose());
         let mut input = BufReader::new(ChunkReader::new(chunks));

@@ -19,13 +19,12 @@ pub(super) fn read_page(input: &mut dyn BufRead) -> Result<Page, String> {
 pub(super) fn read_file(
     input: &mut dyn Read,
     file: &BackupFile,
-    chunk_bytes: u64,
     each: &mut dyn FnMut(&[u8]) -> Result<(), String>,
 ) -> Result<(), String> {
     let (mut hasher, mut left) = (Hasher::new(), file.bytes);
-    let mut chunk = vec![0; left.min(chunk_bytes) as usize];
+    let mut chunk = vec![0; left.min(COPY_BYTES) as usize];
     loop {
-        chunk.truncate(left.min(chunk_bytes) as usize);
+        chunk.truncate(left.min(COPY_BYTES) as usize);
         input.read_exact(&mut chunk).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => format!("the backup is truncated in {}", file.name),
             _ => format!("the transfer failed in {}: {error}", file.name),
@@ -66,7 +65,7 @@ pub(super) fn copy(
     write(page.text().as_bytes())?;
     let (mut done, total) = (0, page.bytes());
     for file in &page.files {
-        read_file(input, file, COPY_BYTES, &mut |chunk| {
+        read_file(input, file, &mut |chunk| {
             done += chunk.len() as u64;
             show(done, total);
             write(chunk)

@@ -14,7 +14,11 @@ pub(super) fn missing_data(page: &Page) -> String {
 /// Returns lines about the data that a restored store lacks, or nothing.
 pub(super) fn restore_warnings(restored: &Restored) -> String {
     let part = "this is a backup of a single node of a cluster: it lacks data that only other nodes stored\n";
-    missing_data(&restored.page) + if restored.is_part { part } else { "" }
+    let unchanged = match restored.without_history.join(", ") {
+        names if names.is_empty() => names,
+        names => format!("WARNING: these namespaces have no history, and are as of the backup: {names}\n"),
+    };
+    missing_data(&restored.page) + &unchanged + if restored.is_part { part } else { "" }
 }
 
 /// Returns a one-line summary of a backup from its manifest (`page`).

@@ -1,13 +1,17 @@
 //! `kvorum backup`.
 
+use super::bucket::Manifest;
+use super::bucket::{Repository, Terminal, Upload};
+use super::encryption::Recipients;
 use super::location::Location;
-use super::s3::{Repository, Upload, show_time};
+use super::read_ahead::read_ahead;
 use super::stream;
 use super::summary::{about, missing_data, show_size};
 use crate::ask::{HttpRequest, NodeClient};
 use crate::meter::ProgressMeter;
 use crate::output::{print_line, tell};
 use crate::settings::Settings;
+use crate::settings::backup::{BucketUrl, show_time};
 use clap::ArgMatches;
 use kvorum_engine::fs::StdFs;
 use kvorum_node::backup::{self, Page};
@@ -16,7 +20,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Backs up the node in `settings` or its whole cluster, or lists backups.
@@ -29,18 +33,27 @@ pub(crate) fn backup(settings: &Settings, matches: &ArgMatches) -> Result<(), St
             Err("--partial needs a new directory or a pipe: in a bucket it would supersede complete backups"
                 .to_owned())
         }
-        Location::Bucket(url) if only_list => list(&Repository::open(&settings.backup, &url)?),
-        Location::Bucket(url) => to_bucket(&node()?, &Repository::open(&settings.backup, &url)?, keep),
+        Location::Bucket(url) if only_list => {
+            list(&Repository::open(&settings.backup, &url, Arc::new(Terminal::default()))?)
+        }
+        Location::Bucket(url) => to_bucket(&node()?, settings, &url, keep),
         _ if only_list || keep.is_some() => {
             Err("--keep and --list need s3://…: a directory or a pipe holds only one backup".to_owned())
         }
-        Location::Pipe => to_pipe(&node()?, partial),
+        Location::Pipe => to_pipe(&node()?, &Recipients::of(&settings.backup), partial),
+        Location::Directory(_) if !settings.backup.recipients.is_empty() => {
+            Err("a directory cannot hold an encrypted backup: use kvorum backup - > FILE".to_owned())
+        }
         Location::Directory(target) => to_directory(&node()?, &target, partial),
     }
 }
 
 /// Requests a backup stream without the files whose hashes are in `held`.
-fn request(node: &NodeClient<'_>, held: String, partial: bool) -> Result<impl BufRead, String> {
+fn request(
+    node: &NodeClient<'_>,
+    held: String,
+    partial: bool,
+) -> Result<impl BufRead + Send + use<>, String> {
     let path = if partial { "/v1/backup?partial=true" } else { "/v1/backup" };
     let request = if held.is_empty() { HttpRequest::Post } else { HttpRequest::PostText(held) };
     Ok(BufReader::new(node.ask(path, &request)?.into_with_config().limit(u64::MAX).reader()))
@@ -66,18 +79,20 @@ fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool) -> Result<(
     Ok(())
 }
 
-fn to_pipe(node: &NodeClient<'_>, partial: bool) -> Result<(), String> {
+fn to_pipe(node: &NodeClient<'_>, recipients: &Recipients, partial: bool) -> Result<(), String> {
     if io::stdout().is_terminal() {
         return Err("standard output is a terminal: redirect the backup to a file or a pipe".to_owned());
     }
     let unwritable = |error| format!("cannot write to standard output: {error}");
     // A file handle avoids the line buffering of `Stdout`, and can be synced.
-    let mut output = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(unwritable)?);
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(unwritable)?);
     let mut body = request(node, String::new(), partial)?;
     let meter = ProgressMeter::new("backup");
-    let copied = stream::copy(&mut body, &mut output, &|done, total| meter.show_bytes(done, total));
+    let mut sealing = recipients.seal(&output).map_err(unwritable)?;
+    let copied = stream::copy(&mut body, sealing.writer(), &|done, total| meter.show_bytes(done, total));
     meter.end();
     let page = copied.map_err(|error| failed(node, &error))?;
+    sealing.finish().map_err(unwritable)?;
     if output.metadata().map_err(unwritable)?.is_file() {
         output.sync_all().map_err(unwritable)?;
     }
@@ -86,13 +101,18 @@ fn to_pipe(node: &NodeClient<'_>, partial: bool) -> Result<(), String> {
     Ok(())
 }
 
-fn to_bucket(node: &NodeClient<'_>, repository: &Repository, keep: Option<Duration>) -> Result<(), String> {
+fn to_bucket(
+    node: &NodeClient<'_>,
+    settings: &Settings,
+    url: &BucketUrl,
+    keep: Option<Duration>,
+) -> Result<(), String> {
     // Exiting at once on Ctrl-C would leave the lock, which blocks the next backup until it is stale.
-    let cancelled = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&cancelled);
-    crate::serve::on_signals(move || flag.store(true, Relaxed))?;
-    let mut upload = Upload::begin(repository, &cancelled)?;
-    let mut body = request(node, upload.held(), false)?;
+    let terminal = Arc::new(Terminal::default());
+    let repository = Repository::open(&settings.backup, url, Arc::clone(&terminal) as _)?;
+    crate::serve::on_signals(move || terminal.is_interrupted.store(true, Relaxed))?;
+    let mut upload = Upload::begin(&repository, &settings.backup)?;
+    let mut body = read_ahead(request(node, upload.held(), false)?);
     let page = stream::read_page(&mut body).map_err(|error| failed(node, &error))?;
     let warnings = warnings(node, &page)?;
     let meter = ProgressMeter::new("backup");
@@ -112,8 +132,16 @@ fn to_bucket(node: &NodeClient<'_>, repository: &Repository, keep: Option<Durati
 fn list(repository: &Repository) -> Result<(), String> {
     let mut outcome = Ok(());
     for taken_ms in repository.backups()?.times {
-        match repository.page(taken_ms)? {
-            Ok(page) => print_line!("{}  {}", show_time(taken_ms), about(&page)),
+        match repository.manifest(taken_ms)? {
+            Ok(Manifest { index, sealed: None }) => print_line!("{}  {}", show_time(taken_ms), about(&index)),
+            Ok(Manifest { index, .. }) => {
+                let (files, size) = (index.files.len(), show_size(index.bytes()));
+                print_line!(
+                    "{}  {files} files, {size}, of {}, encrypted",
+                    show_time(taken_ms),
+                    index.store_id
+                );
+            }
             Err(damage) => {
                 print_line!("{}  unreadable", show_time(taken_ms));
                 outcome = Err(damage);

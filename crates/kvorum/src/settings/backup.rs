@@ -1,7 +1,9 @@
-//! The settings for backups to S3-compatible storage.
+//! The settings for backups to object storage.
 
 use super::Setting;
-use super::parse::{duration, optional, path, shown};
+use super::parse::{duration, optional, path, show_yes_no, shown, yes_no};
+use jiff::Timestamp;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,11 +22,46 @@ pub(crate) struct BackupSettings {
     pub(crate) endpoint: Option<String>,
     pub(crate) region: Option<String>,
     pub(crate) credentials_file: Option<PathBuf>,
+    /// Whether the bucket is a part of the host name. `None` leaves that to the endpoint.
+    pub(crate) is_virtual_host: Option<bool>,
+    pub(crate) uses_role: bool,
+    pub(crate) proxy: Option<String>,
+    pub(crate) retry_for: Duration,
+    /// The public keys to which backups are encrypted, sorted.
+    pub(crate) recipients: Vec<String>,
+    pub(crate) identity_file: Option<PathBuf>,
+    pub(crate) restore_from: Option<PathBuf>,
+    pub(crate) restore_to_ms: Option<u64>,
 }
 
-/// A parsed `s3://BUCKET/PREFIX`.
+/// A kind of object storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Provider {
+    S3,
+    Google,
+    Azure,
+}
+
+impl Provider {
+    fn scheme(self) -> &'static str {
+        match self {
+            Provider::S3 => "s3",
+            Provider::Google => "gs",
+            Provider::Azure => "az",
+        }
+    }
+
+    pub(crate) fn of(scheme: &str) -> Option<Provider> {
+        [Provider::S3, Provider::Google, Provider::Azure]
+            .into_iter()
+            .find(|provider| provider.scheme() == scheme)
+    }
+}
+
+/// A parsed `SCHEME://BUCKET/PREFIX`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BucketUrl {
+    pub(crate) provider: Provider,
     pub(crate) bucket: String,
     /// The start of all keys, which is empty or ends with a slash.
     pub(crate) prefix: String,
@@ -34,7 +71,8 @@ impl BucketUrl {
     /// Parses a URL. The error describes the expected form.
     pub(crate) fn parse(text: &str) -> Result<BucketUrl, String> {
         let form = || "a URL such as s3://bucket/prefix, without credentials, `..` or `//`".to_owned();
-        let rest = text.strip_prefix("s3://").ok_or_else(form)?.trim_end_matches('/');
+        let (scheme, rest) = text.split_once("://").ok_or_else(form)?;
+        let (provider, rest) = (Provider::of(scheme).ok_or_else(form)?, rest.trim_end_matches('/'));
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         // URL normalization would make these segments address another prefix.
         let is_ambiguous = rest.split('/').any(|segment| matches!(segment, "" | "." | ".."));
@@ -46,13 +84,15 @@ impl BucketUrl {
             return Err(form());
         }
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-        Ok(BucketUrl { bucket: bucket.to_owned(), prefix })
+        Ok(BucketUrl { provider, bucket: bucket.to_owned(), prefix })
     }
 }
 
 impl fmt::Display for BucketUrl {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(format!("s3://{}/{}", self.bucket, self.prefix).trim_end_matches('/'))
+        formatter.write_str(
+            format!("{}://{}/{}", self.provider.scheme(), self.bucket, self.prefix).trim_end_matches('/'),
+        )
     }
 }
 
@@ -94,7 +134,7 @@ pub(super) const TO: Setting = Setting {
     name: "backup_to",
     value: "URL",
     default: "",
-    help: "Target of scheduled backups, as s3://BUCKET/PREFIX. Use the same value on all nodes. If unset, no backups are scheduled.",
+    help: "Target of scheduled backups, as s3://, gs:// or az://BUCKET/PREFIX. Use the same value on all nodes. If unset, no backups are scheduled.",
     set: |settings, text| optional(text, BucketUrl::parse).map(|url| settings.backup.to = url),
     get: |settings| settings.backup.to.as_ref().map(BucketUrl::to_string).unwrap_or_default(),
     quoted: true,
@@ -144,9 +184,143 @@ pub(super) const CREDENTIALS_FILE: Setting = Setting {
     name: "s3_credentials_file",
     value: "FILE",
     default: "",
-    help: "File with the keys for the bucket, in the format of ~/.aws/credentials; it is read again for each backup. If unset,\n\
+    help: "File with the keys for the bucket, in the format of ~/.aws/credentials; it is read again for each request. If unset,\n\
            AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN are used.",
     set: |settings, text| optional(text, path).map(|file| settings.backup.credentials_file = file),
     get: |settings| shown(settings.backup.credentials_file.as_ref()),
     quoted: true,
 };
+
+pub(super) const ADDRESSING: Setting = Setting {
+    name: "s3_addressing",
+    value: "auto|path|host",
+    default: "auto",
+    help: "Whether the name of the bucket is a part of the path or of the host name. With `auto`, it is in the host name only for Amazon S3.",
+    set: |settings, text| {
+        let choice = [("auto", None), ("path", Some(false)), ("host", Some(true))]
+            .into_iter()
+            .find(|(word, _)| *word == text);
+        settings.backup.is_virtual_host = choice.ok_or("auto, path or host")?.1;
+        Ok(())
+    },
+    get: |settings| {
+        settings
+            .backup
+            .is_virtual_host
+            .map_or("auto", |is_host| if is_host { "host" } else { "path" })
+            .to_owned()
+    },
+    quoted: true,
+};
+
+pub(super) const ROLE: Setting = Setting {
+    name: "backup_role",
+    value: "yes|no",
+    default: "no",
+    help: "Get the credentials for the bucket from the role of the machine or pod, in place of keys. Only then is a metadata service contacted.",
+    set: |settings, text| yes_no(text).map(|uses_role| settings.backup.uses_role = uses_role),
+    get: |settings| show_yes_no(settings.backup.uses_role),
+    quoted: true,
+};
+
+pub(super) const PROXY: Setting = Setting {
+    name: "backup_proxy",
+    value: "URL",
+    default: "",
+    help: "HTTP proxy for the requests to the bucket, such as http://user:password@proxy:3128. It must allow CONNECT.",
+    set: |settings, text| {
+        let is_valid = text.is_empty() || text.starts_with("http") && ureq::Proxy::new(text).is_ok();
+        settings.backup.proxy = Some(text.to_owned()).filter(|text| !text.is_empty());
+        is_valid.then_some(()).ok_or_else(|| "a URL such as http://proxy:3128".to_owned())
+    },
+    get: |settings| settings.backup.proxy.clone().unwrap_or_default(),
+    quoted: true,
+};
+
+pub(super) const RETRY_FOR: Setting = Setting {
+    name: "backup_retry_for",
+    value: "DURATION",
+    default: "4m",
+    help: "How long a failing request to the bucket is repeated, at most 4m.",
+    // All attempts of a request must end before the lock of the prefix can expire.
+    set: |settings, text| {
+        duration(text, "s", 0, 240)
+            .map(|seconds| settings.backup.retry_for = Duration::from_secs(seconds as u64))
+    },
+    get: |settings| show_period(settings.backup.retry_for),
+    quoted: true,
+};
+
+/// Returns an encryptor for these public keys, unless one is invalid or age refuses to combine them.
+pub(crate) fn encryptor<'k>(keys: impl IntoIterator<Item = &'k String>) -> Option<age::Encryptor> {
+    fn parse<R: age::Recipient + std::str::FromStr + 'static>(key: &str) -> Option<Box<dyn age::Recipient>> {
+        Some(Box::new(key.parse::<R>().ok()?))
+    }
+    #[expect(deprecated, reason = "`age-keygen` writes these keys by default")]
+    let keys = keys
+        .into_iter()
+        .map(|key| parse::<age::x25519::Recipient>(key).or_else(|| parse::<age::pq::Recipient>(key)));
+    age::Encryptor::with_recipients(keys.collect::<Option<Vec<_>>>()?.iter().map(|key| &**key)).ok()
+}
+
+pub(super) const RECIPIENTS: Setting = Setting {
+    name: "backup_recipients",
+    value: "KEY,…",
+    default: "",
+    help: "Public keys of age (age1…) to which backups are encrypted. Any one of their private keys can read them.",
+    set: |settings, text| {
+        let keys = text.split(',').map(str::trim).filter(|key| !key.is_empty());
+        let keys: BTreeSet<String> = keys.map(str::to_ascii_lowercase).collect();
+        if !keys.is_empty() && encryptor(&keys).is_none() {
+            return Err("a list of public keys, either all age1… or all age1pq1…".into());
+        }
+        settings.backup.recipients = keys.into_iter().collect();
+        Ok(())
+    },
+    get: |settings| settings.backup.recipients.join(","),
+    quoted: true,
+};
+
+pub(super) const IDENTITY_FILE: Setting = Setting {
+    name: "backup_identity_file",
+    value: "FILE",
+    default: "",
+    help: "File with the private keys of age for restoring or checking encrypted backups. Taking a backup does not need it.",
+    set: |settings, text| optional(text, path).map(|file| settings.backup.identity_file = file),
+    get: |settings| shown(settings.backup.identity_file.as_ref()),
+    quoted: true,
+};
+
+pub(super) const RESTORE_FROM: Setting = Setting {
+    name: "restore_from",
+    value: "DIR",
+    default: "",
+    help: "Directory or URL of a backup that the node restores if its data directory is empty. With `peers`, the first of them does, and the others join it.",
+    set: |settings, text| optional(text, path).map(|source| settings.backup.restore_from = source),
+    get: |settings| shown(settings.backup.restore_from.as_ref()),
+    quoted: true,
+};
+
+pub(super) const RESTORE_TO: Setting = Setting {
+    name: "restore_to",
+    value: "TIME",
+    default: "",
+    help: "Moment to which a restore turns back the namespaces that have a history, such as 2026-12-20T14:03:10Z.",
+    set: |settings, text| {
+        let time = |text: &str| {
+            text.parse::<Timestamp>()
+                .map_err(|_| "a time with its offset, such as 2026-12-20T14:00Z".to_owned())
+        };
+        settings.backup.restore_to_ms =
+            optional(text, time)?.map(|time| time.as_millisecond().try_into().unwrap_or(0));
+        Ok(())
+    },
+    get: |settings| settings.backup.restore_to_ms.map(show_time).unwrap_or_default(),
+    quoted: true,
+};
+
+/// Formats Unix milliseconds so that `--at` and `restore_to` accept them.
+pub(crate) fn show_time(unix_ms: u64) -> String {
+    let time = Timestamp::from_millisecond(unix_ms.try_into().unwrap_or(i64::MAX));
+    format!("{:.3}", time.unwrap_or(Timestamp::MAX))
+}

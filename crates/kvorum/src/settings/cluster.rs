@@ -3,6 +3,7 @@
 use super::Setting;
 use super::bounds::CLOCK_SKEW_MS_MAX;
 use super::parse::{address, duration, node_name, optional, path, peers, show_yes_no, shown, yes_no};
+use super::parse::{required, show_required};
 use super::secrets::cluster_secret;
 
 pub(super) const NAME: Setting = Setting {
@@ -91,6 +92,26 @@ pub(super) const SECRET: Setting = Setting {
     help: "Secret of the cluster, as an alternative to `cluster_secret_file` for containers that get their settings from the environment.",
     set: |settings, text| optional(text, cluster_secret).map(|secret| settings.cluster_secret = secret),
     get: |settings| settings.cluster_secret.clone().unwrap_or_default(),
+    quoted: true,
+};
+
+pub(super) const PREVIOUS_SECRET_FILE: Setting = Setting {
+    name: "cluster_previous_secret_file",
+    value: "FILE",
+    default: "",
+    help: "File with the secret that other nodes may still have while it is being changed, or `none` while the first secret is introduced.",
+    set: |settings, text| optional(text, path).map(|path| settings.cluster_previous_secret_file = path),
+    get: |settings| shown(settings.cluster_previous_secret_file.as_ref()),
+    quoted: true,
+};
+
+pub(super) const TLS: Setting = Setting {
+    name: "cluster_tls",
+    value: "required|optional",
+    default: "",
+    help: "Whether other nodes must use TLS if this one has a certificate. They must unless it is `optional`, which is for turning TLS on or off.",
+    set: |settings, text| optional(text, required).map(|required| settings.cluster_tls_required = required),
+    get: |settings| show_required(settings.cluster_tls_required),
     quoted: true,
 };
 

@@ -34,7 +34,8 @@ pub(crate) struct Settings {
     pub(crate) max_value_bytes: Option<u64>,
     pub(crate) max_script_time_ms: usize,
     pub(crate) background_bytes_per_second: u64,
-    pub(crate) scrub_bytes_per_second: u64,
+    pub(crate) rates: kvorum_node::operations::Rates,
+    pub(crate) shutdown_delay_seconds: usize,
     pub(crate) stress: bool,
     pub(crate) eager_planner: bool,
     pub(crate) keep_whole_wal: bool,
@@ -70,6 +71,8 @@ pub(crate) struct Settings {
     pub(crate) replace: bool,
     pub(crate) cluster_secret: Option<String>,
     pub(crate) cluster_secret_file: Option<PathBuf>,
+    pub(crate) cluster_previous_secret_file: Option<PathBuf>,
+    pub(crate) cluster_tls_required: Option<bool>,
     pub(crate) cluster_tls_certificate: Option<PathBuf>,
     pub(crate) cluster_tls_key: Option<PathBuf>,
     pub(crate) cluster_tls_authority: Option<PathBuf>,
@@ -111,6 +114,12 @@ impl Setting {
 
     pub(super) fn is_secret(&self) -> bool {
         self.value == "SECRET"
+    }
+
+    /// Returns whether a value must not be shown. A URL has its password before an `@`, and a private key is easily
+    /// given in place of a public one.
+    pub(super) fn may_reveal_secret(&self, value: &str) -> bool {
+        self.is_secret() || value.contains('@') || value.to_ascii_uppercase().contains("AGE-SECRET-KEY")
     }
 
     /// Returns whether the value is a password, path or name, in which every character counts.

@@ -9,6 +9,7 @@ mod definition;
 mod file;
 mod machine_memory;
 mod parse;
+mod rates;
 mod redis;
 pub(crate) mod secrets;
 mod service;
@@ -88,7 +89,8 @@ impl Settings {
             max_value_bytes: None,
             max_script_time_ms: 0,
             background_bytes_per_second: 0,
-            scrub_bytes_per_second: 0,
+            rates: Default::default(),
+            shutdown_delay_seconds: 0,
             stress: false,
             eager_planner: false,
             keep_whole_wal: false,
@@ -123,6 +125,8 @@ impl Settings {
             replace: false,
             cluster_secret: None,
             cluster_secret_file: None,
+            cluster_previous_secret_file: None,
+            cluster_tls_required: None,
             cluster_tls_certificate: None,
             cluster_tls_key: None,
             cluster_tls_authority: None,
@@ -178,14 +182,20 @@ impl Settings {
 
     fn set(&mut self, setting: &Setting, value: &str, place: &str) -> Result<(), SettingsError> {
         (setting.set)(self, setting.normalize(value)).map_err(|expected| {
-            // A URL has its password before an `@`.
-            let shown = if setting.is_secret() || value.contains('@') {
-                "the value".to_owned()
-            } else {
-                format!("{value:?}")
-            };
+            let shown =
+                if setting.may_reveal_secret(value) { "the value".to_owned() } else { format!("{value:?}") };
             SettingsError::new(place, format!("{shown} is not {expected}"))
         })
+    }
+
+    /// Lists the settings that have a value, without secrets.
+    pub(crate) fn describe(&self) -> String {
+        let line = |setting: &Setting| {
+            let value = Some((setting.get)(self)).filter(|value| !value.is_empty())?;
+            let shown = if setting.may_reveal_secret(&value) { "(redacted)" } else { &value };
+            Some(format!("{} = {}\n", setting.name, toml::Value::from(shown)))
+        };
+        TABLE.iter().filter_map(line).collect()
     }
 
     /// Formats all settings as a documented TOML file.
@@ -194,7 +204,7 @@ impl Settings {
             "# Kvorum's settings. Each can also be given in the environment (KVORUM_ and the name in upper case) or as a flag\n\
              # (--name, with dashes); a flag overrides the environment, which overrides this file.\n\
              # SIGHUP makes a server reload this file. It applies console, durability, http_hosts, log,\n\
-             # max_clients, protected_mode, requirepass, requirepass_file, timeout, tls_certificate and tls_key; the others need a restart.\n",
+             # max_clients, protected_mode, requirepass, requirepass_file, timeout, tls_certificate, tls_key and the rates of long operations; the others need a restart.\n",
         );
         for setting in TABLE {
             text.push('\n');

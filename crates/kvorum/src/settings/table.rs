@@ -7,6 +7,7 @@ use super::parse::{
     permissions, port_pairs, required, sentinel_name, show_bytes, show_durability, show_name_field,
     show_port_pairs, show_required, show_yes_no, shown, yes_no,
 };
+use super::rates;
 use super::{Setting, backup, cluster};
 use crate::log::Format as LogFormat;
 use kvorum_node::version::{NEWEST, OLDEST};
@@ -196,15 +197,10 @@ pub(crate) const TABLE: &[Setting] = &[
         get: |settings| show_bytes(settings.background_bytes_per_second),
         quoted: true,
     },
-    Setting {
-        name: "scrub_rate",
-        value: "SIZE",
-        default: "8MiB",
-        help: "Maximum bytes per second read by the daily scrub, which verifies the checksums of all files; 0 disables the scrub.",
-        set: |settings, text| bytes_from(text, 0).map(|bytes| settings.scrub_bytes_per_second = bytes),
-        get: |settings| show_bytes(settings.scrub_bytes_per_second),
-        quoted: true,
-    },
+    rates::SCRUB,
+    rates::TRANSFER,
+    rates::BACKUP,
+    rates::VERIFY,
     Setting {
         name: "wal_retention",
         value: "needed|all",
@@ -498,6 +494,8 @@ pub(crate) const TABLE: &[Setting] = &[
     cluster::REPLACE,
     cluster::SECRET_FILE,
     cluster::SECRET,
+    cluster::PREVIOUS_SECRET_FILE,
+    cluster::TLS,
     cluster::TLS_CERTIFICATE,
     cluster::TLS_KEY,
     cluster::TLS_AUTHORITY,
@@ -508,6 +506,25 @@ pub(crate) const TABLE: &[Setting] = &[
     backup::ENDPOINT,
     backup::REGION,
     backup::CREDENTIALS_FILE,
+    backup::ADDRESSING,
+    backup::ROLE,
+    backup::PROXY,
+    backup::RETRY_FOR,
+    backup::RECIPIENTS,
+    backup::IDENTITY_FILE,
+    backup::RESTORE_FROM,
+    backup::RESTORE_TO,
+    Setting {
+        name: "shutdown_delay",
+        value: "SECONDS",
+        default: "0",
+        help: "Time for which the node keeps serving after SIGTERM or Ctrl-C while /readyz fails, so that load balancers can stop using it.",
+        set: |settings, text| {
+            duration(text, "s", 0, 3600).map(|seconds| settings.shutdown_delay_seconds = seconds)
+        },
+        get: |settings| settings.shutdown_delay_seconds.to_string(),
+        quoted: false,
+    },
     Setting {
         name: "log",
         value: "LEVEL",

@@ -23,7 +23,7 @@ pub(crate) struct Cluster {
     dir: TempDir,
     pub(crate) peers: Vec<SocketAddr>,
     /// The flags passed to every node.
-    flags: Vec<String>,
+    pub(crate) flags: Vec<String>,
 }
 
 /// Returns an address that stays free until its node binds it, and while that node is down. Its port is below

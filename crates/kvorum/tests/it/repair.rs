@@ -77,7 +77,7 @@ fn snapshot(cluster: &Cluster, node: &Node, number: usize) -> PathBuf {
     copy
 }
 
-fn stop(node: Node) {
+pub(crate) fn stop(node: Node) {
     node.signal("TERM");
     assert_eq!(node.wait().0, Some(0));
 }

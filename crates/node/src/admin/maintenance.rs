@@ -4,11 +4,14 @@ use crate::node::{Inner, Node};
 use crate::repair::{self, Scrubber};
 use bytes::Bytes;
 use kvorum_catalog::clock::Time;
+use kvorum_catalog::is_mutated;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Sequence, Tree, Version};
 use kvorum_execute::{Namespace, Shard, adjust_windows};
 use kvorum_history::Retention;
+use kvorum_replica::Draft;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The time for which replicas keep overwritten versions for a member that is behind, and tombstones in any case.
 const MEMBER_HISTORY_MS: u64 = 5_000;
@@ -43,13 +46,16 @@ impl Inner {
             let node = std::sync::Arc::downgrade(self);
             worker.start(name, move |_| node.upgrade().map(|inner| round(&inner)).is_some())?;
         }
-        let (node, mut scrubber) =
-            (std::sync::Arc::downgrade(self), Scrubber::new(&self.clock, &self.settings));
+        let (node, mut scrubber) = (
+            std::sync::Arc::downgrade(self),
+            Scrubber::new(&self.clock, &self.settings, self.operations.clone()),
+        );
         self.scrubber.start("scrub", move |pause| {
             // Hold only the store during a scrub, not the node, so that dropping the node still ends the
             // scrub.
-            let store = node.upgrade().map(|inner| inner.store.clone());
-            store.map(|store| scrubber.run_if_due(&store, pause)).is_some()
+            let store =
+                node.upgrade().map(|inner| (inner.store.clone(), inner.wants_scrub.swap(false, Relaxed)));
+            store.map(|(store, is_requested)| scrubber.run_if_due(&store, pause, is_requested)).is_some()
         })
     }
 
@@ -177,7 +183,18 @@ impl Inner {
         let micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);
         let kept = cluster.with_replica(shard, |replica, now, out| {
             // One call covers all shards of the replica's group.
-            if replica.shard() == shard { replica.upkeep(now, micros, passed, out) } else { Ok(()) }
+            if replica.shard() != shard {
+                return Ok(());
+            }
+            if replica.needs_time_for_expiry(passed) && !is_mutated!("idle-group-keeps-expired") {
+                // A refused item is still due in the next round.
+                _ = replica.propose_and_store(
+                    now,
+                    Draft { wall_ms: self.time.now(), ..Draft::default() },
+                    out,
+                );
+            }
+            replica.upkeep(now, micros, passed, out)
         });
         if let Some(Err(error)) = kept {
             // The most likely cause is that the replica's tree was dropped concurrently.

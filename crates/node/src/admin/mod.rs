@@ -7,6 +7,7 @@ pub(crate) mod hot_keys_of_nodes;
 pub(crate) mod maintenance;
 pub(crate) mod measures;
 pub(crate) mod namespace_sizes;
+mod operations;
 pub(crate) mod primaries;
 pub(crate) mod problems;
 pub(crate) mod servers;

@@ -2,6 +2,7 @@
 
 use crate::node::Node;
 use crate::runtime::Cluster;
+use kvorum_catalog::operations::{Operation, OperationKind, pause_after};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{Error, Mode, Result, ShardId};
 use kvorum_control::Map;
@@ -64,7 +65,7 @@ impl Node {
     /// Concurrent writes are waited for; the result for a shard that is never idle is unknown.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a node without a cluster, which has nothing to compare.
+    /// [`Error::Invalid`] for a node without a cluster, which has nothing to compare; [`Error::NotNow`] if it is cancelled.
     pub async fn verify_cluster(&self) -> Result<Verified> {
         let cluster = self.inner.cluster.get();
         let cluster = cluster.ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
@@ -81,6 +82,8 @@ impl Node {
         let strong = verifying.map.shards().map(|(shard, _)| (shard, Mode::Strong));
         let all = strong.chain(available.into_iter().map(|shard| (shard, Mode::Available)));
         let mut checks: Vec<ShardCheck> = all.map(|(shard, mode)| ShardCheck::at(shard, mode)).collect();
+        let operation = self.operations().begin(OperationKind::Verify, "all replicas");
+        let (mut done, total) = (0, checks.len() as u64);
         for round in 0..ROUNDS {
             if checks.iter().all(|check| check.is_over) {
                 break;
@@ -90,10 +93,13 @@ impl Node {
             }
             for check in &mut checks {
                 if !check.is_over {
+                    operation.show(done, total);
+                    verifying.pace(check.shard, &operation).await?;
                     check.latest = Some(match check.mode {
                         Mode::Strong => verifying.strong(check).await,
                         Mode::Available => verifying.available(check).await,
                     });
+                    done += u64::from(check.is_over);
                 }
             }
         }
@@ -128,6 +134,28 @@ struct Verifier<'n> {
 }
 
 impl Verifier<'_> {
+    /// Waits for as long as a replica of the shard takes at `verify_rate`, judging by the local shards of its namespace.
+    async fn pace(&self, shard: ShardId, operation: &Operation) -> Result<()> {
+        let inner = &self.node.inner;
+        let trees =
+            inner.namespaces.get(shard.namespace).into_iter().flat_map(|namespace| inner.trees(namespace.id));
+        let sizes = trees
+            .map(|(_, tree)| tree.stats())
+            .map(|stats| stats.memtable_bytes + stats.table_bytes + stats.blob_bytes);
+        let (count, bytes) =
+            sizes.filter(|bytes| *bytes > 0).fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
+        let begun = tokio::time::Instant::now();
+        loop {
+            operation.pause(Duration::ZERO)?;
+            let left = pause_after(bytes / u64::max(count, 1), inner.operations.rates().verify)
+                .saturating_sub(begun.elapsed());
+            if left.is_zero() {
+                return Ok(());
+            }
+            tokio::time::sleep(left.min(PAUSE)).await;
+        }
+    }
+
     fn service(&self) -> &Arc<LeaderlessService> {
         &self.cluster.available
     }

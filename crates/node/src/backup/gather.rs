@@ -158,7 +158,7 @@ impl ClusterBackup {
                 None => {
                     let (index, name) = (shard.index, namespace_name(&map, shard.namespace));
                     return Err(AttemptFailure::Transient(format!(
-                        "shard {index} of namespace {name} has no leader"
+                        "shard {index} of namespace {name} has no leader, or is damaged"
                     )));
                 }
             }
@@ -268,6 +268,18 @@ impl ClusterBackup {
                 "namespace {title} may have entries only on {}, which cannot be reached or are still catching up",
                 lacking.join(", ")
             )));
+        }
+        for shard in
+            taken.iter().flat_map(|(_, taken)| &taken.damaged).filter(|shard| shard.namespace == namespace)
+        {
+            let is_damaged =
+                |store| taken.iter().any(|(other, taken)| *other == store && taken.damaged.contains(shard));
+            if !map.has_quorum_without(namespace, |store| !is_whole(&store) || is_damaged(store)) {
+                let index = shard.index;
+                return Err(AttemptFailure::Transient(format!(
+                    "shard {index} of namespace {title} has too few undamaged replicas"
+                )));
+            }
         }
         Ok(())
     }
@@ -399,12 +411,22 @@ impl ClusterBackup {
         }
     }
 
-    /// Reads a piece of one of the backup's files from the node that holds it. Blocks.
-    pub(super) fn read(&mut self, name: &str, offset: u64) -> Result<Bytes> {
+    /// Returns the node that holds one of the backup's files, and the file's name there.
+    fn locate<'n>(&self, name: &'n str) -> Result<(StoreId, &'n str)> {
         let of_giver = name.split_once('/').and_then(|(number, name)| Some((number.parse().ok()?, name)));
         let giver =
             of_giver.and_then(|(number, name): (usize, _)| Some((*self.contributors.get(number)?, name)));
-        let (store, inside) = giver.ok_or_else(|| Error::Invalid(format!("{name:?} belongs to no node")))?;
+        giver.ok_or_else(|| Error::Invalid(format!("{name:?} belongs to no node")))
+    }
+
+    /// Tells the node that holds a damaged file to look for damage now. Blocks.
+    pub(super) fn request_scrub(&self, name: &str) -> Result<()> {
+        wait(self.ask(self.locate(name)?.0, BackupRequest::Scrub, ENDED_WITHIN)).map(drop)
+    }
+
+    /// Reads a piece of one of the backup's files from the node that holds it. Blocks.
+    pub(super) fn read(&mut self, name: &str, offset: u64) -> Result<Bytes> {
+        let (store, inside) = self.locate(name)?;
         wait(async {
             if self.told.elapsed() >= KEEP_ALIVE_EVERY {
                 self.told = Instant::now();
@@ -478,7 +500,10 @@ fn describe_shards(map: &Map, without_leader: &BTreeMap<u16, Vec<u16>>) -> Vec<S
         for indexes in indexes.chunks(SHARDS_PER_LINE) {
             let noun = if indexes.len() == 1 { "shard" } else { "shards" };
             let list = indexes.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
-            lines.push(format!("{noun} {list} of namespace {} (no leader)", namespace_name(map, *namespace)));
+            lines.push(format!(
+                "{noun} {list} of namespace {} (no leader, or damaged)",
+                namespace_name(map, *namespace)
+            ));
         }
     }
     lines

@@ -1,37 +1,24 @@
 //! Merges the backup of a cluster into a single store. Each node's files are opened as a store in turn and
 //! copied into the new one.
 
+use super::copy::{Filling, Selection};
 use super::folder::Progress;
 use super::page::Page;
-use super::parts::{NodePart, Parts, TreePart};
+use super::parts::{NodePart, Parts};
 use super::restore::{open_store, verify_file};
 use kvorum_catalog::clock::HybridClock;
 use kvorum_catalog::files::{copy, create_durably, join, parent_of, remove_all, sync_tree};
 use kvorum_catalog::functions::Libraries;
-use kvorum_catalog::keys::store_settings;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::system::System;
 use kvorum_catalog::users::Users;
 use kvorum_catalog::{Error, Mode, NamespaceId, Result, ShardId};
-use kvorum_engine::{Attributes, Batch, Direction, Durability, Store, Tree, View};
+use kvorum_engine::{Direction, Store, Tree, View};
 use kvorum_execute::{NodeParts, tree_settings};
 use kvorum_leaderless::is_shadow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
-/// The memory budget of the new store while it is filled, in bytes.
-const MEMORY_BYTES: u64 = 128 << 20;
-
-/// The new store is flushed after this many bytes.
-const FLUSH_BYTES: usize = 32 << 20;
-
-/// The approximate size of a batch in bytes.
-const BATCH_BYTES: usize = 1 << 20;
-
-/// The largest value that any node accepts. The merged store must accept it too, regardless of how much
-/// memory the node that stored it had.
-const VALUE_BYTES_MAX: u64 = 512 << 20;
 
 /// The backup to merge.
 pub(super) struct Source<'s> {
@@ -49,16 +36,8 @@ pub(super) fn merge(
     dir: &Path,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<()> {
-    let mut settings = store_settings();
-    settings.memory_bytes = MEMORY_BYTES;
-    settings.max_value_bytes = Some(VALUE_BYTES_MAX);
-    // Leave room for a batch with a value of the maximum size. Ordinary writes are flushed long before the
-    // buffer is full.
-    settings.write_buffer_bytes = Some(VALUE_BYTES_MAX * 5 / 2);
-    settings.background_threads = from.parts.background_threads;
-    let store = Store::open(dir, settings, from.parts.storage.clone())?;
-    let mut filling = MergeTarget { store, unflushed: 0, newest_stamp: 0 };
-    let namespaces = filling.make_trees(given)?;
+    let mut target = MergeTarget { filling: Filling::open(from.parts, dir)?, newest_stamp: 0 };
+    let namespaces = target.make_trees(given)?;
     let mut done = Progress { bytes: 0, of_bytes: from.page.bytes() };
     progress(done);
     let work = parent_of(dir).join("part");
@@ -67,11 +46,12 @@ pub(super) fn merge(
             done.bytes += bytes;
             progress(done);
         })?;
-        filling.read(&open_store(from.parts, &work)?, node, &namespaces)?;
+        target.read(&open_store(from.parts, &work)?, node, &namespaces)?;
         remove_all(&*from.parts.storage.fs, &work)?;
     }
+    let MergeTarget { mut filling, newest_stamp } = target;
     let (system, _) = System::open(&filling.store)?;
-    let bound = HybridClock::bound_above(filling.newest_stamp);
+    let bound = HybridClock::bound_above(newest_stamp);
     let functions = match &given.functions[..] {
         [] => Libraries::default(),
         encoded => Libraries::decode(encoded)
@@ -82,13 +62,10 @@ pub(super) fn merge(
         encoded => Users::decode(encoded)
             .map_err(|wrong| Error::Storage(format!("the users of the backup: {wrong}")))?,
     };
-    let mut version = Batch::new();
-    system.put_version(&mut version, given.version);
-    filling.write(&version)?;
+    system.put_version(&mut filling.batch, given.version);
+    filling.write()?;
     system.describe(&filling.store, from.page.epoch, bound, &given.namespaces, &functions, &users)?;
-    // Flush, because the next process to open the store has less memory for replaying the log.
-    filling.store.flush()?;
-    Ok(filling.store.close()?)
+    filling.close()
 }
 
 /// Verifies one node's files against the backup manifest and lays them out as a store. Immutable files are
@@ -113,9 +90,7 @@ fn extract_node_files(from: &Source<'_>, number: usize, to: &Path, more: &mut dy
 }
 
 struct MergeTarget {
-    store: Store,
-    /// Bytes written since the last flush.
-    unflushed: usize,
+    filling: Filling,
     /// The highest version seen in an available namespace.
     newest_stamp: u64,
 }
@@ -132,7 +107,7 @@ impl MergeTarget {
             let namespace = NamespaceId::new(id, settings.mode, settings.shards);
             let names: Vec<String> = ShardId::all_of(namespace).map(tree_name).collect();
             let names: Vec<&str> = names.iter().map(String::as_str).collect();
-            self.store.trees(&names, tree_settings(namespace))?;
+            self.filling.store.trees(&names, tree_settings(namespace))?;
             namespaces.insert(id, namespace);
         }
         Ok(namespaces)
@@ -140,61 +115,39 @@ impl MergeTarget {
 
     fn read(&mut self, part: &Store, node: &NodePart, namespaces: &BTreeMap<u16, NamespaceId>) -> Result<()> {
         // The copied entries may be readable only by releases that support the source's format.
-        self.store.raise_format(part.format())?;
+        self.filling.store.raise_format(part.format())?;
         for tree in &node.trees {
             let Some(namespace) = namespaces.get(&tree.shard.namespace) else { continue };
             let name = tree_name(tree.shard);
             let missing = |name: &str| Error::Storage(format!("the tree {name} of {} is missing", node.name));
             let from = part.find_tree(&tree.tree).ok_or_else(|| missing(&tree.tree))?;
-            let to = self.store.find_tree(&name).ok_or_else(|| missing(&name))?;
-            self.copy(tree, &from, &to, namespace.mode())?;
+            let to = self.filling.store.find_tree(&name).ok_or_else(|| missing(&name))?;
+            match namespace.mode() {
+                Mode::Available => self.copy_available(&from, &to)?,
+                Mode::Strong => self.filling.copy_strong(
+                    part,
+                    &from,
+                    &to,
+                    &Selection { view: View::at(tree.upto), omitted: &[] },
+                )?,
+            }
         }
         Ok(part.close()?)
     }
 
     /// Copies the newest entry of each key. Conflicts with another node's copy of the same tree are resolved
     /// by version: the newest entry wins, even if it is a tombstone.
-    fn copy(&mut self, part: &TreePart, from: &Tree, to: &Tree, mode: Mode) -> Result<()> {
-        let mut range = from.range(.., &View::at(part.upto), Direction::Forward)?;
-        if mode == Mode::Available {
-            range = range.with_tombstones();
-        }
-        let mut batch = Batch::new();
-        for entry in range {
+    fn copy_available(&mut self, from: &Tree, to: &Tree) -> Result<()> {
+        for entry in from.range(.., &View::newest(), Direction::Forward)?.with_tombstones() {
             let (key, found) = entry?;
-            let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
-            if mode == Mode::Available {
-                self.newest_stamp = self.newest_stamp.max(found.version);
-                // A shadow entry has no value: it only records that other nodes store this version. It must
-                // not replace the value, which may have been copied from those nodes already.
-                let has_it = |known: kvorum_engine::FoundVersion| known.version >= found.version;
-                if is_shadow(found.tag) && to.version_of(&key, &View::newest())?.is_some_and(has_it) {
-                    continue;
-                }
-            }
-            if found.is_value() {
-                batch.put(to, &key, found.version, &found.value, attributes);
-            } else {
-                batch.delete(to, &key, found.version, attributes);
-            }
-            if batch.bytes() >= BATCH_BYTES {
-                self.write(&std::mem::take(&mut batch))?;
+            self.newest_stamp = self.newest_stamp.max(found.version);
+            // A shadow entry has no value: it only records that other nodes store this version. It must
+            // not replace the value, which may have been copied from those nodes already.
+            let has_it = |known: kvorum_engine::FoundVersion| known.version >= found.version;
+            if !is_shadow(found.tag) || !to.version_of(&key, &View::newest())?.is_some_and(has_it) {
+                self.filling.add(to, &key, &found)?;
             }
         }
-        self.write(&batch)
-    }
-
-    fn write(&mut self, batch: &Batch) -> Result<()> {
-        if batch.is_empty() {
-            return Ok(());
-        }
-        // The batch becomes durable with the next flush.
-        let _later = self.store.write_waiting(batch, Durability::Buffered)?;
-        self.unflushed += batch.bytes();
-        if self.unflushed >= FLUSH_BYTES {
-            self.store.flush()?;
-            self.unflushed = 0;
-        }
-        Ok(())
+        self.filling.write()
     }
 }

@@ -10,10 +10,12 @@
 //! ```
 
 mod checkpoint;
+mod copy;
 mod folder;
 pub(crate) mod gather;
 mod heartbeats;
 mod merge;
+mod moment;
 mod page;
 mod part;
 mod parts;
@@ -28,11 +30,14 @@ mod stream_slot;
 pub use folder::Progress;
 pub(crate) use folder::refuse_backup;
 pub use kvorum_catalog::files::Hasher;
+pub use moment::RestorePoint;
 pub use page::{BackupFile, Page};
 pub(crate) use part::answer;
 pub use parts::{NodePart, Parts};
-pub use receive::{Held, held, receive, restore_stream};
-pub use restore::{Restored, assign_new_identity, inspect, is_backup, refuse_unfinished, restore};
+pub use receive::{Held, held, receive, restore_fetched, restore_stream};
+pub use restore::{
+    Restored, assign_new_identity, awaits_restore, inspect, is_backup, refuse_unfinished, restore,
+};
 pub(crate) use saves::CheckpointTracker;
 pub use saves::SaveStats;
 pub use stream::Backup;

@@ -67,6 +67,8 @@ pub(super) enum BackupRequest {
     Stay,
     /// The coordinator is still running. Release 0.3.0 refuses this request, which does no harm.
     Alive,
+    /// A file of the checkpoint does not match its hash. Release 0.3.0 refuses this request too.
+    Scrub,
     /// Release the checkpoint.
     End,
 }
@@ -86,6 +88,9 @@ pub(super) struct TakeResponse {
     pub(super) trees: Vec<TreePart>,
     /// The namespaces for which the node has all the data that it is responsible for.
     pub(super) whole: Vec<u16>,
+    /// The shards of those namespaces that are left out, because they have a damaged file.
+    #[serde(default)]
+    pub(super) damaged: Vec<ShardId>,
 }
 
 /// Handles a call from the node that coordinates a backup.
@@ -140,6 +145,10 @@ pub(super) async fn handle_request(
             blocking(move || index.read(&name, offset)).await
         }
         BackupRequest::Stay | BackupRequest::Alive => Ok(Bytes::new()),
+        BackupRequest::Scrub => {
+            inner.wants_scrub.store(true, std::sync::atomic::Ordering::Relaxed);
+            Ok(Bytes::new())
+        }
         BackupRequest::End => {
             inner.end_part(backup);
             Ok(Bytes::new())
@@ -178,6 +187,7 @@ impl Inner {
             marks: BTreeMap::new(),
             touched,
             silent_rounds,
+            unreachable_rounds: 0,
         };
         *self.part.lock() = Some(part);
         Ok(())
@@ -201,11 +211,16 @@ impl Inner {
         let now = self.clock.monotonic();
         let Some(cluster) = self.cluster.get() else { return };
         let is_abandoned = |part: &mut Participation| {
-            // An unreachable coordinator may still be running. Its part yields only to another backup.
+            // An unreachable coordinator may still be running. It gets as long as it would wait for this node.
             if cluster.transport.is_up(part.taker) || cluster.control.map().has_left(part.taker) {
                 part.silent_rounds = part.silent_rounds.map(|rounds| rounds + 1);
+                part.unreachable_rounds = 0;
+            } else if part.taker != cluster.me {
+                part.unreachable_rounds += 1;
             }
-            now >= part.touched + FORGOTTEN_AFTER || part.silent_rounds > Some(SILENT_ROUNDS_MAX)
+            now >= part.touched + FORGOTTEN_AFTER
+                || part.silent_rounds > Some(SILENT_ROUNDS_MAX)
+                || part.unreachable_rounds > 3 * SILENT_ROUNDS_MAX
         };
         let forgotten = self.part.lock().take_if(is_abandoned);
         if forgotten.is_some() {
@@ -234,6 +249,10 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
         trees.push(of_tree(*shard, mark.version(), tree.ok_or_else(|| moved(shard))?));
     }
     let whole = add_available(node, cluster, namespaces, &mut trees)?;
+    // A coordinator of release 0.3.0 would not notice that shards are left out.
+    let may_omit = inner.part(backup, |part| part.silent_rounds.is_some() || part.taker == cluster.me)?;
+    let damaged = trees.extract_if(shards.len().., |(tree, _)| may_omit && tree.damage().is_some());
+    let damaged = damaged.map(|(_, part)| part.shard).collect();
     let ids: Vec<_> = trees.iter().map(|(tree, _)| tree.id()).collect();
     let mut page = checkpoint(inner, &index.dir, Some(&ids))?;
     let is_kept = |shard: &&ShardId| {
@@ -254,7 +273,7 @@ fn take(node: &Node, backup: u64, shards: &[ShardId], namespaces: &[u16]) -> Res
     let text = page.text();
     write_whole(&*inner.fs, &index.dir.join(PAGE), text.as_bytes())?;
     let trees = trees.into_iter().map(|(_, part)| part).collect();
-    Ok(TakeResponse { page_bytes: text.len() as u64, trees, whole })
+    Ok(TakeResponse { page_bytes: text.len() as u64, trees, whole, damaged })
 }
 
 fn of_tree(shard: ShardId, upto: u64, tree: Tree) -> (Tree, TreePart) {

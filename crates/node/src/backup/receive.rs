@@ -6,7 +6,9 @@
 
 use super::folder::{PAGE, Progress, files_dir, write_page};
 use super::merge::{Source, merge};
+use super::moment::RestorePoint;
 use super::page::{BackupFile, FILES, Page};
+use super::restore::{DOWNLOADS, verify_file};
 use super::restore::{Restored, ensure_empty, is_backup, read_page, restore_with};
 use kvorum_catalog::files::{
     Hasher, Output, PIECE_BYTES, copy, create_durably, failed, join, list, parent_of, remove_quietly,
@@ -113,20 +115,67 @@ pub fn restore_stream(
     parts: &NodeParts,
     stream: &mut dyn Read,
     data: &Path,
+    point: Option<&RestorePoint>,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Restored> {
+    restore_with(parts, data, point, |copy| receive_store(parts, stream, &Held::default(), copy, progress))
+}
+
+/// Like [`restore_stream`], but gets each file from `fetch`, by its position in `page`. The files stay in `data` if the
+/// restore fails or is killed, and the next one fetches only the others. Blocks.
+pub fn restore_fetched<R: Read>(
+    parts: &NodeParts,
+    page: &Page,
+    fetch: impl Fn(usize) -> Result<R, String>,
+    data: &Path,
+    point: Option<&RestorePoint>,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored> {
     let fs = &*parts.storage.fs;
-    restore_with(parts, data, |copy| {
-        let received = copy.with_file_name("received");
-        let page = receive_into(fs, stream, &received, &Held::default(), progress)?;
-        let files = received.join(FILES);
-        match &page.parts {
-            Some(given) => merge(&Source { parts, page: &page, files: &files }, given, copy, progress)?,
-            None => fs.rename(&files, copy).map_err(|error| failed("rename", &files, error))?,
+    restore_with(parts, data, point, |copy| {
+        let (downloads, mut held, mut page) = (copy.with_file_name(DOWNLOADS), Held::default(), page.clone());
+        let mut done = Progress { bytes: 0, of_bytes: page.bytes() };
+        let mut advance = |bytes| {
+            done.bytes += bytes;
+            progress(done);
+        };
+        create_durably(fs, &downloads)?;
+        for (position, file) in page.files.iter_mut().enumerate() {
+            let download = BackupFile { name: format!("{:032x}", file.hash), ..file.clone() };
+            let path = downloads.join(&download.name);
+            if verify_file(fs, &downloads, &download, &mut |_| Ok(())).is_ok() {
+                advance(file.bytes);
+            } else {
+                // The file is usually missing. If it cannot be removed, its creation fails.
+                _ = fs.remove(&path);
+                let mut input =
+                    BufReader::with_capacity(PIECE_BYTES, fetch(position).map_err(Error::Storage)?);
+                receive_file(fs, &mut input, &downloads, &download, &mut advance)?;
+            }
+            held.files.insert(file.hash, (path, file.bytes));
+            file.held = true;
         }
-        remove_quietly(fs, &received);
-        Ok(page)
+        receive_store(parts, &mut page.text().as_bytes(), &held, copy, progress)
     })
+}
+
+/// Creates the store of a backup stream in `copy`.
+fn receive_store(
+    parts: &NodeParts,
+    stream: &mut dyn Read,
+    held: &Held,
+    copy: &Path,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Page> {
+    let (fs, received) = (&*parts.storage.fs, copy.with_file_name("received"));
+    let page = receive_into(fs, stream, &received, held, progress)?;
+    let files = received.join(FILES);
+    match &page.parts {
+        Some(given) => merge(&Source { parts, page: &page, files: &files }, given, copy, progress)?,
+        None => fs.rename(&files, copy).map_err(|error| failed("rename", &files, error))?,
+    }
+    remove_quietly(fs, &received);
+    Ok(page)
 }
 
 /// Moves a backup into the directory of an earlier one, which stays intact until the new one is complete.

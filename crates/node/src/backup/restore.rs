@@ -2,6 +2,7 @@
 
 use super::folder::{PAGE, Progress, files_dir};
 use super::merge::{Source, merge};
+use super::moment::{RestorePoint, go_back};
 use super::page::{BackupFile, Page};
 use kvorum_catalog::files::{
     Hasher, Output, create_durably, damaged, failed, join, list, read_pieces, remove_all, remove_quietly,
@@ -23,6 +24,9 @@ use std::sync::Arc;
 /// The working directory of a restore, inside the target directory.
 pub(super) const WORK: &str = "restore.tmp";
 
+/// The subdirectory of [`WORK`] with the files that have been fetched, named after their hashes.
+pub(super) const DOWNLOADS: &str = "downloads";
+
 /// The file that marks a directory as a store.
 const FORMAT: &str = "FORMAT";
 
@@ -42,6 +46,8 @@ pub struct Restored {
     /// Whether the backup was taken of a single node of a cluster, which may have stored only part of the
     /// data.
     pub is_part: bool,
+    /// The namespaces that a restore to a moment has left as they were at the time of the backup.
+    pub without_history: Vec<String>,
 }
 
 /// Creates a store in `data` from the backup in `source`. `data` must be missing, empty, or hold an
@@ -51,12 +57,13 @@ pub fn restore(
     parts: &NodeParts,
     source: &Path,
     data: &Path,
+    point: Option<&RestorePoint>,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored> {
     let fs = &*parts.storage.fs;
     let page = read_page(fs, source)?;
     let files = files_dir(fs, source, &page)?;
-    restore_with(parts, data, |copy| {
+    restore_with(parts, data, point, |copy| {
         match &page.parts {
             Some(given) => merge(&Source { parts, page: &page, files: &files }, given, copy, progress)?,
             None => copy_whole(fs, &page, &files, copy, progress)?,
@@ -70,6 +77,7 @@ pub fn restore(
 pub(super) fn restore_with(
     parts: &NodeParts,
     data: &Path,
+    point: Option<&RestorePoint>,
     make_copy: impl FnOnce(&Path) -> Result<Page>,
 ) -> Result<Restored> {
     let fs = &*parts.storage.fs;
@@ -77,8 +85,17 @@ pub(super) fn restore_with(
     if is_unfinished(fs, data)? {
         remove_unfinished(fs, data)?;
     }
-    ensure_empty(fs, data)?;
-    let restored = fill(parts, data, make_copy);
+    if !list(fs, data)?.iter().all(|entry| entry.name == WORK) {
+        ensure_empty(fs, data)?;
+    }
+    let mut without_history = Vec::new();
+    let restored = fill(parts, data, |copy| {
+        let page = make_copy(copy)?;
+        if let Some(point) = point {
+            without_history = go_back(parts, copy, page.taken_ms, point)?;
+        }
+        Ok(page)
+    });
     if restored.is_err() && is_unfinished(fs, data)? {
         if let Err(error) = remove_unfinished(fs, data) {
             tracing::warn!("{} is left over and may be deleted: {error}", data.display());
@@ -89,7 +106,13 @@ pub(super) fn restore_with(
         }
     }
     let (page, NewIdentity { epoch, was_member }) = restored?;
-    Ok(Restored { page, store_id: id_text(&parts.seed.to_le_bytes()), epoch, is_part: was_member })
+    Ok(Restored {
+        page,
+        store_id: id_text(&parts.seed.to_le_bytes()),
+        epoch,
+        is_part: was_member,
+        without_history,
+    })
 }
 
 /// Fails if the directory is not empty.
@@ -128,7 +151,7 @@ fn is_unfinished(fs: &dyn Fs, data: &Path) -> Result<bool> {
     Ok(exists(WORK)? && !exists(FORMAT)?)
 }
 
-/// Removes the files of an interrupted restore. The working directory, which marks it, is removed last.
+/// Removes the files of an interrupted restore, except its downloads. The working directory, which marks it, is removed last.
 fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
     for entry in list(fs, data)? {
         let path = data.join(&entry.name);
@@ -143,7 +166,12 @@ fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
     if fs.exists(data).map_err(|error| failed("look for", data, error))? {
         fs.sync_dir(data).map_err(|error| failed("sync", data, error))?;
     }
-    remove_all(fs, &data.join(WORK))
+    let work = data.join(WORK);
+    if list(fs, &work.join(DOWNLOADS))?.is_empty() {
+        return remove_all(fs, &work);
+    }
+    let others = list(fs, &work)?.into_iter().filter(|entry| entry.name != DOWNLOADS);
+    others.into_iter().try_for_each(|entry| remove_all(fs, &work.join(entry.name)))
 }
 
 fn fill(
@@ -203,7 +231,10 @@ fn copy_with_new_identity(parts: &NodeParts, copy: &Path, target: &Path) -> Resu
     let store = open_store(parts, copy)?;
     let (system, _) = System::open(&store)?;
     let was_member = system.is_replicated()?;
-    let epoch = make_independent(parts, &store, &system)?;
+    let epoch = system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
+    if was_member {
+        end_histories(&store, epoch)?;
+    }
     store.checkpoint(target)?;
     store.close()?;
     Ok(NewIdentity { epoch, was_member })
@@ -214,16 +245,14 @@ fn copy_with_new_identity(parts: &NodeParts, copy: &Path, target: &Path) -> Resu
 pub fn assign_new_identity(parts: &NodeParts, dir: &Path) -> Result<String> {
     let store = open_store(parts, dir)?;
     let (system, _) = System::open(&store)?;
-    make_independent(parts, &store, &system)?;
+    end_histories(&store, system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?)?;
     store.flush()?;
     store.close()?;
     Ok(id_text(&parts.seed.to_le_bytes()))
 }
 
-/// Gives a store its new id, and returns its new epoch. Its histories end, because it may lack the old versions that
-/// they describe.
-fn make_independent(parts: &NodeParts, store: &Store, system: &System) -> Result<u64> {
-    let epoch = system.make_independent(store, parts.seed.to_le_bytes(), promised_epoch)?;
+/// Ends the histories of a store that may lack the versions that they describe. `epoch` is its new one.
+fn end_histories(store: &Store, epoch: u64) -> Result<()> {
     let (names, mut batch) = (store.tree_names(), Batch::new());
     let shards = names.iter().filter(|name| shard_of_tree(name).is_some());
     for tree in shards.filter_map(|name| store.find_tree(name)) {
@@ -234,7 +263,7 @@ fn make_independent(parts: &NodeParts, store: &Store, system: &System) -> Result
     if !batch.is_empty() {
         store.write_reserved(&batch, Durability::Synced)?.wait()?;
     }
-    Ok(epoch)
+    Ok(())
 }
 
 pub(super) fn open_store(parts: &NodeParts, dir: &Path) -> Result<Store> {
@@ -243,6 +272,11 @@ pub(super) fn open_store(parts: &NodeParts, dir: &Path) -> Result<Store> {
     settings.wal_segment_bytes = 1 << 20;
     settings.background_threads = false;
     Ok(Store::open(dir, settings, parts.storage.clone())?)
+}
+
+/// Returns whether a directory is missing, is empty, or holds only an interrupted restore.
+pub fn awaits_restore(fs: &dyn Fs, data: &Path) -> Result<bool> {
+    Ok(list(fs, data)?.is_empty() || is_unfinished(fs, data)?)
 }
 
 /// Returns whether a directory holds a backup.

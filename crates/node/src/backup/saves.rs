@@ -28,6 +28,8 @@ pub(crate) struct CheckpointTracker {
     pub(super) streaming: AtomicBool,
     /// The reason why scheduled backups are failing, if they are.
     pub(crate) schedule_problem: Mutex<Option<String>>,
+    /// Whether backups are scheduled. A local checkpoint must not hide their failure then.
+    pub(super) is_scheduled: AtomicBool,
     streams: AtomicU64,
     state: Mutex<State>,
 }
@@ -40,7 +42,8 @@ struct State {
     last_took: Option<Duration>,
     last_failed: bool,
     saves: u64,
-    last_success_ms: Option<u64>,
+    last_checkpoint_ms: Option<u64>,
+    last_backup_ms: Option<u64>,
 }
 
 /// The state of the checkpoints that `BGSAVE` and `SAVE` make.
@@ -79,7 +82,8 @@ impl CheckpointTracker {
             last_took: None,
             last_failed: false,
             saves: 0,
-            last_success_ms: None,
+            last_checkpoint_ms: None,
+            last_backup_ms: None,
         };
         let dir = data.join(CHECKPOINTS);
         let mut found = Vec::new();
@@ -95,7 +99,7 @@ impl CheckpointTracker {
             state.last_sequence = read_sequence(&*fs, &dir.join(last.to_string()));
         }
         let sent = list(&*fs, &data.join(LAST_BACKUP))?.into_iter().filter_map(|entry| time_of(&entry.name));
-        state.last_success_ms = sent.chain(found).max();
+        (state.last_backup_ms, state.last_checkpoint_ms) = (sent.max(), found.into_iter().max());
         let (streaming, streams) = (AtomicBool::new(false), AtomicU64::new(0));
         Ok(CheckpointTracker {
             fs,
@@ -103,6 +107,7 @@ impl CheckpointTracker {
             clock,
             streaming,
             schedule_problem: Mutex::default(),
+            is_scheduled: AtomicBool::default(),
             streams,
             state: Mutex::new(state),
         })
@@ -121,7 +126,9 @@ impl CheckpointTracker {
             last_took: state.last_took,
             last_failed: state.last_failed,
             saves: state.saves,
-            last_success_ms: state.last_success_ms,
+            last_success_ms: state
+                .last_backup_ms
+                .max(state.last_checkpoint_ms.filter(|_| !self.is_scheduled.load(Relaxed))),
             changes: visible.saturating_sub(state.last_sequence),
             streaming: self.streaming.load(Relaxed),
         }
@@ -144,13 +151,13 @@ impl CheckpointTracker {
             state.last_sequence = page.sequence;
             state.last_took = took;
             state.saves += 1;
-            state.last_success_ms = Some(page.taken_ms);
+            state.last_checkpoint_ms = Some(page.taken_ms);
         }
     }
 
     /// Records that the backup taken at this time was sent completely. Blocks.
     pub(super) fn sent(&self, taken_ms: u64) {
-        self.state.lock().last_success_ms = Some(taken_ms);
+        self.state.lock().last_backup_ms = Some(taken_ms);
         if let Err(error) = self.store_sent(taken_ms) {
             tracing::warn!("the time of this backup will be unknown after a restart: {error}");
         }

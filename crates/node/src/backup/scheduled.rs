@@ -15,6 +15,11 @@ impl Node {
         }
     }
 
+    /// Records that backups are scheduled, so that checkpoints no longer count as backups.
+    pub fn note_backup_schedule(&self) {
+        self.inner.saves.is_scheduled.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Records that a complete backup taken at this time is stored, unless a later one is known. Blocks.
     pub fn record_backup(&self, taken_ms: u64) {
         if self.inner.saves.stats(0).last_success_ms < Some(taken_ms) {

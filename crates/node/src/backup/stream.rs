@@ -6,13 +6,22 @@ use super::gather::{ClusterBackup, gather};
 use super::page::{FILES, Page};
 use super::saves::CheckpointTracker;
 use super::stream_slot::StreamSlot;
+use crate::node::Inner;
 use crate::node::Node;
 use bytes::Bytes;
+use kvorum_catalog::files::Hasher;
 use kvorum_catalog::files::damaged;
+use kvorum_catalog::operations::{Operation, OperationKind, pause_after};
 use kvorum_catalog::{Error, Result};
 use kvorum_execute::ReplicationMode;
+use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::Weak;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+const FOR_CLIENT: &str = "for a client";
 
 /// A backup that is being sent. The nodes keep serving, and later writes are not included.
 pub struct Backup {
@@ -22,9 +31,15 @@ pub struct Backup {
     /// The index of the current file in the manifest; `offset` is the position in that file.
     next: usize,
     offset: u64,
-    source: Source,
+    /// Empty once the backup has been cancelled.
+    source: Arc<Mutex<Option<Source>>>,
+    /// The hash of the current file so far.
+    hasher: Hasher,
+    node: Weak<Inner>,
+    operation: Arc<Operation>,
     /// The number of bytes that have not been read yet.
     left_bytes: u64,
+    total_bytes: u64,
     /// The tracker that records the backup as successful when its last piece has been read.
     saves: Option<Arc<CheckpointTracker>>,
 }
@@ -47,16 +62,31 @@ impl Node {
     /// Like [`Node::backup`], but omits the contents of the files with these hashes, which the receiver
     /// already has.
     pub fn backup_without(&self, held: &HashSet<u128>) -> Result<Option<Backup>> {
-        self.take_backup(held, false)
+        self.take_backup(held, false, self.operations().begin(OperationKind::Backup, FOR_CLIENT))
     }
 
     /// Like [`Node::backup_without`], but leaves out shards that have no leader, and accepts an available
     /// namespace with too few replicas. [`Page::missing`] describes what the backup lacks.
     pub fn partial_backup_without(&self, held: &HashSet<u128>) -> Result<Option<Backup>> {
-        self.take_backup(held, true)
+        self.take_backup(held, true, self.operations().begin(OperationKind::Backup, FOR_CLIENT))
     }
 
-    fn take_backup(&self, held: &HashSet<u128>, allow_partial: bool) -> Result<Option<Backup>> {
+    /// Like [`Node::backup_without`], as a part of `operation`. The backup does not count as successful until the caller
+    /// has stored it and calls [`Node::record_backup`].
+    pub fn scheduled_backup(
+        &self,
+        held: &HashSet<u128>,
+        operation: Arc<Operation>,
+    ) -> Result<Option<Backup>> {
+        Ok(self.take_backup(held, false, operation)?.map(|backup| Backup { saves: None, ..backup }))
+    }
+
+    fn take_backup(
+        &self,
+        held: &HashSet<u128>,
+        allow_partial: bool,
+        operation: Arc<Operation>,
+    ) -> Result<Option<Backup>> {
         let inner = &self.inner;
         let cluster = inner.cluster.get();
         let (mut page, source) = match cluster.map(|cluster| (cluster, cluster.standalone.replication_mode()))
@@ -76,19 +106,31 @@ impl Node {
         page.files.iter_mut().for_each(|file| file.held = held.contains(&file.hash));
         let head = Some(Bytes::from(page.text()));
         let saves = Some(Arc::clone(&inner.saves));
-        let mut backup = Backup { page, head, next: 0, offset: 0, source, left_bytes: 0, saves };
-        backup.left_bytes = backup.stream_bytes();
+        let (source, node, hasher) =
+            (Arc::new(Mutex::new(Some(source))), Arc::downgrade(inner), Hasher::new());
+        let idle = Arc::downgrade(&source);
+        // A read that holds the lock notices the cancellation itself.
+        operation.on_cancel(move || drop(idle.upgrade().and_then(|source| source.try_lock()?.take())));
+        let mut backup = Backup {
+            page,
+            head,
+            next: 0,
+            offset: 0,
+            source,
+            hasher,
+            node,
+            operation,
+            left_bytes: 0,
+            total_bytes: 0,
+            saves,
+        };
+        backup.total_bytes = backup.stream_bytes();
+        backup.left_bytes = backup.total_bytes;
         Ok(Some(backup))
     }
 }
 
 impl Backup {
-    /// Keeps the backup from counting as successful just because it was read. The caller uses
-    /// [`Node::record_backup`] when it has stored the backup.
-    pub fn unrecorded(self) -> Backup {
-        Backup { saves: None, ..self }
-    }
-
     /// Returns the length of the whole stream in bytes.
     pub fn stream_bytes(&self) -> u64 {
         self.page.sent_bytes() + self.head.as_ref().map_or(0, |head| head.len() as u64)
@@ -99,6 +141,9 @@ impl Backup {
     pub fn next_piece(&mut self) -> Result<Option<Bytes>> {
         let Some(piece) = self.read()? else { return Ok(None) };
         self.left_bytes = self.left_bytes.saturating_sub(piece.len() as u64);
+        self.operation.show(self.total_bytes - self.left_bytes, self.total_bytes);
+        let rate = self.node.upgrade().map_or(0, |node| node.operations.rates().backup);
+        self.operation.pause(pause_after(piece.len() as u64, rate))?;
         // Record the backup as sent now, because a caller that knows the length does not ask again after the
         // last piece. Skip a partial backup, which must not silence the alert about the age of the last
         // backup.
@@ -117,10 +162,14 @@ impl Backup {
         }
         while let Some(file) = self.page.files.get(self.next) {
             if file.held || self.offset >= file.bytes {
-                (self.next, self.offset) = (self.next + 1, 0);
+                (self.next, self.offset, self.hasher) = (self.next + 1, 0, Hasher::new());
                 continue;
             }
-            let mut piece = match &mut self.source {
+            let mut source = self.source.lock();
+            let Some(source) = source.as_mut() else {
+                return self.operation.pause(Duration::ZERO).map(|()| None);
+            };
+            let mut piece = match source {
                 Source::Own(index) => index.read(&format!("{FILES}/{}", file.name), self.offset)?,
                 Source::Cluster(gathered) => gathered.read(&file.name, self.offset)?,
             };
@@ -130,6 +179,16 @@ impl Backup {
             }
             piece.truncate(usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX));
             self.offset += piece.len() as u64;
+            self.hasher.update(&piece);
+            // The receiver refuses such a file. Its node must learn of it, or every further backup would fail too.
+            if self.offset == file.bytes && self.hasher.finish() != file.hash {
+                match source {
+                    Source::Own(_) => {
+                        self.node.upgrade().iter().for_each(|node| node.wants_scrub.store(true, Relaxed))
+                    }
+                    Source::Cluster(gathered) => gathered.request_scrub(&file.name)?,
+                }
+            }
             return Ok(Some(piece));
         }
         Ok(None)

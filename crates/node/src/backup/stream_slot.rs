@@ -25,6 +25,8 @@ pub(crate) struct Participation {
     /// The rounds of upkeep in which the coordinator could have sent a request, since it last did. `None` unless it
     /// is another node that sends heartbeats.
     pub(super) silent_rounds: Option<u32>,
+    /// The rounds of upkeep since the coordinator could last be reached.
+    pub(super) unreachable_rounds: u32,
 }
 
 /// The exclusive right to stream a backup from this node, and the directory of its checkpoint.

@@ -1,5 +1,6 @@
 //! The background scrub: reads all files at a limited rate, so that damage is found while other copies are still good.
 
+use kvorum_catalog::operations::{OperationKind, Operations, pause_after};
 use kvorum_engine::{Clock, Store};
 use kvorum_execute::{NodeSettings, Pause};
 use std::ops::ControlFlow;
@@ -14,25 +15,34 @@ const EVERY_UNDER_STRESS: Duration = Duration::from_secs(3);
 
 pub(crate) struct Scrubber {
     clock: Arc<dyn Clock>,
-    bytes_per_second: u64,
+    operations: Arc<Operations>,
     every: Duration,
     due: Duration,
 }
 
 impl Scrubber {
-    pub(crate) fn new(clock: &Arc<dyn Clock>, settings: &NodeSettings) -> Scrubber {
+    pub(crate) fn new(
+        clock: &Arc<dyn Clock>,
+        settings: &NodeSettings,
+        operations: Arc<Operations>,
+    ) -> Scrubber {
         let every = if settings.stress { EVERY_UNDER_STRESS } else { EVERY };
         let due = clock.monotonic() + FIRST_AFTER.min(every);
-        Scrubber { clock: Arc::clone(clock), bytes_per_second: settings.scrub_bytes_per_second, every, due }
+        Scrubber { clock: Arc::clone(clock), operations, every, due }
     }
 
-    /// Scrubs the store if that is due. Blocks until it is done or the node stops.
-    pub(crate) fn run_if_due(&mut self, store: &Store, pause: &Pause) {
-        if self.bytes_per_second == 0 || self.clock.monotonic() < self.due {
+    /// Scrubs the store if that is due or `is_requested`. Blocks until it is done or the node stops.
+    pub(crate) fn run_if_due(&mut self, store: &Store, pause: &Pause, is_requested: bool) {
+        if self.operations.rates().scrub == 0 || !is_requested && self.clock.monotonic() < self.due {
             return;
         }
+        let (operation, stats) = (self.operations.begin(OperationKind::Scrub, "all files"), store.stats());
+        let mut done = 0;
         store.scrub(&mut |bytes| {
-            let goes_on = pause.wait(Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
+            done += bytes;
+            operation.show(done, stats.table_bytes + stats.blob_bytes);
+            let rate = self.operations.rates().scrub;
+            let goes_on = rate > 0 && !operation.is_cancelled() && pause.wait(pause_after(bytes, rate));
             if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         self.due = self.clock.monotonic() + self.every;

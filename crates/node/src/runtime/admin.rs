@@ -3,6 +3,7 @@
 
 use super::status::state_word;
 use super::{Cluster, NodeStatus};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Change, ControlError, Map, NodeState, Recovery};
 use kvorum_sync::StoreId;
@@ -61,8 +62,7 @@ impl Nodes {
 
     /// Decommissions a node permanently. It transfers its leadership and then its data, leaves the voter set,
     /// and is removed from the cluster map. The other nodes then reject it, and it refuses to start with its
-    /// old data. Returns without waiting for completion: see [`NodeStatus::leaving`]. This is idempotent and
-    /// cannot be undone.
+    /// old data. Returns without waiting for completion: see [`NodeStatus::leaving`]. This is idempotent.
     ///
     /// # Errors
     /// [`Error::NoNode`]; [`Error::NotNow`] for the last node, for an unreachable node, or if too few other
@@ -84,6 +84,37 @@ impl Nodes {
         }
         let stays = |state| matches!(state, NodeState::Up | NodeState::Down | NodeState::Draining);
         Ok(Removal { node: cluster.set_state(name, NodeState::Leaving, stays).await?, notes })
+    }
+
+    /// Lets a leaving node stay. The cluster then gives it replicas again.
+    ///
+    /// # Errors
+    /// As [`Nodes::drain`]; [`Error::Invalid`] before cluster version 5.
+    pub async fn cancel_removal(&self, name: &str) -> Result<()> {
+        let cluster = self.current_cluster().await?;
+        Feature::CancelledRemovals.check(cluster.control.map().cluster_version())?;
+        // A node that has never seen its removal would not know that it has missed writes to available namespaces.
+        let store = store_named(&cluster.control.map(), name)?;
+        let has_seen = async {
+            while cluster
+                .status_of(store)
+                .and_then(|node| node.leaving)
+                .is_some_and(|leaving| leaving.slots.is_none())
+            {
+                tokio::time::sleep(CHECK_EVERY).await;
+            }
+        };
+        let silent = |_| {
+            Error::NotNow(format!(
+                "the node `{name}` does not report on its removal: start it, and try again"
+            ))
+        };
+        tokio::time::timeout(HEARTBEAT_WAIT, has_seen).await.map_err(silent)?;
+        let node = cluster.set_state(name, NodeState::Up, |state| state == NodeState::Leaving).await?;
+        if node.state == state_word(NodeState::Left) {
+            return Err(Error::NotNow(format!("the node `{name}` has already left")));
+        }
+        Ok(())
     }
 
     /// Immediately removes a node that is permanently lost, without transferring anything from it. The notes
@@ -195,9 +226,9 @@ impl Cluster {
         let store = store_named(&self.control.map(), name)?;
         for _ in 0..TRIES {
             let before = self.control.map().state(store);
-            if before == NodeState::Leaving && !matches!(to, NodeState::Leaving | NodeState::Left) {
+            if before == NodeState::Leaving && to != before && !from(before) {
                 return Err(Error::NotNow(format!(
-                    "the node `{name}` is being removed, which cannot be cancelled"
+                    "the node `{name}` is being removed, unless you run kvorum cluster cancel removal {name}"
                 )));
             }
             if before == to || !from(before) {

@@ -66,7 +66,7 @@ impl Cluster {
 
     /// Resumes all groups that this node leads, and appends to each an empty log entry that marks the
     /// backup's position. Returns each shard with the op id of that entry, or with `None` if its pause had
-    /// expired or its leadership could not be confirmed.
+    /// expired or its leadership could not be confirmed, or if it is damaged.
     pub(crate) async fn mark_shards(self: &Arc<Self>, wall_ms: u64) -> Vec<(ShardId, Option<OpId>)> {
         let mut marked = Vec::new();
         self.with_outbound(|| {
@@ -92,7 +92,11 @@ impl Cluster {
                 None => Vec::new(),
             };
             let is_committed = matches!(done.as_slice(), [(_, Done::Committed)]);
-            answers.extend(shards.iter().map(|shard| (shard, op.filter(|_| is_committed))));
+            answers.extend(
+                shards
+                    .iter()
+                    .map(|shard| (shard, op.filter(|_| is_committed && !self.is_damaged(shard.into())))),
+            );
         }
         answers
     }
@@ -109,7 +113,7 @@ impl Cluster {
         if !replica.resume(now, out)
             || token.is_none()
             || !replica.has_resolved_all()
-            || self.store.admission().is_err()
+            || !matches!(self.store.admission(), Ok(()) | Err(kvorum_engine::Error::DiskFull { .. }))
         {
             return None;
         }

@@ -65,6 +65,8 @@ impl Cluster {
         if !matches!(state, NodeState::Draining | NodeState::Leaving) {
             return;
         }
+        // The planner would move the leadership straight back from an unfit node.
+        let is_fit = self.control.fit_leaders();
         let stays = |store: &StoreId| {
             map.state(*store).leader_rank() < state.leader_rank() && self.transport.is_up(*store)
         };
@@ -73,7 +75,11 @@ impl Cluster {
             row.is_some_and(|row| {
                 // Only a node that is in both the acting replica set and the group's member list can be
                 // nominated as leader.
-                row.acting().as_slice().iter().any(|store| stays(store) && row.members().contains(*store))
+                row.acting().as_slice().iter().any(|store| {
+                    stays(store)
+                        && row.members().contains(*store)
+                        && (is_fit(*shard, *store) || !is_fit(*shard, self.me))
+                })
             })
         };
         for shard in self.open_shards() {

@@ -2,6 +2,7 @@
 
 use super::{Cluster, Halt};
 use kvorum_catalog::ShardId;
+use kvorum_catalog::is_mutated;
 use kvorum_control::{GroupRow, Report};
 use kvorum_replica::{Outbox, ReplicaInput, ReplicaRole};
 use kvorum_sync::{Ask, StepDown, StoreId};
@@ -67,8 +68,12 @@ impl Cluster {
             self.follow();
         }
         let halted = self.halt.lock().is_some();
+        // Under a heavy load, writes often wait a moment for a flush.
+        let blocked = Some(self.store.blocked_for())
+            .filter(|time| time.as_secs() >= 1 && !is_mutated!("blocked-store-leads"))
+            .unwrap_or_default();
         let running_micros =
-            u64::try_from(self.running_syncs.age(&*self.clock).as_micros()).unwrap_or(u64::MAX);
+            u64::try_from(self.running_syncs.age(&*self.clock).max(blocked).as_micros()).unwrap_or(u64::MAX);
         let sync_micros = self.group_commit.sync_micros().max(running_micros);
         self.control.report(&Report::StoreState { sync_micros, halted });
         if self.control.is_diverged() && !self.replicas.open.lock().is_empty() {
@@ -76,6 +81,7 @@ impl Cluster {
         }
         let map = self.control.map();
         self.retire(&map);
+        self.choose_relays(&map);
         let remaining = if map.is_leaving(self.me) { self.available.remaining() } else { None };
         self.control.report(&Report::Remaining(remaining));
         self.report_replicas(&map);

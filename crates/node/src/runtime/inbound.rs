@@ -1,6 +1,7 @@
 //! Dispatches messages and calls from other nodes.
 
 use super::Cluster;
+use super::relay::Relayed;
 use bytes::Bytes;
 use kvorum_engine::Error;
 use kvorum_execute::is_list;
@@ -68,7 +69,13 @@ impl<A: NodeHandler> Handler for Inbound<A> {
                 let heard = cluster.pubsub.receive_list(from, body);
                 Box::pin(async move { heard })
             }
-            Channel::Forward => self.answering.forwarded(from, body),
+            Channel::Forward => match Relayed::decode(&body) {
+                None => self.answering.forwarded(from, body),
+                Some(relayed) if relayed.target == self.me => {
+                    self.answering.forwarded(relayed.origin, relayed.request)
+                }
+                Some(relayed) => Box::pin(cluster.relay(&relayed, body)),
+            },
             Channel::Entity => Box::pin(Arc::clone(&cluster.available).answer(from, body)),
             Channel::Shard => self.answering.backup(from, body),
         }

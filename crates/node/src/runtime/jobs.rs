@@ -59,6 +59,13 @@ impl Jobs {
         Ok(())
     }
 
+    /// Blocks the pool's only thread for `time`, unless the pool stops.
+    pub(crate) fn pause(&self, time: std::time::Duration) {
+        if !time.is_zero() {
+            self.queue.changed.wait_while_for(&mut self.queue.state.lock(), |state| !state.stopped, time);
+        }
+    }
+
     /// Stops the threads and joins all of them except the calling thread.
     pub(crate) fn stop(&self) {
         {

@@ -37,6 +37,7 @@ mod outbound;
 mod own_thread;
 mod planner_status;
 mod reconcile;
+mod relay;
 mod replica_report;
 mod replicas;
 mod start;
@@ -110,6 +111,9 @@ pub(crate) struct Cluster {
     group_commit: Arc<GroupCommit>,
     ticks: Ticks,
     jobs: Jobs,
+    /// The single thread that reads replicas for other nodes while `transfer_rate` limits that.
+    paced_jobs: Jobs,
+    operations: Arc<kvorum_catalog::operations::Operations>,
     following: Mutex<()>,
     halt: Mutex<Option<Halt>>,
     clock: Arc<dyn kvorum_engine::Clock>,
@@ -170,6 +174,8 @@ struct StoredVersions {
 /// The state that the periodic checks keep between their runs.
 #[derive(Default)]
 struct CheckState {
+    /// The nodes that this one reaches only through another, each with that other node.
+    relays: Mutex<BTreeMap<StoreId, StoreId>>,
     load_meter: Mutex<check_state::LoadMeter>,
     shard_sizes: Mutex<check_state::ShardSizes>,
     /// The addresses in the file of known peers.

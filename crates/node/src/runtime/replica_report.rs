@@ -1,6 +1,7 @@
 //! Collects the state of this node's replicas for its heartbeats.
 
 use super::Cluster;
+use super::Halt;
 use super::check_state::ShardSizes;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::keys::tree_name;
@@ -23,7 +24,11 @@ impl Cluster {
                 add_replica(&mut report, replica, row);
             }
         }
-        report.damaged = self.damaged_shards(map);
+        report.damaged_shards = self.damaged_shards(map);
+        report.damaged =
+            report.damaged_shards.iter().filter_map(|shard| Some(map.group_of(*shard)?.0.first)).collect();
+        let is_full = matches!(*self.halt.lock(), Some(Halt::DiskFull(_)));
+        report.is_full = is_full && self.replicas.halted.lock().is_empty();
         let is_member =
             |shard: &ShardId| map.groups.get(shard).is_some_and(|row| row.members().contains(self.me));
         self.control.report(&Report::Behind(report.receiving.iter().any(is_member)));
@@ -38,19 +43,15 @@ impl Cluster {
         self.control.report(&Report::Available(available));
     }
 
-    /// Returns the groups whose replica on this node has a damaged file, whether or not it could be opened.
+    /// Returns the strong shards that have a damaged file on this node, whether or not their replica could be opened.
     pub(crate) fn damaged_shards(&self, map: &Map) -> BTreeSet<ShardId> {
         if self.store.damage().is_empty() {
             return BTreeSet::new();
         }
-        map.groups
-            .iter()
-            .filter(|(first, row)| self.is_damaged(row.range(**first)))
-            .map(|(first, _)| *first)
-            .collect()
+        map.shards().map(|(shard, _)| shard).filter(|shard| self.is_damaged((*shard).into())).collect()
     }
 
-    pub(super) fn is_damaged(&self, shards: ShardRange) -> bool {
+    pub(crate) fn is_damaged(&self, shards: ShardRange) -> bool {
         shards
             .iter()
             .filter_map(|shard| self.store.find_tree(&tree_name(shard)))

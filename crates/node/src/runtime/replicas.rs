@@ -5,6 +5,7 @@ use super::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::boot_time;
+use kvorum_catalog::operations::pause_after;
 use kvorum_control::Report;
 use kvorum_replica::{ControlReport, Group, Job, Outbox, ReplicaInput, ShardReplica, Trees, wire};
 use kvorum_sync::{Alarm, Confirmation, Lane, Message, Moment, StoreId};
@@ -175,15 +176,35 @@ impl Cluster {
     /// Submits a job to the thread pool. Its result is fed back to the replica as an input.
     fn begin(self: &Arc<Self>, shard: ShardId, job: Job) {
         let cluster = Arc::clone(self);
-        let refused = self.jobs.run(job, move |job| {
+        let is_optional = job.sends_replica_to().is_some_and(|to| self.serves_without(shard, to));
+        let rate = if is_optional { self.operations.rates().transfer } else { 0 };
+        let work = move |job: Job| {
             let done = job.run(&cluster.store);
+            let pause = pause_after(done.read_bytes(), rate);
             cluster.step(shard, ReplicaInput::JobDone(Box::new(done)));
-        });
+            cluster.paced_jobs.pause(pause);
+        };
+        let refused = match rate {
+            _ if is_optional && self.operations.are_transfers_paused() => Err(job),
+            0 => self.jobs.run(job, work),
+            _ => self.paced_jobs.run(job, work),
+        };
         if let Err(job) = refused {
             // Report the refusal later. The replica would resubmit the job immediately and be refused again,
             // recursing without end.
             self.replicas.refused_jobs.lock().push((shard, Box::new(job.refuse())));
         }
+    }
+
+    /// Returns whether a group has a leader and a majority without `store`. Otherwise clients wait for its transfer.
+    fn serves_without(&self, shard: ShardId, store: kvorum_sync::StoreId) -> bool {
+        self.control.map().groups.get(&shard).is_some_and(|row| {
+            let others = row.acting().as_slice().iter().copied().filter(|other| *other != store);
+            row.is_led()
+                && row
+                    .acting()
+                    .is_majority(others.filter(|other| *other == self.me || self.transport.is_up(*other)))
+        })
     }
 
     /// Notifies replicas whose jobs were refused.

@@ -47,7 +47,7 @@ fn inspect_store(local: &LocalStore, settings: &ClusterSettings) -> Result<(bool
     let has_trees = local.store.tree_names().iter().any(|name| !own.contains(&&**name));
     // Users count as data, because they would conflict with the cluster's users.
     let has_data = has_trees || !local.users.newest(None).is_untouched();
-    if !begun && has_data && settings.bootstrap != Bootstrap::Alone {
+    if !begun && has_data && matches!(settings.bootstrap, Bootstrap::Join(_)) {
         return Err(Error::Invalid(format!(
             "{} has data, so it cannot join other nodes: start it by itself with --peer and let them join, or start with an empty directory, which leaves this data out of the cluster",
             local.settings.data_dir.display()
@@ -66,6 +66,8 @@ fn lanes(threads: usize) -> u8 {
 pub(super) fn transport_settings(settings: &ClusterSettings, seed: u64) -> TransportSettings {
     TransportSettings {
         secret: settings.secret.as_deref().and_then(Secret::of),
+        previous_secret: settings.previous_secret.as_deref().map(Secret::of),
+        is_tls_optional: settings.is_tls_optional,
         tls: settings.tls.as_ref().map(tls),
         seed,
         tidy: settings.tidy,
@@ -149,6 +151,8 @@ impl Cluster {
             checks: Default::default(),
             ticks: Default::default(),
             jobs: Jobs::start(JOB_THREADS).map_err(|error| failed("threads", &error))?,
+            paced_jobs: Jobs::start(1).map_err(|error| failed("threads", &error))?,
+            operations: Arc::clone(&local.operations),
             following: Mutex::default(),
             halt: Mutex::default(),
             clock: Arc::clone(&local.clock),
@@ -229,6 +233,7 @@ impl Cluster {
         self.group_commit.stop();
         self.available.stop();
         self.jobs.stop();
+        self.paced_jobs.stop();
         let threads = std::mem::take(&mut *self.threads.lock());
         if !OWN_THREAD.get() {
             for thread in threads {
@@ -321,6 +326,7 @@ fn control_parts(
         info,
         bootstrap,
         is_empty,
+        has_own_data: !begun && !is_empty,
         sentinel: settings.sentinel.clone(),
         resp_replica: settings.resp_replica.clone(),
         synced_at_open,

@@ -43,6 +43,8 @@ pub struct ClusterStatus {
     pub catching_up: Option<usize>,
     /// Pairs of running nodes that cannot reach each other.
     pub broken_links: Vec<[String; 2]>,
+    /// Pairs of nodes between which data has been queuing for seconds.
+    pub congested_links: Vec<[String; 2]>,
     /// The zones whose loss would stop something, each with a description of what would stop.
     pub zones_at_risk: Vec<[String; 2]>,
     /// The replicas that are being sent from one node to another.
@@ -148,7 +150,7 @@ pub struct ShardStatus {
     /// The node that the control plane last nominated to lead the shard.
     pub leader: Option<String>,
     /// Whether the nominated node leads, as far as the reporting node can see: both it and a majority of the
-    /// members are reachable and accept writes.
+    /// members are reachable and accept writes, or at least deletes.
     pub led: bool,
     /// The names of the nodes that store the shard. A store that has left holds no data, but counts until the
     /// group's membership is changed. It is listed by id, because the node that replaced it may have the same
@@ -156,6 +158,8 @@ pub struct ShardStatus {
     pub members: Vec<String>,
     /// The number of members that are reachable, accept writes and are not waiting for a transfer.
     pub replicas: usize,
+    #[serde(skip)]
+    pub(crate) is_damaged: bool,
     /// The target number of replicas.
     pub wanted: usize,
     /// The nodes that are catching up in order to become members.
@@ -227,13 +231,16 @@ impl Cluster {
         let map = self.control.map();
         let control = self.control.status();
         let name = |store: StoreId| name_of(&map, store);
-        let writable = self.writable(&control);
         let health = self.control.health();
+        let mut serving = self.writable(&control);
+        serving
+            .extend(health.full.iter().filter(|store| **store == self.me || self.transport.is_up(**store)));
+        serving.extend(self.checks.relays.lock().keys());
         let mut nodes = self.nodes_of(&map, &control, &health);
         nodes.retain(|node| node.state != state_word(NodeState::Left));
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let of_group =
-            |(first, row): (&ShardId, &GroupRow)| self.shard_status(&map, &writable, &health, *first, row);
+            |(first, row): (&ShardId, &GroupRow)| self.shard_status(&map, &serving, &health, *first, row);
         let (groups, shards) = list_groups(&map, map.groups.iter().map(of_group));
         ClusterStatus {
             cluster: map.cluster.to_string(),
@@ -252,6 +259,11 @@ impl Cluster {
                 .collect(),
             without_quorum: health.without_quorum.iter().map(|id| map.namespace_name(*id)).collect(),
             broken_links: health.broken_links.iter().map(|(one, other)| [name(*one), name(*other)]).collect(),
+            congested_links: health
+                .congested_links
+                .iter()
+                .map(|(one, other)| [name(*one), name(*other)])
+                .collect(),
             zones_at_risk: health.zones_at_risk.iter().cloned().map(Into::into).collect(),
             transfers: health
                 .transfers
@@ -295,7 +307,7 @@ impl Cluster {
         self.control.status().nodes.iter().flat_map(of).collect()
     }
 
-    /// Returns the reachable nodes whose stores accept writes. Only these can serve requests.
+    /// Returns the reachable nodes whose stores accept writes.
     fn writable(&self, control: &ControlStatus) -> BTreeSet<StoreId> {
         let takes_writes = |(store, node): &(&StoreId, &kvorum_control::NodeStatus)| {
             if **store == self.me {
@@ -363,7 +375,7 @@ impl Cluster {
     fn shard_status(
         &self,
         map: &Map,
-        writable: &BTreeSet<StoreId>,
+        serving: &BTreeSet<StoreId>,
         health: &Health,
         shard: ShardId,
         row: &GroupRow,
@@ -372,13 +384,13 @@ impl Cluster {
         let namespace = map.namespaces.get(&shard.namespace);
         let (acting, here) = (row.acting(), self.replica_status(shard));
         let counts =
-            |store: &&StoreId| writable.contains(store) && !health.incomplete.contains(&(shard, **store));
+            |store: &&StoreId| serving.contains(store) && !health.incomplete.contains(&(shard, **store));
         let replicas = acting.as_slice().iter().filter(counts).count();
         let leads = |store: StoreId| {
             let role = here.as_ref().map(|replica| replica.role);
             // The local replica is more up to date than the map, especially after a restart of all nodes.
             let is_heard = if store == self.me { role == Some("leader") } else { role != Some("alone") };
-            is_heard && writable.contains(&store)
+            is_heard && serving.contains(&store) || self.checks.relays.lock().contains_key(&store)
         };
         ShardStatus {
             namespace: namespace.map(|row| row.name.clone()).unwrap_or_default(),
@@ -391,6 +403,7 @@ impl Cluster {
                 && row.manager().is_some_and(|(_, store)| leads(store)),
             members: names(acting.as_slice()),
             replicas,
+            is_damaged: health.damaged.contains(&shard),
             wanted: map.wanted(shard.namespace),
             learners: names(row.learners.as_slice()),
             here,

@@ -165,7 +165,7 @@ fn a_restored_store_begins_a_new_history_and_refuses_old_cursors() {
     Client::new(&node).run("SET k old; SET k backed-up");
     let cursor = node.cursors_of(NamespaceId::ZERO)(feed(&node, HistoryPoint::Now).unwrap().end);
     receive(&fs, &stream(&node), Path::new("/backup")).unwrap();
-    restore(&parts(&clock, &fs), Path::new("/backup"), Path::new("/new"), &mut |_| ()).unwrap();
+    restore(&parts(&clock, &fs), Path::new("/backup"), Path::new("/new"), None, &mut |_| ()).unwrap();
 
     let restored = try_open(&settings("/new"), &clock, Arc::new(fs)).unwrap();
     let refusal = restored.parse_cursor(NamespaceId::ZERO, cursor.as_bytes()).unwrap_err();
@@ -186,13 +186,14 @@ fn an_interrupted_restore_is_never_served_partially() {
     let mut unfinished = 0;
     at_every_operation(
         &fs,
-        &mut |fs| restore(&parts(&clock, fs), source, Path::new(data), &mut |_| ()).is_ok(),
+        &mut |fs| restore(&parts(&clock, fs), source, Path::new(data), None, &mut |_| ()).is_ok(),
         &mut |fs, done, at| {
             // A node started on the directory has all keys or none, and none only if the restore can simply
             // be run again.
             let served = has_all_keys(data, &clock, &fs.copy());
             let again = fs.copy();
-            let repeated = restore(&parts(&clock, &again), source, Path::new(data), &mut |_| ()).is_ok();
+            let repeated =
+                restore(&parts(&clock, &again), source, Path::new(data), None, &mut |_| ()).is_ok();
             match served {
                 Ok(true) => assert!(!repeated, "broken off at {at}: a store was overwritten"),
                 Ok(false) => {

@@ -110,7 +110,7 @@ fn a_restored_backup_of_a_member_is_independent_of_its_cluster() {
         }
         let (source, data) = (world.dir.path().join("backup"), world.dir.path().join("restored"));
         receive(&StdFs, &mut &bytes[..], &source, &backup::Held::default(), &mut |_| ()).unwrap();
-        restore(&NodeParts::real().unwrap(), &source, &data, &mut |_| ()).unwrap();
+        restore(&NodeParts::real().unwrap(), &source, &data, None, &mut |_| ()).unwrap();
         // The original node keeps running. The restored node knows nothing of that cluster, and can bootstrap
         // a new one.
         let listener = PeerListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();

@@ -149,6 +149,31 @@ fn a_full_disk_refuses_writes_and_recovers() {
     assert_eq!(client.text("SET a 2; GET a"), "OK 2");
 }
 
+/// A large result is written before its transaction commits. Its refusal used to fail only that command, and the
+/// deletion, which a full disk accepts, then destroyed the only copy.
+#[test]
+fn a_transaction_or_script_whose_large_result_finds_the_disk_full_deletes_nothing() {
+    let (fs, clock) = (SimFs::new(1), TestClock::at(crate::support::NOW));
+    let node = node_with(&fs, &clock);
+    let mut client = Client::new(&node);
+    for part in 0..40 {
+        client.run(&format!(
+            "SADD source{}",
+            String::from_iter((0..1000).map(|member| format!(" {part}-{member}")))
+        ));
+    }
+    client.run("SET other 1");
+    fs.set_capacity(fs.files().iter().map(|(_, length)| length).sum::<u64>() + (20 << 20));
+    clock.add(60_000);
+    let fill = format!("SET large {}", "x".repeat(500_000));
+    assert!((0..100).any(|_| client.text(&fill) != "OK"));
+    let refused = client.try_exec(&parse("SUNIONSTORE target source; DEL source")).unwrap_err();
+    assert!(refused.text().starts_with("ERR disk full"), "{refused:?}");
+    let refused = client.text("EVAL redis.call('DEL','other')redis.call('SUNIONSTORE','target','source') 0");
+    assert!(refused.starts_with("-ERR disk full"), "{refused}");
+    assert_eq!(client.text("EXISTS source other; EXISTS target"), "2 0");
+}
+
 /// Regression: a command that did not fit in the current batch was stored in the next one, although it had
 /// read a write of the first batch, which was refused because the disk was full.
 #[test]

@@ -104,7 +104,12 @@ impl OutgoingTransfers {
                 continue;
             }
             if let Some(source) = serving.source.take() {
-                out.jobs.push(Job::read(issuer, *transfer, source));
+                out.jobs.push(Job::read(
+                    issuer,
+                    *transfer,
+                    source,
+                    serving.progress.map(|progress| progress.to),
+                ));
             }
         }
     }

@@ -13,6 +13,7 @@ pub(crate) mod file;
 mod fuzz;
 mod identity;
 mod key_access;
+pub(crate) mod limits;
 mod log;
 pub(crate) mod logins;
 mod namespaces;
@@ -57,6 +58,7 @@ pub(crate) struct Acl {
     /// that being finished, whichever thread noticed the change first.
     pub(crate) reloading: Mutex<()>,
     pub(crate) log: AclLog,
+    pub(crate) usages: limits::Usages,
     /// Set while the ACL users are still to be loaded from the ACL file. No client may do anything until
     /// then.
     pub(crate) is_awaited: AtomicBool,

@@ -4,6 +4,7 @@
 use super::commands::CommandSet;
 use super::identity::Identity;
 use super::key_access::{READ, WRITE, access};
+use super::limits::Limits;
 use super::namespaces::affects_all_namespaces;
 use super::patterns::Pattern;
 use super::selector::Selector;
@@ -122,6 +123,7 @@ pub(crate) struct Rights {
     /// Whether the user may run every command on all keys, channels and namespaces.
     is_all: bool,
     user: Identity,
+    pub(crate) limits: Limits,
     pub(super) selectors: Vec<CompiledSelector>,
     /// The user's name and rules, without passwords, as they are sent to the nodes that run the user's
     /// scripts.
@@ -268,7 +270,7 @@ impl Rights {
         let script_rules =
             (!is_all).then(|| [&identity.name[..], b" ", &user.rules_text()[..]].concat().into());
         let selectors = selectors().filter_map(CompiledSelector::of).collect();
-        Rights { is_all, user: identity, selectors, script_rules }
+        Rights { is_all, user: identity, selectors, script_rules, limits: user.limits }
     }
 
     /// Compiles the rights of a script's caller in `namespace`. `rules` is the result of
@@ -292,7 +294,13 @@ impl Rights {
             Some(compiled)
         };
         let selectors = selectors.filter_map(compiled).collect();
-        Rights { is_all: false, user: Identity::named(name), selectors, script_rules: None }
+        Rights {
+            is_all: false,
+            user: Identity::named(name),
+            selectors,
+            script_rules: None,
+            limits: user.limits,
+        }
     }
 
     /// Whether the user may do everything.

@@ -72,7 +72,10 @@ impl UserTable {
 
     /// Returns the form in which the next version of the users stores these rules of a user.
     pub(crate) fn stored_rules(&self, name: &[u8], rules: &[u8]) -> Vec<u8> {
-        stored_rules(rules, self.rights(name).map_or(self.version + 1, |rights| rights.identity().created))
+        stored_rules(
+            &super::limits::stored_form(rules),
+            self.rights(name).map_or(self.version + 1, |rights| rights.identity().created),
+        )
     }
 
     /// The rights of new connections.

@@ -1,5 +1,6 @@
 //! A user: state, passwords and selectors, in the rule language of Redis 7.2.
 
+use super::limits::Limits;
 use super::selector::{BadRule, Selector, has_spaces};
 use bytes::Bytes;
 use kvorum_model::Reply;
@@ -45,6 +46,7 @@ pub(crate) struct User {
     /// The user's root selector: the ACL rules that are not enclosed in parentheses.
     pub(super) root: Selector,
     pub(super) others: Vec<Selector>,
+    pub(super) limits: Limits,
 }
 
 impl User {
@@ -85,7 +87,10 @@ impl User {
                 words(rules).try_for_each(|rule| selector.apply(rule))?;
                 self.others.push(selector);
             }
-            _ => self.root.apply(rule)?,
+            _ => match self.limits.with(rule) {
+                Some(limits) => self.limits = limits,
+                None => self.root.apply(rule)?,
+            },
         }
         Ok(())
     }
@@ -142,6 +147,8 @@ impl User {
                     words(inner).for_each(|rule| selector.apply_stored(rule));
                 }
                 user.others.push(selector);
+            } else if let Some(limits) = rule.strip_prefix(b"!").and_then(|rule| user.limits.with(rule)) {
+                user.limits = limits;
             } else if user.apply(&rule).is_err() && !matches!(rule.first(), Some(b'<' | b'!')) {
                 // Keep a rule that this release cannot apply, because a later release may have written it. A
                 // failed removal of a password (`<` or `!`) is skipped instead, because that password is not
@@ -157,6 +164,7 @@ impl User {
         let mut parts = vec![if self.on { b"on".to_vec() } else { b"off".to_vec() }];
         parts.extend(self.nopass.then(|| b"nopass".to_vec()));
         parts.extend(self.passwords.iter().map(|hash| format!("#{hash}").into_bytes()));
+        parts.extend(self.limits.named().map(|(name, limit)| format!("{name}={limit}").into_bytes()));
         parts.push(self.rules_text());
         parts.join(&b' ')
     }
@@ -178,6 +186,9 @@ impl User {
         fields.extend(described(&self.root));
         let others = self.others.iter().map(|selector| Reply::Map(described(selector)));
         fields.push((Reply::text("selectors"), Reply::Array(others.collect())));
+        fields.extend(
+            self.limits.named().map(|(name, limit)| (Reply::text(name), Reply::Integer(limit.get().into()))),
+        );
         Reply::Map(fields)
     }
 }

@@ -1,6 +1,7 @@
 //! Handles the queries that the servers of other nodes send to this one.
 
 use super::routes::{clients, history, log, slow_log, status};
+use super::routes::{diagnostics, operations};
 use crate::execute::scripts_of_nodes;
 use crate::shared::Shared;
 use serde_json::Value;
@@ -26,6 +27,11 @@ fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
         Some("history") => Ok(history::own(shared, number("minutes"), &question["series"])),
         Some("slowlog") => Ok(slow_log::own(shared, limit).into()),
         Some("log") => Ok(log::own(shared, limit)),
+        Some("diagnostics") => Ok(diagnostics::own(shared)),
+        Some("cancel") => {
+            let kind = operations::kind_named(question["kind"].as_str().unwrap_or_default().as_bytes())?;
+            Ok(shared.node.cancel_operations(kind).into())
+        }
         Some("clients") => Ok(clients::own(shared, limit)),
         Some("script") => scripts_of_nodes::answer(shared, question),
         Some("kill") => Ok(shared.node.kill_script(question["function"] == true).is_ok().into()),

@@ -62,6 +62,7 @@ static FILES: &[File] = files! {
     "main.js"
     "namespaces.js"
     "nodes.js"
+    "operations.js"
     "overview.js"
     "paging.js"
     "parts.js"

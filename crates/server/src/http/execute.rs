@@ -255,7 +255,7 @@ fn status_of(error: &ErrorReply) -> StatusCode {
         (Cause::Coded, "HISTORYGONE") => StatusCode::GONE,
         (Cause::Coded, "CONFLICT" | "WRONGTYPE") => StatusCode::CONFLICT,
         (Cause::Coded, "UNKNOWN" | "NOREPLICAS") => StatusCode::GATEWAY_TIMEOUT,
-        (Cause::Coded, "BUSY" | "MISCONF" | "TRYAGAIN" | "CLUSTERDOWN") => StatusCode::SERVICE_UNAVAILABLE,
+        (_, "BUSY" | "MISCONF" | "TRYAGAIN" | "CLUSTERDOWN") => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

@@ -36,6 +36,8 @@ pub(super) enum Handler {
     Log,
     Clients,
     Client,
+    Cancel,
+    Diagnostics,
     Session,
     CommandList,
     Cluster,
@@ -244,6 +246,11 @@ impl Caller<'_> {
             // The slow log and the node's log both reveal what a node is doing, so they need the same
             // permission.
             Handler::SlowLog | Handler::Log => self.check(zero, &[b"SLOWLOG", b"GET"]),
+            Handler::Cancel => self.check(zero, &[b"NODE", b"REMOVE", b""]),
+            Handler::Diagnostics => {
+                let needed: [&[&[u8]]; 3] = [&[b"INFO"], &[b"SLOWLOG", b"GET"], &[b"CONFIG", b"GET", b"*"]];
+                needed.into_iter().try_for_each(|words| self.check(zero, words))
+            }
             Handler::Clients => self.check(zero, &[b"CLIENT", b"LIST"]),
             Handler::Client => self.check(zero, &[b"CLIENT", b"KILL"]),
             // The handler also filters its response, so that it lists only keys that the user may read.

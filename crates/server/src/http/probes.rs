@@ -13,13 +13,15 @@ use crate::shared::Shared;
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// The number of reserved connections.
-pub(crate) const CONNECTIONS_MAX: usize = 8;
+const CONNECTIONS_MAX: usize = 8;
 
 /// The timeout for the TLS handshake, and again for the request's headers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,9 +31,36 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
+/// The reserved connections, oldest first.
+#[derive(Default)]
+pub(crate) struct Reserved(VecDeque<oneshot::Sender<()>>);
+
+impl Reserved {
+    /// Admits a connection, if necessary in place of the oldest, so that silent clients cannot keep probes out. The
+    /// result resolves when the connection is displaced in turn.
+    pub(crate) fn admit(&mut self) -> oneshot::Receiver<()> {
+        self.0.retain(|connection| !connection.is_closed());
+        if self.0.len() >= CONNECTIONS_MAX {
+            self.0.pop_front();
+        }
+        let (connection, displaced) = oneshot::channel();
+        self.0.push_back(connection);
+        displaced
+    }
+}
+
 /// Serves one request on a reserved connection. Requests for other paths get 503.
-pub(crate) async fn serve(arrival: Arrival, shared: Arc<Shared>) {
-    let Arrival { stream, peer, endpoint, denied, probe_permit: _permit } = arrival;
+pub(crate) async fn serve(mut arrival: Arrival, shared: Arc<Shared>) {
+    let Some(displaced) = arrival.probe_permit.take() else { return };
+    tokio::select! {
+        biased;
+        () = exchange(arrival, shared) => {}
+        _ = displaced => {}
+    }
+}
+
+async fn exchange(arrival: Arrival, shared: Arc<Shared>) {
+    let Arrival { stream, peer, endpoint, denied, .. } = arrival;
     let Ok(socket) = stream.register() else { return };
     let opened = timeout(REQUEST_TIMEOUT, tls::open(socket, peer, endpoint, denied, &shared)).await;
     let Ok(Some(stream)) = opened else { return };

@@ -7,6 +7,7 @@ use super::body::Body;
 use super::permit::{Caller, Handler};
 use super::query::Query;
 use crate::acl::Rights;
+use crate::acl::limits::Seat;
 use crate::clients::Client;
 use crate::shared::Shared;
 use bytes::Bytes;
@@ -57,6 +58,7 @@ impl Admission {
 
 /// A request's entry in the list of clients, which is removed on drop.
 pub(super) struct Registration {
+    _seat: Option<Seat>,
     shared: Arc<Shared>,
     client: Arc<Client>,
 }
@@ -73,6 +75,11 @@ impl Registration {
         {
             return Ok(None);
         }
+        let seat = check_limits(caller, target.handler).map_err(|error| {
+            let mut refusal = ShortResponse::text(StatusCode::TOO_MANY_REQUESTS, error.text().to_owned());
+            refusal.header = Some((hyper::header::RETRY_AFTER, 1.into()));
+            refusal
+        })?;
         let token = super::auth::token(&head.headers).map(<[u8]>::to_vec);
         let admission = Arc::new(Admission {
             shared: Arc::clone(shared),
@@ -85,7 +92,8 @@ impl Registration {
         });
         let registered = Arc::clone(&admission);
         shared.clients.begin_request(caller.client, Box::new(move || registered.holds()));
-        let registration = Registration { shared: Arc::clone(shared), client: Arc::clone(caller.client) };
+        let registration =
+            Registration { _seat: seat, shared: Arc::clone(shared), client: Arc::clone(caller.client) };
         // A revocation since the request was authenticated has not found it in the list.
         if !admission.holds() {
             return Err(ShortResponse::text(
@@ -95,6 +103,17 @@ impl Registration {
         }
         Ok(Some(Arc::new(registration)))
     }
+}
+
+/// Counts a request towards the limits of its user.
+fn check_limits(caller: &Caller<'_>, handler: Handler) -> Result<Option<Seat>, kvorum_model::ErrorReply> {
+    let (usages, rights) = (&caller.shared.acl.usages, &caller.rights);
+    let seat = usages.connect(rights.user(), rights.limits)?;
+    // Commands are counted one by one.
+    if rights.limits.is_set() && !matches!(handler, Handler::Commands) {
+        usages.request(rights.user(), rights.limits, crate::base::time::now())?;
+    }
+    Ok(seat)
 }
 
 impl Drop for Registration {

@@ -23,7 +23,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 /// Interval of the search for idle connections.
@@ -244,7 +244,7 @@ async fn accept_all(
     let unix = unix.map(tokio::net::UnixListener::from_std).transpose()?;
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
     let mut next = 0;
-    let probes = Arc::new(Semaphore::new(http::probes::CONNECTIONS_MAX));
+    let mut probes = http::probes::Reserved::default();
     let _expiry = AbortOnDrop(tokio::spawn(expiry::run(Arc::clone(shared))).abort_handle());
     let _databases = AbortOnDrop(tokio::spawn(databases::run(Arc::clone(shared))).abort_handle());
     let _eviction = AbortOnDrop(tokio::spawn(eviction::run(Arc::clone(shared))).abort_handle());
@@ -263,21 +263,14 @@ async fn accept_all(
             accepted = accept_some(http.as_ref()) => (accepted, Endpoint::Http),
             accepted = accept_unix(unix.as_ref()) => (accepted, Endpoint::Resp),
             _ = sweep.tick() => {
-                shared.rate.tick(crate::base::counters::read(&shared.counters.commands));
-                shared.wait_queues.sweep(&shared.node);
-                shared.clients.end_revoked_requests();
-                shared.clients.close_unauthenticated(LOGIN_WITHIN, time::now());
-                let seconds = shared.settings().timeout_seconds;
-                if seconds > 0 {
-                    shared.clients.close_idle(Duration::from_secs(seconds), time::now());
-                }
+                sweep_once(shared);
                 continue;
             }
             () = shared.shutdown.stopping() => return Ok(()),
         };
         match accepted {
             Ok((stream, peer)) => {
-                let Some(arrival) = admit(shared, &probes, stream, peer, endpoint) else { continue };
+                let Some(arrival) = admit(shared, &mut probes, stream, peer, endpoint) else { continue };
                 // Round robin: connections that arrive together tend to cause the same load.
                 next = (next + 1) % threads.len();
                 let Some(thread) = threads.get(next) else { continue };
@@ -291,6 +284,21 @@ async fn accept_all(
             }
         }
     }
+}
+
+/// Does the periodic work for the connections.
+fn sweep_once(shared: &Shared) {
+    shared.rate.tick(crate::base::counters::read(&shared.counters.commands));
+    shared.wait_queues.sweep(&shared.node);
+    shared.node.set_client_certificates(shared.certificates.as_ref().map(|files| files.status()));
+    shared.clients.end_revoked_requests();
+    shared.clients.close_unauthenticated(LOGIN_WITHIN, time::now());
+    let seconds = shared.settings().timeout_seconds;
+    if seconds > 0 {
+        shared.clients.close_idle(Duration::from_secs(seconds), time::now());
+    }
+    let users = shared.acl.table();
+    shared.acl.usages.retain(|user| users.rights(user).is_some());
 }
 
 /// Aborts a task when it is dropped.
@@ -326,10 +334,10 @@ const DENIED: &str = "DENIED Kvorum is running in protected mode because no pass
 
 /// Admits a connection, or refuses it with a reason if it exceeds `maxclients` or is denied by protected
 /// mode. Clients that may be using TLS get the protected mode error after the handshake. An HTTP connection
-/// beyond `maxclients` is accepted for a health check or a scrape if `probes` has a permit.
+/// beyond `maxclients` is accepted for a health check or a scrape.
 fn admit(
     shared: &Shared,
-    probes: &Arc<Semaphore>,
+    probes: &mut http::probes::Reserved,
     stream: Accepted,
     peer: SocketAddr,
     endpoint: Endpoint,
@@ -350,10 +358,8 @@ fn admit(
             usize::from(endpoint == Endpoint::Http),
         );
         return Some(Arrival { stream, peer, endpoint, denied, probe_permit: None });
-    } else if endpoint == Endpoint::Http
-        && let Ok(permit) = Arc::clone(probes).try_acquire_owned()
-    {
-        return Some(Arrival { stream, peer, endpoint, denied, probe_permit: Some(permit) });
+    } else if endpoint == Endpoint::Http {
+        return Some(Arrival { stream, peer, endpoint, denied, probe_permit: Some(probes.admit()) });
     } else {
         crate::base::counters::add(&shared.counters.refused, 1);
         ("503 Service Unavailable", TOO_MANY_CLIENTS)

@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::os::unix::net::UnixStream;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::oneshot;
 
 /// The error for clients beyond `maxclients`.
 pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
@@ -61,5 +61,5 @@ pub(crate) struct Arrival {
     /// The reason for refusing the client. It is sent once it is known whether the client uses TLS.
     pub(crate) denied: Option<&'static str>,
     /// Set if the connection is one of those reserved for probes, which do not count towards `maxclients`.
-    pub(crate) probe_permit: Option<OwnedSemaphorePermit>,
+    pub(crate) probe_permit: Option<oneshot::Receiver<()>>,
 }

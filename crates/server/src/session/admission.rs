@@ -56,6 +56,11 @@ impl Session {
         {
             return self.reject(args, error);
         }
+        if self.login.rights.limits.is_set()
+            && let Err(error) = self.check_limits(spec)
+        {
+            return self.reject(args, error);
+        }
         if let Err(error) = check_debug(&self.settings, spec) {
             return self.reject(args, error);
         }

@@ -2,11 +2,13 @@
 
 use super::Session;
 use crate::acl::audit;
+use crate::acl::limits::Seat;
 use crate::acl::trust::NO_USERS;
 use crate::acl::{DEFAULT, Denied, Event, Namespace, Rights};
 use crate::base::endpoint::Endpoint;
 use crate::observe::slow_log::Entry;
 use bytes::Bytes;
+use kvorum_model::SessionCommand;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run, resolve};
 use kvorum_node::{NamespaceId, Request};
 use std::sync::Arc;
@@ -25,6 +27,7 @@ pub(crate) struct Login {
     is_admitted: bool,
     /// Whether every command is allowed. For most users no other check is needed.
     pub(super) is_unrestricted: bool,
+    seat: Option<Seat>,
 }
 
 impl Login {
@@ -37,6 +40,7 @@ impl Login {
             rights,
             is_admitted: false,
             is_unrestricted: false,
+            seat: None,
         }
     }
 }
@@ -196,6 +200,9 @@ impl Session {
         self.settings();
         let table = self.shared.acl.table();
         if let Some(rights) = table.log_in(&self.settings, user, password) {
+            if rights.user() != self.login.rights.user() || self.login.seat.is_none() {
+                self.login.seat = self.seat_for(&rights)?;
+            }
             self.take_rights(rights);
             self.shared.audit.add(self.event("login"));
             return Ok(());
@@ -208,6 +215,32 @@ impl Session {
         let event = if name.is_empty() { event } else { event.with("user", name) };
         self.shared.audit.add(self.described(event));
         Err(ErrorReply::new("WRONGPASS invalid username-password pair or user is disabled."))
+    }
+
+    fn seat_for(&self, rights: &Rights) -> Result<Option<Seat>, ErrorReply> {
+        // An HTTP request has its seat already.
+        if matches!(self.client.endpoint, Endpoint::Http | Endpoint::Sentinel) {
+            return Ok(None);
+        }
+        self.shared.acl.usages.connect(rights.user(), rights.limits)
+    }
+
+    /// Counts a command towards the limits of the user. Commands that only change the connection are never refused,
+    /// because those after a refused `SELECT` or `MULTI` would have another effect.
+    pub(super) fn check_limits(&mut self, spec: &CommandSpec) -> Result<(), ErrorReply> {
+        if !matches!(
+            spec.run,
+            Run::Data(_) | Run::Keyspace(_) | Run::Session(SessionCommand::History | SessionCommand::Changes)
+        ) && !spec.is_publish()
+        {
+            return Ok(());
+        }
+        // The connection may have needed no `AUTH`, or be older than the limit.
+        if self.login.seat.is_none() {
+            self.login.seat = self.seat_for(&self.login.rights)?;
+        }
+        let rights = &self.login.rights;
+        self.shared.acl.usages.request(rights.user(), rights.limits, crate::base::time::now())
     }
 
     /// Returns `true` if a quick check shows that the user may run a command. All fast paths call this;
@@ -225,8 +258,12 @@ impl Session {
             && self.login.rights.allows_by_fast_path(spec, args, namespace)
     }
 
-    /// Returns whether the user may run a data command, `MULTI`, `EXEC` or `PUBLISH`. A denial is not logged.
+    /// Returns whether the user may run a data command, `MULTI`, `EXEC` or `PUBLISH`. A denial is not logged. The
+    /// commands of a user with limits must be admitted one by one.
     pub(crate) fn is_allowed(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
+        if self.login.rights.limits.is_set() {
+            return false;
+        }
         let (rights, name) = (&self.login.rights, || self.shared.name_of(self.namespace));
         let namespace = Namespace { id: self.namespace, name: &name };
         self.is_allowed_by_fast_path(spec, args)

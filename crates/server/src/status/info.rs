@@ -262,7 +262,7 @@ fn cluster(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
         )?;
     }
     // Report the same result as `/readyz`, for load balancers that check health over the Redis protocol.
-    let is_ready = !about.shared.shutdown.is_stopping() && about.shared.node.unready().is_none();
+    let is_ready = !about.shared.shutdown.is_imminent() && about.shared.node.unready().is_none();
     write!(out, "kvorum_ready:{}\r\n", u8::from(is_ready))?;
     write!(out, "cluster_enabled:{enabled}\r\nstore_id:{}\r\nepoch:{}\r\n", figures.store_id, figures.epoch)
 }

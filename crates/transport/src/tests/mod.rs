@@ -169,7 +169,14 @@ fn run<T>(what: impl Future<Output = T>) -> T {
 
 /// Returns the handshake parameters for a fake node.
 fn rules(store: u64) -> SessionRules<'static> {
-    SessionRules { identity: identity(store), lanes: LANES, secret: None, tls: None }
+    SessionRules {
+        identity: identity(store),
+        lanes: LANES,
+        secret: None,
+        previous_secret: None,
+        tls: None,
+        is_tls_optional: false,
+    }
 }
 
 fn request(purpose: Purpose) -> DialRequest {

@@ -135,3 +135,25 @@ fn errors_name_the_invalid_certificate_file() {
     }
     assert!(<Tls as FromFiles>::load(&tls).is_ok());
 }
+
+#[test]
+fn a_node_that_accepts_previous_credentials_reaches_nodes_with_either() {
+    let dir = TempDir::new().unwrap();
+    let (tls, secret) = (Some(certificates(dir.path())), Secret::of(b"new"));
+    let start = |store, settings| Node::with(identity(store), settings, "127.0.0.1:0");
+    let new = TransportSettings { tls, secret, ..settings() };
+    for previous in [Secret::of(b"old"), None] {
+        let old = start(1, TransportSettings { secret: previous.clone(), ..settings() });
+        let both = start(
+            2,
+            TransportSettings { previous_secret: Some(previous), is_tls_optional: true, ..new.clone() },
+        );
+        let stranger = start(3, TransportSettings { secret: Secret::of(b"other"), ..new.clone() });
+        let new = start(4, new.clone());
+        for (one, other, connects) in
+            [(&old, &both, true), (&both, &new, true), (&old, &new, false), (&both, &stranger, false)]
+        {
+            assert_eq!([ask(one, other).is_ok(), ask(other, one).is_ok()], [connects; 2]);
+        }
+    }
+}

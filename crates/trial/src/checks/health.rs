@@ -174,7 +174,6 @@ fn check_disk(node: &Node) -> Result<(), String> {
     for directory in ["transfers", "backup.tmp"] {
         require(files(directory).next().is_none(), || format!("{} has leftovers in {directory}", node.name))?;
     }
-    let bytes: u64 =
-        files("tables").chain(files("blobs")).filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+    let bytes = node.data_bytes();
     require(bytes <= DATA_BYTES_MAX, || format!("{} has {bytes} bytes of tables and blobs", node.name))
 }

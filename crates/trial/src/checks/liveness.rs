@@ -20,12 +20,32 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Shorter than the node's own timeout, so that the probes notice soon when it serves again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node with a slow link has nothing to report as long as its requests succeed within its own timeout.
+const SLOW_PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The probes take turns with this many keys, which are in different groups if there are several.
 const KEYS: usize = 8;
 
 /// Probes all members, until the future is dropped.
 pub(crate) async fn probe(cluster: &Cluster) {
     all(cluster.nodes.iter().map(|node| probe_node(cluster, node))).await;
+}
+
+/// Requires that these nodes soon accept writes to all groups, in a state in which the probes would excuse them.
+pub(crate) async fn await_service(cluster: &Cluster, nodes: &[&Node]) {
+    let serves = async |node: &Node| {
+        let mut client = Client::new(cluster, &format!("service-{}", node.name), "0");
+        client.only_node = Some(node);
+        let writes = async {
+            for key in 0..2 * KEYS {
+                client.retry(&[words!["SET", format!("service:{key}"), 1]]).await;
+            }
+        };
+        if cluster.world.timeout(2 * FAILING_MAX, writes).await.is_none() {
+            describe(cluster).await;
+            cluster.report.violation("liveness", format!("{} does not serve all groups", node.name));
+        }
+    };
+    all(nodes.iter().map(|node| serves(node))).await;
 }
 
 /// The times since which something has been the case at a node without interruption.
@@ -41,7 +61,6 @@ struct Periods {
 async fn probe_node(cluster: &Cluster, node: &Node) {
     let mut client = Client::new(cluster, &format!("probe-{}", node.name), "0");
     client.only_node = Some(node);
-    client.timeout = PROBE_TIMEOUT;
     client.tolerated = &["TRYAGAIN timed out"];
     let start = client.now();
     let mut since = Periods { owed: start, concealed: start, denied: start };
@@ -49,6 +68,7 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
         let start = client.now();
         let key = format!("probe:{}:{}", node.name, client.successes % KEYS);
         let is_member = node.is_member();
+        client.timeout = if node.has_slow_link.get() { SLOW_PROBE_TIMEOUT } else { PROBE_TIMEOUT };
         let has_served =
             is_member && client.succeed(&[words!["SET", key, 1], words!["GET", key]]).await.is_some();
         let impaired = cluster.expectations.impaired_since(start.saturating_sub(PROBE_INTERVAL));
@@ -81,12 +101,12 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
 }
 
 /// A node that has started is not ready until it has its replicas, although it forwards requests meanwhile. That
-/// excuses it only while another node reports a transfer to it.
+/// excuses it only while it receives or installs a replica.
 async fn is_ready_or_receiving(node: &Node) -> bool {
     node.check_ready().await.is_ok()
         || node.get("/v1/cluster").await.is_ok_and(|view| {
             !view["catching_up"].is_null()
-                && rows(&view["transfers"]).any(|transfer| transfer["to"] == node.name)
+                && rows(&view["shards"]).any(|shard| shard["here"]["receiving"] == true)
         })
 }
 

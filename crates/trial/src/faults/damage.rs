@@ -17,8 +17,8 @@ const SEGMENT_HEADER_BYTES: usize = 4096;
 /// Some workloads write more than a narrow link carries, so a node might never catch up.
 const NARROW_MAX: Duration = Duration::from_secs(30);
 /// The errors that a node with damaged files may log.
-const DAMAGE: &[&str] = &["file_damaged", "store_damaged", "replica_halted"];
-const OWN_FILES: &str = "the files belong to the simulation";
+pub(super) const DAMAGE: &[&str] = &["file_damaged", "store_damaged", "replica_halted"];
+pub(super) const OWN_FILES: &str = "the files belong to the simulation";
 
 /// Restarts a node with an empty disk after a moment.
 pub(super) async fn replace_disk(cluster: &Cluster, rng: &mut Rng, node: &Node, bootstrap: Vec<String>) {
@@ -84,7 +84,7 @@ pub(super) async fn rolling_wipe(cluster: &Cluster, mut rng: Rng) {
 }
 
 /// Returns the files in a directory in the order of their names.
-fn files_in(directory: &Path) -> Vec<PathBuf> {
+pub(super) fn files_in(directory: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> =
         fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     paths.sort();

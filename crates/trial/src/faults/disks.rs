@@ -1,8 +1,11 @@
 //! Faults of disks that destroy nothing durable.
 
+use super::ballast::{self, client_of};
 use super::processes::{kill_and_restart, switch_off_and_on};
 use super::targets::{Reservation, hold, targets, victims};
-use crate::cluster::Cluster;
+use crate::checks::health::await_whole;
+use crate::checks::liveness::await_service;
+use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
 use crate::node::names;
 use fastrand::Rng;
@@ -25,6 +28,10 @@ const NO_WRITES: &[&str] = &[
 
 /// The time for which a node may still fail to start after its disk has been repaired.
 const DISK_RECOVERY: Duration = Duration::from_millis(500);
+
+/// More than the write buffers of a node with little memory hold.
+const BUFFERS_BYTES: usize = 30 << 20;
+const EXPIRING_BYTES: usize = 8 << 20;
 
 pub(super) async fn slow_sync(cluster: &Cluster, mut rng: Rng) {
     let nodes = victims(cluster, &mut rng).await;
@@ -77,4 +84,42 @@ pub(super) async fn full_disk(cluster: &Cluster, mut rng: Rng) {
     cluster.world.sleep(DISK_RECOVERY).await;
     cluster.expectations.full_disk_until.set(cluster.world.now());
     node.broken_disks.update(|count| count - 1);
+}
+
+pub(super) async fn hung_tables(cluster: &Cluster, mut rng: Rng) {
+    let nodes = targets(cluster, &mut rng).await;
+    let _impaired = cluster.expectations.impair(&nodes[..1]);
+    cluster.report.note(&format!("the syncs of /tables/ hang on {}", nodes[0].name));
+    nodes[0].machine.change(|conditions| conditions.hung_syncs = Some("/tables/".to_owned()));
+    let mut client = client_of(cluster, "hung-tables");
+    client.only_node = Some(nodes[1]);
+    let is_written =
+        cluster.world.timeout(BOUND, ballast::write(&mut client, BUFFERS_BYTES, &[])).await.is_some();
+    client.require(is_written, || "the writes have stopped".to_owned());
+    await_service(cluster, &nodes[1..]).await;
+    nodes[0].machine.change(|conditions| conditions.hung_syncs = None);
+    await_whole(cluster).await;
+}
+
+pub(super) async fn all_full(cluster: &Cluster, mut rng: Rng) {
+    let nodes = cluster.members();
+    let stored = || nodes.iter().map(|node| node.data_bytes()).sum::<u64>();
+    let before = stored();
+    ballast::write(&mut client_of(cluster, "full"), EXPIRING_BYTES, &["EX", "25"]).await;
+    let _impaired = cluster.expectations.impair(&nodes);
+    cluster.expectations.allow_errors(None, NO_WRITES);
+    nodes.iter().for_each(|node| node.machine.set_free_bytes(Some(20 << 20)));
+    cluster.report.note("all disks are full");
+    cluster.world.sleep(Duration::from_secs(10)).await;
+    let node = rng.pick(&nodes);
+    if let Err(reason) = node.check_ready().await.and(cluster.operate(node, "backup operator/full").await) {
+        cluster.report.violation("full", reason);
+    }
+    let is_freed = async || match stored().saturating_sub(before) {
+        left if left < EXPIRING_BYTES as u64 / 2 => Ok(()),
+        left => Err(format!("{left} bytes are left")),
+    };
+    cluster.report.until("the expired keys are freed", BOUND, Duration::from_secs(2), is_freed).await;
+    nodes.iter().for_each(|node| node.machine.set_free_bytes(None));
+    await_whole(cluster).await;
 }

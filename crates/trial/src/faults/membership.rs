@@ -67,6 +67,26 @@ async fn remove_one(cluster: &Cluster, rng: &mut Rng) {
     await_whole(cluster).await;
 }
 
+pub(super) async fn cancelled_removal(cluster: &Cluster, mut rng: Rng) {
+    prepare_removal(cluster, &mut rng).await;
+    let node = targets(cluster, &mut rng).await[0];
+    let _impaired = cluster.expectations.impair_by_request(&[node]);
+    node.role.set(Role::Leaving);
+    request_removal(cluster, &mut rng, node, "").await;
+    let delay_max = rng.pick(&[0.3, 3.0, 8.0]);
+    cluster.world.sleep(rng.seconds(0.0, delay_max)).await;
+    let line = format!("cluster cancel removal {}", node.name);
+    // A request that is refused or has an unknown outcome is repeated, until the node has stayed or left.
+    while node.role.get() == Role::Leaving {
+        if cluster.operate(rng.pick(&cluster.staying()), &line).await.is_ok() {
+            cluster.report.reach("remove/cancelled");
+            node.role.set(Role::Member);
+        }
+        cluster.world.sleep(4 * RETRY_PAUSE).await;
+    }
+    await_whole(cluster).await;
+}
+
 /// Repeats the request until it is accepted, since it is refused while other faults keep nodes down.
 async fn request_removal(cluster: &Cluster, rng: &mut Rng, node: &Node, suffix: &str) {
     let path = format!("/v1/cluster/nodes/{}{suffix}", node.name);

@@ -1,6 +1,7 @@
 //! The table of faults, and what they share.
 
 pub(crate) mod backups;
+mod ballast;
 mod clocks;
 mod damage;
 mod disks;
@@ -9,8 +10,10 @@ mod network;
 mod operations;
 mod processes;
 mod recovery;
+mod repairs;
 mod second_cluster;
 mod targets;
+mod transfers;
 mod traps;
 
 use crate::cluster::Cluster;
@@ -53,6 +56,7 @@ const OUTAGE: &[&str] = &[
     "outcome_unknown",
     "catching_up",
     "link_broken",
+    "commands_time_out",
 ];
 const STALL: &[&str] = &["disk_stalled"];
 const SECOND_CLUSTER: &[&str] = &["second_cluster"];
@@ -106,6 +110,14 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "rollback" Exclusive [OUTAGE, STALL], damage::rollback, "Restarts a node from an old snapshot of its disk.";
     "wipe-founder" Exclusive [OUTAGE], damage::wipe_founder, "Restarts a node with an empty disk and only --peer.";
     "rolling-wipe" Exclusive [OUTAGE], damage::rolling_wipe, "Gives each node an empty disk in turn, and waits only for /readyz.";
+    "two-broken-links" Exclusive [OUTAGE], network::two_broken_links, "Cuts two links between four nodes, which must all go on serving.";
+    "cancelled-removal" Structural [OUTAGE], membership::cancelled_removal, "Begins to remove a node, and cancels that.";
+    "hung-tables" Finale [OUTAGE, STALL], disks::hung_tables, "Blocks the syncs of a leader's tables until its write buffers are full.";
+    "all-disks-full" Finale [OUTAGE], disks::all_full, "Fills all disks. The cluster must stay ready, and free the keys that expire.";
+    "damaged-leader" Finale [OUTAGE], repairs::damaged_leader, "Damages a table of the only node that is not drained.";
+    "flips-everywhere" Finale [OUTAGE], repairs::flips_everywhere, "Damages a different shard on each node.";
+    "interrupted-transfer" Finale [OUTAGE], transfers::interrupted, "Breaks the links of an emptied node more often than a transfer takes.";
+    "abandoned-backup" Exclusive [OUTAGE], backups::abandoned, "Loses the coordinator of a backup. The next backup must succeed soon.";
     "isolated-founder" Finale [OUTAGE, SECOND_CLUSTER], second_cluster::isolated_founder, "Lets an emptied node found a cluster and accept writes before the others reach it.";
     "clocks-ahead" Finale [OUTAGE], clocks::all_ahead, "Sets all clocks far ahead, and corrects them.";
     "recover" Finale [OUTAGE], recovery::recover, "Loses a majority for good, and recovers with the survivors.";

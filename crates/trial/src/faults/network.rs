@@ -1,6 +1,7 @@
 //! Faults of the links between nodes. Clients still reach all nodes.
 
 use super::targets::{hold, targets};
+use crate::checks::liveness::await_service;
 use crate::cluster::Cluster;
 use crate::dice::Dice;
 use crate::node::{Node, names};
@@ -61,6 +62,22 @@ pub(super) async fn broken_link(cluster: &Cluster, mut rng: Rng) {
     hold(cluster, &mut rng, &format!("cut the link between {} and {}", one.name, other.name)).await;
 }
 
+/// Cuts links so that hardly any leader can be reached by all nodes. Every node must serve all the same.
+pub(super) async fn two_broken_links(cluster: &Cluster, mut rng: Rng) {
+    let [first, second, third, fourth, ..] = targets(cluster, &mut rng).await[..] else {
+        return cluster.report.note_miss("there are too few nodes");
+    };
+    let _impaired = cluster.expectations.impair(&[first, third]);
+    let _cuts = [Cut::between(&[first], &[second]), Cut::between(&[third], &[fourth])];
+    cluster.report.note(&format!(
+        "cut the links {} and {}",
+        names(&[first, second]),
+        names(&[third, fourth])
+    ));
+    cluster.world.sleep(Duration::from_secs(3)).await;
+    await_service(cluster, &cluster.members()).await;
+}
+
 pub(super) async fn one_way(cluster: &Cluster, mut rng: Rng) {
     let nodes = targets(cluster, &mut rng).await;
     let (node, others) = nodes[..rng.usize(2..=nodes.len().max(2)).min(nodes.len())].split_at(1);
@@ -107,8 +124,10 @@ pub(super) async fn slow_link(cluster: &Cluster, mut rng: Rng) {
     let delay = Duration::from_millis(rng.pick(&[10, 60, 200]));
     let _impaired = cluster.expectations.impair(&[node]);
     node.machine.set_delay(delay);
+    node.has_slow_link.set(true);
     hold(cluster, &mut rng, &format!("delay the packets of {} by {delay:?}", node.name)).await;
     node.machine.set_delay(Duration::ZERO);
+    node.has_slow_link.set(false);
 }
 
 pub(super) async fn narrow_link(cluster: &Cluster, mut rng: Rng) {

@@ -36,6 +36,10 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
     let delay_max = rng.pick(&[0.02, 0.5]);
     cluster.world.sleep(rng.seconds(0.0, delay_max)).await;
     let _impaired = cluster.expectations.impair(&nodes);
+    if rng.chance(0.4) {
+        let path = format!("/v1/cluster/nodes/{}", survivors[0].name);
+        cluster.report.note(&format!("DELETE {path}: {}", survivors[0].request("DELETE", &path).await));
+    }
     cluster.report.note(&format!("lose {}", names(lost)));
     for node in lost {
         switch_off(&mut rng, node);

@@ -63,11 +63,12 @@ Rule = Callable[[Request], Response | None]
 
 
 class Proxy(ThreadingHTTPServer):
-    def __init__(self, storage: Storage, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, storage: Storage | None, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.upstream = storage.address("s3")
+        self.upstream = storage.address("s3") if storage else ""
         self.rule: Rule = Request.send
         self.uploaded = 0
+        self.tunnels: list[str] = []
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)
@@ -98,5 +99,11 @@ class Handler(BaseHTTPRequestHandler):
                 self.send_header(name, value)
         self.end_headers()
         self.wfile.write(response.body)
+
+    def do_CONNECT(self) -> None:
+        """Acts as an HTTP proxy whose every tunnel leads to this server."""
+        self.server.tunnels.append(self.path)
+        self.send_response_only(200)
+        self.end_headers()
 
     do_GET = do_PUT = do_POST = do_DELETE = forward

@@ -21,7 +21,7 @@ class Rig:
         self.cluster, self.storage, self.prefix = cluster, storage, prefix
         self.proxy, self.url = Proxy(storage), f"s3://{BUCKET}/{prefix}"
         # Every process inherits these, so none can reach another storage or use the developer's keys.
-        for name in [name for name in os.environ if name.startswith(("AWS_", "KVORUM_"))]:
+        for name in [name for name in os.environ if name.startswith(("AWS_", "AZURE_", "GOOGLE_", "KVORUM_"))]:
             del os.environ[name]
         os.environ.update(KVORUM_S3_ENDPOINT=self.proxy.url, AWS_ACCESS_KEY_ID=KEY, AWS_SECRET_ACCESS_KEY=SECRET)
 

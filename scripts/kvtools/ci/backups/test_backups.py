@@ -3,41 +3,23 @@
 import itertools
 import re
 import ssl
-import tempfile
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from email.utils import formatdate
 from pathlib import Path
 
 import pytest
 
-from kvtools.ci.backups.object_storage import KEY, SECRET, Proxy, Rule, Storage
+from kvtools.ci.backups.object_storage import KEY, SECRET, Proxy, Rule
 from kvtools.ci.backups.rig import Rig, assert_no_secrets
-from kvtools.harness.cluster import Cluster
 from kvtools.harness.node import Node
-from kvtools.harness.processes import kill, run
+from kvtools.harness.processes import run
 from kvtools.harness.wait import until
 from kvtools.harness.web import Request, Response
 
 on_one_and_three = pytest.mark.parametrize("count", [1, 3])
-
-
-@pytest.fixture(scope="module")
-def storage() -> Iterator[Storage]:
-    with tempfile.TemporaryDirectory(prefix="seaweedfs-") as directory:
-        storage = Storage(Path(directory))
-        try:
-            storage.wait()
-            yield storage
-        finally:
-            kill(storage.process)
-
-
-@pytest.fixture
-def rig(cluster: Cluster, storage: Storage) -> Rig:
-    return Rig(cluster, storage, prefix=cluster.directory.name)
 
 
 def poll(node: Node, path: str) -> str:
@@ -152,7 +134,7 @@ def test_restart(rig: Rig) -> None:
 def aged_lock(seconds: int) -> Rule:
     def rule(request: Request) -> Response:
         response = request.send()
-        if "/lock?" in request.path:
+        if request.path.endswith("/lock"):
             response.headers["last-modified"] = formatdate(time.time() - seconds, usegmt=True)
         return response
     return rule
@@ -171,13 +153,13 @@ def test_locks(rig: Rig) -> None:
     rig.proxy.rule = hold_upload
     slow = rig.spawn("backup", rig.url, "--http", node.http)
     assert arrived.wait(120)
-    rig.proxy.rule = aged_lock(400)
+    rig.proxy.rule = aged_lock(15)
     rig.backup(node, error="another backup holds")
     # If two runs find no lock, the conditional write must decide.
     requests = itertools.count()
     rig.proxy.rule = lambda request: request.send() if next(requests) else Response(404)
     rig.backup(node, error="another backup has taken")
-    rig.proxy.rule = aged_lock(601)
+    rig.proxy.rule = aged_lock(31)
     rig.backup(node)
     rig.proxy.rule = Request.send
     resume.set()
@@ -203,7 +185,7 @@ def test_damage(rig: Rig) -> None:
         rig.storage.call(method, name, body)
         rig.output("check", rig.url, error=error)
         rig.output("restore", rig.url, "--data", f"{rig.cluster.directory}/new", error="cannot restore")
-        assert not Path(rig.cluster.directory, "new").exists()
+        assert not Path(rig.cluster.directory, "new", "FORMAT").exists()
     rig.backup(node)
     rig.restore_all()
     rig.call(node, "SET", "key", "value")
@@ -276,7 +258,7 @@ def test_unreliable(rig: Rig, count: int) -> None:
     assert rig.call(rig.restored(rig.url), "DIGEST", "large") == digest
     rig.write_large(node)
     rig.proxy.rule = lambda request: Response(503) if "partNumber=2" in request.path else request.send()
-    rig.backup(node, "--keep", "1s", error="status 503")
+    rig.backup(node, "--keep", "1s", "--backup-retry-for", "1s", error="status 503")
     assert len(rig.times()) == 1
     rig.restore_all()
 

@@ -20,17 +20,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
+from kvtools.ci.backups.imitation import Imitation
+from kvtools.ci.backups.object_storage import BUCKET, KEY, SECRET, Proxy
 from kvtools.ci.manual.pages import Example, examples, matches
 from kvtools.harness.checks import Checks
 from kvtools.harness.network import free_ports
 from kvtools.harness.paths import ROOT
 from kvtools.harness.processes import kill_group
 
-PAGES = ["README.md", "docs/tutorial.md", "docs/clients.md", "docs/import-export.md", "docs/migrating.md"]
+PAGES = ["README.md", "docs/tutorial.md", "docs/clients.md", "docs/import-export.md", "docs/migrating.md", "docs/production.md"]
 # The limit for one example. It only ends a hang.
 TIMEOUT_SECONDS = 180
 POLL_SECONDS = 0.2
-PORT = re.compile(r"\b[678]37\d\b")
+PORT = re.compile(r"\b(?:[678]37\d|9090)\b")
 # The shell's report of a killed background job, which the pages leave out.
 JOB_NOTICE = re.compile(r"^bash: line \d+: +\d+ Killed .*\n", re.MULTILINE)
 # The output of a subcommand that runs before the nodes have formed their cluster.
@@ -63,7 +65,7 @@ class Sandbox:
             (directory / name).mkdir()
         (directory / "bin/kvorum").symlink_to(kvorum)
         (directory / "node_modules").symlink_to(node_modules)
-        env = {name: value for name, value in os.environ.items() if not name.startswith(("KVORUM", "REDISCLI"))}
+        env = {name: value for name, value in os.environ.items() if not name.startswith(("KVORUM", "REDISCLI", "AWS_"))}
         env["PATH"] = f"{directory / 'bin'}:{env['PATH']}"
         self.shell = subprocess.Popen(["bash"], cwd=directory / "work", env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True)
         self.run_shell(self.with_free_ports(PRELUDE))
@@ -116,7 +118,7 @@ class Sandbox:
                 if (succeeded or shown) and (example.output is None or matches(shown, printed)):
                     return None
                 # The status changes by itself, so wait for the one on the page. A busy machine can cause TRYAGAIN.
-                if not example.code.startswith("kvorum cluster status") and not printed.startswith("(error) TRYAGAIN"):
+                if not example.code.startswith("kvorum cluster status") and not printed.startswith(("(error) TRYAGAIN", "TRYAGAIN")):
                     return f"the page shows:\n{shown}\nthe example printed{'' if succeeded else ', and failed'}:\n{printed}"
                 time.sleep(POLL_SECONDS)
         except Timeout:
@@ -139,6 +141,11 @@ def examples_of(page: str) -> Iterator[Example]:
             yield replace(example, line=0)
             if example.code.startswith("kvorum --name n1 "):
                 yield Example(0, "shell", "n1=$!", "")
+    if page == "docs/production.md":
+        storage = Proxy(None)
+        storage.rule = Imitation(f"/{BUCKET}")
+        yield Example(0, "shell", f"export AWS_ENDPOINT_URL={storage.url} AWS_ACCESS_KEY_ID={KEY} AWS_SECRET_ACCESS_KEY={SECRET}", "")
+        yield Example(0, "shell", f"cp {shlex.quote(str(ROOT))}/ops/alerts.yml .", "")
     yield from examples((ROOT / page).read_text())
     if page == "docs/clients.md":
         # The recipes must keep their promise when the node that executed a write is lost.

@@ -5,6 +5,7 @@
     python    definitions, which later blocks of the page can use
     pycon     statements after `>>> ` and `... `, each followed by its output
     js        a module; the `text` block after it is its output
+    toml      a file, which a comment in its first line names; likewise yaml
 
 Any other block is an error, so that no example is skipped by accident. In output, `…` matches any text within
 a line, and a line that consists of `…` matches any number of lines. Blank lines and the width of spaces are ignored.
@@ -12,6 +13,7 @@ a line, and a line that consists of `…` matches any number of lines. Blank lin
 
 import doctest
 import re
+import shlex
 from dataclasses import dataclass
 from typing import Literal
 
@@ -35,6 +37,8 @@ def examples(page: str) -> list[Example]:
         first = page.count("\n", 0, block.start(2)) + 1
         if kind == "sh":
             found += [Example(number, "shell", line, None) for number, line in enumerate(text.splitlines(), first) if line]
+        elif kind in ("toml", "yaml") and text.startswith("# "):
+            found.append(Example(first, "shell", f"printf %s {shlex.quote(text)} > {text.split()[1]}", None))
         elif kind == "console" and text.startswith("$ "):
             for command in re.finditer(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", text, re.MULTILINE):
                 found.append(Example(first + text.count("\n", 0, command.start()), "shell", command[1], command[2]))

@@ -350,7 +350,13 @@ impl Host for Running<'_, '_, '_> {
         let env = CommandEnv { local, namespace, now_ms: self.now_ms, long };
         let call =
             CommandCall { run, spec: command, args: words, view: &view, script_effects: Some(self.effects) };
-        let mut reply = env.evaluate(&call, &mut effects)?;
+        let mut reply = match env.evaluate(&call, &mut effects) {
+            // The script's earlier writes must not take effect without this one.
+            Err(Stop::Error(error)) if error.is_store_failure() => {
+                return Err(self.end(Ended::Interrupted(error)));
+            }
+            evaluated => evaluated?,
+        };
         self.take(effects)?;
         if reply.is_publishing() {
             let mut messages = Vec::new();

@@ -1,7 +1,8 @@
-//! Checks for problems with the certificates for connections between nodes.
+//! Checks for problems with certificates.
 
 use super::Finding;
 use crate::node::Inner;
+use kvorum_catalog::problem::Problem;
 use kvorum_catalog::problem::Severity;
 use kvorum_transport::CertificateStatus;
 
@@ -10,37 +11,59 @@ const WARN_DAYS: [i64; 3] = [30, 7, 1];
 
 const DAY_SECONDS: i64 = 86_400;
 
+/// Those to whom a node presents a certificate, and the codes of its problems.
+struct Audience {
+    name: &'static str,
+    expires_code: &'static str,
+    refused_code: &'static str,
+}
+
+const PEERS: Audience = Audience {
+    name: "other nodes",
+    expires_code: "certificate_expires",
+    refused_code: "certificate_refused",
+};
+const CLIENTS: Audience = Audience {
+    name: "clients",
+    expires_code: "client_certificate_expires",
+    refused_code: "client_certificate_refused",
+};
+
+/// Returns whether a problem would keep a node from starting again, or from connecting to the others. `is_own` says
+/// that the problem is one of that node.
+pub(super) fn prevents_restart(problem: &Problem, is_own: bool) -> bool {
+    problem.code == PEERS.expires_code && problem.severity == Severity::Error
+        || is_own && [PEERS.refused_code, CLIENTS.refused_code].contains(&&*problem.code)
+}
+
 pub(super) fn look(node: &Inner) -> Vec<Finding> {
     let status = node.cluster.get().and_then(|cluster| cluster.transport.certificates());
     let now = i64::try_from(node.clock.unix_ms() / 1000).unwrap_or(i64::MAX);
-    status.map(|status| of(&status, now)).unwrap_or_default()
+    let all = [(&PEERS, status), (&CLIENTS, node.client_certificates.lock().clone())];
+    all.into_iter().filter_map(|(audience, status)| Some(of(audience, &status?, now))).flatten().collect()
 }
 
-fn of(status: &CertificateStatus, now: i64) -> Vec<Finding> {
+fn of(audience: &Audience, status: &CertificateStatus, now: i64) -> Vec<Finding> {
     let refused = status.refused.as_ref().map(|why| {
         let text =
             format!("the changed certificates cannot be used, so the previous ones remain in use: {why}");
-        Finding::new("certificate_refused", Severity::Warning, text, "install files that match each other")
+        Finding::new(audience.refused_code, Severity::Warning, text, "install files that match each other")
     });
-    refused.into_iter().chain(ends(status.ends_unix_seconds - now)).collect()
+    refused.into_iter().chain(ends(audience, status.ends_unix_seconds - now)).collect()
 }
 
 /// Returns the finding for a certificate that expires in `left` seconds, if one is due.
-fn ends(left: i64) -> Option<Finding> {
+fn ends(audience: &Audience, left: i64) -> Option<Finding> {
+    let name = audience.name;
     let stage = WARN_DAYS.iter().filter(|days| left <= **days * DAY_SECONDS).count();
     let (severity, text) = match left {
         _ if stage == 0 => return None,
-        ..=0 => {
-            (Severity::Error, "a certificate for other nodes has expired: new connections fail".to_owned())
-        }
-        _ => (
-            Severity::Warning,
-            format!("a certificate for other nodes expires in {} h", (left / 3600).max(1)),
-        ),
+        ..=0 => (Severity::Error, format!("a certificate for {name} has expired: new connections fail")),
+        _ => (Severity::Warning, format!("a certificate for {name} expires in {} h", (left / 3600).max(1))),
     };
     let remedy = "renew it in its file, which is reloaded automatically";
     let stage = stage + usize::from(left <= 0);
-    Some(Finding::new("certificate_expires", severity, text, remedy).at_stage(stage))
+    Some(Finding::new(audience.expires_code, severity, text, remedy).at_stage(stage))
 }
 
 #[cfg(test)]
@@ -49,16 +72,16 @@ mod tests {
 
     #[test]
     fn the_expiry_of_a_certificate_is_reported_thirty_seven_and_one_days_before() {
-        let stage = |days: i64| ends(days * DAY_SECONDS).map(|finding| finding.stage);
+        let stage = |days: i64| ends(&PEERS, days * DAY_SECONDS).map(|finding| finding.stage);
         let stages = [31, 30, 8, 7, 2, 1, 0].map(stage);
         assert_eq!(stages, [None, Some(1), Some(1), Some(2), Some(2), Some(3), Some(4)]);
-        assert_eq!(ends(-5).unwrap().severity, Severity::Error);
+        assert_eq!(ends(&PEERS, -5).unwrap().severity, Severity::Error);
     }
 
     #[test]
     fn refused_files_are_reported() {
         let status = |refused| CertificateStatus { ends_unix_seconds: i64::MAX, refused };
-        assert_eq!(of(&status(None), 0), []);
-        assert!(of(&status(Some("torn".into())), 0)[0].text.contains("torn"));
+        assert_eq!(of(&PEERS, &status(None), 0), []);
+        assert!(of(&PEERS, &status(Some("torn".into())), 0)[0].text.contains("torn"));
     }
 }

@@ -1,6 +1,7 @@
 //! Checks for problems of the cluster, as one of its nodes sees it.
 
 use super::{Finding, available};
+use crate::node::Inner;
 use crate::runtime::{ClusterStatus, NodeStatus, ShardStatus};
 use kvorum_catalog::problem::Severity;
 use kvorum_catalog::version::NEWEST;
@@ -18,16 +19,19 @@ pub(super) const FOUND_WITHIN: Duration = Duration::from_secs(30);
 /// The time after which an upgrade that has not been finalized is reported as a problem.
 const FINALIZED_WITHIN: Duration = Duration::from_secs(7 * 24 * 3600);
 
-pub(super) fn look(status: &ClusterStatus) -> Vec<Finding> {
+/// `has_served` tells a failover from a start.
+pub(super) fn look(status: &ClusterStatus, has_served: bool) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(no_cluster(status));
     if status.version > 0 && !status.displaced {
         found.extend(catching_up(status));
         found.extend(unreachable(status));
         found.extend(broken_links(status));
+        found.extend(congested_links(status));
         found.extend(zones_at_risk(status));
         found.extend(no_control(status));
-        found.extend(unserved(status));
+        let is_expected_to_pass = has_served && can_elect(status);
+        found.extend(unserved(status).map(|finding| Finding { is_expected_to_pass, ..finding }));
         found.extend(under_replicated(status));
         found.extend(available::fetching(status));
         found.extend(available::without_quorum(status));
@@ -46,6 +50,14 @@ pub(super) fn no_secret(settings: &ClusterSettings) -> Option<Finding> {
     );
     let remedy = "give all nodes the same --cluster-secret-file";
     is_open.then(|| Finding::new("no_cluster_secret", Severity::Warning, text, remedy))
+}
+
+/// Reports a change of the credentials between nodes that has not been completed.
+pub(super) fn old_credentials(settings: &ClusterSettings) -> Option<Finding> {
+    let text = "this node still accepts nodes with the previous cluster secret, or without TLS";
+    let remedy = "once all nodes have the new credentials, restart each without cluster_previous_secret_file and cluster_tls";
+    (settings.previous_secret.is_some() || settings.is_tls_optional)
+        .then(|| Finding::new("old_credentials_accepted", Severity::Warning, text, remedy))
 }
 
 /// Reports an upgrade that could have been finalized long ago. `upgrade` is `None` without a cluster, where only
@@ -146,10 +158,27 @@ fn names_of_down(status: &ClusterStatus, separator: &str) -> String {
     down(status).map(|node| node.name.as_str()).collect::<Vec<_>>().join(separator)
 }
 
+/// Returns whether the control plane and every replicated shard have a majority that this node reaches.
+fn has_majorities(status: &ClusterStatus) -> bool {
+    let voters = status.nodes.iter().filter(|node| node.votes);
+    voters.clone().filter(|node| node.reachable).count() > voters.count() / 2
+        && status
+            .shards
+            .iter()
+            .all(|shard| shard.members.len() == 1 || shard.replicas > shard.members.len() / 2)
+}
+
+/// Returns whether a leader can be expected without help from an operator.
+fn can_elect(status: &ClusterStatus) -> bool {
+    let is_lost = |shard: &ShardStatus| shard.replicas == 0 || !shard.led && shard.is_damaged;
+    has_majorities(status) && !status.shards.iter().any(is_lost)
+}
+
 /// Returns the remedy for a lost majority.
 fn regain_majority(status: &ClusterStatus) -> String {
     match names_of_down(status, " ") {
         _ if down(status).next().is_none() && !status.broken_links.is_empty() => "repair the network between the nodes".to_owned(),
+        _ if can_elect(status) => "wait: a majority is running, and elects a leader within seconds".to_owned(),
         lost if lost.is_empty() => {
             "wait for the election or the transfers; if a majority of the replicas is permanently lost: kvorum cluster recover --dry-run. If a majority reports damaged files, first stop those nodes, and add their names to that command".to_owned()
         }
@@ -160,12 +189,7 @@ fn regain_majority(status: &ClusterStatus) -> String {
 fn unreachable(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
     // Suggest `remove --force` only if it would be accepted: the control plane and every replicated shard
     // must have a majority without the unreachable node.
-    let voters = status.nodes.iter().filter(|node| node.votes);
-    let is_removable = voters.clone().filter(|node| node.reachable).count() > voters.count() / 2
-        && status
-            .shards
-            .iter()
-            .all(|shard| shard.members.len() == 1 || shard.replicas > shard.members.len() / 2);
+    let is_removable = has_majorities(status);
     down(status).map(move |node| {
         let text = format!("the node {} cannot be reached at {}", node.name, node.peer);
         let remedy = match is_removable {
@@ -182,8 +206,30 @@ fn unreachable(status: &ClusterStatus) -> impl Iterator<Item = Finding> {
 fn broken_links(status: &ClusterStatus) -> Option<Finding> {
     let links: Vec<String> = status.broken_links.iter().map(|pair| pair.join(" and ")).collect();
     let text = format!("running nodes cannot reach each other: {}", links.join("; "));
-    let remedy = "repair the network between them; until then, leaders move to nodes that all can reach";
+    let remedy = "repair the network between them; until then, leaders move to nodes that all can reach, and other nodes relay commands";
     (!links.is_empty()).then(|| Finding::new("link_broken", Severity::Warning, text, remedy))
+}
+
+fn congested_links(status: &ClusterStatus) -> Option<Finding> {
+    let links: Vec<String> = status.congested_links.iter().map(|pair| pair.join(" and ")).collect();
+    let text = format!("data has been queuing for seconds between nodes: {}", links.join("; "));
+    let remedy = "check their network and their disks, or limit transfer_rate and backup_rate";
+    (!links.is_empty())
+        .then(|| Finding::new("link_congested", Severity::Warning, text, remedy).log_after(FOUND_WITHIN))
+}
+
+/// Reports a namespace whose `leader-zone` has no effect, as after a typing error.
+pub(super) fn empty_leader_zone(node: &Inner, status: &ClusterStatus) -> Option<Finding> {
+    node.namespaces.all().find_map(|namespace| {
+        let zone = String::from(namespace.settings().leader_zone?);
+        let name = namespace.name();
+        let text = format!("no node is known to be in {zone}, the leader-zone of the namespace {name}");
+        let remedy =
+            format!("start a node with --zone {zone}, or run kvorum namespace set {name} leader-zone=any");
+        let finding =
+            Finding::new("leader_zone_empty", Severity::Warning, text, remedy).log_after(FOUND_WITHIN);
+        status.nodes.iter().all(|node| node.zone != zone).then_some(finding)
+    })
 }
 
 fn zones_at_risk(status: &ClusterStatus) -> Option<Finding> {

@@ -15,6 +15,8 @@ pub(crate) struct Finding {
     pub(super) timeout: Duration,
     /// The problem is logged again whenever this increases.
     pub(super) stage: usize,
+    /// Whether the problem is only an error until it has lasted for `timeout`.
+    pub(super) is_expected_to_pass: bool,
 }
 
 impl Finding {
@@ -26,7 +28,16 @@ impl Finding {
         remedy: impl Into<String>,
     ) -> Finding {
         let (text, remedy) = (text.into(), remedy.into());
-        Finding { code, severity, node: None, text, remedy, timeout: Duration::ZERO, stage: 0 }
+        Finding {
+            code,
+            severity,
+            node: None,
+            text,
+            remedy,
+            timeout: Duration::ZERO,
+            stage: 0,
+            is_expected_to_pass: false,
+        }
     }
 
     /// Attributes the finding to another node. Each code has at most one problem per node.

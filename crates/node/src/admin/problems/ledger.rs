@@ -66,7 +66,7 @@ fn compare(
 ) -> Vec<Problem> {
     let mut before = std::mem::take(known);
     let mut problems = Vec::with_capacity(found.len());
-    for Finding { code, severity, node, text, remedy, timeout, stage } in found {
+    for Finding { code, severity, node, text, remedy, timeout, stage, is_expected_to_pass } in found {
         let key = (code, node.clone());
         let new = || TrackedProblem {
             began: now,
@@ -76,8 +76,11 @@ fn compare(
             text: String::new(),
         };
         let mut entry = before.remove(&key).unwrap_or_else(new);
+        let has_lasted = now.saturating_sub(entry.began) >= timeout;
+        let severity =
+            if is_expected_to_pass && !has_lasted { severity.min(Severity::Error) } else { severity };
         let is_new = !entry.is_logged || stage > entry.stage;
-        if is_new && now.saturating_sub(entry.began) >= timeout {
+        if is_new && has_lasted {
             (entry.is_logged, entry.stage) = (true, stage);
             lines.push(Line {
                 event: code.to_owned(),

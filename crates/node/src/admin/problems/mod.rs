@@ -11,15 +11,20 @@ mod cluster;
 mod finding;
 mod ledger;
 mod store;
+mod timeouts;
 mod transactions;
 
 pub(crate) use finding::Finding;
 pub(crate) use ledger::ProblemTracker;
+pub(crate) use timeouts::Timeouts;
 
 use crate::node::{Inner, Node};
 use crate::runtime::ClusterStatus;
 use kvorum_catalog::problem::{Problem, Severity};
+use kvorum_catalog::{Error, Result};
 use kvorum_control::Report;
+use kvorum_transport::CertificateStatus;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The maximum number of problems that a node reports to the others.
 const REPORTED_MAX: usize = 16;
@@ -29,11 +34,13 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(store::read_only(node));
     found.extend(store::stalled(node));
+    found.extend(node.timeouts.look(node.clock.monotonic()));
     found.extend(store::damaged(node));
     found.extend(transactions::unresolved(node));
     found.extend(store::backup_old(node));
     found.extend(certificates::look(node));
     found.extend(node.settings.cluster.as_ref().and_then(cluster::no_secret));
+    found.extend(node.settings.cluster.as_ref().and_then(cluster::old_credentials));
     found.extend(expiry_held(node));
     found
 }
@@ -62,6 +69,25 @@ impl Node {
         self.inner.problems()
     }
 
+    /// Records the state of the certificates with which the server secures its clients.
+    pub fn set_client_certificates(&self, status: Option<CertificateStatus>) {
+        *self.inner.client_certificates.lock() = status;
+    }
+
+    /// Like [`Nodes::may_stop`](crate::Nodes::may_stop), and also checks that the node could come back.
+    ///
+    /// # Errors
+    /// [`Error::NoNode`]; [`Error::NotNow`] with the reasons why it may not stop.
+    pub async fn may_restart(&self, name: &str) -> Result<()> {
+        self.nodes().may_stop(name).await?;
+        let is_obstacle = |problem: &Problem| {
+            certificates::prevents_restart(problem, problem.node.as_deref().or(self.name()) == Some(name))
+        };
+        self.problems().into_iter().find(is_obstacle).map_or(Ok(()), |Problem { text, .. }| {
+            Err(Error::NotNow(format!("{name} may not stop now, because it could not come back: {text}")))
+        })
+    }
+
     /// Returns the problem that keeps this node from serving reads or writes, if there is one.
     pub fn unready(&self) -> Option<Problem> {
         self.problems()
@@ -81,7 +107,9 @@ impl Inner {
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::second_cluster(status)));
         let own = found.len();
         if let Some((_, status)) = &cluster {
-            found.extend(cluster::look(status));
+            let has_served = self.has_served.fetch_or(status.shards.iter().any(|shard| shard.led), Relaxed);
+            found.extend(cluster::look(status, has_served));
+            found.extend(cluster::empty_leader_zone(self, status));
         }
         let now = self.clock.monotonic();
         let upgrade = cluster.as_ref().map(|(_, status)| &status.upgrade);

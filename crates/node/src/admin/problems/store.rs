@@ -11,16 +11,22 @@ const STALLED_AFTER_SECONDS: u64 = 5;
 /// Reports that the store refuses writes.
 pub(super) fn read_only(node: &Inner) -> Option<Finding> {
     let halt = Halt::of(&node.store, &*node.fs)?;
-    let remedy = match halt {
-        Halt::DiskFull(_) => "free some space on that device; writes then resume automatically",
-        Halt::Poisoned(_) => "check the device, then restart this node",
+    let has_writable_peer = node.cluster.get().is_some_and(|cluster| {
+        cluster
+            .control
+            .map()
+            .nodes
+            .keys()
+            .any(|store| *store != cluster.me && cluster.control.takes_writes(*store))
+    });
+    let free_space = "free some space on that device, or delete keys; writes then resume automatically";
+    let (severity, remedy) = match halt {
+        Halt::DiskFull(_) if has_writable_peer => (Severity::Critical, free_space),
+        // If no node were ready, a load balancer would cut off the clients that could delete keys.
+        Halt::DiskFull(_) => (Severity::Error, free_space),
+        Halt::Poisoned(_) => (Severity::Critical, "check the device, then restart this node"),
     };
-    Some(Finding::new(
-        "read_only",
-        Severity::Critical,
-        format!("this node rejects writes: {}", halt.reason()),
-        remedy,
-    ))
+    Some(Finding::new("read_only", severity, format!("this node rejects writes: {}", halt.reason()), remedy))
 }
 
 /// Reports that scheduled backups are failing.
@@ -30,12 +36,16 @@ pub(super) fn backup_old(node: &Inner) -> Option<Finding> {
     Some(Finding::new("backup_old", Severity::Warning, text, remedy))
 }
 
-/// Reports that a sync of the log hangs.
+/// Reports that the store makes no progress with writes.
 pub(super) fn stalled(node: &Inner) -> Option<Finding> {
-    let seconds = node.timings.running_syncs.age(&*node.clock).as_secs();
-    let text = format!("a sync of the log has not returned for {seconds} s, so this node stores no writes");
-    (seconds >= STALLED_AFTER_SECONDS)
-        .then(|| Finding::new("disk_stalled", Severity::Critical, text, "check the device of the log"))
+    let waits = [
+        (node.timings.running_syncs.age(&*node.clock), "a sync of the log has not returned", "log"),
+        (node.store.blocked_for(), "the full write buffers have not been flushed", "data directory"),
+    ];
+    let (time, what, device) =
+        waits.into_iter().find(|(time, ..)| time.as_secs() >= STALLED_AFTER_SECONDS)?;
+    let text = format!("{what} for {} s, so this node stores no writes", time.as_secs());
+    Some(Finding::new("disk_stalled", Severity::Critical, text, format!("check the device of the {device}")))
 }
 
 /// Reports that a file of the store is damaged.
@@ -45,7 +55,7 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
     let more = if damage.len() > 1 { " (and more files)" } else { "" };
     let is_repaired = node.cluster.get().filter(|_| node.standalone().is_none()).is_some_and(|cluster| {
         let damaged = cluster.damaged_shards(&cluster.control.map());
-        damaged.into_iter().all(|shard| cluster.control.has_sound_replica(shard))
+        damaged.into_iter().all(|shard| cluster.control.has_sound_copy(shard))
     });
     let (severity, remedy) = if is_repaired {
         (
@@ -55,7 +65,7 @@ pub(super) fn damaged(node: &Inner) -> Option<Finding> {
     } else {
         (
             Severity::Error,
-            "no running node has an entirely undamaged replica: start the other replicas, restore a backup, or stop this node and run kvorum check DIR --salvage TARGET",
+            "no running node has an undamaged copy of that shard: start the other replicas, restore a backup, or stop this node and run kvorum check DIR --salvage TARGET",
         )
     };
     Some(

@@ -15,13 +15,13 @@ use crate::route::leader::batcher;
 use crate::route::leader::waiting::{Destination, SharedCommands, SharedOutcome};
 use crate::route::wire::forward_batch::{self, EncodedList, ForwardBatch};
 use crate::route::wire::forward_codec::{COMMANDS_MAX, ForwardReply};
-use crate::runtime::{Cluster, Exchange, with_data};
+use crate::runtime::{Cluster, Exchange};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_execute::{Command, FORWARD_BYTES_MAX, Waits};
 use kvorum_sync::{Epoch, Moment, StoreId};
-use kvorum_transport::{CallError, Channel};
+use kvorum_transport::CallError;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -215,7 +215,7 @@ async fn call_leader(
     // Allow extra time for the reply to a request that times out on the other node.
     let within = ANSWER_WITHIN + Duration::from_millis(250);
     cluster.exchanges.note(Exchange::Request);
-    let called = cluster.transport.call(to, with_data(shard), Channel::Forward, body, within).await;
+    let called = cluster.forward(to, shard, body, within).await;
     match called {
         Ok(body) => forward_batch::decode_replies(body, parts).map_err(|expected| {
             let from = cluster.control.name(to);

@@ -4,11 +4,11 @@ use super::retry::{RetryReason, is_long_timeout};
 use super::router::{ANSWER_WITHIN, Router};
 use crate::route::calls::Call;
 use crate::route::wire::forward_codec::{ForwardReply, Sender, Work, decode_reply, encode_request};
-use crate::runtime::{Exchange, now, with_data};
+use crate::runtime::{Exchange, now};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, ShardId, offload};
 use kvorum_sync::{Moment, StoreId};
-use kvorum_transport::{CallError, Channel, FRAME_BYTES_MAX};
+use kvorum_transport::{CallError, FRAME_BYTES_MAX};
 use std::time::Duration;
 
 /// The error with which a node refuses a request type that only later releases know.
@@ -57,7 +57,7 @@ impl Router<'_> {
         let within = left + Duration::from_millis(250);
         let begun = now();
         self.cluster.exchanges.note(Exchange::Request);
-        let call = self.cluster.transport.call(to, with_data(shard), Channel::Forward, body, within);
+        let call = self.cluster.forward(to, shard, body, within);
         let called = match is_long {
             true => Box::pin(self.while_leading(to, shard, call)).await.ok_or(RetryReason::Lost)?,
             false => call.await,

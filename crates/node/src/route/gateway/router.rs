@@ -428,6 +428,7 @@ impl Router<'_> {
     pub(crate) fn refusal(&self, shard: ShardId) -> ErrorReply {
         let map = self.cluster.control.map();
         let (namespace, shards) = (map.namespace_name(shard.namespace), self.layout().group(shard));
+        self.node.inner.timeouts.note(self.node.inner.clock.monotonic(), format!("{namespace}/{shards}"));
         let noun = if shards.count == 1 { "shard" } else { "shards" };
         ErrorReply::new(format!(
             "TRYAGAIN {noun} {shards} of namespace {namespace} accepted no command within {TIMEOUT_MS} ms: nothing was executed"

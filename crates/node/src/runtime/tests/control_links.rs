@@ -105,6 +105,7 @@ impl Node {
             resp_replica: String::new(),
             synced_at_open: store.synced(),
             stress: false,
+            has_own_data: false,
             eager_planner: false,
             store: store.clone(),
             links: Arc::new(ControlLinks::new(transport.clone(), identity)),

@@ -54,7 +54,7 @@ pub(crate) async fn drain(
 
 /// `GET /v1/cluster/nodes/{name}/may-stop`: 200 if the node may be stopped, otherwise 409 with the reasons.
 pub(crate) async fn may_stop(shared: &Shared, name: &[u8]) -> Result<Response<Body>, ShortResponse> {
-    shared.node.nodes().may_stop(&name_of(shared, name)?).await.map_err(|error| ShortResponse::of(&error))?;
+    shared.node.may_restart(&name_of(shared, name)?).await.map_err(|error| ShortResponse::of(&error))?;
     json(Ok(serde_json::json!({ "may_stop": true })))
 }
 

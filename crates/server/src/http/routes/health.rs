@@ -23,7 +23,7 @@ pub(crate) fn measures(shared: &Shared, head: &Parts) -> Response<Body> {
 pub(crate) fn about(shared: &Shared, path: &str, tells_why: bool) -> Response<Body> {
     let trouble = if path != "/readyz" {
         None
-    } else if shared.shutdown.is_stopping() {
+    } else if shared.shutdown.is_imminent() {
         Some(String::from("stopping"))
     } else {
         shared.node.unready().map(|problem| format!("{}: {}", problem.text, problem.remedy))

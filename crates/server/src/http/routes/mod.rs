@@ -10,6 +10,7 @@ pub(super) mod clients;
 pub(super) mod cluster;
 pub(super) mod command_list;
 pub(super) mod commands;
+pub(super) mod diagnostics;
 pub(super) mod entity;
 pub(super) mod folders;
 pub(super) mod health;
@@ -19,6 +20,7 @@ pub(super) mod json;
 pub(super) mod keys;
 pub(super) mod log;
 pub(super) mod namespaces;
+pub(super) mod operations;
 pub(super) mod session;
 pub(super) mod slow_log;
 pub(super) mod status;
@@ -112,6 +114,8 @@ static ROUTES: &[Route] = &[
     route("/v1/log", &["GET"], &["limit", "node"], Handler::Log),
     route("/v1/clients", &["GET"], &["limit", "scope"], Handler::Clients),
     route("/v1/clients/{id}", &["DELETE"], &["node"], Handler::Client),
+    route("/v1/operations/{kind}", &["DELETE"], &["node"], Handler::Cancel),
+    route("/v1/diagnostics", &["GET"], &[], Handler::Diagnostics),
     route("/v1/commands", &["GET"], &[], Handler::CommandList),
     route(SESSION, &["GET", "POST", "DELETE"], &[], Handler::Session),
     route("/v1/hotkeys", &["GET"], &["scope", "limit"], Handler::HotKeys),
@@ -228,6 +232,8 @@ async fn handle(
         Handler::Log => log::answer(shared, query).await,
         Handler::Clients => clients::list(shared, query).await,
         Handler::Client => clients::disconnect(shared, name(0), query).await,
+        Handler::Cancel => operations::cancel(caller, name(0), query).await,
+        Handler::Diagnostics => Ok(diagnostics::answer(shared).await),
         Handler::Session => session::answer(caller, head, body).await,
         Handler::CommandList => Ok(command_list::answer(&head.headers)),
         Handler::HotKeys => hot_keys::answer(caller, query).await,

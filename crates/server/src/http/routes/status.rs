@@ -57,7 +57,7 @@ pub(crate) fn own(shared: &Shared) -> Value {
         "version": env!("CARGO_PKG_VERSION"),
         "mode": if node.is_standalone() { "standalone" } else { "replicated" },
         "time": node.now_ms(),
-        "ready": !shared.shutdown.is_stopping()
+        "ready": !shared.shutdown.is_imminent()
             && !problems.iter().any(Problem::is_unready),
         "uptime_seconds": shared.started.elapsed().as_secs(),
         "durability": kvorum_node::durability_name(node.durability()),
@@ -85,6 +85,7 @@ pub(crate) fn own(shared: &Shared) -> Value {
         },
         "namespaces": namespaces(shared, cluster.as_ref(), &latest),
         "problems": problems,
+        "operations": node.running_operations(cluster.as_ref()),
     })
 }
 

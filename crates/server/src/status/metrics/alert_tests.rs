@@ -17,6 +17,26 @@ type Example = (
 );
 
 const EXAMPLES: &[Example] = &[
+    ("not_ready", "instance: 'n1:8379'", "20m", &[("kvorum_ready", "", "1+0", "0+0")]),
+    (
+        "file_damaged",
+        "instance: 'n1:8379', code: file_damaged",
+        "1m",
+        &[("kvorum_problem", "code='file_damaged'", "0+0", "1+0")],
+    ),
+    ("backup_failing", "", "20m", &[("kvorum_problem", "code='backup_old'", "0+0", "1+0")]),
+    (
+        "problem",
+        "code: diverged",
+        "1m",
+        &[("kvorum_problem", "code='diverged',severity='critical'", "0+0", "1+0")],
+    ),
+    (
+        "warning",
+        "code: link_broken",
+        "2h",
+        &[("kvorum_problem", "code='link_broken',severity='warning'", "0+0", "1+0")],
+    ),
     (
         "shard_without_leader",
         "namespace: '0'",
@@ -120,6 +140,27 @@ pub(super) fn tests() -> String {
             text += &if is_well { "        exp_alerts: []\n".to_owned() } else { expected(alert, labels) };
         }
     }
+    text + &tests_of_problems()
+}
+
+/// Generates a test for each severity of each problem in the manual, which some alert must report.
+fn tests_of_problems() -> String {
+    let rows = include_str!("../../../../../docs/problems.md")
+        .lines()
+        .skip_while(|line| !line.starts_with("| code |"));
+    let mut text = String::new();
+    for (code, rest) in rows.filter_map(|row| row.strip_prefix("| `")?.split_once("` | ")) {
+        let severities = rest.split('|').next().unwrap_or_default();
+        for severity in ["warning", "error", "critical"].into_iter().filter(|word| severities.contains(word))
+        {
+            let (ready, needed) =
+                (u8::from(code != "catching_up"), if severity == "warning" { ".+" } else { "critical" });
+            text += &format!(
+                "  - interval: 1m\n    input_series:\n      - {{series: 'kvorum_problem{{code=\"{code}\",severity=\"{severity}\"}}', values: 1x70}}\n      - {{series: kvorum_ready, values: {ready}x70}}\n    promql_expr_test:\n      - {{expr: 'max(ALERTS{{alertstate=\"firing\",severity=~\"{needed}\"}})', eval_time: 65m, exp_samples: [{{value: 1}}]}}\n"
+            );
+        }
+    }
+    assert!(text.contains("disk_stalled"), "the table of problems has changed its form");
     text
 }
 

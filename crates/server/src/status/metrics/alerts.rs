@@ -34,6 +34,46 @@ const fn alert(
 
 pub(super) const ALERTS: &[Alert] = &[
     alert(
+        "problem",
+        "critical",
+        "max by (job, code) (kvorum_problem{severity=~\"critical|error\", code!=\"catching_up\"}) == 1",
+        "30s",
+        "a critical problem or an error has lasted for 30 s; the label `code` names it",
+        "follow the advice of `kvorum cluster status`",
+    ),
+    alert(
+        "not_ready",
+        "critical",
+        "kvorum_ready == 0",
+        "15m",
+        "a node has not been ready for 15 min",
+        "`kvorum cluster status` shows the reason, and the progress of transfers",
+    ),
+    alert(
+        "warning",
+        "warning",
+        "max by (job, code) (kvorum_problem{severity=\"warning\"}) == 1",
+        "1h",
+        "a warning has lasted for an hour; the label `code` names it",
+        "follow the advice of `kvorum cluster status`",
+    ),
+    alert(
+        "file_damaged",
+        "warning",
+        "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1",
+        "0s",
+        "a node has found a damaged file in the last hour",
+        "check its disk, even if the cluster has repaired the damage",
+    ),
+    alert(
+        "backup_failing",
+        "critical",
+        "max by (job) (max_over_time(kvorum_problem{code=\"backup_old\"}[5m])) == 1",
+        "15m",
+        "scheduled backups have been failing for more than 10 min",
+        "`kvorum cluster status` shows the reason",
+    ),
+    alert(
         "shard_without_leader",
         "critical",
         "max by (job, namespace) (kvorum_shards{state=\"no_leader\"}) > 0",
@@ -132,9 +172,9 @@ pub(super) const ALERTS: &[Alert] = &[
     alert(
         "certificate_expires",
         "warning",
-        "kvorum_problem{code=~\"certificate_expires|certificate_refused\"} == 1",
+        "kvorum_problem{code=~\"(client_)?certificate_(expires|refused)\"} == 1",
         "0s",
-        "a certificate for connections between nodes expires soon or is unusable",
+        "a certificate expires soon or is unusable",
         "replace the certificate file with a renewed one",
     ),
     alert(
@@ -143,7 +183,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400",
         "1h",
         "the last backup is older than 2 days; does not fire before the first backup",
-        "run `kvorum backup TARGET` or `BGSAVE`",
+        "run `kvorum backup TARGET`, or set `backup_to`",
     ),
 ];
 

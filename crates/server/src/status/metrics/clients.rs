@@ -6,7 +6,7 @@ use crate::observe::command_stats::NAMESPACES_MAX;
 use kvorum_node::NamespaceStats;
 
 /// Error codes that get a label of their own. Scripts may return arbitrary other codes.
-const CODES: [&str; 20] = [
+const CODES: [&str; 21] = [
     "ERR",
     "WRONGTYPE",
     "CONFLICT",
@@ -25,6 +25,7 @@ const CODES: [&str; 20] = [
     "MOVED",
     "NOSCRIPT",
     "OOM",
+    "LIMIT",
     "READONLY",
     "NOPROTO",
 ];
@@ -39,6 +40,20 @@ pub(super) const METRICS: &[Metric] = &[
         "Duration of Redis protocol commands, excluding the wait for their commit; pipelined commands record their mean",
         |from, to| {
             from.shared.command_stats.times().for_each(|(name, times)| to.with([name], times));
+        },
+    ),
+    counter(
+        "user_limit_refusals",
+        &["user", "limit"],
+        "Connections and requests that were refused because of the limits of their user",
+        |from, to| {
+            for (user, counts) in from.shared.acl.usages.refusals() {
+                let user = user.escape_ascii().to_string();
+                crate::acl::limits::RULES
+                    .into_iter()
+                    .zip(counts)
+                    .for_each(|(limit, count)| to.with([&user, limit], count));
+            }
         },
     ),
     counter(

@@ -118,7 +118,7 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "backup_last_success_timestamp_seconds",
         &[],
-        "Time at which this node last finished sending a backup or created a checkpoint; absent until the first one",
+        "Time at which this node last finished sending a backup or, without `backup_to`, created a checkpoint; absent until the first one",
         |from, to| {
             if let Some(taken_ms) = from.node.saves.last_success_ms {
                 to.one(taken_ms as f64 / 1000.0);

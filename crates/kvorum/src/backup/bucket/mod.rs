@@ -1,4 +1,4 @@
-//! Backups in S3-compatible storage.
+//! Backups in object storage.
 //!
 //! ```text
 //! PREFIX/files/HASH      the contents of a file, shared by all backups that contain it
@@ -9,12 +9,14 @@
 mod access;
 mod client;
 mod download;
+mod http;
 mod lock;
 mod multipart;
 mod repository;
 mod retention;
 mod upload;
 
-pub(super) use download::{download, inspect};
-pub(super) use repository::{Repository, show_time};
+pub(super) use client::{Supervisor, Terminal};
+pub(super) use download::Download;
+pub(super) use repository::{Manifest, Repository};
 pub(super) use upload::Upload;

@@ -1,17 +1,30 @@
 //! Names, lists and reads the manifests and files under a prefix.
 
-use super::client::S3Client;
-use crate::settings::backup::{BackupSettings, BucketUrl};
+use super::client::{Client, Supervisor};
+use crate::backup::encryption::MAGIC;
+use crate::settings::backup::{BackupSettings, BucketUrl, show_time};
 use jiff::Timestamp;
 use kvorum_node::backup::Page;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const BACKUPS: &str = "backups/";
 const FILES: &str = "files/";
 
 /// The backups of one node or cluster in a bucket.
 pub(crate) struct Repository {
-    pub(super) client: S3Client,
+    pub(super) client: Client,
+}
+
+/// The `program` in the index of an encrypted backup.
+pub(super) const SEALED: &str = "age";
+
+/// The stored description of a backup.
+pub(crate) struct Manifest {
+    /// The objects of the backup, which retention must know without a private key.
+    pub(crate) index: Page,
+    /// The real manifest, if the backup is encrypted. Otherwise that is the index.
+    pub(crate) sealed: Option<Vec<u8>>,
 }
 
 /// A listing of the manifests.
@@ -21,15 +34,6 @@ pub(crate) struct BackupList {
     pub(crate) times: BTreeSet<u64>,
     /// An object among the manifests whose name is not a time, such as a renamed manifest.
     pub(super) unknown: Option<String>,
-}
-
-fn timestamp(unix_ms: u64) -> Timestamp {
-    Timestamp::from_millisecond(unix_ms.try_into().unwrap_or(i64::MAX)).unwrap_or(Timestamp::MAX)
-}
-
-/// Formats a time so that `--at` accepts it.
-pub(crate) fn show_time(unix_ms: u64) -> String {
-    format!("{:.3}", timestamp(unix_ms))
 }
 
 /// Returns the name of a manifest. It has no colons, which some tools and file systems cannot copy.
@@ -43,8 +47,12 @@ pub(super) fn file_name(hash: u128) -> String {
 
 impl Repository {
     /// Reads the keys, without contacting the storage.
-    pub(crate) fn open(settings: &BackupSettings, url: &BucketUrl) -> Result<Repository, String> {
-        Ok(Repository { client: S3Client::new(settings, url)? })
+    pub(crate) fn open(
+        settings: &BackupSettings,
+        url: &BucketUrl,
+        supervisor: Arc<dyn Supervisor>,
+    ) -> Result<Repository, String> {
+        Ok(Repository { client: Client::new(settings, url, supervisor)? })
     }
 
     pub(crate) fn url(&self) -> &BucketUrl {
@@ -76,29 +84,28 @@ impl Repository {
     }
 
     /// Reads a manifest. The outer error is a failed request, and the inner one a missing or damaged manifest.
-    pub(crate) fn page(&self, taken_ms: u64) -> Result<Result<Page, String>, String> {
+    pub(crate) fn manifest(&self, taken_ms: u64) -> Result<Result<Manifest, String>, String> {
         let name = page_name(taken_ms);
         let unreadable = |reason: &str| Err(format!("cannot read {}/{name}: {reason}", self.url()));
-        let response = self.client.get(&name, &[])?;
-        if response.is_missing() {
-            return Ok(unreadable("it no longer exists"));
-        }
-        let body = response.success()?.body;
-        let mut rest = body.as_slice();
+        let Some(found) = self.client.find(&name)? else { return Ok(unreadable("it no longer exists")) };
+        let mut rest = &found.body[..];
         Ok(match Page::read(&mut rest) {
-            Ok(_) if !rest.is_empty() => unreadable("it has data after its last line"),
+            Ok(_) if !rest.is_empty() && !rest.starts_with(MAGIC) => {
+                unreadable("it has data after its last line")
+            }
             Ok(page) if page.taken_ms != taken_ms => unreadable("it describes a backup of another time"),
-            Ok(page) => Ok(page),
+            Ok(index) if rest.is_empty() && index.program == SEALED => unreadable("it is truncated"),
+            Ok(index) => Ok(Manifest { index, sealed: (!rest.is_empty()).then(|| rest.to_vec()) }),
             Err(error) => unreadable(&error.to_string()),
         })
     }
 
     /// Returns the newest intact manifest, so that a damaged one does not stop further backups. Fails if
     /// there are only damaged ones, because the owner of the prefix is then unknown.
-    pub(crate) fn newest_readable(&self, times: &BTreeSet<u64>) -> Result<Option<Page>, String> {
+    pub(crate) fn newest_readable(&self, times: &BTreeSet<u64>) -> Result<Option<Manifest>, String> {
         let mut outcome = Ok(None);
         for taken_ms in times.iter().rev() {
-            outcome = self.page(*taken_ms)?.map(Some);
+            outcome = self.manifest(*taken_ms)?.map(Some);
             if outcome.is_ok() {
                 break;
             }
@@ -117,13 +124,14 @@ impl Repository {
         Ok(())
     }
 
-    /// Returns the manifest of the newest backup, or of the newest up to a time.
-    pub(crate) fn select(&self, at_ms: Option<u64>) -> Result<Page, String> {
+    /// Returns the manifest of the newest backup, of the newest up to `at_ms`, or else of the oldest that contains `moment_ms`.
+    pub(crate) fn select(&self, at_ms: Option<u64>, moment_ms: Option<u64>) -> Result<Manifest, String> {
         let (times, url) = (self.backups()?.times, self.url());
+        let at_ms = at_ms.or_else(|| times.range(moment_ms?..).next().copied());
         match (times.range(..=at_ms.unwrap_or(u64::MAX)).next_back(), times.first()) {
-            (Some(taken_ms), _) => {
-                self.page(*taken_ms)?.map_err(|damage| format!("{damage}; --at selects an earlier backup"))
-            }
+            (Some(taken_ms), _) => self
+                .manifest(*taken_ms)?
+                .map_err(|damage| format!("{damage}; --at selects an earlier backup")),
             (None, Some(oldest)) => Err(format!("the oldest backup in {url} is from {}", show_time(*oldest))),
             (None, None) => Err(format!("{url} holds no backup")),
         }

@@ -15,7 +15,7 @@ pub(super) fn delete_before(
     repository: &Repository,
     expected: &BTreeSet<u64>,
     cutoff_ms: u64,
-    may_continue: &dyn Fn() -> Result<(), String>,
+    may_continue: &mut dyn FnMut() -> Result<(), String>,
 ) -> Result<Deleted, String> {
     let listed = repository.backups()?;
     if let Some(name) = listed.unknown {
@@ -27,7 +27,7 @@ pub(super) fn delete_before(
     }
     let (mut unused, mut owner) = (repository.files()?, None);
     for taken_ms in expected.iter().rev() {
-        let page = repository.page(*taken_ms)??;
+        let page = repository.manifest(*taken_ms)??.index;
         repository.require_owner(&page, owner.get_or_insert_with(|| page.store_id.clone()))?;
         if *taken_ms >= cutoff_ms {
             for file in &page.files {

@@ -1,0 +1,205 @@
+//! The long operations of a node: their progress, their rate limits and their cancellation.
+
+use crate::{Error, Result, boot_time};
+use kvorum_sync::Moment;
+use parking_lot::{Condvar, Mutex};
+use serde::Serialize;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// How long a node sends no replicas after its transfers were cancelled.
+const TRANSFER_PAUSE_MICROS: u64 = 60_000_000;
+
+/// A kind of long operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(into = "&str")]
+pub enum OperationKind {
+    /// A replica is sent to another node.
+    Transfer,
+    /// A backup is read from the nodes.
+    Backup,
+    /// A node hands over its data in order to leave.
+    Removal,
+    /// The replicas are compared.
+    Verify,
+    /// The checksums of all files are verified.
+    Scrub,
+}
+
+impl OperationKind {
+    /// All kinds.
+    pub const ALL: [OperationKind; 5] =
+        [Self::Transfer, Self::Backup, Self::Removal, Self::Verify, Self::Scrub];
+
+    /// Returns the name that operators use.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Transfer => "transfer",
+            Self::Backup => "backup",
+            Self::Removal => "removal",
+            Self::Verify => "verify",
+            Self::Scrub => "scrub",
+        }
+    }
+}
+
+impl From<OperationKind> for &str {
+    fn from(kind: OperationKind) -> Self {
+        kind.word()
+    }
+}
+
+/// The rate limits in bytes per second.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Rates {
+    /// For all replicas that a node sends, or 0 for no limit.
+    pub transfer: u64,
+    /// For a backup, or 0 for no limit.
+    pub backup: u64,
+    /// For a comparison of the replicas, or 0 for no limit.
+    pub verify: u64,
+    /// For the scrub, which 0 disables.
+    pub scrub: u64,
+}
+
+/// Returns the pause that must follow `bytes` at a rate in bytes per second, of which 0 means no limit.
+pub fn pause_after(bytes: u64, rate: u64) -> Duration {
+    Duration::from_micros(bytes.saturating_mul(1_000_000).checked_div(rate).unwrap_or(0))
+}
+
+/// A running operation, as operators see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct OperationStatus {
+    /// What is done.
+    pub kind: OperationKind,
+    /// What it is done to.
+    pub subject: String,
+    /// The amount of work that is done.
+    pub done: u64,
+    /// The estimated amount of all work, or 0 if it is not known.
+    pub total: u64,
+    /// The unit of the amounts: `bytes` or `shards`.
+    pub unit: &'static str,
+}
+
+/// The operations that run on a node.
+#[derive(Default)]
+pub struct Operations {
+    running: Mutex<Vec<Weak<Operation>>>,
+    rates: Mutex<Rates>,
+    transfers_paused_until: Mutex<Moment>,
+}
+
+/// An operation, which is listed until it is dropped.
+pub struct Operation {
+    state: Mutex<State>,
+    cancelled: Condvar,
+}
+
+struct State {
+    status: OperationStatus,
+    is_cancelled: bool,
+    release: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl Operations {
+    /// Creates an empty list.
+    pub fn new(rates: Rates) -> Operations {
+        Operations { rates: Mutex::new(rates), ..Operations::default() }
+    }
+
+    /// Returns the current limits.
+    pub fn rates(&self) -> Rates {
+        *self.rates.lock()
+    }
+
+    /// Changes the limits, also for the operations that are running.
+    pub fn set_rates(&self, rates: Rates) {
+        *self.rates.lock() = rates;
+    }
+
+    /// Lists a new operation.
+    pub fn begin(&self, kind: OperationKind, subject: &str) -> Arc<Operation> {
+        let unit = if kind == OperationKind::Verify { "shards" } else { "bytes" };
+        let status = OperationStatus { kind, subject: subject.to_owned(), done: 0, total: 0, unit };
+        let state = Mutex::new(State { status, is_cancelled: false, release: None });
+        let operation = Arc::new(Operation { state, cancelled: Condvar::new() });
+        let mut running = self.running.lock();
+        running.retain(|other| other.strong_count() > 0);
+        running.push(Arc::downgrade(&operation));
+        operation
+    }
+
+    fn all(&self) -> Vec<Arc<Operation>> {
+        self.running
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|operation| !operation.is_cancelled())
+            .collect()
+    }
+
+    /// Describes the operations that were begun here, oldest first.
+    pub fn list(&self) -> Vec<OperationStatus> {
+        self.all().iter().map(|operation| operation.state.lock().status.clone()).collect()
+    }
+
+    /// Cancels the operations of one kind.
+    pub fn cancel(&self, kind: OperationKind) {
+        if kind == OperationKind::Transfer {
+            *self.transfers_paused_until.lock() = boot_time::now().after_micros(TRANSFER_PAUSE_MICROS);
+        }
+        self.all()
+            .iter()
+            .filter(|operation| operation.state.lock().status.kind == kind)
+            .for_each(|operation| operation.cancel());
+    }
+
+    /// Returns whether transfers have been cancelled recently.
+    pub fn are_transfers_paused(&self) -> bool {
+        boot_time::now() < *self.transfers_paused_until.lock()
+    }
+}
+
+impl Operation {
+    /// Records that `done` of `total` units are done.
+    pub fn show(&self, done: u64, total: u64) {
+        let status = &mut self.state.lock().status;
+        (status.done, status.total) = (done, total.max(done));
+    }
+
+    /// Sets what frees the resources of a cancelled operation whose thread is waiting for something else.
+    pub fn on_cancel(&self, release: impl FnOnce() + Send + 'static) {
+        self.state.lock().release = Some(Box::new(release));
+    }
+
+    fn cancel(&self) {
+        let mut state = self.state.lock();
+        state.is_cancelled = true;
+        let release = state.release.take();
+        drop(state);
+        self.cancelled.notify_all();
+        release.into_iter().for_each(|release| release());
+    }
+
+    /// Returns whether an operator has cancelled the operation.
+    pub fn is_cancelled(&self) -> bool {
+        self.state.lock().is_cancelled
+    }
+
+    /// Blocks for `time`, which may be zero.
+    ///
+    /// # Errors
+    /// Fails as soon as the operation is cancelled.
+    pub fn pause(&self, time: Duration) -> Result<()> {
+        let mut state = self.state.lock();
+        if !time.is_zero() {
+            self.cancelled.wait_while_for(&mut state, |state| !state.is_cancelled, time);
+        }
+        if state.is_cancelled {
+            Err(Error::NotNow("an operator has cancelled it".to_owned()))
+        } else {
+            Ok(())
+        }
+    }
+}

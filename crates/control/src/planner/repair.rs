@@ -1,0 +1,35 @@
+//! Splits a group whose replicas are all damaged, but in different shards. Each part then has a sound replica, from
+//! which the usual repair copies it.
+
+use crate::detector::View;
+use crate::map::{GroupRow, Map};
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{ShardId, ShardRange, is_mutated};
+
+/// Returns the parts into which a group must be split before it can be repaired, if any.
+pub(super) fn parts_for_repair(
+    map: &Map,
+    view: &View,
+    first: ShardId,
+    row: &GroupRow,
+) -> Option<Vec<ShardRange>> {
+    let (group, members) = (row.range(first), row.members().as_slice());
+    if !members.iter().all(|store| view.is_damaged(first, *store))
+        || !Feature::ReplicaGroups.is_in(map.cluster_version())
+        || is_mutated!("repair-only-whole-groups")
+    {
+        return None;
+    }
+    let copies =
+        |shard: &ShardId| members.iter().filter(|store| view.has_sound_copy(group, *shard, **store)).count();
+    let damaged: Vec<ShardId> = group.iter().filter(|shard| copies(shard) < members.len()).collect();
+    let (_, all_but_last) = damaged.split_last().filter(|_| damaged.iter().any(|shard| copies(shard) > 0))?;
+    // A part ends with its damaged shard, because the log of a group is stored in its first one.
+    let ends = all_but_last.iter().map(|shard| shard.index + 1).chain([group.end()]);
+    let mut start = first.index;
+    let part = |end: u16| {
+        let index = std::mem::replace(&mut start, end);
+        ShardRange { first: ShardId { index, ..first }, count: end - index }
+    };
+    Some(ends.map(part).collect()).filter(|parts: &Vec<_>| parts.len() > 1)
+}

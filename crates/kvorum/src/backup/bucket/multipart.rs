@@ -1,0 +1,113 @@
+//! Uploads an object, in parallel parts if it is large.
+
+use super::client::{Client, PART_BYTES, PARTS_AT_ONCE, RequestError};
+use bytes::Bytes;
+use object_store::PutMode;
+use object_store::multipart::PartId;
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+/// An object that is being written. It does not appear unless it is completed.
+pub(super) struct ObjectWriter<'a> {
+    client: &'a Client,
+    name: &'a str,
+    buffer: Vec<u8>,
+    written: u64,
+    /// The id of the multipart upload, while there is one.
+    upload: Option<String>,
+    sending: VecDeque<JoinHandle<Result<PartId, RequestError>>>,
+    parts: Vec<PartId>,
+}
+
+impl<'a> ObjectWriter<'a> {
+    pub(super) fn new(client: &'a Client, name: &'a str) -> ObjectWriter<'a> {
+        ObjectWriter {
+            client,
+            name,
+            buffer: Vec::new(),
+            written: 0,
+            upload: None,
+            sending: VecDeque::new(),
+            parts: Vec::new(),
+        }
+    }
+
+    fn send_part(&mut self) -> Result<(), String> {
+        let (client, name) = (self.client.clone(), self.name.to_owned());
+        let id = match self.upload.clone() {
+            Some(id) => id,
+            None => client.send("POST", &name, async |path| client.storage.create_multipart(path).await)?,
+        };
+        self.upload = Some(id.clone());
+        let (number, part) =
+            (self.parts.len() + self.sending.len(), Bytes::from(std::mem::take(&mut self.buffer)));
+        let send = move || {
+            client.send("PUT", &name, async |path| {
+                client.storage.put_part(path, &id, number, part.clone().into()).await
+            })
+        };
+        self.sending.push_back(
+            std::thread::Builder::new()
+                .spawn(send)
+                .map_err(|error| format!("cannot start a thread: {error}"))?,
+        );
+        self.wait_for_parts(PARTS_AT_ONCE - 1)
+    }
+
+    fn wait_for_parts(&mut self, left_max: usize) -> Result<(), String> {
+        for part in self.sending.drain(..self.sending.len().saturating_sub(left_max)) {
+            self.parts.push(part.join().map_err(|_| "the upload of a part has crashed")??);
+        }
+        Ok(())
+    }
+
+    /// Makes the object appear, and returns its length.
+    pub(super) fn complete(mut self) -> Result<u64, String> {
+        let (client, name) = (self.client, self.name);
+        let Some(id) = self.upload.clone() else {
+            client.put(name, &PutMode::Overwrite, &std::mem::take(&mut self.buffer).into())?;
+            return Ok(self.written);
+        };
+        self.send_part()?;
+        self.wait_for_parts(0)?;
+        match client.send("POST", name, async |path| {
+            client.storage.complete_multipart(path, &id, self.parts.clone()).await
+        }) {
+            // The upload is unknown if an earlier attempt completed it and only the response was lost.
+            Err(error) if error.failure.is_missing() => drop(client.get(name, Some(&(0..1)))?),
+            completed => drop(completed?),
+        }
+        self.upload = None;
+        Ok(self.written)
+    }
+}
+
+impl Write for ObjectWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.buffer.len() as u64 == PART_BYTES && !bytes.is_empty() {
+            self.send_part().map_err(io::Error::other)?;
+        }
+        let room = PART_BYTES as usize - self.buffer.len();
+        let taken = bytes.get(..room).unwrap_or(bytes);
+        self.buffer.reserve_exact(room);
+        self.buffer.extend_from_slice(taken);
+        self.written += taken.len() as u64;
+        Ok(taken.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for ObjectWriter<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = &self.upload {
+            let client = self.client.limited_to(Duration::from_secs(2));
+            // The parts only cost space, and the caller already reports an error.
+            _ = client.send("DELETE", self.name, async |path| client.storage.abort_multipart(path, id).await);
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Lists and cancels the long operations of this node.
+
+use crate::node::Node;
+use crate::runtime::ClusterStatus;
+use kvorum_catalog::operations::{OperationKind, OperationStatus, Operations};
+
+impl Node {
+    /// Returns the register of this node's long operations.
+    pub fn operations(&self) -> &Operations {
+        &self.inner.operations
+    }
+
+    /// Describes the operations that this node carries out, including those that the cluster has given it.
+    pub fn running_operations(&self, cluster: Option<&ClusterStatus>) -> Vec<OperationStatus> {
+        let mut all = self.operations().list();
+        let Some(cluster) = cluster else { return all };
+        let sent = cluster.transfers.iter().filter(|transfer| Some(&*transfer.from) == self.name());
+        all.extend(sent.map(|transfer| OperationStatus {
+            kind: OperationKind::Transfer,
+            subject: format!("{} to {}", transfer.shard, transfer.to),
+            done: transfer.sent_bytes,
+            total: transfer.sent_bytes + transfer.left_bytes,
+            unit: "bytes",
+        }));
+        let me = cluster.nodes.iter().find(|node| node.id == cluster.me);
+        all.extend(me.and_then(|me| me.leaving.as_ref()).map(|leaving| OperationStatus {
+            kind: OperationKind::Removal,
+            subject: "this node".to_owned(),
+            done: cluster.shards.len().saturating_sub(leaving.shards) as u64,
+            total: cluster.shards.len() as u64,
+            unit: "shards",
+        }));
+        all
+    }
+
+    /// Cancels this node's operations of one kind other than a removal, and returns their number.
+    pub fn cancel_operations(&self, kind: OperationKind) -> usize {
+        let running = self.running_operations(self.cluster_status().as_ref());
+        self.operations().cancel(kind);
+        running.iter().filter(|operation| operation.kind == kind).count()
+    }
+}

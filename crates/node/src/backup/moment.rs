@@ -1,0 +1,99 @@
+//! Turns a restored store back to a moment within its histories.
+
+use super::copy::{Filling, Selection};
+use kvorum_catalog::keys::{KeyKind, shard_of_tree};
+use kvorum_catalog::namespace_row::Row;
+use kvorum_catalog::system::System;
+use kvorum_catalog::{Error, NamespaceId, Result};
+use kvorum_engine::{Tree, View};
+use kvorum_execute::NodeParts;
+use kvorum_history::{ShardHistory, Stamp, Window, time_text};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The moment to which a restore goes back.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestorePoint {
+    /// The time in Unix milliseconds.
+    pub time_ms: u64,
+    /// The only namespace that matters, if there is one.
+    pub namespace: Option<String>,
+}
+
+/// Removes the later changes from the closed store in `dir`, whose backup was taken at `taken_ms`. Returns the
+/// namespaces that have data but no history, and are therefore unchanged.
+pub(super) fn go_back(
+    parts: &NodeParts,
+    dir: &Path,
+    taken_ms: u64,
+    point: &RestorePoint,
+) -> Result<Vec<String>> {
+    if point.time_ms > taken_ms {
+        return Err(Error::Invalid(format!("the backup ends earlier, at {}", time_text(taken_ms))));
+    }
+    let mut filling = Filling::open(parts, dir)?;
+    let (stamp, mut unchanged) = (Stamp::last_of(point.time_ms), Vec::new());
+    let mut namespaces = trees_by_namespace(&filling)?;
+    namespaces.retain(|name, _| point.namespace.as_ref().is_none_or(|wanted| wanted == name));
+    let mut has_history = false;
+    for (name, trees) in namespaces {
+        let windows = trees
+            .iter()
+            .map(|tree| Window::read(tree, &View::newest()))
+            .collect::<Result<Option<Vec<_>>>>()?;
+        match windows.into_iter().flatten().map(|window| window.horizon).max() {
+            None => unchanged.extend(trees.iter().any(|tree| tree.stats().entries > 0).then_some(name)),
+            Some(horizon) if horizon > stamp => {
+                let oldest = time_text(horizon.time_ms());
+                return Err(Error::Invalid(format!(
+                    "the history of the namespace {name} begins later, at {oldest}"
+                )));
+            }
+            Some(_) => {
+                has_history = true;
+                trees.iter().try_for_each(|tree| replace_with_past(&mut filling, tree, stamp))?;
+            }
+        }
+    }
+    filling.close()?;
+    if !has_history {
+        return Err(Error::Invalid(
+            "it has no history, which only namespaces with the setting `history` record".to_owned(),
+        ));
+    }
+    Ok(unchanged)
+}
+
+fn trees_by_namespace(filling: &Filling) -> Result<BTreeMap<String, Vec<Tree>>> {
+    let (system, found) = System::open(&filling.store)?;
+    if system.is_replicated()? {
+        return Err(Error::Invalid(
+            "the checkpoint of one node of a cluster has no complete history".to_owned(),
+        ));
+    }
+    let (rows, mut all) = (found.namespaces, BTreeMap::<_, Vec<_>>::new());
+    for tree in filling.store.tree_names() {
+        let Some(shard) = shard_of_tree(&tree) else { continue };
+        let name = match rows.get(&shard.namespace) {
+            Some(Row::Kept { name, .. }) => name.clone(),
+            Some(_) => continue,
+            None if shard.namespace == NamespaceId::ENTITY.id() => "entity".to_owned(),
+            None => shard.namespace.to_string(),
+        };
+        all.entry(name).or_default().extend(filling.store.find_tree(&tree));
+    }
+    Ok(all)
+}
+
+fn replace_with_past(filling: &mut Filling, tree: &Tree, stamp: Stamp) -> Result<()> {
+    let (store, name) = (filling.store.clone(), tree.name());
+    let snapshot = store.snapshot();
+    let Some(history) = ShardHistory::open(tree, &snapshot)? else { return Ok(()) };
+    let (state, other_name) = (history.state_at(stamp)?, format!("{name}~past"));
+    // These records have no stamps, so they could describe commits that are undone.
+    let selection =
+        Selection { view: state.view(&snapshot), omitted: &[KeyKind::Request, KeyKind::Transaction] };
+    filling.copy_strong(&store, tree, &store.tree(&other_name, tree.settings())?, &selection)?;
+    store.swap_trees(&name, &other_name)?;
+    Ok(store.drop_tree(&other_name).map(drop)?)
+}

@@ -1,0 +1,67 @@
+//! `DELETE /v1/operations/{kind}`: cancels long operations.
+
+use crate::http::answer::ShortResponse;
+use crate::http::body::Body;
+use crate::http::other_nodes;
+use crate::http::permit::Caller;
+use crate::http::query::Query;
+use crate::shared::Shared;
+use hyper::{Response, StatusCode};
+use kvorum_node::operations::OperationKind;
+use serde_json::{Value, json};
+
+pub(crate) fn kind_named(word: &[u8]) -> Result<OperationKind, String> {
+    let kind = OperationKind::ALL.into_iter().find(|kind| kind.word().as_bytes() == word);
+    kind.ok_or_else(|| {
+        format!("the kind must be one of {}", OperationKind::ALL.map(OperationKind::word).join(", "))
+    })
+}
+
+/// Cancels the operations of one kind on the node in the query, or on all nodes.
+pub(crate) async fn cancel(
+    caller: &Caller<'_>,
+    word: &[u8],
+    query: &Query,
+) -> Result<Response<Body>, ShortResponse> {
+    let kind = kind_named(word).map_err(|text| ShortResponse::text(StatusCode::BAD_REQUEST, text))?;
+    let (shared, node) = (caller.shared, query.get("node").map(String::from_utf8_lossy));
+    let question = json!({ "ask": "cancel", "kind": kind });
+    caller.audit_action("operation_cancelled", "object", word);
+    let (counts, silent) = match node.as_deref() {
+        node if kind == OperationKind::Removal => {
+            (vec![cancel_removals(shared, node).await?.into()], Vec::new())
+        }
+        Some(name) if Some(name) == shared.node.name() => {
+            (vec![shared.node.cancel_operations(kind).into()], Vec::new())
+        }
+        Some(name) => (vec![other_nodes::ask_one(shared, name, &question).await?], Vec::new()),
+        None => {
+            let (mut counts, silent) = other_nodes::ask(shared, &question).await;
+            counts.push(shared.node.cancel_operations(kind).into());
+            (counts, silent)
+        }
+    };
+    let cancelled: u64 = counts.iter().filter_map(Value::as_u64).sum();
+    Ok(ShortResponse::json(StatusCode::OK, &json!({ "cancelled": cancelled, "silent": silent }))
+        .into_response())
+}
+
+/// A removal is a state in the cluster map, which any node can change.
+async fn cancel_removals(shared: &Shared, only: Option<&str>) -> Result<usize, ShortResponse> {
+    // The removal may just have been requested through another node.
+    shared.node.namespaces().refresh().await.map_err(|error| ShortResponse::of(&error))?;
+    let mut nodes = shared.node.cluster_status().map(|status| status.nodes).unwrap_or_default();
+    if let Some(name) =
+        only.filter(|name| nodes.iter().all(|node| node.name != *name || node.state == "left"))
+    {
+        return Err(ShortResponse::text(
+            StatusCode::NOT_FOUND,
+            format!("the node {name:?} is unknown, or has already left"),
+        ));
+    }
+    nodes.retain(|node| node.leaving.is_some() && only.is_none_or(|name| name == node.name));
+    for node in &nodes {
+        shared.node.nodes().cancel_removal(&node.name).await.map_err(|error| ShortResponse::of(&error))?;
+    }
+    Ok(nodes.len())
+}

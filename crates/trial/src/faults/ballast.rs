@@ -1,0 +1,30 @@
+//! Data that gives a fault something to work on.
+
+use crate::clients::{Client, words};
+use crate::cluster::Cluster;
+use fastrand::Rng;
+
+/// The size of a value.
+pub(super) const VALUE_BYTES: usize = 50_000;
+
+/// Returns text that cannot be compressed, so that files contain it as it is.
+pub(super) fn random_text(rng: &mut Rng, length: usize) -> String {
+    (0..length).map(|_| rng.alphanumeric()).collect()
+}
+
+/// Returns a client whose violations are reported under the name of a fault.
+pub(super) fn client_of<'c>(cluster: &'c Cluster, fault: &'static str) -> Client<'c> {
+    let mut client = Client::new(cluster, fault, "0");
+    client.workload = fault;
+    client
+}
+
+/// Writes `bytes` to one shard, with these options of `SET`.
+pub(super) async fn write(client: &mut Client<'_>, bytes: usize, options: &[&str]) {
+    for key in 0..bytes / VALUE_BYTES {
+        let mut command =
+            words!["SET", format!("{{ballast}}:{key}"), random_text(&mut client.rng, VALUE_BYTES)];
+        command.extend(options.iter().flat_map(|option| words![option]));
+        client.retry(&[command]).await;
+    }
+}

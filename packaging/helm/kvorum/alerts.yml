@@ -1,0 +1,1 @@
+../../../ops/alerts.yml

@@ -1,0 +1,74 @@
+# docs/kubernetes.md explains these values. All objects are named after the release.
+
+image:
+  repository: registry.example.com/kvorum
+  # The default is the chart's appVersion.
+  tag: ""
+  pullSecrets: []
+
+replicas: 3
+# The number of nodes that the cluster began with. Further pods join them, so that scaling restarts no pod.
+founders: 3
+
+# A Secret with the keys `password` and `cluster-secret`. The default is the name of the release.
+secret: ""
+
+# The memory of a node. The rest of the container's memory is left to the page cache and to subcommands.
+memory: 1GiB
+resources:
+  requests: { cpu: "1", memory: 2Gi }
+  limits: { memory: 2Gi }
+storage:
+  size: 20Gi
+  className: ""
+
+# Spreads the pods over zones. Turn it off if the machines have no zone label.
+zones: true
+nodeSelector: {}
+tolerations: []
+# Listens on IPv6 as well as IPv4. The pods must have IPv6.
+ipv6: false
+
+# How long a pod that is being deleted keeps running while the cluster cannot do without it.
+stopWaitSeconds: 1800
+
+tls:
+  # A Secret with `tls.crt`, `tls.key` and `ca.crt`. It encrypts the connections of clients and between nodes.
+  secret: ""
+
+sentinel:
+  enabled: false
+
+backup:
+  # s3://, gs:// or az://BUCKET/PREFIX
+  to: ""
+  every: 1h
+  keep: 14d
+  # Public keys of age.
+  recipients: []
+  # Uses the role of the service account in place of keys.
+  role: false
+  # A Secret with environment variables, such as the keys. The default is RELEASE-backup, which need not exist.
+  secret: ""
+
+# Fills a new cluster from a backup. Remove these values once the cluster is ready.
+restore:
+  from: ""
+  # A moment within the backup's history.
+  to: ""
+  # A Secret with the key `identity`, for an encrypted backup.
+  identitySecret: ""
+
+serviceAccount:
+  annotations: {}
+podLabels: {}
+podAnnotations: {}
+
+# A PodMonitor and the alert rules, for the Prometheus operator.
+monitoring:
+  enabled: false
+  # The labels by which Prometheus selects them.
+  labels: {}
+
+# Further settings by their names in docs/configuration.md, such as `transfer_rate: 50MiB`.
+settings: {}
