@@ -33,6 +33,9 @@ const BACKOFF_MAX: u32 = 6;
 /// timeout.
 const PAUSE_BACKOFF_MAX: u32 = 2;
 
+/// The source of files waits ten times as long, which allows these further doublings.
+const SLOWNESS_MAX: u32 = 2;
+
 /// Returns the further attempts that a transfer of files gets after `pieces` pieces, for up to half a minute. Another
 /// source has other files and would start from zero, so the more has arrived, the longer it pays to wait.
 fn earned_tries(transfer_kind: TransferKind, pieces: u64) -> u32 {
@@ -58,6 +61,9 @@ pub(crate) struct Incoming {
     tries: u32,
     /// The number of times that the source has replied that it is still reading the next piece.
     preparing: u32,
+    /// The further doublings of the pause between requests. A piece of a file that arrives twice was only slow, and more
+    /// repetitions would fill the link with duplicates.
+    slowness: u32,
     /// Whether every source replica was tried for this transfer without success. They may still be able to
     /// serve a transfer up to a later op id.
     pub(crate) exhausted: bool,
@@ -96,6 +102,7 @@ impl Incoming {
             last_heard: now,
             tries: 0,
             preparing: 0,
+            slowness: 0,
             exhausted: false,
             items: Vec::new(),
             confirmed: Vec::new(),
@@ -133,6 +140,9 @@ impl Incoming {
         let ours = piece.transfer == self.id && piece.epoch == core.promise.epoch;
         let (serving, cursor) = ServingId::split(&piece.cursor);
         let continues = self.next == 0 || serving == self.serving;
+        if ours && piece.number < self.next && piece.transfer_kind == TransferKind::Files {
+            (self.tries, self.slowness) = (0, (self.slowness + 1).min(SLOWNESS_MAX));
+        }
         if (!ours && core.config.holds(Rule::PieceOfThisTransfer))
             || (!continues && core.config.holds(Rule::PieceOfThisServing))
             || piece.number != self.next
@@ -192,7 +202,7 @@ impl Incoming {
         let earned = earned_tries(self.transfer_kind, self.next);
         let backoff =
             if earned > 0 { PAUSE_BACKOFF_MAX } else { core.transfer_backoff.min(PAUSE_BACKOFF_MAX) };
-        let pause_micros = core.config.resend_micros << backoff;
+        let pause_micros = core.config.resend_micros << (backoff + self.slowness);
         if now.micros_since(self.last_heard) < pause_micros || self.last.is_some() {
             return;
         }
@@ -200,7 +210,7 @@ impl Incoming {
         // While the receiver is waiting for its own disk, the repeated request is only a keep-alive for the
         // source and does not count as an attempt.
         self.tries += u32::from(self.ingested == self.next);
-        if self.tries >= (TRIES_MAX << core.transfer_backoff) + earned {
+        if self.tries >= (TRIES_MAX << core.transfer_backoff) + (earned >> self.slowness) {
             core.transfer_backoff = (core.transfer_backoff + 1).min(BACKOFF_MAX);
             self.next_source(core, now, out);
         } else {
@@ -213,7 +223,7 @@ impl Incoming {
         core.transfers += 1;
         self.id = TransferId { nonce: core.nonce, number: core.transfers };
         self.source += 1;
-        self.preparing = 0;
+        (self.preparing, self.slowness) = (0, 0);
         (self.next, self.ingested, self.last, self.tries, self.last_heard) = (0, 0, None, 0, now);
         if self.source < self.sources.len() {
             self.fetch(core, out);

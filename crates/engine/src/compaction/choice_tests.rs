@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-const SIZES: Sizes = Sizes { level_0_bytes: 1000, table_bytes: 400, idle: false };
+const SIZES: Sizes = Sizes { level_0_bytes: 1000, table_bytes: 400, idle: false, is_disk_full: false };
 
 static NO_PURGES: LazyLock<Purges> = LazyLock::new(Purges::default);
 static NO_BASELINE: LazyLock<HashMap<u64, u64>> = LazyLock::new(HashMap::new);
@@ -275,4 +275,16 @@ proptest! {
         let flushed: u64 = flushes.iter().map(|flush| flush.2).sum();
         prop_assert!(written <= flushed * 40, "{} bytes rewritten for {} flushed", written, flushed);
     }
+}
+
+#[test]
+fn one_entry_that_expires_late_does_not_keep_the_others_on_a_full_disk() {
+    let tree =
+        levels(vec![(6, with(table(1, 0, 9, 50), |p| (p.expiring, p.expiry) = (100, Some((5, 9000)))))]);
+    let shape = Shape { levels: std::array::from_fn(|level| tree[level].iter().collect()) };
+    let (may, full) =
+        (GcLimits { floor: Some(100), expiry_floor: 8, ..keep_all() }, Sizes { is_disk_full: true, ..SIZES });
+    assert_eq!(chosen(&tree, &may), None);
+    assert_eq!(choose(&shape, &full, &may, &[]), Some(Choice::Merge { inputs: vec![1], to: 6 }));
+    assert_eq!(choose(&shape, &full, &GcLimits { baseline: &HashMap::from([(1, 0)]), ..may }, &[]), None);
 }

@@ -30,6 +30,7 @@ impl ChoiceInputs {
             memory: memory_of(sources.memtables()),
             clears: sources.clears.as_ref().map_or(0, |clears| clears.marks.len()),
             idle,
+            is_disk_full: shared.stall.is_out_of_space(),
         }
     }
 }

@@ -92,7 +92,12 @@ impl Shared {
         // Each compaction of level 0 rewrites most of the level below, so a larger level 0 reduces write
         // amplification.
         let level_0_bytes = (self.settings.write_budget_bytes() * 2).min(LEVEL_0_BYTES_MAX);
-        Sizes { level_0_bytes, table_bytes: TABLE_BYTES.min(level_0_bytes), idle: false }
+        Sizes {
+            level_0_bytes,
+            table_bytes: TABLE_BYTES.min(level_0_bytes),
+            idle: false,
+            is_disk_full: self.stall.is_out_of_space(),
+        }
     }
 
     /// Returns the number of bytes of a tree that await compaction.
@@ -423,7 +428,7 @@ fn remember(state: &mut State, context: &CompactionContext, tables: &[TableMeta]
     let gc_limits = context.rules.gc_limits(context.tombstone_floor, &none);
     for table in tables {
         let seeming = gc_limits.estimate(&table.properties, true) + gc_limits.purged(&table.properties);
-        if seeming > 0 {
+        if seeming > 0 || gc_limits.has_expired(&table.properties) {
             state.baseline.insert(table.id, seeming);
         }
     }

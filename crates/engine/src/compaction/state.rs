@@ -93,6 +93,7 @@ pub(super) struct ChoiceInputs {
     pub(super) memory: MemorySpan,
     pub(super) clears: usize,
     pub(super) idle: bool,
+    pub(super) is_disk_full: bool,
 }
 
 /// The number of callers that are waiting for a compaction that they requested.

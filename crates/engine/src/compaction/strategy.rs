@@ -34,6 +34,8 @@ pub(crate) struct Sizes {
     /// Whether to run compactions that are not urgent, because there have been no writes for a while or a
     /// caller requested it.
     pub(crate) idle: bool,
+    /// Whether the store refuses writes for lack of space, so that any garbage is worth a rewrite.
+    pub(crate) is_disk_full: bool,
 }
 
 /// The tables of a tree by level. Level 0 is ordered newest first, and the other levels by key.
@@ -71,7 +73,10 @@ pub(crate) fn choose(
         Some(0) => Some(from_level_0(shape, sizes, targets.base)),
         Some(level) => Some(down(shape, level, cheapest(shape, level)?)),
         None => {
-            let wasteful = gc_limits.worst(shape).or_else(|| points_into(shape, victims));
+            let wasteful = gc_limits
+                .worst(shape)
+                .or_else(|| points_into(shape, victims))
+                .or_else(|| sizes.is_disk_full.then(|| gc_limits.any_expired(shape))?);
             if let Some((level, table)) = wasteful {
                 if gc_limits.is_purged(table) {
                     return Some(Choice::Merge { inputs: vec![table.id], to: level });

@@ -28,3 +28,10 @@ pub(super) async fn write(client: &mut Client<'_>, bytes: usize, options: &[&str
         client.retry(&[command]).await;
     }
 }
+
+/// Flushes the write buffers of all nodes, as a checkpoint does.
+pub(super) async fn flush(client: &mut Client<'_>) {
+    for node in client.cluster.members() {
+        client.attempt_at(node, &[words!["SAVE"]]).await;
+    }
+}

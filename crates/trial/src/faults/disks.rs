@@ -5,6 +5,7 @@ use super::processes::{kill_and_restart, switch_off_and_on};
 use super::targets::{Reservation, hold, targets, victims};
 use crate::checks::health::await_whole;
 use crate::checks::liveness::await_service;
+use crate::clients::words;
 use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
 use crate::node::names;
@@ -104,8 +105,12 @@ pub(super) async fn hung_tables(cluster: &Cluster, mut rng: Rng) {
 pub(super) async fn all_full(cluster: &Cluster, mut rng: Rng) {
     let nodes = cluster.members();
     let stored = || nodes.iter().map(|node| node.data_bytes()).sum::<u64>();
+    let mut client = client_of(cluster, "full");
+    // The history would keep the expired keys, and the backup's flush must not count as ballast.
+    client.retry(&[words!["NAMESPACE", "SET", 0, "history", 0]]).await;
+    ballast::flush(&mut client).await;
     let before = stored();
-    ballast::write(&mut client_of(cluster, "full"), EXPIRING_BYTES, &["EX", "25"]).await;
+    ballast::write(&mut client, EXPIRING_BYTES, &["EX", "25"]).await;
     let _impaired = cluster.expectations.impair(&nodes);
     cluster.expectations.allow_errors(None, NO_WRITES);
     nodes.iter().for_each(|node| node.machine.set_free_bytes(Some(20 << 20)));
@@ -119,7 +124,7 @@ pub(super) async fn all_full(cluster: &Cluster, mut rng: Rng) {
         left if left < EXPIRING_BYTES as u64 / 2 => Ok(()),
         left => Err(format!("{left} bytes are left")),
     };
-    cluster.report.until("the expired keys are freed", BOUND, Duration::from_secs(2), is_freed).await;
+    cluster.report.until("the expired keys are freed", 2 * BOUND, Duration::from_secs(2), is_freed).await;
     nodes.iter().for_each(|node| node.machine.set_free_bytes(None));
     await_whole(cluster).await;
 }

@@ -1,6 +1,6 @@
 //! Damage that a cluster cannot repair by simply copying a group from its leader.
 
-use super::ballast::{client_of, random_text};
+use super::ballast::{client_of, flush, random_text};
 use super::damage::{DAMAGE, OWN_FILES, files_in};
 use super::processes::shut_down;
 use super::targets::Reservation;
@@ -23,10 +23,7 @@ async fn write_markers(client: &mut Client<'_>) -> [String; 3] {
         client.retry(&[words!["SET", key, marker]]).await;
     }
     await_whole(client.cluster).await;
-    // A checkpoint flushes the write buffers.
-    for node in client.cluster.members() {
-        client.attempt_at(node, &[words!["SAVE"]]).await;
-    }
+    flush(client).await;
     markers
 }
 
