@@ -2,6 +2,51 @@
 groups:
   - name: kvorum
     rules:
+      - alert: KvorumProblem
+        expr: "max by (job, code) (kvorum_problem{severity=~\"critical|error\", code!=\"catching_up\"}) == 1"
+        for: 30s
+        labels:
+          severity: critical
+          problem: problem
+        annotations:
+          summary: "a critical problem or an error has lasted for 30 s; the label `code` names it"
+          remedy: "follow the advice of `kvorum cluster status`"
+      - alert: KvorumNotReady
+        expr: "kvorum_ready == 0"
+        for: 15m
+        labels:
+          severity: critical
+          problem: not_ready
+        annotations:
+          summary: "a node has not been ready for 15 min"
+          remedy: "`kvorum cluster status` shows the reason, and the progress of transfers"
+      - alert: KvorumWarning
+        expr: "max by (job, code) (kvorum_problem{severity=\"warning\"}) == 1"
+        for: 1h
+        labels:
+          severity: warning
+          problem: warning
+        annotations:
+          summary: "a warning has lasted for an hour; the label `code` names it"
+          remedy: "follow the advice of `kvorum cluster status`"
+      - alert: KvorumFileDamaged
+        expr: "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1"
+        for: 0s
+        labels:
+          severity: warning
+          problem: file_damaged
+        annotations:
+          summary: "a node has found a damaged file in the last hour"
+          remedy: "check its disk, even if the cluster has repaired the damage"
+      - alert: KvorumBackupFailing
+        expr: "max by (job) (max_over_time(kvorum_problem{code=\"backup_old\"}[5m])) == 1"
+        for: 15m
+        labels:
+          severity: critical
+          problem: backup_failing
+        annotations:
+          summary: "scheduled backups have been failing for more than 10 min"
+          remedy: "`kvorum cluster status` shows the reason"
       - alert: KvorumShardWithoutLeader
         expr: "max by (job, namespace) (kvorum_shards{state=\"no_leader\"}) > 0"
         for: 5s
@@ -111,13 +156,13 @@ groups:
           summary: "the peer port is reachable from other machines and accepts unauthenticated peers"
           remedy: "give all nodes the same `--cluster-secret-file`"
       - alert: KvorumCertificateExpires
-        expr: "kvorum_problem{code=~\"certificate_expires|certificate_refused\"} == 1"
+        expr: "kvorum_problem{code=~\"(client_)?certificate_(expires|refused)\"} == 1"
         for: 0s
         labels:
           severity: warning
           problem: certificate_expires
         annotations:
-          summary: "a certificate for connections between nodes expires soon or is unusable"
+          summary: "a certificate expires soon or is unusable"
           remedy: "replace the certificate file with a renewed one"
       - alert: KvorumBackupOld
         expr: "time() - topk by (job) (1, kvorum_backup_last_success_timestamp_seconds) > 2 * 86400"
@@ -127,4 +172,4 @@ groups:
           problem: backup_old
         annotations:
           summary: "the last backup is older than 2 days; does not fire before the first backup"
-          remedy: "run `kvorum backup TARGET` or `BGSAVE`"
+          remedy: "run `kvorum backup TARGET`, or set `backup_to`"

@@ -4,6 +4,106 @@ evaluation_interval: 15s
 tests:
   - interval: 15s
     input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="diverged",severity="critical"}'
+        values: '0+0x500'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: KvorumProblem
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="diverged",severity="critical"}'
+        values: '1+0x500'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: KvorumProblem
+        exp_alerts:
+          - exp_labels: {severity: critical, problem: problem, job: kvorum, code: diverged}
+            exp_annotations:
+              summary: "a critical problem or an error has lasted for 30 s; the label `code` names it"
+              remedy: "follow the advice of `kvorum cluster status`"
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_ready{job="kvorum",instance="n1:8379"}'
+        values: '1+0x500'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: KvorumNotReady
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_ready{job="kvorum",instance="n1:8379"}'
+        values: '0+0x500'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: KvorumNotReady
+        exp_alerts:
+          - exp_labels: {severity: critical, problem: not_ready, job: kvorum, instance: 'n1:8379'}
+            exp_annotations:
+              summary: "a node has not been ready for 15 min"
+              remedy: "`kvorum cluster status` shows the reason, and the progress of transfers"
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="link_broken",severity="warning"}'
+        values: '0+0x500'
+    alert_rule_test:
+      - eval_time: 2h
+        alertname: KvorumWarning
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="link_broken",severity="warning"}'
+        values: '1+0x500'
+    alert_rule_test:
+      - eval_time: 2h
+        alertname: KvorumWarning
+        exp_alerts:
+          - exp_labels: {severity: warning, problem: warning, job: kvorum, code: link_broken}
+            exp_annotations:
+              summary: "a warning has lasted for an hour; the label `code` names it"
+              remedy: "follow the advice of `kvorum cluster status`"
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="file_damaged"}'
+        values: '0+0x500'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: KvorumFileDamaged
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="file_damaged"}'
+        values: '1+0x500'
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: KvorumFileDamaged
+        exp_alerts:
+          - exp_labels: {severity: warning, problem: file_damaged, job: kvorum, instance: 'n1:8379', code: file_damaged}
+            exp_annotations:
+              summary: "a node has found a damaged file in the last hour"
+              remedy: "check its disk, even if the cluster has repaired the damage"
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="backup_old"}'
+        values: '0+0x500'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: KvorumBackupFailing
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="backup_old"}'
+        values: '1+0x500'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: KvorumBackupFailing
+        exp_alerts:
+          - exp_labels: {severity: critical, problem: backup_failing, job: kvorum, }
+            exp_annotations:
+              summary: "scheduled backups have been failing for more than 10 min"
+              remedy: "`kvorum cluster status` shows the reason"
+  - interval: 15s
+    input_series:
       - series: 'kvorum_shards{job="kvorum",instance="n1:8379",namespace="0",state="no_leader"}'
         values: '0+0x500'
     alert_rule_test:
@@ -272,7 +372,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, problem: certificate_expires, job: kvorum, instance: 'n1:8379', code: certificate_refused}
             exp_annotations:
-              summary: "a certificate for connections between nodes expires soon or is unusable"
+              summary: "a certificate expires soon or is unusable"
               remedy: "replace the certificate file with a renewed one"
   - interval: 15s
     input_series:
@@ -293,4 +393,220 @@ tests:
           - exp_labels: {severity: warning, problem: backup_old, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
               summary: "the last backup is older than 2 days; does not fire before the first backup"
-              remedy: "run `kvorum backup TARGET` or `BGSAVE`"
+              remedy: "run `kvorum backup TARGET`, or set `backup_to`"
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="no_cluster",severity="critical"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="read_only",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="read_only",severity="critical"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="disk_stalled",severity="critical"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="catching_up",severity="critical"}', values: 1x70}
+      - {series: kvorum_ready, values: 0x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="diverged",severity="critical"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="second_cluster",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="second_cluster",severity="critical"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="file_damaged",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="file_damaged",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="shard_without_leader",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="shard_without_leader",severity="critical"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="no_quorum",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="no_control_plane",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="transaction_unresolved",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="commands_time_out",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="node_unreachable",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="link_broken",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="link_congested",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="leader_zone_empty",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="zone_holds_majority",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="under_replicated",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="entries_missing",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="clock_wrong",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="clocks_differ",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="certificate_expires",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="certificate_expires",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="certificate_refused",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="client_certificate_expires",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="client_certificate_expires",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="client_certificate_refused",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="old_credentials_accepted",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="backup_old",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="no_cluster_secret",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="expiry_held",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="upgrade_not_finalized",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}

@@ -18,7 +18,7 @@ pub enum OperationKind {
     Transfer,
     /// A backup is read from the nodes.
     Backup,
-    /// A node hands over its data in order to leave.
+    /// A node transfers its data in order to leave.
     Removal,
     /// The replicas are compared.
     Verify,

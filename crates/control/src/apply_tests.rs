@@ -247,7 +247,7 @@ fn a_node_state_changes_only_from_the_expected_state() {
     assert_eq!(map.apply(&set(NodeState::Down, NodeState::Up)), Ok(Applied::Outdated));
     assert_eq!(map.apply(&set(NodeState::Up, NodeState::Leaving)), Ok(Applied::Done));
     assert_eq!(map.wanted(0), 2);
-    refused(map.apply(&set(NodeState::Leaving, NodeState::Up)), "can't come back");
+    refused(map.apply(&set(NodeState::Leaving, NodeState::Draining)), "being removed");
     assert_eq!(map.apply(&set(NodeState::Leaving, NodeState::Left)), Ok(Applied::Done));
     refused(map.apply(&set(NodeState::Left, NodeState::Up)), "for good");
     refused(map.apply(&Change::SetNode { store: D, from: NodeState::Up, to: NodeState::Down }), "no node");

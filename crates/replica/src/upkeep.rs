@@ -50,7 +50,7 @@ impl ShardReplica {
     }
 
     /// Returns whether the leader should propose an empty item. Replicas free expired entries by the time of the last
-    /// item, which stands still while the group gets no writes.
+    /// item, which does not advance while the group gets no writes.
     pub fn needs_time_for_expiry(&self, passed_ms: u64) -> bool {
         let item_ms = self.replica.shard_time();
         self.leads()

@@ -286,5 +286,5 @@ fn one_entry_that_expires_late_does_not_keep_the_others_on_a_full_disk() {
         (GcLimits { floor: Some(100), expiry_floor: 8, ..keep_all() }, Sizes { is_disk_full: true, ..SIZES });
     assert_eq!(chosen(&tree, &may), None);
     assert_eq!(choose(&shape, &full, &may, &[]), Some(Choice::Merge { inputs: vec![1], to: 6 }));
-    assert_eq!(choose(&shape, &full, &GcLimits { baseline: &HashMap::from([(1, 0)]), ..may }, &[]), None);
+    assert_eq!(choose(&shape, &full, &GcLimits { expiry_floor: 4, ..may }, &[]), None);
 }

@@ -141,7 +141,7 @@ impl GcLimits<'_> {
         worst.filter(|(part, _, _)| *part >= 1000 / GARBAGE_PART).map(|(_, level, table)| (level, table))
     }
 
-    /// Returns a table with any expired entry, unless a compaction has already failed to drop its garbage. The usual
+    /// Returns a table with any expired value, of which a rewrite leaves none. The usual
     /// estimate misses a few large values, and any number of them beside one entry that expires much later.
     pub(crate) fn any_expired<'t>(&self, shape: &Shape<'t>) -> Option<(usize, &'t TableMeta)> {
         let mut tables = shape
@@ -150,16 +150,8 @@ impl GcLimits<'_> {
             .enumerate()
             .flat_map(|(level, tables)| tables.iter().map(move |t| (level, *t)));
         tables.find(|(_, table)| {
-            let p = &table.properties;
-            self.has_expired(p)
-                && p.largest_sequence <= self.oldest_view
-                && self.floor.is_none_or(|floor| p.largest_version <= floor)
-                && !self.baseline.contains_key(&table.id)
+            table.properties.expiry.is_some_and(|(earliest, _)| earliest <= self.expiry_floor)
         })
-    }
-
-    pub(crate) fn has_expired(&self, p: &Properties) -> bool {
-        p.expiry.is_some_and(|(earliest, _)| earliest <= self.expiry_floor)
     }
 
     /// Estimates the number of a table's entries that purge markers (range deletions that only compaction

@@ -428,7 +428,7 @@ fn remember(state: &mut State, context: &CompactionContext, tables: &[TableMeta]
     let gc_limits = context.rules.gc_limits(context.tombstone_floor, &none);
     for table in tables {
         let seeming = gc_limits.estimate(&table.properties, true) + gc_limits.purged(&table.properties);
-        if seeming > 0 || gc_limits.has_expired(&table.properties) {
+        if seeming > 0 {
             state.baseline.insert(table.id, seeming);
         }
     }

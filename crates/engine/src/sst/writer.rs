@@ -179,7 +179,7 @@ impl TableWriter {
                 properties.shadowed += u64::from(!new_key);
                 properties.tombstones += u64::from(entry.kind == Kind::Tombstone);
                 properties.retracts += u64::from(entry.kind == Kind::Retract);
-                if let Some(expires_at) = entry.expires_at {
+                if let (Some(expires_at), Kind::Value | Kind::BlobPointer) = (entry.expires_at, entry.kind) {
                     properties.expiring += 1;
                     properties.expiry = widen(properties.expiry, expires_at);
                 }

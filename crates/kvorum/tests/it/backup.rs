@@ -176,7 +176,7 @@ fn a_non_empty_target_directory_is_refused() {
 fn an_unsupported_url_is_refused_as_target() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(&folder.path().join("data"), &[]);
-    for target in ["gs://bucket/x", "file:///x", "s3:/bucket/x"] {
+    for target in ["ftp://bucket/x", "user@host:x", "file:///x", "s3:/bucket/x"] {
         let http = node.http.to_string();
         let error = refused(&run(kvorum(&["backup", target, "--http", &http]).current_dir(folder.path())));
         assert!(error.contains("is not supported"), "{error}");

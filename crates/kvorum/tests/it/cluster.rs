@@ -327,9 +327,11 @@ fn a_partial_backup_lists_what_it_lacks_and_restores_the_rest() {
     assert!(taken.contains("of 1 node, partial"), "{taken}");
     assert!(!backup(&nodes[0], &target, &["--partial"]).status.success(), "it replaced a backup");
     for text in [taken, succeeded(&restore(&target, &data))] {
-        for missing in
-            ["namespace 0 (no leader)", "namespace single (no leader)", "namespace entity may have"]
-        {
+        for missing in [
+            "namespace 0 (no leader, or damaged)",
+            "namespace single (no leader, or damaged)",
+            "namespace entity may have",
+        ] {
             assert!(text.contains(missing), "{text}");
         }
     }

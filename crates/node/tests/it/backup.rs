@@ -158,11 +158,12 @@ fn a_backup_replaces_an_earlier_one_atomically() {
 }
 
 #[test]
-fn a_restored_store_begins_a_new_history_and_refuses_old_cursors() {
+fn a_restored_store_keeps_its_history_but_refuses_old_cursors() {
     let clock = TestClock::at(crate::support::NOW);
     let (fs, node) = begin(&clock);
     set_history(&node, "1h");
     Client::new(&node).run("SET k old; SET k backed-up");
+    let changes = feed(&node, HistoryPoint::Oldest).unwrap().changes;
     let cursor = node.cursors_of(NamespaceId::ZERO)(feed(&node, HistoryPoint::Now).unwrap().end);
     receive(&fs, &stream(&node), Path::new("/backup")).unwrap();
     restore(&parts(&clock, &fs), Path::new("/backup"), Path::new("/new"), None, &mut |_| ()).unwrap();
@@ -170,10 +171,10 @@ fn a_restored_store_begins_a_new_history_and_refuses_old_cursors() {
     let restored = try_open(&settings("/new"), &clock, Arc::new(fs)).unwrap();
     let refusal = restored.parse_cursor(NamespaceId::ZERO, cursor.as_bytes()).unwrap_err();
     assert_eq!(refusal.code(), "HISTORYGONE");
-    assert_eq!(feed(&restored, HistoryPoint::Oldest).unwrap().changes, []);
+    assert_eq!(feed(&restored, HistoryPoint::Oldest).unwrap().changes, changes);
     Client::new(&restored).run("SET k new");
-    assert_eq!(feed(&restored, HistoryPoint::Oldest).unwrap().changes.len(), 1);
-    assert_eq!(read_at(&restored, HistoryPoint::Oldest, "GET k"), "backed-up");
+    assert_eq!(feed(&restored, HistoryPoint::Oldest).unwrap().changes.len(), changes.len() + 1);
+    assert_eq!(read_at(&restored, HistoryPoint::Oldest, "EXISTS k"), "0");
 }
 
 #[test]

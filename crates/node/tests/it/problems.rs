@@ -10,19 +10,19 @@ fn unready(node: &Node) -> Option<String> {
     node.unready().map(|problem| problem.code.into_owned())
 }
 
-/// Regression: a node with a full disk reported that it was ready, but refused every write.
+/// It stays ready, because a load balancer would otherwise cut off the clients that could delete keys.
 #[test]
-fn a_node_on_a_full_disk_is_not_ready_until_there_is_room() {
+fn the_only_node_lists_an_error_for_its_full_disk_until_there_is_room() {
     let fs = SimFs::new(1);
     let node =
         try_open(&NodeSettings::new("/data"), &TestClock::at(crate::support::NOW), Arc::new(fs.clone()))
             .unwrap();
     assert_eq!((unready(&node), node.problems().len()), (None, 0));
     fs.set_capacity(0);
-    assert_eq!(unready(&node).as_deref(), Some("read_only"));
+    assert_eq!(unready(&node), None);
     let problem = node.problems().remove(0);
-    assert_eq!(problem.severity, Severity::Critical);
+    assert_eq!((&*problem.code, problem.severity), ("read_only", Severity::Error));
     assert!(problem.text.contains("/data has 0 bytes left") && problem.remedy.contains("free some space"));
     fs.set_capacity(u64::MAX);
-    assert_eq!(unready(&node), None);
+    assert_eq!(node.problems().len(), 0);
 }

@@ -64,3 +64,15 @@ fn a_delete_with_an_idempotency_key_works_in_a_full_namespace() {
     assert!((0..100).any(|key| client.call(&format!("SET {key} {value}")).starts_with("-OOM")));
     assert_eq!(ask(&server, "DELETE /del?key=0", "Idempotency-Key: once\r\n", b"").0, 200);
 }
+
+#[test]
+fn a_transaction_does_not_delete_a_value_whose_copy_was_refused() {
+    let server = start();
+    let mut client = server.connect();
+    client.script(&[("NAMESPACE SET 0 max-size 1MiB", "+OK|")]);
+    let value = "v".repeat(700_000);
+    assert!((0..100).any(|key| client.call(&format!("SET {key} {value}")).starts_with("-OOM")));
+    client.script(&[("MULTI", "+OK|"), ("COPY 0 copy", "+QUEUED|"), ("DEL 0", "+QUEUED|")]);
+    assert!(client.call("EXEC").starts_with("-OOM"));
+    client.script(&[("EXISTS 0", ":1|")]);
+}

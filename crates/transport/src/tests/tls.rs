@@ -148,10 +148,10 @@ fn a_node_that_accepts_previous_credentials_reaches_nodes_with_either() {
             2,
             TransportSettings { previous_secret: Some(previous), is_tls_optional: true, ..new.clone() },
         );
-        let stranger = start(3, TransportSettings { secret: Secret::of(b"other"), ..new.clone() });
+        let foreign = start(3, TransportSettings { secret: Secret::of(b"other"), ..new.clone() });
         let new = start(4, new.clone());
         for (one, other, connects) in
-            [(&old, &both, true), (&both, &new, true), (&old, &new, false), (&both, &stranger, false)]
+            [(&old, &both, true), (&both, &new, true), (&old, &new, false), (&both, &foreign, false)]
         {
             assert_eq!([ask(one, other).is_ok(), ask(other, one).is_ok()], [connects; 2]);
         }

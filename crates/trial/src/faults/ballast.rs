@@ -29,6 +29,14 @@ pub(super) async fn write(client: &mut Client<'_>, bytes: usize, options: &[&str
     }
 }
 
+pub(super) async fn delete(client: &mut Client<'_>, bytes: usize) {
+    client
+        .retry(&Vec::from_iter(
+            (0..bytes / VALUE_BYTES).map(|key| words!["DEL", format!("{{ballast}}:{key}")]),
+        ))
+        .await;
+}
+
 /// Flushes the write buffers of all nodes, as a checkpoint does.
 pub(super) async fn flush(client: &mut Client<'_>) {
     for node in client.cluster.members() {

@@ -110,7 +110,9 @@ pub(super) async fn all_full(cluster: &Cluster, mut rng: Rng) {
     client.retry(&[words!["NAMESPACE", "SET", 0, "history", 0]]).await;
     ballast::flush(&mut client).await;
     let before = stored();
-    ballast::write(&mut client, EXPIRING_BYTES, &["EX", "25"]).await;
+    // After a reboot or a wrong clock, nodes drop nothing expired for an hour. The keys are then deleted instead.
+    let expires = cluster.report.faults.get() <= 1;
+    ballast::write(&mut client, EXPIRING_BYTES, if expires { &["EX", "25"] } else { &[] }).await;
     let _impaired = cluster.expectations.impair(&nodes);
     cluster.expectations.allow_errors(None, NO_WRITES);
     nodes.iter().for_each(|node| node.machine.set_free_bytes(Some(20 << 20)));
@@ -120,11 +122,15 @@ pub(super) async fn all_full(cluster: &Cluster, mut rng: Rng) {
     if let Err(reason) = node.check_ready().await.and(cluster.operate(node, "backup operator/full").await) {
         cluster.report.violation("full", reason);
     }
+    if !expires && cluster.world.timeout(BOUND, ballast::delete(&mut client, EXPIRING_BYTES)).await.is_none()
+    {
+        cluster.report.violation("full", "keys cannot be deleted".to_owned());
+    }
     let is_freed = async || match stored().saturating_sub(before) {
         left if left < EXPIRING_BYTES as u64 / 2 => Ok(()),
         left => Err(format!("{left} bytes are left")),
     };
-    cluster.report.until("the expired keys are freed", 2 * BOUND, Duration::from_secs(2), is_freed).await;
+    cluster.report.until("the space of the keys is freed", 2 * BOUND, Duration::from_secs(2), is_freed).await;
     nodes.iter().for_each(|node| node.machine.set_free_bytes(None));
     await_whole(cluster).await;
 }

@@ -189,7 +189,7 @@ def test_damage(rig: Rig) -> None:
     rig.backup(node)
     rig.restore_all()
     rig.call(node, "SET", "key", "value")
-    rig.proxy.rule = lambda request: Response(200) if request.method == "PUT" and "/files/" in request.path else request.send()
+    rig.proxy.rule = lambda request: Response(200, headers={"etag": "1"}) if request.method == "PUT" and "/files/" in request.path else request.send()
     rig.backup(node, error="is missing or truncated")
     assert len(rig.times()) == 2
     rig.age_backups()

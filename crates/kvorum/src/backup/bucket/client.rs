@@ -30,7 +30,7 @@ const FIRST_CONTACT_WITHIN: Duration = Duration::from_secs(3);
 /// How long a request may fail before that is reported.
 const QUIET_FOR: Duration = Duration::from_secs(10);
 
-/// Whoever waits for the requests.
+/// The caller that waits for the requests.
 pub(crate) trait Supervisor: Send + Sync {
     fn is_cancelled(&self) -> bool;
 

@@ -1,7 +1,10 @@
 //! Sends the requests of `object_store` with the HTTP client that the program has anyway, and classifies their failures.
 
 use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt as _;
+use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -106,7 +109,8 @@ impl Connector {
         Ok(Connector { direct: agent(None), proxied: agent(proxy) })
     }
 
-    fn exchange(&self, request: Request<&[u8]>) -> Result<HttpResponse, Failure> {
+    fn exchange(&self, mut request: Request<&[u8]>) -> Result<HttpResponse, Failure> {
+        add_digest(&mut request);
         let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let agent = if is_metadata_service(&host) { &self.direct } else { &self.proxied };
         let broken = |error| match error {
@@ -133,6 +137,19 @@ impl Connector {
             head.extensions.insert(time);
         }
         Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+/// Lets the storage refuse a damaged upload, because some imitations of S3 do not verify the signed hash. Amazon, which
+/// gets a checksum, and Azure would require the header to be signed.
+fn add_digest(request: &mut Request<&[u8]>) {
+    let needs_signature =
+        ["x-amz-checksum-sha256", "x-ms-version"].iter().any(|name| request.headers().contains_key(*name));
+    if request.method() == Method::PUT
+        && !needs_signature
+        && let Ok(digest) = STANDARD.encode(Md5::digest(request.body())).parse()
+    {
+        request.headers_mut().insert("content-md5", digest);
     }
 }
 

@@ -51,7 +51,10 @@ const EXCEPTIONS: &[(&[&str], &str)] = &[
         ],
         "describe the whole server",
     ),
-    (&["GET /v1/log", "GET /v1/clients", "GET /v1/hotkeys"], "describe the whole server"),
+    (
+        &["GET /v1/log", "GET /v1/diagnostics", "GET /v1/clients", "GET /v1/hotkeys"],
+        "describe the whole server",
+    ),
 ];
 
 /// The further exceptions for a user who may use a namespace, but only some of its keys.
