@@ -176,6 +176,10 @@ impl View {
         others.iter().filter(|other| **other != store && self.zones.get(other) == Some(zone)).count()
     }
 
+    pub(crate) fn is_stopping(&self, store: StoreId) -> bool {
+        self.replicas.get(&store).is_some_and(|report| report.is_stopping)
+    }
+
     pub(crate) fn is_rebuilding(&self, shard: ShardId, store: StoreId) -> bool {
         self.replicas.get(&store).is_some_and(|report| report.rebuilding.contains(&shard))
     }

@@ -136,6 +136,18 @@ impl Control {
         (!safety::has_caught_up(&map, &view, me)).then(|| safety::missing_replicas(&map, &view, me))
     }
 
+    /// Whether this node has brought data into a cluster of several peers, of which no other has received it yet.
+    pub fn holds_only_copy(&self) -> bool {
+        let has_brought_data = {
+            let arrival = self.0.arrival.lock();
+            arrival.has_own_data && arrival.peers.len() > 1
+        };
+        has_brought_data && {
+            let (map, view) = (self.map(), self.view());
+            !view.alive.keys().any(|store| *store != self.0.me && safety::has_caught_up(&map, &view, *store))
+        }
+    }
+
     /// Returns a test of whether the planner would leave the leadership of a group with a node.
     pub fn fit_leaders(&self) -> impl Fn(ShardId, StoreId) -> bool + use<> {
         let view = self.view();

@@ -25,6 +25,8 @@ pub struct ReplicaReport {
     pub damaged_shards: BTreeSet<ShardId>,
     /// Whether the disk is full, but all replicas still serve reads and deletes.
     pub is_full: bool,
+    /// Whether the node is about to shut down.
+    pub is_stopping: bool,
     /// Nodes that have not caught up in some group that this node leads.
     pub lagging: BTreeSet<StoreId>,
     /// The mean size of a shard in bytes, by namespace. Namespaces with small shards are left out.
@@ -65,6 +67,7 @@ impl ReplicaReport {
             damaged: first(&self.damaged),
             damaged_shards: first(&self.damaged_shards),
             is_full: self.is_full,
+            is_stopping: self.is_stopping,
             lagging: self.lagging.clone(),
             shard_bytes: self.shard_bytes.clone(),
             transfers: self.transfers.iter().take(TRANSFERS_MAX).cloned().collect(),

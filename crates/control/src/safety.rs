@@ -40,6 +40,7 @@ fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> 
         other != store
             && view.is_alive(other)
             && !view.halted.contains(&other)
+            && !view.is_stopping(other)
             && map.state(other) != NodeState::Left
     };
     let mut obstacles = Vec::new();
@@ -90,6 +91,7 @@ fn causes(map: &Map, view: &View, store: StoreId) -> Vec<String> {
         |other: &StoreId| view.available.get(other).is_some_and(|report| !report.damaged.is_empty());
     let lists = [
         ("not reachable", names(map, others().filter(|other| !view.is_alive(*other)))),
+        ("shutting down", names(map, others().filter(|other| view.is_stopping(*other)))),
         ("not accepting writes", names(map, others().filter(|other| view.halted.contains(other)))),
         // A node that has just stopped is reported as lagging before its heartbeats are missed.
         ("catching up or just stopped", names(map, others().filter(is_catching_up))),

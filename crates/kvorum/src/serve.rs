@@ -53,7 +53,7 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     let node =
         Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
     check_users(settings, &node)?;
-    _ = running.set(bound.shutdown_handle());
+    _ = running.set((bound.shutdown_handle(), node.clone()));
     if let Some(file) = sources.file.clone() {
         let (certificates, sources) = (certificates.clone(), sources.clone());
         bound.live_settings().rewrite_with(move |server, durability| {
@@ -93,12 +93,13 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
 /// Handles Ctrl-C and `SIGTERM`. Once the result has been set, they shut the server down after `delay`. Until then they end
 /// the program at once, which the kernel would not do for process 1 of a container.
 #[expect(clippy::disallowed_methods, reason = "nothing signals that the load balancers have noticed")]
-fn stop_after(delay: Duration) -> Result<Arc<OnceLock<ShutdownHandle>>, String> {
-    let running = Arc::<OnceLock<ShutdownHandle>>::default();
+fn stop_after(delay: Duration) -> Result<Arc<OnceLock<(ShutdownHandle, Node)>>, String> {
+    let running = Arc::<OnceLock<(ShutdownHandle, Node)>>::default();
     let server = Arc::clone(&running);
     stop_on(&[SIGINT, SIGTERM], move || {
         // Opening a store may be cut off at any point.
-        let Some(server) = server.get() else { std::process::exit(0) };
+        let Some((server, node)) = server.get() else { std::process::exit(0) };
+        node.announce_stop();
         server.announce();
         let later = server.clone();
         let wait = move || {

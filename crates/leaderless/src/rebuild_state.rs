@@ -67,8 +67,7 @@ impl RebuildState {
     pub(super) fn note_departure(&self, namespace: u16, placement: &Placement, me: StoreId) -> Result<()> {
         let Some(before) = self.complete_placement(namespace)? else { return Ok(()) };
         let stays = placement.has(me) && placement.rank_in(&before, 0, me).is_some();
-        if stays || before == *placement.roster() || kvorum_catalog::is_mutated!("returning-node-is-complete")
-        {
+        if stays || before == *placement.roster() {
             return Ok(());
         }
         self.set_complete(namespace, &Roster::default())
@@ -173,6 +172,21 @@ mod tests {
     use kvorum_engine::Parts;
 
     const HOUR: u64 = 3_600_000;
+
+    #[test]
+    fn a_node_whose_removal_is_cancelled_fetches_its_entries_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), store_settings(), Parts::real()).unwrap();
+        let state = RebuildState::open(&Arc::new(System::open(&store).unwrap().0), &store).unwrap();
+        let nodes = |count| Placement::of((1..=count).map(StoreId).zip(["a", "b", "c", "d"]));
+        for (me, is_incomplete) in [(1, false), (4, true)] {
+            state.set_complete(16, nodes(4).roster()).unwrap();
+            for count in [3, 4] {
+                state.note_departure(16, &nodes(count), StoreId(me)).unwrap();
+            }
+            assert_eq!(state.is_incomplete(16, nodes(4).roster()).unwrap(), is_incomplete);
+        }
+    }
 
     #[test]
     fn the_rebuild_state_survives_a_restart() {

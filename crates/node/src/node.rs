@@ -370,6 +370,11 @@ impl Node {
         self.inner.standalone().is_some()
     }
 
+    /// Reports to the other nodes that this one will soon shut down, so that none of them stops in reliance on it.
+    pub fn announce_stop(&self) {
+        self.inner.cluster.get().inspect(|cluster| cluster.announce_stop());
+    }
+
     /// Flushes the memtables. Blocks.
     pub fn flush(&self) -> Result<()> {
         Ok(self.inner.store.flush()?)

@@ -33,8 +33,8 @@ pub(crate) fn restore_at_start(settings: &Settings, name: Option<&str>) -> Resul
             .map_or(Ok(()), |_| Err("restore_to needs restore_from".to_owned()));
     };
     let location = Location::parse(location)?;
-    let is_founder =
-        settings.join.is_none() && settings.peers.first().is_none_or(|(first, _)| Some(&**first) == name);
+    let is_founder = settings.join.is_none()
+        && settings.peers.iter().min().is_none_or(|(first, _)| Some(&**first) == name);
     if !is_founder || !awaits_restore(&StdFs, &settings.data).map_err(|error| error.to_string())? {
         return Ok(());
     }

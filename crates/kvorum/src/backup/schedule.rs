@@ -105,7 +105,10 @@ impl Schedule {
             match self.back_up_if_due(&run, &id) {
                 Ok(newest_ms) => (wait, retry_delay) = (self.until_due(node, newest_ms), TICK),
                 Err(_) if self.cancelled.load(Relaxed) => return,
-                Err(_) if run.operation.is_cancelled() => wait = self.settings.every,
+                Err(_) if run.operation.is_cancelled() => {
+                    node.set_backup_problem(Some(format!("the backup to {} was cancelled", self.url)));
+                    wait = self.settings.every;
+                }
                 Err(error) => {
                     node.set_backup_problem(Some(format!("the backup to {} failed: {error}", self.url)));
                     wait = retry_delay;

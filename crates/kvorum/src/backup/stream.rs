@@ -27,7 +27,7 @@ pub(super) fn read_file(
         chunk.truncate(left.min(COPY_BYTES) as usize);
         input.read_exact(&mut chunk).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => format!("the backup is truncated in {}", file.name),
-            _ => format!("the transfer failed in {}: {error}", file.name),
+            _ => format!("the transfer failed in {}, or the backup was cancelled: {error}", file.name),
         })?;
         hasher.update(&chunk);
         left -= chunk.len() as u64;

@@ -14,10 +14,16 @@ pub(super) fn missing_data(page: &Page) -> String {
 /// Returns lines about the data that a restored store lacks, or nothing.
 pub(super) fn restore_warnings(restored: &Restored) -> String {
     let part = "this is a backup of a single node of a cluster: it lacks data that only other nodes stored\n";
-    let unchanged = match restored.without_history.join(", ") {
-        names if names.is_empty() => names,
-        names => format!("WARNING: these namespaces have no history, and are as of the backup: {names}\n"),
-    };
+    let mut unchanged = String::new();
+    if let Some(names) = &restored.without_history {
+        if !names.is_empty() {
+            unchanged = format!(
+                "WARNING: these namespaces have no history for that moment, and are in a later state: {}\n",
+                names.join(", ")
+            );
+        }
+        unchanged += "WARNING: a namespace that was dropped after that moment is missing: restore it from an earlier backup with --namespace\n";
+    }
     missing_data(&restored.page) + &unchanged + if restored.is_part { part } else { "" }
 }
 

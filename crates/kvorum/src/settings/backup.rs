@@ -295,7 +295,7 @@ pub(super) const RESTORE_FROM: Setting = Setting {
     name: "restore_from",
     value: "DIR",
     default: "",
-    help: "Directory or URL of a backup that the node restores if its data directory is empty. With `peers`, the first of them does, and the others join it.",
+    help: "Directory or URL of a backup that the node restores if its data directory is empty. With `peers`, the one whose name sorts first does, and the others join it.",
     set: |settings, text| optional(text, path).map(|source| settings.backup.restore_from = source),
     get: |settings| shown(settings.backup.restore_from.as_ref()),
     quoted: true,

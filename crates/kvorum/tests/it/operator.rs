@@ -6,7 +6,7 @@ use crate::repair::{get, kvorum, problem, until, wait_healthy};
 use std::net::TcpStream;
 
 /// Writes so much that an operation at the lowest rate takes minutes.
-fn fill(node: &Node) {
+pub(crate) fn fill(node: &Node) {
     let mut client = node.connect();
     let value = String::from_iter((0..250_000).map(|_| rand::random_range('0'..='z')));
     for key in 0..64 {
@@ -14,7 +14,7 @@ fn fill(node: &Node) {
     }
 }
 
-fn lists(node: &Node, kind: &str) -> bool {
+pub(crate) fn lists(node: &Node, kind: &str) -> bool {
     get(node, "/v1/status")["operations"]
         .as_array()
         .is_some_and(|all| all.iter().any(|operation| operation["kind"] == kind))
@@ -93,12 +93,16 @@ fn a_failover_brings_no_advice_to_recover() {
 }
 
 #[test]
-fn a_terminated_node_accepts_connections_during_its_delay_but_is_not_ready() {
-    let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(dir.path(), &["--shutdown-delay", "3600"]);
-    node.signal("TERM");
-    until("the node is not ready", || node.http("GET /readyz", b"").status == 503);
-    assert_eq!(node.connect().call(&["SET", "a", "1"]), Reply::ok());
+fn a_terminated_node_serves_during_its_delay_but_is_not_ready_and_not_relied_on() {
+    let mut cluster = Cluster::new(3);
+    cluster.flags.push("--shutdown-delay=3600".to_owned());
+    let nodes = cluster.start_all();
+    nodes[0].signal("TERM");
+    until("the node is not ready", || nodes[0].http("GET /readyz", b"").status == 503);
+    assert_eq!(call_with_retry(&mut nodes[0].connect(), &["SET", "a", "1"]), Reply::ok());
+    until("no other node may stop", || {
+        kvorum(&nodes[1], "cluster may-stop n1").is_err_and(|text| text.contains("shutting down: "))
+    });
 }
 
 #[test]

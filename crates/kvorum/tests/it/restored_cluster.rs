@@ -22,8 +22,9 @@ fn write_history(node: &Node) -> String {
     call(node, "SET key first");
     let moment = SystemClock::new().unix_ms() + 600;
     until("the moment has passed", || SystemClock::new().unix_ms() > moment);
+    call(node, "FLUSHDB");
+    call(node, "NAMESPACE CREATE young history 1h");
     call(node, "MSET key second later 1");
-    call(node, "DEL large");
     jiff::Timestamp::from_millisecond(moment as i64).expect("a time").to_string()
 }
 
@@ -40,10 +41,12 @@ fn check_restores(source: &Node) {
     assert_eq!(nodes[1].http(&format!("GET /v1/ns/0/keys/key?at={moment}"), b"").text(), "first");
 
     let flags = ["--restore-from", &backup, "--restore-to", &moment];
+    std::fs::create_dir_all(cluster.data(8).join("lost+found")).expect("a directory");
     let past = Node::start(&cluster.data(8), &flags);
     let found = ["GET key", "SCARD large", "EXISTS later"].map(|line| call(&past, line));
     assert_eq!(found, [Reply::bulk("first"), Reply::Integer(1000), Reply::Integer(0)]);
     call(&past, "SET key third");
+    assert_eq!(past.http(&format!("GET /v1/ns/0/keys/key?at={moment}"), b"").text(), "first");
     past.kill();
     assert_eq!(call(&Node::start(&cluster.data(8), &flags), "GET key"), Reply::bulk("third"));
     let early = run(program()
@@ -95,4 +98,48 @@ fn an_encrypted_backup_is_readable_only_whole_and_with_its_private_key() {
     assert_eq!(call(&Node::start(&file("restored"), &[]), "GET key"), Reply::bulk("confidential"));
     kvorum(&node, &format!("backup {} {recipients}", file("plain").display()))
         .expect_err("a directory is not encrypted");
+}
+
+#[test]
+fn a_restored_founder_is_not_ready_while_it_has_the_only_copy() {
+    let cluster = Cluster::new(3);
+    let source = Node::start(&cluster.data(8), &[]);
+    crate::operator::fill(&source);
+    let backup = cluster.data(9).display().to_string();
+    kvorum(&source, &format!("backup {backup}")).unwrap();
+    // Every node has another one first in its list.
+    let nodes = [0, 1, 2].map(|number| {
+        let mut peers = Vec::from_iter(cluster.list().split(',').map(str::to_owned));
+        peers.rotate_left(number + 1);
+        cluster.start_with(
+            number,
+            &["--peers", &peers.join(","), "--restore-from", &backup, "--transfer-rate=64KiB"],
+        )
+    });
+    until("a transfer has begun", || {
+        assert_eq!(nodes[0].http("GET /readyz", b"").status, 503);
+        crate::operator::lists(&nodes[0], "transfer")
+    });
+}
+
+#[test]
+fn a_backup_contains_every_write_up_to_its_time() {
+    let cluster = Cluster::new(3);
+    let nodes = cluster.start_all();
+    crate::operator::fill(&nodes[0]);
+    let (backup, mut acknowledged) = (cluster.data(9).display().to_string(), Vec::new());
+    call(&nodes[0], "SET count 0");
+    std::thread::scope(|scope| {
+        let running = scope.spawn(|| kvorum(&nodes[0], &format!("backup {backup}")).unwrap());
+        while !running.is_finished() {
+            if let Reply::Integer(_) = call(&nodes[0], "INCR count") {
+                acknowledged.push(SystemClock::new().unix_ms());
+            }
+        }
+    });
+    let (page, _) =
+        kvorum_node::backup::inspect(&kvorum_engine::fs::StdFs, &cluster.data(9), &mut |_| ()).unwrap();
+    let due = acknowledged.partition_point(|time| *time < page.taken_ms) as i64;
+    let found = call(&Node::start(&cluster.data(8), &["--restore-from", &backup]), "INCRBY count 0");
+    assert!(matches!(found, Reply::Integer(count) if count >= due), "{found:?} instead of {due}");
 }

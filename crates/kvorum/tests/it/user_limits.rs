@@ -36,6 +36,7 @@ fn a_user_gets_no_more_connections_than_its_limit_over_both_protocols() {
             .lines()
             .any(|line| line.starts_with("kvorum_user_limit_refusals_total{") && line.ends_with(" 2"))
     );
+    assert_ne!(first.call(&["ACL", "SETUSER", "default", "max-connections=1"]), Reply::ok());
     drop(first);
     until("the connection is free", || second.call(&["AUTH", "shop", "x"]) == Reply::ok());
 }

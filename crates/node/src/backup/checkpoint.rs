@@ -13,6 +13,8 @@ pub(super) fn checkpoint(local: &LocalStore, dir: &Path, trees: Option<&[TreeId]
     let fs = &*local.fs;
     let root = dir.join(FILES);
     fs.create_dir_all(dir).map_err(|error| files::failed("create", dir, error))?;
+    // A restore to a moment relies on the backup having every write up to this time.
+    let taken_ms = local.time.now();
     let made = match trees {
         Some(trees) => local.store.checkpoint_of(&root, trees)?,
         None => local.store.checkpoint(&root)?,
@@ -33,7 +35,7 @@ pub(super) fn checkpoint(local: &LocalStore, dir: &Path, trees: Option<&[TreeId]
         store_id: local.store_id.iter().map(|byte| format!("{byte:02x}")).collect(),
         epoch: local.epoch,
         sequence: made.sequence,
-        taken_ms: local.time.now(),
+        taken_ms,
         program: env!("CARGO_PKG_VERSION").to_owned(),
         parts: None,
         files: entries,

@@ -84,8 +84,10 @@ impl Filling {
                 }
             }
         }
-        if let (Some(window), Some(found)) = (window, from.version_of(Window::KEY, view)?) {
-            self.batch.put(to, Window::KEY, found.version, &window.encode(), Attributes::default());
+        if let Some(window) = window {
+            // A tree that is itself a copy has only the newest version of its window.
+            let version = from.version_of(Window::KEY, view)?.map_or(view.at, |found| found.version);
+            self.batch.put(to, Window::KEY, version, &window.encode(), Attributes::default());
         }
         self.write()
     }

@@ -144,6 +144,8 @@ impl ClusterBackup {
     async fn fill(mut self, is_partial: bool) -> AttemptResult<(Page, ClusterBackup)> {
         let map = self.cluster.control.map();
         let (absent, namespaces) = self.begin(&map).await?;
+        // A restore to a moment relies on the cut having every write up to this time.
+        let taken_ms = self.node.inner.time.now();
         let marked = self.mark().await?;
         // Reload the map, so that the backup includes namespaces that were created while it was starting.
         let map = self.cluster.control.map();
@@ -171,7 +173,7 @@ impl ClusterBackup {
                 checked => checked?,
             }
         }
-        let page = self.merge(&map, taken, absent, missing).await?;
+        let page = self.merge(&map, taken, absent, missing, taken_ms).await?;
         Ok((page, self))
     }
 
@@ -291,6 +293,7 @@ impl ClusterBackup {
         taken: Vec<(StoreId, TakeResponse)>,
         absent: Vec<String>,
         missing: Vec<String>,
+        taken_ms: u64,
     ) -> AttemptResult<Page> {
         reach!("backup/merged");
         let kept = map.namespaces.iter().filter(|(_, row)| !row.dropped);
@@ -323,7 +326,7 @@ impl ClusterBackup {
             store_id: map.cluster.to_string(),
             epoch,
             sequence: 0,
-            taken_ms: self.node.inner.time.now(),
+            taken_ms,
             program: env!("CARGO_PKG_VERSION").to_owned(),
             parts: Some(parts),
             files,

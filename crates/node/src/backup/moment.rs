@@ -5,7 +5,7 @@ use kvorum_catalog::keys::{KeyKind, shard_of_tree};
 use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::system::System;
 use kvorum_catalog::{Error, NamespaceId, Result};
-use kvorum_engine::{Tree, View};
+use kvorum_engine::{Direction, Tree, View};
 use kvorum_execute::NodeParts;
 use kvorum_history::{ShardHistory, Stamp, Window, time_text};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub struct RestorePoint {
 }
 
 /// Removes the later changes from the closed store in `dir`, whose backup was taken at `taken_ms`. Returns the
-/// namespaces that have data but no history, and are therefore unchanged.
+/// namespaces that have no history for that moment.
 pub(super) fn go_back(
     parts: &NodeParts,
     dir: &Path,
@@ -42,11 +42,16 @@ pub(super) fn go_back(
             .map(|tree| Window::read(tree, &View::newest()))
             .collect::<Result<Option<Vec<_>>>>()?;
         match windows.into_iter().flatten().map(|window| window.horizon).max() {
-            None => unchanged.extend(trees.iter().any(|tree| tree.stats().entries > 0).then_some(name)),
+            None => unchanged.push(name),
+            // The namespace was probably created later.
+            Some(horizon) if horizon > stamp && was_empty(&filling, &trees, horizon)? => {
+                trees.iter().try_for_each(|tree| replace_with_past(&mut filling, tree, horizon))?;
+                unchanged.push(name);
+            }
             Some(horizon) if horizon > stamp => {
                 let oldest = time_text(horizon.time_ms());
                 return Err(Error::Invalid(format!(
-                    "the history of the namespace {name} begins later, at {oldest}"
+                    "the history of the namespace {name} begins later, at {oldest}: choose a later moment, or restore the others with --namespace"
                 )));
             }
             Some(_) => {
@@ -58,7 +63,7 @@ pub(super) fn go_back(
     filling.close()?;
     if !has_history {
         return Err(Error::Invalid(
-            "it has no history, which only namespaces with the setting `history` record".to_owned(),
+            "its history begins later, or no namespace has the setting `history`".to_owned(),
         ));
     }
     Ok(unchanged)
@@ -83,6 +88,20 @@ fn trees_by_namespace(filling: &Filling) -> Result<BTreeMap<String, Vec<Tree>>> 
         all.entry(name).or_default().extend(filling.store.find_tree(&tree));
     }
     Ok(all)
+}
+
+fn was_empty(filling: &Filling, trees: &[Tree], stamp: Stamp) -> Result<bool> {
+    let snapshot = filling.store.snapshot();
+    for tree in trees {
+        let Some(history) = ShardHistory::open(tree, &snapshot)? else { continue };
+        for entry in tree.range(.., &history.state_at(stamp)?.view(&snapshot), Direction::Forward)? {
+            let (key, found) = entry?;
+            if found.is_value() && key.first() == Some(&(KeyKind::User as u8)) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 fn replace_with_past(filling: &mut Filling, tree: &Tree, stamp: Stamp) -> Result<()> {

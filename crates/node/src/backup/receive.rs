@@ -300,5 +300,5 @@ fn receive_file(
 }
 
 fn broken(at: &str, error: &io::Error) -> Error {
-    Error::Storage(format!("the transfer failed in {at}: {error}"))
+    Error::Storage(format!("the transfer failed in {at}, or the backup was cancelled: {error}"))
 }

@@ -46,8 +46,8 @@ pub struct Restored {
     /// Whether the backup was taken of a single node of a cluster, which may have stored only part of the
     /// data.
     pub is_part: bool,
-    /// The namespaces that a restore to a moment has left as they were at the time of the backup.
-    pub without_history: Vec<String>,
+    /// After a restore to a moment, the namespaces that are in a later state.
+    pub without_history: Option<Vec<String>>,
 }
 
 /// Creates a store in `data` from the backup in `source`. `data` must be missing, empty, or hold an
@@ -85,14 +85,19 @@ pub(super) fn restore_with(
     if is_unfinished(fs, data)? {
         remove_unfinished(fs, data)?;
     }
-    if !list(fs, data)?.iter().all(|entry| entry.name == WORK) {
+    // The root of a new volume has `lost+found`, and the log may have its mount point here.
+    let is_harmless = |name: &str| {
+        [WORK, "lost+found"].contains(&name)
+            || list(fs, &data.join(name)).is_ok_and(|inside| inside.is_empty())
+    };
+    if !list(fs, data)?.iter().all(|entry| entry.is_dir && is_harmless(&entry.name)) {
         ensure_empty(fs, data)?;
     }
-    let mut without_history = Vec::new();
+    let mut without_history = None;
     let restored = fill(parts, data, |copy| {
         let page = make_copy(copy)?;
         if let Some(point) = point {
-            without_history = go_back(parts, copy, page.taken_ms, point)?;
+            without_history = Some(go_back(parts, copy, page.taken_ms, point)?);
         }
         Ok(page)
     });
@@ -274,9 +279,9 @@ pub(super) fn open_store(parts: &NodeParts, dir: &Path) -> Result<Store> {
     Ok(Store::open(dir, settings, parts.storage.clone())?)
 }
 
-/// Returns whether a directory is missing, is empty, or holds only an interrupted restore.
+/// Returns whether a directory holds no store.
 pub fn awaits_restore(fs: &dyn Fs, data: &Path) -> Result<bool> {
-    Ok(list(fs, data)?.is_empty() || is_unfinished(fs, data)?)
+    Ok(list(fs, data)?.iter().all(|entry| entry.name != FORMAT))
 }
 
 /// Returns whether a directory holds a backup.

@@ -106,10 +106,10 @@ impl Nodes {
         };
         let silent = |_| {
             Error::NotNow(format!(
-                "the node `{name}` does not report on its removal: start it, and try again"
+                "the node `{name}` has not reported on its removal yet: try again, and start the node if it is down"
             ))
         };
-        tokio::time::timeout(HEARTBEAT_WAIT, has_seen).await.map_err(silent)?;
+        tokio::time::timeout(4 * HEARTBEAT_WAIT, has_seen).await.map_err(silent)?;
         let node = cluster.set_state(name, NodeState::Up, |state| state == NodeState::Leaving).await?;
         if node.state == state_word(NodeState::Left) {
             return Err(Error::NotNow(format!("the node `{name}` has already left")));

@@ -183,4 +183,5 @@ struct CheckState {
     unreached_writers: Mutex<check_state::UnreachedWriters>,
     /// Set once this node has held all its replicas. Later moves of replicas do not make it unready.
     has_caught_up: std::sync::atomic::AtomicBool,
+    is_stop_announced: std::sync::atomic::AtomicBool,
 }

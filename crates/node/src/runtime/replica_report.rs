@@ -9,6 +9,7 @@ use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::{GroupRow, Map, ReplicaReport, Report, Transfer};
 use kvorum_replica::ShardReplica;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The interval for measuring shard sizes. They change slowly, and measuring them visits every table.
 const MEASURE_EVERY_MICROS: u64 = 10_000_000;
@@ -27,6 +28,7 @@ impl Cluster {
         report.damaged_shards = self.damaged_shards(map);
         report.damaged =
             report.damaged_shards.iter().filter_map(|shard| Some(map.group_of(*shard)?.0.first)).collect();
+        report.is_stopping = self.checks.is_stop_announced.load(Relaxed);
         let is_full = matches!(*self.halt.lock(), Some(Halt::DiskFull(_)));
         report.is_full = is_full && self.replicas.halted.lock().is_empty();
         let is_member =
@@ -41,6 +43,10 @@ impl Cluster {
             available.damaged = available.used.iter().copied().filter(is_damaged).collect();
         }
         self.control.report(&Report::Available(available));
+    }
+
+    pub(crate) fn announce_stop(&self) {
+        self.checks.is_stop_announced.store(true, Relaxed);
     }
 
     /// Returns the strong shards that have a damaged file on this node, whether or not their replica could be opened.

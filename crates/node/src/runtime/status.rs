@@ -282,6 +282,9 @@ impl Cluster {
     }
 
     fn catching_up(&self) -> Option<usize> {
+        if !self.checks.has_caught_up.load(Relaxed) && self.control.holds_only_copy() {
+            return Some(0);
+        }
         if self.checks.has_caught_up.load(Relaxed)
             || self.standalone.replication_mode() == ReplicationMode::Standalone
         {

@@ -46,7 +46,7 @@ pub(crate) struct User {
     /// The user's root selector: the ACL rules that are not enclosed in parentheses.
     pub(super) root: Selector,
     pub(super) others: Vec<Selector>,
-    pub(super) limits: Limits,
+    pub(crate) limits: Limits,
 }
 
 impl User {

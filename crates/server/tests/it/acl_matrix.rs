@@ -209,7 +209,7 @@ fn denied_commands_are_denied_on_every_entry_point() {
 }
 
 /// Routes that involve no keys, or report only keys that the user may see.
-const WITHOUT_KEYS: [&str; 25] = [
+const WITHOUT_KEYS: [&str; 27] = [
     "/healthz",
     "/metrics",
     "/readyz",

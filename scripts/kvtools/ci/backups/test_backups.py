@@ -308,3 +308,10 @@ def test_kills(rig: Rig, count: int) -> None:
             break
     restored.start()
     assert step >= 5 and rig.call(restored, "DIGEST", "large") == digest
+
+
+def test_cancelled_schedule(rig: Rig) -> None:
+    rig.proxy.rule = lambda _: Response(503)
+    [node] = rig.cluster.start(1, "--backup-to", rig.url, "--backup-every", "24h")
+    until("the backup is cancelled", 120, lambda: b": 1" in rig.output("cluster", "cancel", "backup", "--http", node.http))
+    until("the problem says so", 120, lambda: "was cancelled" in poll(node, "/v1/status"))

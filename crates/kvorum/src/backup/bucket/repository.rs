@@ -127,7 +127,8 @@ impl Repository {
     /// Returns the manifest of the newest backup, of the newest up to `at_ms`, or else of the oldest that contains `moment_ms`.
     pub(crate) fn select(&self, at_ms: Option<u64>, moment_ms: Option<u64>) -> Result<Manifest, String> {
         let (times, url) = (self.backups()?.times, self.url());
-        let at_ms = at_ms.or_else(|| times.range(moment_ms?..).next().copied());
+        // The clocks of the leaders may be up to a second behind the one that has dated a backup.
+        let at_ms = at_ms.or_else(|| times.range(moment_ms? + 1000..).next().copied());
         match (times.range(..=at_ms.unwrap_or(u64::MAX)).next_back(), times.first()) {
             (Some(taken_ms), _) => self
                 .manifest(*taken_ms)?

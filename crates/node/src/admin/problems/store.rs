@@ -19,7 +19,7 @@ pub(super) fn read_only(node: &Inner) -> Option<Finding> {
             .keys()
             .any(|store| *store != cluster.me && cluster.control.takes_writes(*store))
     });
-    let free_space = "free some space on that device, or delete keys; writes then resume automatically";
+    let free_space = "free some space on that device, or delete keys of a namespace without a history; writes then resume automatically";
     let (severity, remedy) = match halt {
         Halt::DiskFull(_) if has_writable_peer => (Severity::Critical, free_space),
         // If no node were ready, a load balancer would cut off the clients that could delete keys.

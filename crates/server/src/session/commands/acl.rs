@@ -101,6 +101,11 @@ impl Session {
                 let (rule, why) = (refused.rule, refused.why.text());
                 ErrorReply::new(format!("ERR Error in ACL SETUSER modifier '{rule}': {why}"))
             })?;
+            if name == b"default" && user.limits.is_set() {
+                return Err(ErrorReply::new(
+                    "ERR a limit for the user default could lock out its administrators: create another user",
+                ));
+            }
             Ok(([(Text::of(name), Some(Text::of(&user.text())))].into(), ()))
         };
         self.client.postpone_acl_disconnect();
