@@ -143,13 +143,8 @@ impl Control {
             _ => Vec::new(),
         };
         peers.sort_unstable();
-        let arrival = BootstrapProgress {
-            begun,
-            peers,
-            known: BTreeMap::new(),
-            joined,
-            has_own_data: parts.has_own_data,
-        };
+        let has_own_data = parts.has_own_data;
+        let arrival = BootstrapProgress { begun, peers, known: BTreeMap::new(), joined, has_own_data };
         let claims = ReceivedClaims::new(micros_of(&*parts.clock), parts.is_empty);
         let inner = Arc::new(Inner {
             me: parts.me,

@@ -257,9 +257,21 @@ pub(crate) fn encode_call(call: &mut Call) -> Result<Bytes, String> {
     Ok([&[PIECE][..], &length.to_le_bytes(), &head, &data].concat().into())
 }
 
+/// Refuses entries that do not follow the one that the request names. A leader sends them if it purges its log while the
+/// request is queued, and openraft would append them with a gap. After the refusal the leader sends a snapshot.
+fn without_gap(call: Call) -> Result<Call, String> {
+    if let Call::Append(request) = &call
+        && let Some(first) = request.entries.first()
+        && first.log_id.index.checked_sub(1) != request.prev_log_id.map(|id| id.index)
+    {
+        return Err("the entries do not follow the previous one".to_owned());
+    }
+    Ok(call)
+}
+
 /// Parses a call from untrusted bytes.
 pub(crate) fn decode_call(bytes: &[u8]) -> Result<Call, String> {
-    let Some(rest) = bytes.strip_prefix(&[PIECE]) else { return decode(bytes) };
+    let Some(rest) = bytes.strip_prefix(&[PIECE]) else { return decode(bytes).and_then(without_gap) };
     let short = "truncated snapshot chunk";
     let (length, rest) = rest.split_first_chunk().ok_or(short)?;
     let length = usize::try_from(u32::from_le_bytes(*length)).map_err(|_| short)?;
@@ -277,6 +289,23 @@ pub(crate) fn decode_call(bytes: &[u8]) -> Result<Call, String> {
 mod tests {
     use super::*;
     use crate::raft::{SnapshotMeta, Vote};
+
+    #[test]
+    fn entries_whose_predecessors_the_leader_has_purged_are_refused() {
+        let id = |index| crate::raft::LogId::new(openraft::CommittedLeaderId::new(3, 7), index);
+        let is_accepted = |index| {
+            let entries =
+                vec![crate::raft::Entry { log_id: id(index), payload: openraft::EntryPayload::Blank }];
+            let request = AppendEntriesRequest {
+                vote: Vote::new(3, 7),
+                prev_log_id: Some(id(4)),
+                entries,
+                leader_commit: None,
+            };
+            decode_call(&encode(&Call::Append(request)).unwrap()).is_ok()
+        };
+        assert_eq!([5, 6].map(is_accepted), [true, false]);
+    }
 
     fn piece() -> Call {
         Call::Snapshot(InstallSnapshotRequest {

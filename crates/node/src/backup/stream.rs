@@ -184,7 +184,7 @@ impl Backup {
             if self.offset == file.bytes && self.hasher.finish() != file.hash {
                 match source {
                     Source::Own(_) => {
-                        self.node.upgrade().iter().for_each(|node| node.wants_scrub.store(true, Relaxed))
+                        self.node.upgrade().iter().for_each(|node| node.wants_scrub.store(true, Relaxed));
                     }
                     Source::Cluster(gathered) => gathered.request_scrub(&file.name)?,
                 }

@@ -24,7 +24,7 @@ impl Limits {
     pub(super) fn with(mut self, rule: &[u8]) -> Option<Limits> {
         let (name, value) = str::from_utf8(rule).ok()?.split_once('=')?;
         let index = RULES.iter().position(|known| known.eq_ignore_ascii_case(name))?;
-        *[&mut self.connections, &mut self.requests][index] =
+        *[&mut self.connections, &mut self.requests].into_iter().nth(index)? =
             NonZeroU32::new(parse_u64(value.as_bytes())?.try_into().ok()?);
         Some(self)
     }

@@ -54,7 +54,10 @@ pub(super) async fn all_ahead(cluster: &Cluster, mut rng: Rng) {
     let (nodes, millis) = (cluster.members(), rng.pick(&[120, 3_600, 400 * 86_400]) * 1_000);
     let impaired = cluster.expectations.impair(&nodes);
     nodes.iter().for_each(|node| step(node, millis));
+    let stepped_at = cluster.world.now();
     hold(cluster, &mut rng, &format!("all clocks are {millis} ms ahead")).await;
+    // Until all nodes have adopted the wrong time, a write through one that has outranks later ones.
+    let is_adopted = cluster.world.now() > stepped_at + Duration::from_secs(2);
     let mut survivors = vec!["first", "second", "third", "early"];
     let mut unacknowledged = Vec::new();
     for &value in &survivors {
@@ -67,7 +70,7 @@ pub(super) async fn all_ahead(cluster: &Cluster, mut rng: Rng) {
     }
     // Each node chooses the size of its correction, so a replica that has missed the last write may move an
     // earlier one above it.
-    if rng.bool() {
+    if rng.bool() && is_adopted {
         await_clean(cluster).await;
         survivors.retain(|value| *value == "early" || unacknowledged.contains(value));
     }

@@ -191,7 +191,7 @@ impl Client {
                 tokio::select! {
                     biased;
                     () = self.cancelled() => Err(Failure::Cancelled),
-                    outcome = self.repeat(&request, async || attempt(&path).await) => outcome,
+                    outcome = self.repeat(&request, async move || attempt(&path).await) => outcome,
                 }
             });
             // A cancelled request may still hang.
