@@ -173,7 +173,7 @@ proptest! {
         prop_assert_eq!(p.retracts, count(|r| r.1.kind == Kind::Retract));
         prop_assert_eq!(p.notes, count(|r| r.0 == Space::Notes));
         prop_assert_eq!(p.clears, count(|r| r.0 == Space::Clears));
-        prop_assert_eq!(p.expiring, count(|r| r.0 == Space::Data && r.1.expires_at.is_some()));
+        prop_assert_eq!(p.expiring, count(|r| r.0 == Space::Data && matches!(r.1.kind, Kind::Value | Kind::BlobPointer) && r.1.expires_at.is_some()));
         prop_assert_eq!(p.largest_sequence, rows.iter().map(|r| r.1.sequence).max().unwrap());
         let versioned = || rows.iter().filter(|r| r.0 != Space::Notes);
         prop_assert_eq!(p.largest_version, versioned().map(|r| r.1.version).max().unwrap_or(0));
