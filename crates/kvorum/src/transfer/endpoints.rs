@@ -42,6 +42,22 @@ pub(super) fn source(
     Ok((Endpoint { address, user: url.user, password, tls }, url.namespace))
 }
 
+/// Returns the sentinels of a source. They share its certificates, but not its password.
+pub(super) fn sentinels(source: &Endpoint, matches: &ArgMatches) -> Result<Vec<Endpoint>, String> {
+    let password =
+        matches.get_one::<PathBuf>("sentinel-password-file").map(|path| read_password(path)).transpose()?;
+    let sentinel = |address: &String| match address.contains(['@', '/']) {
+        true => Err("--sentinels takes HOST:PORT,…; see --sentinel-password-file".to_owned()),
+        false => Ok(Endpoint {
+            address: address.clone(),
+            user: None,
+            password: password.clone(),
+            tls: source.tls.clone(),
+        }),
+    };
+    matches.get_many("sentinels").into_iter().flatten().map(sentinel).collect()
+}
+
 fn read_password(path: &Path) -> Result<String, String> {
     let bytes = File::open(path).and_then(|file| read_at_most(file, PASSWORD_BYTES_MAX));
     let bytes = bytes.map_err(|error| format!("cannot read {}: {error}", path.display()))?;

@@ -79,7 +79,7 @@ fn import() -> Command {
         .args(source_flags())
 }
 
-fn table_flags() -> [Arg; 8] {
+fn table_flags() -> [Arg; 9] {
     let separator = |text: &str| match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
@@ -95,6 +95,8 @@ fn table_flags() -> [Arg; 8] {
             .value_parser([".", ","])
             .requires("number"),
         value("separator", "CHARACTER", "Field separator [default: detected]").value_parser(separator),
+        value("quotes", "yes|no", "Whether quotes enclose fields, or are ordinary text [default: yes]")
+            .value_parser(["yes", "no"]),
         value("header-line", "N", "Line of the header [default: detected]")
             .value_parser(value_parser!(u64).range(1..)),
         flag("no-header", "The table has no header; its columns are named 1, 2 and so on")
@@ -151,14 +153,35 @@ fn migrate() -> Command {
                 .conflicts_with("source"),
             path(value("work-dir", "DIR", "Directory for the snapshot, the stream and the state"))
                 .default_value("kvorum-migrate"),
-            flag("recopy", "If the copy can no longer follow the source, delete it and copy again")
-                .conflicts_with("switch"),
+            flag("recopy", "Delete the copy, and copy the source again").conflicts_with("switch"),
             flag(
                 "ignore-commands",
                 "Start although the source's clients have used commands that Kvorum lacks",
             ),
         ])
         .next_help_heading("Source server")
+        .args(
+            [
+                value("from", "DATABASE", "Copy only this database"),
+                value("into", "NAMESPACE", "Namespace for that database [default: the same number]"),
+                flag("skip-unsupported", "Switch without the keys that Kvorum cannot store"),
+                flag("scan", "Scan the source and follow its keyspace notifications, if it forbids PSYNC"),
+                flag(
+                    "no-pause",
+                    "You stop the writes before the switch, because the source forbids CLIENT PAUSE",
+                ),
+                value(
+                    "sentinels",
+                    "HOST:PORT,…",
+                    "Sentinels of the source, whose URL then has the name of their service as its host",
+                )
+                .value_delimiter(','),
+                path(value("sentinel-password-file", "FILE", "File with the password of the sentinels"))
+                    .requires("sentinels"),
+                max_rate(),
+            ]
+            .map(|arg| arg.conflicts_with("switch")),
+        )
         .args(source_flags())
 }
 

@@ -71,6 +71,7 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         decimal_comma: text("decimal").is_some_and(|mark| mark == ","),
         encoding: text("encoding"),
         separator: matches.get_one("separator").copied(),
+        has_quotes: text("quotes").map(|answer| answer == "yes"),
         header_line: matches.get_one("header-line").copied(),
         no_header: matches.get_flag("no-header"),
         keep_totals: matches.get_flag("keep-totals"),
@@ -123,16 +124,31 @@ fn migrate(matches: &ArgMatches, settings: &Settings) -> Missed {
     let work_dir = matches.get_one::<PathBuf>("work-dir").cloned().unwrap_or_default();
     let Some(url) = matches.get_one::<String>("source") else {
         let pause = matches.get_one("pause").copied().unwrap_or(PAUSE_SECONDS_DEFAULT);
-        print_line!("{}", kvorum_transfer::request_switch(&work_dir, pause)?);
-        return Ok(0);
+        let (report, is_complete) = kvorum_transfer::request_switch(&work_dir, pause)?;
+        print_line!("{report}");
+        return Ok(u64::from(!is_complete));
     };
-    let (source, None) = endpoints::source(url, matches, settings)? else {
-        return Err("a migration copies all databases: remove the database from the URL".into());
-    };
+    let (source, database) = endpoints::source(url, matches, settings)?;
+    let from = matches.get_one("from").cloned().or(database).map(|text| text.parse::<u16>());
+    let from = from
+        .transpose()
+        .map_err(|_| "the database of the source must be a number")?
+        .map(|number| number.to_string());
+    let into = matches.get_one::<String>("into").cloned();
+    if into.is_some() && from.is_none() {
+        return Err("--into needs --from, because a namespace receives one database".into());
+    }
     let options = MigrateOptions {
         work_dir,
         ignore_commands: matches.get_flag("ignore-commands"),
         recopy: matches.get_flag("recopy"),
+        from,
+        into,
+        skip_unsupported: matches.get_flag("skip-unsupported"),
+        scan: matches.get_flag("scan"),
+        no_pause: matches.get_flag("no-pause"),
+        sentinels: endpoints::sentinels(&source, matches)?,
+        bytes_per_second: matches.get_one("max-rate").copied(),
     };
     Ok(kvorum_transfer::migrate(&source, &endpoint(settings)?, &options, &Console::new(false))?)
 }

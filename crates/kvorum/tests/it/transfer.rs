@@ -3,6 +3,7 @@
 mod live_source;
 mod resume;
 mod secrets;
+mod unusual_files;
 
 use crate::process::{Client, Node, Reply, encode};
 use crate::proxy::{Action, Proxy};

@@ -61,15 +61,12 @@ pub fn read_value(
         return each(Element::Item(&from.string()?)).map(|()| Decoded::Plain(TAG_STRING));
     }
     if has_times(kind, version) {
-        with_times(kind, from, &mut |field, value, time| each(Element::Field(field, value, time)))?;
+        with_times(kind, version, from, &mut |field, value, time| each(Element::Field(field, value, time)))?;
         return Ok(Decoded::Plain(TAG_HASH));
     }
     if stream::is_stream(kind, version) {
         let state = stream::read(kind, from, &mut |(id, words)| each(Element::Entry(id, &words)))?;
-        return Ok(match state.unsupported {
-            Some(feature) => Decoded::Unsupported(format!("stream with {feature}")),
-            None => Decoded::Stream(state),
-        });
+        return Ok(Decoded::Stream(stream::without_unsupported(state)));
     }
     let Some(tag) = tag_of(kind) else { return foreign::skip(kind, version, from).map(Decoded::Unsupported) };
     let (mut name, mut has_name) = (Vec::new(), false);

@@ -19,9 +19,24 @@ pub fn skip_module_data(from: &mut Reader<'_>) -> Read<String> {
     // An id consists of nine letters of six bits each, and a version of ten bits.
     let id = from.length()?;
     let name = (0..9).map(|index| char::from(LETTERS[(id >> (58 - 6 * index)) as usize & 63])).collect();
+    skip_module_items(from).map(|()| name)
+}
+
+/// Skips what modules have attached to the next key: for each, a class and tagged items.
+pub fn skip_key_metadata(from: &mut Reader<'_>) -> Read<()> {
+    (0..from.length()?).try_for_each(|_| from.fixed::<4>().and_then(|_| skip_module_items(from)))
+}
+
+/// Skips the name and the ranges of Valkey's running import of slots.
+pub fn skip_slot_import(from: &mut Reader<'_>) -> Read<()> {
+    from.string()?;
+    (0..from.length()?).try_for_each(|_| from.length().and_then(|_| from.length()).map(drop))
+}
+
+fn skip_module_items(from: &mut Reader<'_>) -> Read<()> {
     loop {
         match from.length()? {
-            0 => return Ok(name),
+            0 => return Ok(()),
             1 | 2 => _ = from.length()?,
             3 => _ = from.fixed::<4>()?,
             4 => _ = from.fixed::<8>()?,

@@ -51,7 +51,7 @@ pub(crate) fn save_hash_with_times(all: &Packed, times: &DueTimes) -> Bytes {
 pub(super) fn has_times(kind: u8, version: u16) -> bool {
     match version {
         VERSION_OF_VALKEY => kind == kind::HASH_OF_VALKEY,
-        _ => matches!(kind, kind::HASH_WITH_TIMES | kind::HASH_LISTPACK_WITH_TIMES),
+        _ => matches!(kind, kind::EARLY_HASH_WITH_TIMES..=kind::HASH_LISTPACK_WITH_TIMES),
     }
 }
 
@@ -59,8 +59,8 @@ pub(super) fn has_times(kind: u8, version: u16) -> bool {
 type EachField<'e> = &'e mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Read<()>;
 
 /// Reads the fields of a hash.
-pub(super) fn with_times(kind: u8, from: &mut Reader<'_>, each: EachField<'_>) -> Read<()> {
-    if kind == kind::HASH_OF_VALKEY {
+pub(super) fn with_times(kind: u8, version: u16, from: &mut Reader<'_>, each: EachField<'_>) -> Read<()> {
+    if version == VERSION_OF_VALKEY {
         for _ in 0..from.length()? {
             let (field, value) = (from.string()?, from.string()?);
             // Valkey allows times after the year 4199, which is the limit in Redis and in Kvorum.
@@ -70,8 +70,10 @@ pub(super) fn with_times(kind: u8, from: &mut Reader<'_>, each: EachField<'_>) -
         return Ok(());
     }
     let checked = |time: Option<u64>| time.filter(|at| *at <= FIELD_TIME_MAX).ok_or(Unreadable::Damaged);
-    let earliest = u64::from_le_bytes(from.fixed()?);
-    if kind == kind::HASH_WITH_TIMES {
+    // The release candidates of Redis 7.4 stored no earliest time, and absolute times.
+    let is_early = matches!(kind, kind::EARLY_HASH_WITH_TIMES | kind::EARLY_HASH_LISTPACK_WITH_TIMES);
+    let earliest = if is_early { 1 } else { u64::from_le_bytes(from.fixed()?) };
+    if matches!(kind, kind::HASH_WITH_TIMES | kind::EARLY_HASH_WITH_TIMES) {
         for _ in 0..from.length()? {
             let time = from.length()?.checked_sub(1).map(|since| checked(earliest.checked_add(since)));
             each(&from.string()?, &from.string()?, time.transpose()?)?;

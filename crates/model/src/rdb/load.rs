@@ -81,7 +81,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
     }
     let (mut all, mut times) = (Packer::new(rest.len()), DueTimes::new());
     let tag = if has_times(*kind, version) {
-        with_times(*kind, &mut reader, &mut |field, value, time| {
+        with_times(*kind, version, &mut reader, &mut |field, value, time| {
             all.push(field);
             all.push(value);
             times.extend(time.map(|at| (field.to_vec(), at)));

@@ -23,12 +23,13 @@ mod lzf;
 mod reader;
 mod save;
 mod stream;
+mod templates;
 
 pub use elements::{
     Decoded, Element, open_payload, read_value, seal_payload, type_byte, version_for, write_length,
     write_stream_entries, write_string,
 };
-pub use foreign::skip_module_data;
+pub use foreign::{skip_key_metadata, skip_module_data, skip_slot_import};
 pub(crate) use hash_times::save_hash_with_times;
 pub use libraries::{dumped_libraries, restored_libraries};
 pub(crate) use load::{Loaded, is_string, load_value};
@@ -37,6 +38,7 @@ pub(crate) use save::{save_collection, save_string};
 pub use stream::{
     DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, StreamEntry, save_stream, write_stream_state,
 };
+pub use templates::Templates;
 
 use crate::error::{Cause, ErrorReply};
 use bytes::Bytes;
@@ -48,8 +50,8 @@ const VERSION: u16 = 10;
 /// The RDB version of Redis 7.4, the first with expiry times for hash fields.
 const VERSION_WITH_TIMES: u16 = 12;
 
-/// The newest accepted RDB version, that of Redis 8.8.
-pub const VERSION_READ_MAX: u16 = 14;
+/// The newest accepted RDB version, that of Redis 8.10.
+pub const VERSION_READ_MAX: u16 = 15;
 
 /// The RDB version of Valkey 9, whose value types from 22 on differ from those of Redis.
 pub const VERSION_OF_VALKEY: u16 = 80;
@@ -86,6 +88,10 @@ mod kind {
     pub(super) const STREAM_OF_8_6: u8 = 26;
     pub(super) const STREAM_OF_8_8: u8 = 27;
     pub(super) const HASH_OF_VALKEY: u8 = 22;
+    pub(super) const EARLY_HASH_WITH_TIMES: u8 = 22;
+    pub(super) const EARLY_HASH_LISTPACK_WITH_TIMES: u8 = 23;
+    pub(super) const TEMPLATE_LISTPACK: u8 = 30;
+    pub(super) const TEMPLATE_ARRAY: u8 = 32;
     pub(super) const MODULE: u8 = 7;
     pub(super) const ARRAY: u8 = 28;
     pub(super) const LIBRARY: u8 = 245;

@@ -49,6 +49,10 @@ impl<'p> Reader<'p> {
         Ok(())
     }
 
+    pub(super) fn is_of_file(&self) -> bool {
+        self.input.is_some()
+    }
+
     pub(super) fn is_at_end(&self) -> bool {
         self.rest.is_empty()
     }
@@ -113,22 +117,39 @@ impl<'p> Reader<'p> {
 
     /// Reads a string in any encoding.
     pub fn string(&mut self) -> Read<Cow<'p, [u8]>> {
-        let kind = match self.either_length()? {
-            Length::Plain(length) => return self.bytes(length),
-            Length::Special(kind) => kind,
+        self.string_within(usize::MAX)?.ok_or(Unreadable::Damaged)
+    }
+
+    /// Reads a string, or skips it if it is longer than `bytes_max`.
+    pub fn string_within(&mut self, bytes_max: usize) -> Read<Option<Cow<'p, [u8]>>> {
+        let stored_bytes = match self.either_length()? {
+            Length::Plain(length) if length <= bytes_max as u64 => return self.bytes(length).map(Some),
+            Length::Plain(length) => length,
+            Length::Special(special::COMPRESSED) => match (self.length()?, self.length()?) {
+                (compressed, length) if length <= bytes_max as u64 => {
+                    return Ok(Some(self.compressed(compressed, length)?.into()));
+                }
+                (compressed, _) => compressed,
+            },
+            Length::Special(kind) => return self.integer(kind).map(Some),
         };
+        for start in (0..stored_bytes).step_by(EAGER_BYTES_MAX) {
+            self.bytes((stored_bytes - start).min(EAGER_BYTES_MAX as u64))?;
+        }
+        Ok(None)
+    }
+
+    fn integer(&mut self, kind: u8) -> Read<Cow<'p, [u8]>> {
         let number = match kind {
             special::INT8 => i8::from_le_bytes(self.fixed()?).into(),
             special::INT16 => i16::from_le_bytes(self.fixed()?).into(),
             special::INT32 => i32::from_le_bytes(self.fixed()?),
-            special::COMPRESSED => return self.compressed().map(Cow::Owned),
             _ => return Err(Unreadable::Damaged),
         };
         Ok(Cow::Owned(number.to_string().into_bytes()))
     }
 
-    fn compressed(&mut self) -> Read<Vec<u8>> {
-        let (compressed, length) = (self.length()?, self.length()?);
+    fn compressed(&mut self, compressed: u64, length: u64) -> Read<Vec<u8>> {
         let input = self.bytes(compressed)?;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         if self.input.is_none() || length > self.bytes_max {

@@ -254,9 +254,11 @@ pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read
         read_id(from)?;
         (max_deleted_id, entries_added) = (read_id(from)?, from.length()?);
     }
-    if seen != count || top_id > last_id {
+    // Some releases of Redis have saved a wrong length, and all load it. The checksum of a file shows real damage.
+    if seen != count && !from.is_of_file() || top_id > last_id {
         return Err(Unreadable::Damaged);
     }
+    entries_added = entries_added.max(seen);
     let (mut groups, mut unsupported) = (Vec::new(), None);
     for _ in 0..from.length()? {
         groups.push(read_group(kind, from, &mut unsupported)?);
@@ -278,6 +280,25 @@ pub(super) fn read(kind: u8, from: &mut Reader<'_>, each: EachEntry<'_>) -> Read
         lacks_read_counts,
         unsupported,
     })
+}
+
+/// Gives released entries to a consumer with an empty name, which is how Redis shows them. The memory of idempotent
+/// producers has been skipped.
+pub(super) fn without_unsupported(mut stream: DumpedStream) -> DumpedStream {
+    for group in &mut stream.groups {
+        let place = group
+            .consumers
+            .iter()
+            .position(|consumer| consumer.name.is_empty())
+            .unwrap_or(group.consumers.len());
+        for released in group.pending.iter_mut().filter(|pending| pending.consumer == usize::MAX) {
+            released.consumer = place;
+            if place == group.consumers.len() {
+                group.consumers.push(DumpedConsumer { name: Vec::new(), seen_at: 0, active_at: None });
+            }
+        }
+    }
+    DumpedStream { unsupported: None, ..stream }
 }
 
 /// Skips the state of idempotent producers, and returns whether it remembers any message.

@@ -23,8 +23,15 @@ impl From<Unreadable> for Error {
 
 /// Reads a value of type `kind` in format `version`.
 pub(crate) fn read_value(from: &mut Reader<'_>, kind: u8, version: u16) -> Result<MaybeValue> {
+    collect_value(|each| rdb::read_value(from, kind, version, each))
+}
+
+/// Builds a value from the elements that `read` passes on.
+pub(crate) fn collect_value(
+    read: impl FnOnce(&mut dyn FnMut(Element<'_>) -> Result<(), Unreadable>) -> Result<Decoded, Unreadable>,
+) -> Result<MaybeValue> {
     let (mut value, mut stored) = (Value::default(), Ok(()));
-    let decoded = rdb::read_value(from, kind, version, &mut |element| {
+    let decoded = read(&mut |element| {
         stored = value.push(element);
         if stored.is_ok() { Ok(()) } else { Err(Unreadable::Damaged) }
     });

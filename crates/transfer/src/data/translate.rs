@@ -4,9 +4,20 @@ use super::record::{Item, Namespace, Words};
 use crate::error::printable;
 use kvorum_model::{Args, Run, lookup, parse_i64, resolve};
 
-/// Turns a command into an item, with its name in upper case. Returns `None` for commands that carry no data;
-/// `SELECT` changes `namespace`.
+/// The limit of the target for one command.
+const WORDS_MAX: usize = 1 << 20;
+
+/// Turns a command into an item, after [`adapt`].
 pub(crate) fn interpret(namespace: &mut Namespace, mut words: Words) -> Option<Item> {
+    Some(match adapt(namespace, &mut words)? {
+        Err(kind) => Item::Unsupported { namespace: namespace.clone(), kind, key: shown_key(&words) },
+        Ok(()) => Item::Command(namespace.clone(), words),
+    })
+}
+
+/// Rewrites a command for the target, with its name in upper case, or describes why that is impossible. Returns `None`
+/// for commands that carry no data; `SELECT` changes `namespace`.
+pub(crate) fn adapt(namespace: &mut Namespace, words: &mut Words) -> Option<Result<(), String>> {
     words.first_mut()?.make_ascii_uppercase();
     let mut refusal = None;
     match words[0].as_slice() {
@@ -15,14 +26,20 @@ pub(crate) fn interpret(namespace: &mut Namespace, mut words: Words) -> Option<I
             return None;
         }
         b"MULTI" | b"EXEC" | b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" => return None,
-        b"XADD" | b"XTRIM" => refusal = adapt_stream_options(&mut words),
+        // Only `XADD … IDMP`, which Kvorum lacks, could use what these record.
+        b"XCFGSET" | b"XIDMPRECORD" => return None,
+        _ if words.len() > WORDS_MAX => {
+            refusal = Some(format!("command with more than {WORDS_MAX} arguments"));
+        }
+        b"XADD" | b"XTRIM" => refusal = adapt_stream_options(words),
         _ => {}
     }
-    let namespace = namespace.clone();
-    Some(match refusal.or_else(|| check(&words)) {
-        Some(kind) => Item::Unsupported { namespace, kind, key: shown_key(&words) },
-        None => Item::Command(namespace, words),
-    })
+    Some(refusal.or_else(|| check(words)).map_or(Ok(()), Err))
+}
+
+/// Returns whether a primary also sends this command when keys and fields expire.
+pub(crate) fn may_be_expiration(words: &Words) -> bool {
+    matches!(words[0].as_slice(), b"DEL" | b"UNLINK" | b"HDEL")
 }
 
 /// Returns whether a command is known to begin with a key. Only the arguments of such commands are ever shown,
@@ -70,14 +87,21 @@ fn check(words: &Words) -> Option<String> {
     }
 }
 
-/// Removes `KEEPREF`, which is the default behaviour, and describes any option that Kvorum lacks.
+/// Removes the options that have no effect on a replica, and describes any option that Kvorum lacks.
 fn adapt_stream_options(words: &mut Words) -> Option<String> {
-    let mut index = 2;
+    let (mut index, mut is_exact) = (2, true);
     loop {
         match words.get(index)?.to_ascii_uppercase().as_slice() {
             b"KEEPREF" => _ = words.remove(index),
             b"NOMKSTREAM" => index += 1,
+            // A primary replaces `~` with the exact result, and logs only the entries that were no duplicates.
+            b"LIMIT" if is_exact && index + 2 <= words.len() => _ = words.drain(index..index + 2),
+            b"IDMP" if words.get(index + 3).is_some_and(|id| id != b"*") => _ = words.drain(index..index + 3),
+            b"IDMPAUTO" if words.get(index + 2).is_some_and(|id| id != b"*") => {
+                _ = words.drain(index..index + 2);
+            }
             b"MAXLEN" | b"MINID" | b"LIMIT" => {
+                is_exact &= words.get(index + 1)? != b"~";
                 index += 2 + usize::from(matches!(words.get(index + 1)?.as_slice(), b"=" | b"~"));
             }
             option @ (b"DELREF" | b"ACKED" | b"IDMP" | b"IDMPAUTO") => {
@@ -172,7 +196,9 @@ mod tests {
             ("RESTORE k 0 x ABSTTL", "RESTORE k 0 x ABSTTL"),
             ("RESTORE k 5 x ABSTTL", "RESTORE k 9000 x ABSTTL"),
             ("XADD s MAXLEN = 1 KEEPREF 1-1 KEEPREF IDMP", "XADD s MAXLEN = 1 1-1 KEEPREF IDMP"),
-            ("XADD s IDMP p i 1-1 f v", "command XADD with IDMP"),
+            ("XADD s IDMP p i * f v", "command XADD with IDMP"),
+            ("XADD s IDMP p i MAXLEN = 9 LIMIT 5 1-1 f v", "XADD s MAXLEN = 9 1-1 f v"),
+            ("XTRIM s MAXLEN ~ 9 LIMIT 5", "XTRIM s MAXLEN ~ 9 LIMIT 5"),
             ("SHUTDOWN", "command SHUTDOWN"),
         ] {
             let found = match interpret(&mut "0".into(), command.split(' ').map(Vec::from).collect()) {

@@ -51,7 +51,7 @@ impl Layout {
             .map_or(SEPARATORS.map(|(byte, _)| byte).to_vec(), |byte| vec![byte]);
         let (mut layouts, mut failure) = (Vec::new(), None);
         for separator in candidates {
-            let mut records = Records::new(open()?, separator);
+            let mut records = Records::new(open()?, separator, options.has_quotes);
             let declaration = if declared.is_some() { records.next()?.map_or(0, |row| row.line) } else { 0 };
             let layout = Layout {
                 separator,
@@ -152,9 +152,18 @@ impl Layout {
     }
 
     pub(crate) fn read(&self, input: impl BufRead, options: &TableOptions, sink: Sink<'_>) -> Result<()> {
-        let (mapper, mut records) = (RowMapper::new(options)?, Records::new(input, self.separator));
+        let (mapper, mut records) =
+            (RowMapper::new(options)?, Records::new(input, self.separator, options.has_quotes));
         records.is_padded = self.is_padded;
         while let Some(row) = records.next()? {
+            // Spreadsheets quote the cells of tab-separated text, and databases do not.
+            let spans_rows = |field: &String| field.contains('\t') && field.contains(['\r', '\n']);
+            if self.separator == b'\t' && options.has_quotes.is_none() && row.fields.iter().any(spans_rows) {
+                fail!(
+                    "line {}: a quote seems to join several rows: pass --quotes no if it is ordinary text, or else --quotes yes",
+                    row.line
+                );
+            }
             if row.line > self.header_line {
                 sink(
                     self.convert(&row, &mapper, options)

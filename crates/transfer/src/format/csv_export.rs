@@ -9,19 +9,15 @@ use std::io::Write;
 /// Without the byte-order mark, Excel would read the file in a legacy encoding.
 pub(crate) const HEADER: &[u8] = "\u{feff}namespace,key,type,id,field,value,expires_at\r\n".as_bytes();
 
-/// Quotes a cell, and puts an apostrophe before anything that a spreadsheet could evaluate. That includes text
-/// after a semicolon, where a spreadsheet with another separator starts a new cell.
+/// Quotes a cell, and puts an apostrophe before it if a spreadsheet could evaluate it. Different values give different cells.
 fn cell(bytes: &[u8]) -> String {
-    let guard = |text: &str| {
-        let is_number = text
-            .strip_prefix('-')
-            .is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'));
-        let start = text.trim_start_matches(|char: char| char.is_whitespace() || char == '"');
-        let is_formula = start.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])
-            && !(is_number && text.len() == bytes.len());
-        format!("{}{}", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))
-    };
-    format!("\"{}\"", escaped(bytes).split(';').map(guard).collect::<Vec<_>>().join(";"))
+    let text = Vec::from_iter(bytes.split(|byte| *byte == b'\\').map(escaped)).join("\\\\");
+    let is_number = text
+        .strip_prefix('-')
+        .is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'));
+    let start = text.trim_start_matches(|char: char| char.is_whitespace() || char == '"');
+    let needs_guard = start.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠', '\'']) && !is_number;
+    format!("\"{}{}\"", if needs_guard { "'" } else { "" }, text.replace('"', "\"\""))
 }
 
 pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<()> {
@@ -65,7 +61,9 @@ mod tests {
             (" @x", "' @x"),
             ("-1+1", "'-1+1"),
             ("-1.5", "-1.5"),
-            ("a;=1", "a;'=1"),
+            ("a; -b", "a; -b"),
+            ("'=1", "''=1"),
+            ("\\n", "\\\\n"),
             ("\t=1\n", "\\t=1\\n"),
             ("a\"", "a\"\""),
         ] {

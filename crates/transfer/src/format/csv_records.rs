@@ -28,16 +28,18 @@ pub(super) struct Records<R> {
     parser: Reader,
     line: u64,
     last_byte: u8,
+    has_quotes: Option<bool>,
     /// Whether spaces after a separator are padding.
     pub(super) is_padded: bool,
 }
 
 impl<R: BufRead> Records<R> {
-    pub(super) fn new(input: R, separator: u8) -> Records<R> {
+    pub(super) fn new(input: R, separator: u8, has_quotes: Option<bool>) -> Records<R> {
         // With the added line end, the input can end within a record only if a quote is open.
         Records {
             input: input.chain(&b"\n"[..]),
-            parser: ReaderBuilder::new().delimiter(separator).build(),
+            parser: ReaderBuilder::new().delimiter(separator).quoting(has_quotes != Some(false)).build(),
+            has_quotes,
             line: 1,
             last_byte: 0,
             is_padded: false,
@@ -64,7 +66,10 @@ impl<R: BufRead> Records<R> {
                 return Ok(None);
             }
             if input.is_empty() {
-                fail!("line {}: a quote is never closed", row.line);
+                fail!(
+                    "line {}: a quote is never closed; if quotes are ordinary text, pass --quotes no",
+                    row.line
+                );
             }
             if skips_spaces && input[0] == b' ' {
                 self.input.consume(1);
@@ -95,7 +100,7 @@ impl<R: BufRead> Records<R> {
                 };
                 row.fields.push(text);
                 if let Some((_separator, original)) = row.text[field_start..].split_last() {
-                    row.has_lost_quotes |= has_text_after_quote(original);
+                    row.has_lost_quotes |= self.has_quotes != Some(false) && has_text_after_quote(original);
                 }
                 field_start = row.text.len();
                 skips_spaces = self.is_padded;

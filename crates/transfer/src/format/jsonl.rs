@@ -31,7 +31,9 @@ fn for_each_line(
         bytes.clear();
         match (&mut input).take(bytes_max as u64).read_until(b'\n', &mut bytes)? {
             0 => break,
-            length if length == bytes_max => fail!("line {number} is longer than {bytes_max} bytes"),
+            length if length == bytes_max => fail!(
+                "line {number} is longer than {bytes_max} bytes, which is more than the target can store (see its max_value)"
+            ),
             _ => {}
         }
         let Ok(line) = str::from_utf8(&bytes) else { fail!("line {number} {NOT_UTF8}") };
@@ -89,9 +91,10 @@ struct Line {
 }
 
 /// Reads an export. Any invalid line is an error, because it may be a part of a large key.
-pub(crate) fn read_keys(input: impl BufRead, sink: Sink<'_>) -> Result<()> {
+pub(crate) fn read_keys(input: impl BufRead, value_bytes_max: usize, sink: Sink<'_>) -> Result<()> {
     let mut partial = None;
-    for_each_line(input, 2 * STRING_BYTES_MAX, &mut |number, line| {
+    // Escapes can lengthen a value, and a line can have many elements.
+    for_each_line(input, 2 * value_bytes_max.clamp(8 << 20, STRING_BYTES_MAX), &mut |number, line| {
         let line = serde_json::from_str(line).map_err(|error| printable(error.to_string().as_bytes()));
         let line =
             line.context(format_args!("line {number} is not an exported key (for other JSON, pass --key)"))?;

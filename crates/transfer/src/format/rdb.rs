@@ -1,17 +1,22 @@
 //! RDB files: a header, records that each start with an opcode or a value type, and a checksum.
 
-use crate::data::payload::{read_value, type_byte, write_value};
-use crate::data::record::{Item, Namespace, Record, Sink};
-use crate::data::value::STRING_BYTES_MAX;
+use crate::data::payload::{MaybeValue, collect_value, read_value, type_byte, write_value};
+use crate::data::record::{Item, Namespace, Record, Sink, describe_key};
+use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use kvorum_model::rdb::{
-    CHECKSUM, Reader, VERSION_OF_VALKEY, VERSION_READ_MAX, skip_module_data, version_for, write_length,
-    write_string,
+    CHECKSUM, Reader, Templates, VERSION_OF_VALKEY, VERSION_READ_MAX, skip_key_metadata, skip_module_data,
+    skip_slot_import, version_for, write_length, write_string,
 };
 use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::FileExt as _;
 
+/// Redis Enterprise records this for keys in memory.
+const MEMORY_RANK: u8 = 107;
+const HASH_TEMPLATE: u8 = 242;
+/// In Valkey, this opcode describes a running import of slots instead.
+const KEY_METADATA: u8 = 243;
 const SLOT_INFO: u8 = 244;
 const LIBRARY: u8 = 245;
 const MODULE_DATA: u8 = 247;
@@ -62,11 +67,18 @@ impl Read for Summed<'_> {
 
 /// Reads a snapshot, and leaves `input` after its end. Returns whether it had a checksum.
 pub(crate) fn read(input: &mut dyn BufRead, sink: Sink<'_>) -> Result<bool> {
-    let (mut input, mut namespace) = (Summed::new(input), Namespace::from("0"));
+    read_within(input, STRING_BYTES_MAX, sink)
+}
+
+/// Like [`read`]. A string of more than `value_bytes_max` is unsupported, and is not read into memory.
+pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink: Sink<'_>) -> Result<bool> {
+    let mut input = Summed::new(input);
     let version = read_header(&mut input)?;
+    let mut file =
+        FileState { version, namespace: "0".into(), templates: Templates::default(), value_bytes_max };
     loop {
         let offset = input.offset;
-        match next_item(&mut Reader::of_file(&mut input, STRING_BYTES_MAX), version, &mut namespace) {
+        match next_item(&mut Reader::of_file(&mut input, STRING_BYTES_MAX), &mut file) {
             Ok(Some(item)) => sink(item)?,
             Ok(None) => break,
             Err(Error::Refused(why)) => {
@@ -94,37 +106,70 @@ fn read_header(input: &mut impl Read) -> Result<u16> {
         Some(version @ 1..=VERSION_READ_MAX) => Ok(version),
         _ if header == *b"VALKEY080" => Ok(VERSION_OF_VALKEY),
         _ if is_rdb(&header) => fail!(
-            "the format {} is not supported: the newest are those of Redis 8.8 and Valkey 9",
+            "the format {} is not supported: the newest are those of Redis 8.10 and Valkey 9",
             printable(&header)
         ),
         _ => fail!("this is not an RDB file: it does not start with REDIS or VALKEY"),
     }
 }
 
-fn next_item(from: &mut Reader<'_>, version: u16, namespace: &mut Namespace) -> Result<Option<Item>> {
+/// What a record depends on.
+struct FileState {
+    version: u16,
+    namespace: Namespace,
+    templates: Templates,
+    value_bytes_max: usize,
+}
+
+impl FileState {
+    fn read_value(&self, from: &mut Reader<'_>, kind: u8) -> Result<MaybeValue> {
+        let limit = self.value_bytes_max;
+        if kind == 0 {
+            let too_large =
+                || format!("string with a value of more than {limit} bytes (the target's max_value)");
+            return Ok(from.string_within(limit)?.map(|bytes| Value::string(&bytes)).ok_or_else(too_large));
+        }
+        if Templates::is_used_by(kind, self.version) {
+            return collect_value(|each| self.templates.read_hash(from, kind, each));
+        }
+        read_value(from, kind, self.version)
+    }
+}
+
+fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>> {
     let mut expires_at = None;
     loop {
         match from.byte()? {
             END => return Ok(None),
-            SELECT => *namespace = from.length()?.to_string().into(),
+            SELECT => file.namespace = from.length()?.to_string().into(),
             EXPIRY_MS => expires_at = Some(u64::try_from(i64::from_le_bytes(from.fixed()?)).unwrap_or(0)),
             EXPIRY_SECONDS => expires_at = Some(u64::from(u32::from_le_bytes(from.fixed()?)) * 1000),
             LIBRARY => return Ok(Some(Item::Library(from.string()?.into_owned()))),
             METADATA => _ = (from.string()?, from.string()?),
             TABLE_SIZES => _ = (from.length()?, from.length()?),
             SLOT_INFO => _ = (from.length()?, from.length()?, from.length()?),
-            IDLE_TIME => _ = from.length()?,
+            HASH_TEMPLATE if file.version != VERSION_OF_VALKEY => file.templates.define(from)?,
+            KEY_METADATA if file.version == VERSION_OF_VALKEY => skip_slot_import(from)?,
+            KEY_METADATA => skip_key_metadata(from)?,
+            IDLE_TIME | MEMORY_RANK => _ = from.length()?,
             FREQUENCY => _ = from.byte()?,
             // Redis 8 saves this for its bundled modules even if they are unused. It contains no keys.
             MODULE_DATA => _ = skip_module_data(from)?,
             opcode @ 128.. => return Err(Error::Refused(format!("unknown opcode {opcode}"))),
             kind => {
-                let (namespace, key) = (namespace.clone(), from.string()?.into_owned());
-                return Ok(Some(match read_value(from, kind, version)? {
-                    Ok(value) => Item::Record(Record { namespace, key, expires_at, value }),
-                    Err(name) => {
+                let (namespace, key) = (file.namespace.clone(), from.string()?.into_owned());
+                return Ok(Some(match file.read_value(from, kind) {
+                    Ok(Ok(value)) => Item::Record(Record { namespace, key, expires_at, value }),
+                    Ok(Err(name)) => {
                         Item::Unsupported { namespace, kind: format!("type {name}"), key: Some(key) }
                     }
+                    Err(Error::Refused(why)) => {
+                        return Err(Error::Refused(format!(
+                            "{why} in the {}",
+                            describe_key(&namespace, &key)
+                        )));
+                    }
+                    Err(error) => return Err(error),
                 }));
             }
         }

@@ -9,7 +9,7 @@ use crate::error::{Result, fail};
 use kvorum_model::parse_u64;
 use std::io::{self, BufRead, ErrorKind, Read as _, Write};
 
-const WORDS_MAX: u64 = 1 << 20;
+const WORDS_MAX: u64 = 1 << 23;
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
 /// The size up to which an argument is allocated before its bytes have been read.

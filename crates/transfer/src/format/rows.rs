@@ -24,6 +24,8 @@ pub struct TableOptions {
     pub encoding: Option<String>,
     /// The field separator, if it is not to be detected.
     pub separator: Option<u8>,
+    /// Whether quotes enclose fields. If this is not known, they do, unless that joins rows of tab-separated text.
+    pub has_quotes: Option<bool>,
     /// The line of the header, if it is not to be detected.
     pub header_line: Option<u64>,
     /// Whether the table has no header. Its columns are then numbered from 1.

@@ -6,6 +6,7 @@ use crate::error::{Context as _, Result, fail};
 use crate::format::csv::Layout;
 use crate::format::rows::TableOptions;
 use crate::format::{Format, jsonl, rdb, resp, text};
+use crate::remote::loader::Loader;
 use crate::report::Observer;
 use crate::state::hash_all;
 use std::ffi::OsStr;
@@ -15,6 +16,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
 
+/// `redis-cli --rdb -` cannot cut off the mark with which a primary ends a snapshot.
+const END_MARK_BYTES: usize = 40;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
 /// An open file with a fixed length, so that all passes see the same bytes even if a server replaces or extends it.
@@ -53,6 +56,8 @@ pub(crate) struct Input {
     pub(crate) format: Format,
     table: TableOptions,
     layout: Option<Layout>,
+    /// The size of the largest string that the target accepts.
+    value_bytes_max: usize,
 }
 
 impl Input {
@@ -60,6 +65,7 @@ impl Input {
     pub(crate) fn open(
         path: Option<&Path>,
         options: &ImportOptions,
+        loader: &Loader,
         observer: &dyn Observer,
     ) -> Result<Input> {
         let (files, named) = match path {
@@ -80,6 +86,7 @@ impl Input {
             files,
             format,
             table: options.table.clone(),
+            value_bytes_max: loader.value_bytes_max,
         })
     }
 
@@ -101,11 +108,15 @@ impl Input {
         let mut reader = file.reader()?;
         if matches!(self.format, Format::Rdb | Format::Aof) {
             if (self.format == Format::Rdb || rdb::is_rdb(reader.fill_buf()?))
-                && !rdb::read(&mut reader, sink)?
+                && !rdb::read_within(&mut reader, self.value_bytes_max, sink)?
             {
                 observer.note("the snapshot was saved without a checksum, so damage may go unnoticed");
             }
-            if self.format == Format::Rdb && !reader.fill_buf()?.is_empty() {
+            let mut rest = Vec::new();
+            if self.format == Format::Rdb {
+                (&mut reader).take(END_MARK_BYTES as u64 + 1).read_to_end(&mut rest)?;
+            }
+            if !(rest.is_empty() || rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit)) {
                 fail!("data follows the end of the snapshot: the file is damaged, or needs --format aof");
             }
             return resp::read(reader, true, sink);
@@ -118,7 +129,7 @@ impl Input {
                 resp::read(BufReader::with_capacity(256 << 10, text), false, sink)
             }
             None if self.table.key.is_some() => jsonl::read_documents(text, &self.table, sink),
-            None => jsonl::read_keys(text, sink),
+            None => jsonl::read_keys(text, self.value_bytes_max, sink),
         }
     }
 }

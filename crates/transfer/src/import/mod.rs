@@ -37,8 +37,10 @@ pub fn import(
 ) -> Result<Counts> {
     let (import, loader) = (Import { source, target, options, observer }, Loader::connect(target)?);
     match source {
-        Source::Path(path) => import.read_files(&Input::open(Some(path), options, observer)?, loader),
-        Source::Stdin => import.read_files(&Input::open(None, options, observer)?, loader),
+        Source::Path(path) => {
+            import.read_files(&Input::open(Some(path), options, &loader, observer)?, loader)
+        }
+        Source::Stdin => import.read_files(&Input::open(None, options, &loader, observer)?, loader),
         Source::Server(server) => import.read_server(server, loader),
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Survey {
 }
 
 /// Marks an item that exceeds a limit of the target as unsupported.
-pub(super) fn within_limits(item: Item, loader: &Loader) -> Item {
+pub(crate) fn within_limits(item: Item, loader: &Loader) -> Item {
     let exceeded = match &item {
         Item::Record(record) => loader.exceeded_limit(record.key.len(), record.value.longest_word()),
         Item::Command(_, words) => loader.exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0)),

@@ -1,30 +1,43 @@
 //! Checks a source before anything is copied.
 
-use crate::error::{Result, fail};
+use super::options::MigrateOptions;
+use crate::error::{Error, Result, fail};
 use crate::remote::client::Client;
+use crate::remote::connection::refusable;
 use crate::remote::hold::require_empty;
 use crate::report::Observer;
 
 const CLOCK_DIFFERENCE_MS_MAX: u64 = 1000;
 const OUTPUT_BUFFER_BYTES_MIN: u64 = 64 << 20;
 
+pub(super) const NAME_SENTINELS: &str = "sentinels watch the source, and would fail over during the pause: start the migration again as redis://SERVICE --sentinels HOST:PORT,…, which keeps the copy";
+
+const RULES: &str = "~* &* +@read +@connection +info +time +psync +replconf +psubscribe +pubsub|numsub +watch +multi +exec +config|get +function|dump +cluster|slots +cluster|nodes";
+
 pub(super) fn check(
     source: &mut Client,
     target: &mut Client,
-    ignore_commands: bool,
+    options: &MigrateOptions,
     observer: &dyn Observer,
 ) -> Result<()> {
     let info = source.info("default")?;
     let version: Vec<u32> =
         info.get("redis_version").split('.').filter_map(|part| part.parse().ok()).collect();
-    if version < vec![6, 2] {
-        fail!("the source must be Redis 6.2 or later, which can pause writes: use `kvorum import`");
+    if version < vec![6, 2] && !options.no_pause {
+        fail!(
+            "the source must be Redis 6.2 or later, which can pause writes: pass --no-pause, or use `kvorum import`"
+        );
     }
-    if info.get("cluster_enabled") == "1" {
-        fail!("Redis Cluster cannot be followed: stop its writes, and run `kvorum import`");
+    check_permissions(source, options)?;
+    if options.scan {
+        match notifies_of_all_writes(source)? {
+Some(true) => {}
+Some(false) => fail!("--scan needs the setting notify-keyspace-events EA at {} and its replicas", source.endpoint.address),
+None => observer.note("warning: the source hides notify-keyspace-events, which must be EA; the switch therefore compares all keys during its pause"),
+}
     }
-    if info.get("role") != "master" {
-        fail!("the source is a replica: name its primary, because the switch pauses writes there");
+    if !options.no_pause && options.sentinels.is_empty() && has_sentinels(source)? {
+        observer.note(&format!("warning: {NAME_SENTINELS}"));
     }
     if let Err(error) = target.ask(&[b"NAMESPACE", b"LIST"]) {
         fail!(
@@ -32,7 +45,18 @@ pub(super) fn check(
             target.endpoint.address
         );
     }
-    info.databases().keys().try_for_each(|database| require_empty(target, database))?;
+    let (selected, others): (Vec<_>, Vec<_>) =
+        info.databases().into_keys().partition(|database| options.selects(database));
+    selected
+        .iter()
+        .filter(|_| !options.recopy)
+        .try_for_each(|database| require_empty(target, options.namespace_of(database)))?;
+    if options.from.is_some() {
+        observer.note(&format!(
+            "--from leaves out the function libraries and {} other databases with keys",
+            others.len()
+        ));
+    }
     let difference = source.time_ms()?.abs_diff(target.time_ms()?);
     if difference > CLOCK_DIFFERENCE_MS_MAX {
         observer.note(&format!("warning: the clocks of source and target differ by {difference} ms, which shifts all expiry times"));
@@ -47,7 +71,7 @@ pub(super) fn check(
         observer.note(&format!("warning: the source buffers only {bytes} bytes for a replica; raise client-output-buffer-limit if the copy restarts"));
     }
     let missing = missing_commands(source)?.join(", ");
-    match (missing.is_empty(), ignore_commands) {
+    match (missing.is_empty(), options.ignore_commands || options.recopy) {
         (true, _) => {}
         (_, true) => observer.note(&format!("warning: Kvorum lacks {missing}")),
         _ => fail!(
@@ -55,6 +79,49 @@ pub(super) fn check(
         ),
     }
     Ok(())
+}
+
+/// Tries the commands of the switch with arguments that have no effect.
+fn check_permissions(source: &mut Client, options: &MigrateOptions) -> Result<()> {
+    let reads = [
+        "TIME",
+        "COMMAND INFO get",
+        "SCAN x",
+        "DUMP kvorum-migrate",
+        "EXISTS kvorum-migrate",
+        "TYPE kvorum-migrate",
+    ];
+    let pauses = ["CLIENT PAUSE x WRITE", "PUBSUB NUMSUB"].into_iter().filter(|_| !options.no_pause);
+    let optional =
+        ["PEXPIRETIME kvorum-migrate"].into_iter().chain(options.from.is_none().then_some("FUNCTION DUMP"));
+    for (probe, may_be_unknown) in
+        reads.into_iter().chain(pauses).map(|probe| (probe, false)).chain(optional.map(|probe| (probe, true)))
+    {
+        let why = match source.ask(&Vec::from_iter(probe.split(' ').map(str::as_bytes))) {
+            Ok(_) | Err(Error::Moved(_)) => continue,
+            Err(Error::Refused(why)) => why,
+            Err(error) => return Err(error),
+        };
+        if why.starts_with("NOPERM") || !may_be_unknown && why.to_lowercase().contains("unknown") {
+            let user = source.endpoint.user.as_deref().unwrap_or("default");
+            fail!(
+                "the source refuses a command that the switch needs: {why}\nrun ACL SETUSER {user} {RULES}\nif the source cannot be paused at all, pass --no-pause"
+            );
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn has_sentinels(source: &mut Client) -> Result<bool> {
+    Ok(source.ask(&[b"PUBSUB", b"NUMSUB", b"__sentinel__:hello"])?.at(1).number() > Some(0))
+}
+
+/// Returns `None` if the source hides its settings.
+pub(super) fn notifies_of_all_writes(source: &mut Client) -> Result<Option<bool>> {
+    let reply = refusable(source.ask(&[b"CONFIG", b"GET", b"notify-keyspace-events"]))?.ok();
+    Ok(reply
+        .filter(|reply| !reply.items().is_empty())
+        .map(|reply| b"EA".iter().all(|flag| reply.at(1).bytes().contains(flag))))
 }
 
 /// Returns the data commands in the source's statistics that the command table does not have.

@@ -1,7 +1,9 @@
 //! The socket in the work directory through which `--switch` reaches the running migration.
 //!
-//! The request is the length of the pause in seconds. The reply is `+` or `-`, followed by a report.
+//! The request is the length of the pause in seconds. The reply is `+`, `?` if some keys were not compared, or `-`,
+//! followed by a report.
 
+use super::state::State;
 use crate::clock;
 use crate::error::{Context as _, Result, fail};
 use crate::state::remove_if_present;
@@ -16,11 +18,12 @@ const REPORT_BYTES_MAX: u64 = 64 << 10;
 /// How long a migration that was started just before the switch may take to create its socket.
 const STARTS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Asks the migration that uses `directory` to switch as soon as it follows its source. Returns its report.
+/// Asks the migration that uses `directory` to switch as soon as it follows its source. Returns its report, and
+/// whether all keys were compared.
 ///
 /// # Errors
 /// Fails if no migration is running, or if it does not switch.
-pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<String> {
+pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<(String, bool)> {
     let began = clock::now();
     let mut stream = loop {
         match UnixStream::connect(directory.join(SOCKET)) {
@@ -39,7 +42,7 @@ pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<String> {
         .write_all(&pause_seconds.to_le_bytes())
         .and_then(|()| stream.take(REPORT_BYTES_MAX).read_to_string(&mut reply));
     match reply.split_at_checked(1) {
-        Some(("+", report)) => Ok(report.to_owned()),
+        Some((mark @ ("+" | "?"), report)) => Ok((report.to_owned(), mark == "+")),
         Some((_, why)) => fail!("{why}"),
         None => fail!(
             "the migration has stopped: see its output, and start it again to learn whether it has switched"
@@ -80,8 +83,13 @@ impl Request {
         (&self.stream).read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 
-    pub(super) fn reply(mut self, is_switched: bool, report: &str) {
+    pub(super) fn reply(mut self, state: &State, report: &str) {
+        let mark = match (state.is_switched(), state.uncompared) {
+            (false, _) => '-',
+            (true, 0) => '+',
+            _ => '?',
+        };
         // The migration also prints the report, in case the requester has gone.
-        let _ = write!(self.stream, "{}{report}", if is_switched { '+' } else { '-' });
+        let _ = write!(self.stream, "{mark}{report}");
     }
 }

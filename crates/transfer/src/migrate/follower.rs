@@ -1,133 +1,146 @@
-//! Applies the spooled replication stream to the target.
+//! Applies the replication stream of one primary to the target.
 
-use super::link::Link;
+use super::link::{FullSync, Link};
+use super::locator::{Locator, locked};
+use super::pending::Pending;
+use super::snapshot;
+use super::state::{directory_of, position_key};
 use super::target::Target;
-use crate::clock::{self, Interval};
-use crate::data::record::{Item, Words, describe_unsupported};
-use crate::data::translate::{delay_expiry, interpret, other_namespace};
+use super::worker::Worker;
+use crate::data::record::Words;
+use crate::data::translate::{adapt, delay_expiry, may_be_expiration, other_namespace};
 use crate::error::Result;
-use crate::remote::own_keys::MIGRATION_POSITION_KEY;
 use crate::remote::replay::{Position, Replayer};
-use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
-const POLL_EVERY: Duration = Duration::from_millis(5);
-
-/// The number of arrival times that are kept, one for each second of lag.
-const ARRIVALS_MAX: usize = 86_400;
-
-pub(super) struct Follower<'f> {
-    pub(super) target: &'f mut Target,
-    pub(super) link: &'f Link<'f>,
+pub(super) struct Follower {
+    index: usize,
+    pub(super) link: Arc<Link>,
+    pub(super) worker: Worker<FullSync>,
     /// The position up to which the stream has been applied.
     pub(super) position: Position,
     replayer: Replayer,
-    /// Offsets that have not been applied, each with the time at which it was the end of the spool.
-    arrivals: VecDeque<(u64, Instant)>,
-    sample: Interval,
-    report: Interval,
 }
 
-impl<'f> Follower<'f> {
-    pub(super) fn open(target: &'f mut Target, link: &'f Link<'f>) -> Result<Follower<'f>> {
-        let home = target.state.home.clone().unwrap_or_else(|| "0".to_owned());
-        for namespace in [&home].into_iter().chain(&target.state.claimed.clone()) {
-            target.claim(namespace)?;
-        }
-        let mut replayer = Replayer::open(
-            &target.loader.client.endpoint,
-            &home,
-            MIGRATION_POSITION_KEY,
-            target.state.copy.committed,
-        )?;
-        replayer.namespaces.clone_from(&target.state.claimed);
-        replayer.bookmark.clone_from(&target.state.copy.bookmark);
+impl Follower {
+    /// Copies the snapshot of a primary, unless an earlier run has and no new one is offered.
+    pub(super) fn open(
+        target: &mut Target<'_>,
+        index: usize,
+        locator: &Arc<Locator>,
+        offered: Option<FullSync>,
+    ) -> Result<Follower> {
+        let is_new = offered.is_some() || target.state.copies[index].replication_id.is_empty();
+        let connection = is_new.then(|| snapshot::download(target, index, locator, offered)).transpose()?;
+        let directory = directory_of(&target.options.work_dir, index);
+        let (link, worker) = Link::start(&directory, &target.state.copies[index], locator, connection)?;
+        snapshot::load(target, index)?;
+        let (home, copy) = (target.claim_all()?, &target.state.copies[index]);
+        let mut replayer =
+            Replayer::open(&target.loader.client.endpoint, &home, &position_key(index), copy.committed)?;
+        (replayer.into, replayer.unsettled) =
+            (target.options.into.as_deref().map(Into::into), Some(Vec::new()));
         let mut position = replayer.committed.clone();
-        position.offset = position.offset.max(target.state.copy.snapshot_offset);
-        let (sample, report) = (Interval::of_seconds(1), Interval::of_seconds(10));
-        Ok(Follower { target, link, position, replayer, arrivals: VecDeque::new(), sample, report })
+        position.offset = position.offset.max(copy.snapshot_offset);
+        Ok(Follower { index, link, worker, position, replayer })
     }
 
-    /// Returns the number of commands that this process has applied.
+    /// Returns the number of commands that this follower has applied.
     pub(super) fn applied(&self) -> u64 {
         self.replayer.outcome.written
     }
 
-    /// Applies some commands that end at or before the offset `limit`, or waits briefly if there are none.
-    pub(super) fn advance(&mut self, limit: u64) -> Result<()> {
-        let (link, before) = (self.link, self.position.offset);
-        link.spool.read(before, limit, &mut |words, offset| self.apply(words, offset))?;
+    /// Applies some commands and returns whether there were any.
+    pub(super) fn advance(&mut self, target: &mut Target<'_>, pending: &mut Pending) -> Result<bool> {
+        let (link, before) = (Arc::clone(&self.link), self.position.offset);
+        let (origin, copy) = (locked(&link.origin).clone(), &mut target.state.copies[self.index]);
+        if origin.0 != copy.replication_id {
+            (copy.replication_id, copy.address) = origin;
+            target.save()?;
+        }
+        self.share_namespaces(target);
+        link.spool.read(before, u64::MAX, &mut |words, offset| {
+            self.position.offset = offset;
+            self.apply(target, pending, words)
+        })?;
         self.replayer.flush()?;
-        self.check_replies()?;
-        if self.position.offset == before {
-            clock::pause(POLL_EVERY);
+        self.replayer.outcome.rejected.clear();
+        for (database, words, has_succeeded) in
+            self.replayer.unsettled.replace(Vec::new()).unwrap_or_default()
+        {
+            pending.note_command(&database, &words, has_succeeded);
+            pending.has_gap |= !has_succeeded && words[0].starts_with(b"FLUSH");
         }
-        self.upkeep()
+        Ok(self.position.offset > before)
     }
 
-    fn apply(&mut self, words: Words, offset: u64) -> Result<()> {
-        self.position.offset = offset;
-        match interpret(&mut self.position.namespace, words) {
-            Some(Item::Command(namespace, mut words)) => {
-                if let Some(limit) =
-                    self.target.loader.exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0))
-                {
-                    return self.target.diverge(format!("the source has written a {limit}"));
-                }
-                for namespace in other_namespace(&words).into_iter().chain([namespace]) {
-                    if self.target.claim(&namespace)? {
-                        self.replayer.namespaces.insert(namespace.to_string());
-                        self.replayer.bookmark.clone_from(&self.target.state.copy.bookmark);
-                    }
-                }
-                delay_expiry(&mut words, self.target.loader.time_floor);
-                self.replayer.push(words, self.position.clone())?;
-                self.check_replies()
-            }
-            Some(Item::Unsupported { namespace, kind, key }) => self.target.diverge(format!(
-                "the source has executed the unsupported {kind} ({})",
-                describe_unsupported(&namespace, key.as_deref())
-            )),
-            _ => Ok(()),
-        }
+    fn share_namespaces(&mut self, target: &Target<'_>) {
+        self.replayer.namespaces.clone_from(&target.state.claimed);
+        self.replayer.bookmark.clone_from(&target.state.bookmark);
     }
 
-    fn check_replies(&mut self) -> Result<()> {
-        self.replayer
-            .outcome
-            .rejected
-            .first()
-            .map_or(Ok(()), |first| self.target.diverge(format!("the target refused the {first}")))
-    }
-
-    fn upkeep(&mut self) -> Result<()> {
-        let end = self.link.spool.end();
-        if self.sample.is_due() && self.arrivals.len() < ARRIVALS_MAX {
-            self.arrivals.push_back((end, clock::now()));
-        }
-        self.arrivals.drain(..self.arrivals.partition_point(|(offset, _)| *offset <= self.position.offset));
-        if !self.report.is_due() {
+    fn apply(&mut self, target: &mut Target<'_>, pending: &mut Pending, mut words: Words) -> Result<()> {
+        let Some(support) = adapt(&mut self.position.namespace, &mut words) else { return Ok(()) };
+        let (options, database, other) =
+            (target.options, self.position.namespace.clone(), other_namespace(&words));
+        let is_selected = match words[0].as_slice() {
+            b"FLUSHALL" | b"SWAPDB" => true,
+            b"FUNCTION" | b"SCRIPT" => options.from.is_none(),
+            _ => options.selects(&database) || other.as_ref().is_some_and(|other| options.selects(other)),
+        };
+        if !is_selected {
             return Ok(());
         }
-        let (bytes, seconds) = (
-            end.saturating_sub(self.position.offset),
-            self.arrivals.front().map_or(0, |(_, time)| time.elapsed().as_secs()),
-        );
-        self.link
-            .observer
-            .note(&format!("following: {} commands applied, lag {bytes} bytes, {seconds} s", self.applied()));
-        self.target.check_still_held()?;
+        pending.writes += u64::from(!may_be_expiration(&words));
+        match words[0].as_slice() {
+            b"SWAPDB" => pending.note_gap(),
+            b"FLUSHALL" | b"FLUSHDB" => self.flush_keys(target, pending, words)?,
+            // Namespaces hold expiry since different times, so a key that is moved could expire on arrival.
+            _ if other.is_some() => {
+                let databases =
+                    other.into_iter().chain([database]).filter(|database| options.selects(database));
+                databases.for_each(|database| pending.note_command(&database, &words, false));
+            }
+            _ if support.is_err()
+                || target
+                    .loader
+                    .exceeded_limit(0, words.iter().map(Vec::len).max().unwrap_or(0))
+                    .is_some() =>
+            {
+                pending.note_command(&database, &words, false);
+            }
+            _ => {
+                if target.claim(options.namespace_of(&database))? {
+                    self.share_namespaces(target);
+                }
+                pending.note_command(&database, &words, true);
+                delay_expiry(&mut words, target.loader.time_floor);
+                self.replayer.push(words, self.position.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn flush_keys(&mut self, target: &mut Target<'_>, pending: &mut Pending, words: Words) -> Result<()> {
+        pending.note_flush();
+        let mut namespaces = target.state.claimed.clone();
+        namespaces.retain(|name| {
+            words[0] == b"FLUSHALL" || name == target.options.namespace_of(&self.position.namespace)
+        });
+        if target.state.copies.len() == 1 && !namespaces.is_empty() {
+            return self.replayer.push(words, self.position.clone());
+        }
+        // The keys of the other primaries stay.
+        self.replayer.flush()?;
+        namespaces.iter().try_for_each(|namespace| target.delete_keys_of(self.index, namespace))
+    }
+
+    /// Records the position, and deletes the stream that is no longer needed.
+    pub(super) fn trim(&mut self, target: &mut Target<'_>) -> Result<()> {
+        self.replayer.skip_to(&self.position)?;
         // The previous position is used, because the target may not have synced the latest one to disk.
         self.link
             .spool
-            .trim(std::mem::replace(&mut self.target.state.copy.committed, self.replayer.committed.offset))?;
-        self.confirm_and_save()
-    }
-
-    /// Stops the migration if the target has lost writes.
-    pub(super) fn confirm_and_save(&mut self) -> Result<()> {
-        self.target.confirm_and_save()?;
-        self.replayer.bookmark.clone_from(&self.target.state.copy.bookmark);
-        Ok(())
+            .trim(std::mem::replace(&mut target.state.copies[self.index].committed, self.position.offset))
     }
 }

@@ -1,59 +1,123 @@
 //! Saves the writes that the source accepts after the switch. They are not applied, because clients may have
 //! changed the same keys at the target.
 
-use super::control::Control;
-use super::link::Link;
+use super::link::{FullSync, Link};
+use super::notifications::Subscription;
+use super::state::CopyState;
+use super::target::Target;
+use super::worker::Worker;
 use crate::clock::{self, Interval};
 use crate::data::batch::Batch;
-use crate::data::record::Namespace;
-use crate::data::translate::interpret;
-use crate::error::{Context as _, Result};
+use crate::data::record::describe_key;
+use crate::data::translate::{adapt, may_be_expiration};
+use crate::error::{Context as _, Result, fail};
+use crate::remote::replay::Position;
 use crate::state::open_at;
 use std::io::Write as _;
-use std::path::Path;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Runs until the link ends, and returns the number of late writes other than deletions.
-pub(super) fn record(
-    link: &Link<'_>,
-    control: &Control,
-    path: &Path,
-    mut offset: u64,
-    mut namespace: Namespace,
-) -> Result<u64> {
-    // The spool keeps everything since the switch, so each run writes the whole file.
-    let (mut file, mut interval) = (open_at(path, 0)?, Interval::of_seconds(1));
-    let (mut writes, mut deletions, mut reported) = (0u64, 0u64, 0);
-    loop {
-        let (has_ended, before, mut batch) = (link.has_ended.load(SeqCst), offset, Batch::default());
-        link.spool.read(before, u64::MAX, &mut |words, after| {
-            offset = after;
-            if interpret(&mut namespace, words.clone()).is_some() {
-                // The source also sends these commands when keys and fields expire.
-                let is_deletion = matches!(words[0].as_slice(), b"DEL" | b"UNLINK" | b"HDEL");
-                *(if is_deletion { &mut deletions } else { &mut writes }) += 1;
-                batch.push(&[b"SELECT", namespace.as_bytes()]);
-                batch.push_words(&words);
+pub(super) const UNKNOWN: &str =
+    "the switch is complete, but it is not known what the source has written since then";
+
+/// What shows the late writes of one primary.
+pub(super) enum Witness {
+    Stream(Arc<Link>, Worker<FullSync>, Position),
+    /// Notifications give only the names of the keys.
+    Notifications(Subscription),
+}
+
+#[derive(Default)]
+struct Late {
+    writes: u64,
+    deletions: u64,
+    unsaved: Batch,
+}
+
+impl Late {
+    fn count(&mut self, is_write: bool) {
+        *(if is_write { &mut self.writes } else { &mut self.deletions }) += 1;
+    }
+}
+
+impl Witness {
+    pub(super) fn resumed((link, worker): (Arc<Link>, Worker<FullSync>), copy: &CopyState) -> Witness {
+        let (offset, database) = copy.switched.clone().unwrap_or_default();
+        Witness::Stream(link, worker, Position { offset, namespace: database.into() })
+    }
+
+    /// Returns whether more writes may follow.
+    fn collect(&mut self, target: &Target<'_>, late: &mut Late) -> Result<bool> {
+        match self {
+            Witness::Stream(link, worker, position) => {
+                let before = position.offset;
+                let received = link.spool.end();
+                link.spool.read(before, u64::MAX, &mut |mut words, after| {
+                    position.offset = after;
+                    if adapt(&mut position.namespace, &mut words).is_some()
+                        && target.options.selects(&position.namespace)
+                    {
+                        late.count(!may_be_expiration(&words));
+                        late.unsaved
+                            .push(&[b"SELECT", target.options.namespace_of(&position.namespace).as_bytes()]);
+                        late.unsaved.push_words(&words);
+                    }
+                    Ok(())
+                })?;
+                // What has arrived is saved before a failure of the link is reported.
+                if position.offset == before && !matches!(worker.poll(target.observer), Ok(None)) {
+                    fail!("{UNKNOWN}");
+                }
+                Ok(!worker.has_ended() || position.offset > before || link.spool.end() > received)
             }
-            Ok(())
-        })?;
-        file.write_all(&batch.bytes).context(path.display())?;
-        let is_done = has_ended && offset == before;
-        if is_done || writes > reported && interval.is_due() {
-            reported = writes;
-            link.observer.note(&format!(
+            Witness::Notifications(subscription) => {
+                subscription.worker.poll(target.observer).context(UNKNOWN)?;
+                let events = subscription.take();
+                if events.has_gap {
+                    fail!("{UNKNOWN}");
+                }
+                for ((database, key), is_write) in events.keys {
+                    late.count(is_write);
+                    if is_write {
+                        writeln!(late.unsaved.bytes, "{}", describe_key(&database, &key))?;
+                    }
+                }
+                Ok(!subscription.worker.has_ended())
+            }
+        }
+    }
+}
+
+/// Runs until the source and its replicas have stopped, and returns the number of late writes other than deletions.
+pub(super) fn record(
+    target: &mut Target<'_>,
+    mut witnesses: Vec<Witness>,
+    upkeep: &dyn Fn(&mut Target<'_>) -> Result<()>,
+) -> Result<u64> {
+    let path =
+        target.options.work_dir.join(if target.options.scan { "late-keys.txt" } else { "late-writes.resp" });
+    // The spool keeps everything since the switch, so each run writes the whole file.
+    let (mut file, mut interval, mut late, mut reported) =
+        (open_at(&path, 0)?, Interval::of_seconds(1), Late::default(), 0);
+    loop {
+        let mut is_done = true;
+        for witness in &mut witnesses {
+            is_done &= !witness.collect(target, &mut late)?;
+        }
+        let (bytes, Late { writes, deletions, .. }) = (std::mem::take(&mut late.unsaved).bytes, &late);
+        file.write_all(&bytes).context(path.display())?;
+        if is_done || *writes > reported && interval.is_due() {
+            reported = *writes;
+            target.observer.note(&format!(
                 "{writes} late writes and {deletions} deletions or expirations at the source; see {}",
                 path.display()
             ));
         }
         if is_done {
-            return Ok(file.sync_all().map(|()| writes)?);
+            return Ok(file.sync_all().map(|()| *writes)?);
         }
-        if let Some(request) = control.poll() {
-            request.reply(true, "the migration has already switched");
-        }
-        if offset == before {
+        upkeep(target)?;
+        if bytes.is_empty() {
             clock::pause(Duration::from_millis(50));
         }
     }

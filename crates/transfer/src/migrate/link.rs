@@ -1,14 +1,19 @@
 //! The replica's side of Redis' replication protocol.
 
+use super::locator::{Locator, continues, locked, other_history};
 use super::spool::Spool;
+use super::state::CopyState;
+use super::worker::{Signals, Worker};
 use crate::clock::{self, Interval};
 use crate::data::batch::Batch;
 use crate::error::{Context as _, Error, Result, fail};
+use crate::remote::client::Info;
 use crate::remote::connection::{Connection, Endpoint, refusable};
 use crate::report::{Observer, Progress};
 use std::fs::File;
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A primary sends something at least every ten seconds by default.
@@ -18,6 +23,7 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 /// A connection on which the source has announced a snapshot.
 pub(super) struct FullSync {
     connection: Connection,
+    pub(super) address: String,
     pub(super) id: String,
     pub(super) offset: u64,
 }
@@ -30,23 +36,25 @@ fn handshake(source: &Endpoint, id: &str, offset: &str) -> Result<(Connection, S
     _ = refusable(connection.call(&[b"REPLCONF", b"version", b"9.0.0"]))?;
     _ = refusable(connection.call(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]))?;
     connection.send(&Batch::of(&[b"PSYNC", id.as_bytes(), offset.as_bytes()]))?;
-    let reply = refusable(connection.read_line())?
-        .context("the source refuses PSYNC, which `kvorum import` does not need")?;
+    let reply =
+        refusable(connection.read_line())?.context("the source refuses PSYNC, which --scan does not need")?;
     Ok((connection, reply))
 }
 
 impl FullSync {
     pub(super) fn request(source: &Endpoint) -> Result<FullSync> {
-        handshake(source, "?", "-1").and_then(|(connection, reply)| FullSync::parse(connection, &reply))
+        handshake(source, "?", "-1")
+            .and_then(|(connection, reply)| FullSync::parse(source, connection, &reply))
     }
 
-    fn parse(connection: Connection, reply: &str) -> Result<FullSync> {
+    fn parse(source: &Endpoint, connection: Connection, reply: &str) -> Result<FullSync> {
         let Some((id, offset)) = reply.strip_prefix("+FULLRESYNC ").and_then(|rest| rest.split_once(' '))
         else {
             fail!("unexpected reply to PSYNC: {reply}")
         };
         Ok(FullSync {
             connection,
+            address: source.address.clone(),
             id: id.to_owned(),
             offset: offset.parse::<u64>().context("invalid offset in the reply to PSYNC")?,
         })
@@ -83,64 +91,68 @@ impl FullSync {
     }
 }
 
-/// The receiver of the replication stream, which runs on its own thread.
-pub(super) struct Link<'l> {
-    pub(super) source: &'l Endpoint,
+/// The replication stream of one primary.
+pub(super) struct Link {
     pub(super) spool: Spool,
-    pub(super) observer: &'l dyn Observer,
-    /// Set by either thread when the link ends.
-    pub(super) has_ended: AtomicBool,
-    /// Whether a source that cannot be reached ends the link, as it does after the switch.
-    pub(super) is_optional: AtomicBool,
+    /// The replication id of the stream, and the address from which it last came.
+    pub(super) origin: Mutex<(String, String)>,
 }
 
-impl Link<'_> {
-    /// Appends to the spool until the link is ended, or the source offers only a new snapshot.
-    pub(super) fn run(
-        &self,
-        mut id: String,
-        mut open: Option<Connection>,
-        mut segment: File,
-    ) -> Result<Option<FullSync>> {
-        let mut last_failure = String::new();
-        while !self.has_ended.load(SeqCst) {
-            let result = match open.take() {
-                Some(connection) => self.receive(connection, &mut segment),
-                None => match handshake(self.source, &id, &(self.spool.end() + 1).to_string()) {
-                    Ok((connection, reply)) => {
-                        let Some(new_id) = reply.strip_prefix("+CONTINUE ") else {
-                            return FullSync::parse(connection, &reply).map(Some);
-                        };
-                        self.observer.note("the source continues the replication stream");
-                        (id, open, last_failure) = (new_id.to_owned(), Some(connection), String::new());
-                        Ok(())
-                    }
-                    Err(_) if self.is_optional.load(SeqCst) => break,
-                    Err(error) => {
-                        clock::pause(POLL_EVERY);
-                        Err(error)
-                    }
-                },
-            };
-            match result {
-                Err(Error::Transient(why)) if why == last_failure => {}
-                Err(Error::Transient(why)) => {
-                    self.observer.note(&format!("{why}; reconnecting"));
-                    last_failure = why;
-                }
+impl Link {
+    /// Starts to append to the spool. The worker's result is a snapshot that the source offers instead of the stream.
+    pub(super) fn start(
+        directory: &Path,
+        copy: &CopyState,
+        locator: &Arc<Locator>,
+        open: Option<Connection>,
+    ) -> Result<(Arc<Link>, Worker<FullSync>)> {
+        let (spool, mut segment) = Spool::open(directory)?;
+        let link =
+            Arc::new(Link { spool, origin: Mutex::new((copy.replication_id.clone(), copy.address.clone())) });
+        let (shared, locator) = (Arc::clone(&link), Arc::clone(locator));
+        let worker = Worker::start(move |signals| {
+            match open.map_or(Ok(()), |connection| shared.receive(connection, &mut segment, signals)) {
+                Err(Error::Transient(why)) => signals.note(format!("{why}; reconnecting")),
                 other => other?,
             }
-        }
-        Ok(None)
+            signals.repeat(&locator, |primary, info| shared.resume(primary, info, &mut segment, signals))
+        })?;
+        Ok((link, worker))
     }
 
-    fn receive(&self, mut connection: Connection, segment: &mut File) -> Result<()> {
+    fn resume(
+        &self,
+        primary: &Endpoint,
+        info: &Info,
+        segment: &mut File,
+        signals: &Signals,
+    ) -> Result<Option<FullSync>> {
+        let (id, address) = locked(&self.origin).clone();
+        if !continues(info, &id) {
+            return Err(other_history(&primary.address));
+        }
+        let (connection, reply) = handshake(primary, &id, &(self.spool.end() + 1).to_string())?;
+        let Some(new_id) = reply.strip_prefix("+CONTINUE ") else {
+            let sync = FullSync::parse(primary, connection, &reply)?;
+            // A replica may have been promoted without the last writes. The same server has restarted from an old file.
+            return if sync.id == id || primary.address != address {
+                Ok(Some(sync))
+            } else {
+                Err(other_history(&address))
+            };
+        };
+        *locked(&self.origin) = (new_id.to_owned(), primary.address.clone());
+        signals.note(format!("{} continues the replication stream", primary.address));
+        self.receive(connection, segment, signals).map(|()| None)
+    }
+
+    fn receive(&self, mut connection: Connection, segment: &mut File, signals: &Signals) -> Result<()> {
         connection.socket.set_read_timeout(Some(POLL_EVERY))?;
-        let (mut buffer, mut interval, mut last_data, mut is_idle) =
+        let (mut buffer, mut interval, mut last_data, mut owes_ack) =
             (vec![0; 256 << 10], Interval::of_seconds(1), clock::now(), true);
-        while !self.has_ended.load(SeqCst) {
+        while signals.is_wanted() {
             // The source starts the stream only after an acknowledgement, and drops a replica that sends none.
-            if std::mem::take(&mut is_idle) || interval.is_due() {
+            if std::mem::take(&mut owes_ack) || interval.is_due() {
                 connection.send(&Batch::of(&[
                     b"REPLCONF",
                     b"ACK",
@@ -152,13 +164,45 @@ impl Link<'_> {
                 Ok(read) => {
                     self.spool.append(segment, &buffer[..read])?;
                     last_data = clock::now();
+                    // A client is waiting in `WAIT`. A value with this text causes only a needless acknowledgement.
+                    owes_ack = buffer[..read].windows(6).any(|bytes| bytes == b"GETACK");
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock && last_data.elapsed() < SILENCE_MAX => {
-                    is_idle = true;
+                    owes_ack = true;
                 }
                 Err(error) => return Err(connection.lost(&error)),
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reply::Reply;
+    use std::io::BufReader;
+    use std::net::TcpListener;
+
+    /// The stream ends right after the request, so that no periodic acknowledgement can follow.
+    #[test]
+    fn a_request_for_an_acknowledgement_is_answered() {
+        let (listener, directory) = (TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+        let (primary, request) = (
+            Endpoint::new(listener.local_addr().unwrap().to_string()),
+            Batch::of(&[b"REPLCONF", b"GETACK", b"*"]).bytes,
+        );
+        Spool::reset(directory.path(), 0).unwrap();
+        let (spool, mut segment) = Spool::open(directory.path()).unwrap();
+        let link = Link { spool, origin: Mutex::default() };
+        std::thread::spawn(move || {
+            link.receive(Connection::open(&primary)?, &mut segment, &Signals::default())
+        });
+        let (mut socket, _) = listener.accept().unwrap();
+        socket.write_all(&[b"+PONG\r\n", &request[..]].concat()).unwrap();
+        socket.shutdown(std::net::Shutdown::Write).unwrap();
+        let mut received = BufReader::new(socket);
+        let last = std::iter::from_fn(|| Reply::read(&mut received).ok()).last().unwrap();
+        assert_eq!(last.at(2).text(), request.len().to_string());
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Each segment is named after the replication offset at which it starts.
 
+use super::target::RECOPY;
 use crate::data::record::Words;
 use crate::error::{Context as _, Result, fail};
 use crate::format::resp::CommandReader;
@@ -51,7 +52,7 @@ impl Spool {
     /// Returns the spool and its last segment.
     pub(super) fn open(directory: &Path) -> Result<(Spool, File)> {
         let Some(start) = segment_starts(directory)?.pop() else {
-            fail!("the replication stream is missing from {}", directory.display())
+            fail!("the replication stream is missing from {}\n{RECOPY}", directory.display())
         };
         let last = open_private(&segment_path(directory, start))?;
         Ok((
@@ -88,7 +89,7 @@ impl Spool {
         }
         let starts = segment_starts(&self.directory)?;
         let Some(first) = starts.iter().rposition(|start| *start <= from) else {
-            fail!("the replication stream at offset {from} is no longer on disk")
+            fail!("the replication stream at offset {from} is no longer on disk\n{RECOPY}")
         };
         let mut input: Box<dyn Read> = Box::new(io::empty());
         for start in starts[first..].iter().take(SEGMENTS_PER_READ) {
@@ -101,7 +102,10 @@ impl Spool {
             match reader.next() {
                 Ok(Some(words)) => each(words, from + reader.offset)?,
                 Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
-                    fail!("the replication stream is invalid before offset {}: {error}", from + reader.offset)
+                    fail!(
+                        "the replication stream is invalid before offset {}: {error}\n{RECOPY}",
+                        from + reader.offset
+                    )
                 }
                 _ => break,
             }

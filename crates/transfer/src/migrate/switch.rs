@@ -1,184 +1,201 @@
-//! Verifies the target, pauses the source, and releases the target for clients.
+//! Compares all keys, pauses the source, settles the rest, and releases the target for clients.
 
-use super::follower::Follower;
+use super::check::notifies_of_all_writes;
+use super::control::Request;
+use super::migration::{Check, Migration};
+use super::pause;
+use super::primary::{Attempt, Feed, decline};
+use super::sentinels::Sentinels;
 use crate::clock;
-use crate::data::batch::Batch;
-use crate::data::record::{Item, Namespace};
-use crate::data::split::split_by_size;
-use crate::error::{Context as _, Error, Result};
-use crate::remote::client::Info;
-use crate::remote::compare::Comparer;
-use crate::remote::fetch::Fetcher;
-use crate::remote::sizes::{IN_FLIGHT_BYTES_MAX, estimate_sizes};
-use crate::reply::Reply;
-use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::SeqCst;
-use std::time::{Duration, Instant};
+use crate::data::record::describe_key;
+use crate::error::Result;
+use crate::remote::scan::libraries;
+use crate::state::open_at;
+use std::io::Write as _;
+use std::time::Duration;
 
-const SAMPLE_KEYS: u64 = 10_000;
-const SAMPLE_PAGE: u64 = 100;
-/// Larger keys are not sampled, because reading one would lengthen the pause.
-const SAMPLE_VALUE_BYTES_MAX: u64 = 128 << 10;
-const COMPARE_FOR: Duration = Duration::from_millis(700);
+/// Writes are paused once a round over the pending keys takes at most this long, or no longer shortens them.
+const ROUND_MAX: Duration = Duration::from_millis(200);
+const ROUNDS_MAX: usize = 20;
 
-/// Writes are paused once catching up takes at most this long.
-const LAG_MAX: Duration = Duration::from_millis(500);
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(120);
+/// For each second of the pause, the size of the largest busy key that is compared in it.
+const COMPARED_BYTES_PER_SECOND: u64 = 1 << 20;
 
-type Sample = Vec<(Namespace, Vec<Vec<u8>>)>;
+/// Stands for the pause if the operator has stopped the writes.
+const UNLIMITED: Duration = Duration::from_secs(30 * 86_400);
 
-/// The reason why a switch did not happen.
-pub(super) enum Failure {
-    /// The migration continues, and the switch can be tried again.
-    Declined(Error),
-    /// The stream could not be applied, or the target could not be released.
-    Fatal(Error),
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        Failure::Declined(error)
-    }
-}
-
-fn decline<T>(why: impl Into<String>) -> Result<T, Failure> {
-    Err(Error::Failed(why.into()).into())
-}
-
-/// Returns the report for the operator. `is_wanted` returns whether the operator is still waiting for it.
+/// Returns the report for the operator.
 pub(super) fn switch(
-    follower: &mut Follower<'_>,
-    pause: Duration,
-    is_wanted: &dyn Fn() -> bool,
-) -> Result<String, Failure> {
-    let mut source = Fetcher::connect(follower.link.source)?;
-    // `INFO` gives the offset and the numbers of keys at one moment, so counting needs no pause.
-    let info = catch_up(follower, &mut source, clock::now() + CATCH_UP_WITHIN)?;
-    follower.confirm_and_save().map_err(Failure::Fatal)?;
-    let keys = compare_counts(follower, &info)?;
-    let sample = draw_sample(&mut source, &info, keys)?;
-    let comparer = Comparer::connect(&follower.target.loader.client.endpoint, source.has_exact_times)?;
-    follower.target.check_still_held()?;
-    let deadline = clock::now() + CATCH_UP_WITHIN;
-    loop {
-        let began = clock::now();
-        catch_up(follower, &mut source, deadline)?;
-        if began.elapsed() <= LAG_MAX {
+    migration: &mut Migration<'_>,
+    sentinels: Option<&Sentinels>,
+    request: &Request,
+) -> Attempt<String> {
+    let is_wanted = || if request.is_waiting() { Ok(()) } else { decline("the request was cancelled") };
+    let (options, address) =
+        (migration.target.options, migration.target.loader.client.endpoint.address.clone());
+    if options.no_pause {
+        let summary = conclude(migration, UNLIMITED, true, &is_wanted)?;
+        return Ok(format!("{summary}switched: point the clients to {address} now"));
+    }
+    pause::require_sentinels(migration)?;
+    migration.compare_all(&is_wanted)?;
+    for _ in 0..ROUNDS_MAX {
+        let (began, before) = (clock::now(), migration.pending_keys());
+        migration.settle(None, &|| is_wanted().map(|()| u64::MAX))?;
+        migration.catch_up()?;
+        if began.elapsed() <= ROUND_MAX || before > 0 && migration.pending_keys() >= before {
             break;
         }
     }
-    if !is_wanted() {
-        return decline("the request was cancelled");
+    describe_unsupported(migration)?;
+    let mut is_blind = false;
+    for primary in migration.primaries.iter_mut().filter(|_| options.scan) {
+        is_blind |= primary.ask(notifies_of_all_writes)? != Some(true);
     }
+    is_wanted()?;
+    sentinels
+        .map_or(Ok(()), |sentinels| pause::hold_sentinels(&mut migration.target, sentinels, request.pause))?;
     let paused = clock::now();
-    source
-        .client
-        .ask(&[b"CLIENT", b"PAUSE", pause.as_millis().to_string().as_bytes(), b"WRITE"])
-        .context("cannot pause the source")?;
-    let compared =
-        verify_paused(follower, &mut source, comparer, &sample, paused + pause).inspect_err(|_| {
-            // If this fails too, the pause ends by itself.
-            let _ = source.client.ask(&[b"CLIENT", b"UNPAUSE"]);
+    let summary = pause::begin(migration, request.pause)
+        .and_then(|()| {
+            conclude(migration, request.pause.saturating_sub(paused.elapsed()), is_blind, &is_wanted)
+        })
+        .inspect_err(|_| {
+            if !migration.target.state.is_switched() {
+                pause::cancel(migration);
+            }
         })?;
-    follower.target.state.switched =
-        Some((follower.position.offset, follower.position.namespace.to_string()));
-    follower.target.save().and_then(|()| follower.target.release()).map_err(Failure::Fatal)?;
     Ok(format!(
-        "both sides have {keys} keys, and {compared} sampled keys are equal\nswitched after a pause of {} ms: point the clients to {} now\nthe source accepts writes again in {} s; they will not be copied",
+        "{summary}switched after a pause of {} ms: point the clients to {address} now\nthe source accepts writes again in {} s; they will not be copied",
         paused.elapsed().as_millis(),
-        follower.target.loader.client.endpoint.address,
-        pause.saturating_sub(paused.elapsed()).as_secs()
+        request.pause.saturating_sub(paused.elapsed()).as_secs()
     ))
 }
 
-/// Applies the stream exactly up to the source's current offset, and returns the source's state there.
-fn catch_up(follower: &mut Follower<'_>, source: &mut Fetcher, deadline: Instant) -> Result<Info, Failure> {
-    let info = source.client.info("default")?;
-    let offset =
-        info.get("master_repl_offset").parse::<u64>().context("the source reports no replication offset")?;
-    if info.get("role") != "master" || offset < follower.position.offset {
-        return decline("the source has restarted or is no longer a primary");
+/// Completes the switch while the source takes no writes. Half of the pause is left for moving the clients.
+fn conclude(
+    migration: &mut Migration<'_>,
+    pause: Duration,
+    compares_all: bool,
+    is_wanted: Check<'_>,
+) -> Attempt<String> {
+    let began = clock::now();
+    let is_in_time = || {
+        if began.elapsed() < pause / 2 {
+            is_wanted()
+        } else {
+            decline("the last keys took more than half of the pause: pass a longer --pause")
+        }
+    };
+    migration.final_deadline = Some(began + pause / 2);
+    migration.catch_up()?;
+    let writes = |migration: &Migration<'_>| {
+        migration.primaries.iter().map(|primary| primary.pending.writes).sum::<u64>()
+    };
+    let before = writes(migration);
+    if compares_all {
+        migration.compare_all(&is_in_time)?;
     }
-    loop {
-        if follower.link.has_ended.load(SeqCst) {
-            return decline("the replication link was lost; try again after the new copy");
-        }
-        if clock::now() > deadline {
-            return decline("the target has not caught up in time; try again when the lag is small");
-        }
-        if follower.position.offset == offset {
-            return Ok(info);
-        }
-        follower.advance(offset).map_err(Failure::Fatal)?;
+    copy_libraries(migration)?;
+    let bytes_max =
+        || if began.elapsed() < pause / 4 { pause.as_secs().max(1) * COMPARED_BYTES_PER_SECOND } else { 0 };
+    migration.catch_up()?;
+    // Without a pause, keys go on expiring, but the target lets them expire too.
+    let overdue = Vec::from_iter(migration.primaries.iter().map(|primary| primary.pending.list(None)));
+    for _ in 0..3 {
+        migration.settle(None, &|| is_in_time().map(|()| bytes_max()))?;
     }
-}
-
-/// Returns the number of keys. Both sides count the expired keys that the source has not deleted yet.
-fn compare_counts(follower: &mut Follower<'_>, info: &Info) -> Result<u64, Failure> {
-    let (sizes, state) = (info.databases(), &follower.target.state);
-    for namespace in sizes.keys().chain(&state.claimed).collect::<BTreeSet<_>>() {
-        let found = follower.target.loader.client.call(namespace, &[b"DBSIZE"])?.number().unwrap_or(0);
-        let own_keys = u64::from(state.home.as_ref() == Some(namespace))
-            + u64::from(state.copy.bookmark.namespaces.contains(namespace));
-        let (found, expected) = (found.saturating_sub(own_keys), sizes.get(namespace).copied().unwrap_or(0));
-        if found != expected {
-            return decline(format!(
-                "database {namespace} has {expected} keys at the source, but {found} at the target"
-            ));
-        }
+    migration.catch_up()?;
+    if writes(migration) != before {
+        return decline("the source has accepted writes during the switch");
     }
-    Ok(sizes.values().sum())
-}
-
-fn draw_sample(source: &mut Fetcher, info: &Info, total: u64) -> Result<Sample> {
-    let (mut sample, mut draws) = (Sample::new(), Batch::default());
-    (0..SAMPLE_PAGE).for_each(|_| draws.push(&[b"RANDOMKEY"]));
-    for (namespace, size) in info.databases() {
-        let mut seen = BTreeSet::new();
-        for _ in 0..size.saturating_mul(SAMPLE_KEYS / SAMPLE_PAGE).div_ceil(total.max(1)).min(size) {
-            let drawn = source.client.retry(&namespace, |connection| connection.pipeline(&draws))?;
-            let keys: Vec<&[u8]> =
-                drawn.iter().map(Reply::bytes).filter(|key| seen.insert(key.to_vec())).collect();
-            let sizes = estimate_sizes(&mut source.client, &namespace, &keys)?;
-            let small =
-                keys.into_iter().zip(sizes).filter(|(_, bytes)| (1..=SAMPLE_VALUE_BYTES_MAX).contains(bytes));
-            for page in split_by_size(small.collect(), |(_, bytes)| *bytes, IN_FLIGHT_BYTES_MAX) {
-                sample.push((
-                    namespace.as_str().into(),
-                    page.into_iter().map(|(key, _)| key.to_vec()).collect(),
-                ));
+    if migration.has_gap() {
+        return decline(
+            "the source has failed over or changed whole databases during the comparison; try again",
+        );
+    }
+    let mut uncompared = Vec::new();
+    for (primary, databases) in migration.primaries.iter().zip(overdue) {
+        for (database, key) in
+            databases.iter().flat_map(|(database, keys)| keys.iter().map(move |key| (database, key)))
+        {
+            match primary.pending.get(database, key) {
+                Some(entry) if entry.is_wrong => {
+                    return decline(format!(
+                        "the {} could not be copied; try again",
+                        describe_key(database, key)
+                    ));
+                }
+                Some(_) => uncompared.push(describe_key(database, key)),
+                None => {}
             }
         }
     }
-    // The time may not suffice for all pages, and no database should always be last.
-    fastrand::shuffle(&mut sample);
-    Ok(sample)
+    let summary = summarize(migration, &uncompared)?;
+    migration.target.check_still_held()?;
+    migration.target.confirm_and_save()?;
+    is_in_time()?;
+    release(migration, uncompared.len() as u64)?;
+    Ok(summary)
 }
 
-fn verify_paused(
-    follower: &mut Follower<'_>,
-    source: &mut Fetcher,
-    mut comparer: Comparer,
-    sample: &Sample,
-    deadline: Instant,
-) -> Result<u64, Failure> {
-    catch_up(follower, source, deadline)?;
-    let (applied, began) = (follower.applied(), clock::now());
-    for (namespace, keys) in sample {
-        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        source.fetch(namespace, &keys, &mut |_, item| {
-            if let Item::Record(record) = item { comparer.push(record) } else { Ok(()) }
-        })?;
-        comparer.flush()?;
-        if began.elapsed() > COMPARE_FOR {
-            break;
-        }
+/// Neither notifications nor a refused command show whether the libraries are complete.
+fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
+    let Migration { target, primaries, findings, .. } = migration;
+    if target.options.from.is_none() {
+        primaries[0].ask(libraries)?.iter().try_for_each(|code| target.loader.load_library(code))?;
+        std::mem::take(&mut target.loader.outcome)
+            .rejected
+            .into_iter()
+            .for_each(|text| findings.note_unsupported(text));
     }
-    catch_up(follower, source, deadline)?;
-    if follower.applied() != applied {
-        return decline("the source has accepted writes during the pause");
+    Ok(())
+}
+
+fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String> {
+    let (keys, differences) = (migration.findings.keys, migration.findings.differences);
+    let mut text =
+        format!("compared {keys} keys, and corrected {differences}\n{}", describe_unsupported(migration)?);
+    if !uncompared.is_empty() {
+        text += &format!(
+            "too large and busy to compare: {}\n",
+            name_all(migration, "uncompared.txt", uncompared)?
+        );
     }
-    let compared = comparer.finish()?;
-    follower.confirm_and_save().map_err(Failure::Fatal)?;
-    Ok(compared)
+    Ok(text)
+}
+
+/// Declines if data would be left out without the operator's consent.
+fn describe_unsupported(migration: &Migration<'_>) -> Attempt<String> {
+    let all = Vec::from_iter(migration.findings.unsupported.iter().cloned());
+    if all.is_empty() {
+        return Ok(String::new());
+    }
+    let list = name_all(migration, "unsupported.txt", &all)?;
+    if migration.target.options.skip_unsupported {
+        return Ok(format!("skipped: {list}\n"));
+    }
+    decline(format!(
+        "Kvorum cannot store {list}\ndelete them at the source, or start the migration again with --skip-unsupported"
+    ))
+}
+
+/// Writes a list that is not empty into the work directory, and returns a reference to it.
+fn name_all(migration: &Migration<'_>, file: &str, lines: &[String]) -> Result<String> {
+    let path = migration.target.options.work_dir.join(file);
+    writeln!(open_at(&path, 0)?, "{}", lines.join("\n"))?;
+    Ok(format!("{} items, listed in {}, such as the {}", lines.len(), path.display(), lines[0]))
+}
+
+fn release(migration: &mut Migration<'_>, uncompared: u64) -> Result<()> {
+    let state = &mut migration.target.state;
+    for (copy, primary) in state.copies.iter_mut().zip(&migration.primaries) {
+        copy.switched = Some(match &primary.feed {
+            Feed::Stream(follower) => (follower.position.offset, follower.position.namespace.to_string()),
+            Feed::Notifications(_) => Default::default(),
+        });
+    }
+    state.uncompared = uncompared;
+    migration.target.save()?;
+    migration.target.release()
 }

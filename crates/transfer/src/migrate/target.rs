@@ -1,76 +1,62 @@
 //! The target of a migration, with the durable state that says what has been done to it.
 
-use crate::clock::Interval;
-use crate::data::record::Item;
+use super::options::MigrateOptions;
+use super::state::{State, position_key};
 use crate::error::{Result, fail};
-use crate::import::input::Input;
-use crate::import::options::ImportOptions;
-use crate::import::survey::Survey;
-use crate::remote::bookmark::{Bookmark, describe_loss};
+use crate::remote::bookmark::describe_loss;
 use crate::remote::connection::Endpoint;
+use crate::remote::fetch::Fetcher;
 use crate::remote::hold::{hold, release, require_empty};
 use crate::remote::loader::Loader;
-use crate::remote::own_keys::MIGRATION_POSITION_KEY;
 use crate::remote::replay::stored_offset;
-use crate::report::{Counts, Observer, Progress, Silent};
-use crate::state::{SAVE_EVERY_SECONDS, StateFile};
-use serde::{Deserialize, Serialize};
+use crate::remote::scan::{KeyCursor, server_id};
+use crate::report::{Counts, Observer};
+use crate::state::StateFile;
 use std::collections::BTreeSet;
-use std::path::Path;
 
-/// The progress since one snapshot of the source.
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct CopyState {
-    pub(super) replication_id: String,
-    pub(super) snapshot_offset: u64,
-    /// Whether the data of earlier snapshots has been deleted.
-    pub(super) is_cleared: bool,
-    pub(super) counts: Counts,
-    pub(super) is_loaded: bool,
-    /// An offset that the position key has reached.
-    pub(super) committed: u64,
-    /// The reason why the target no longer equals the source.
-    pub(super) failure: Option<String>,
-    /// Release 0.3.0 wrote no bookmark, so its states get one that is in no namespace.
-    #[serde(default)]
-    pub(super) bookmark: Bookmark,
-}
+pub(super) const RECOPY: &str = "--recopy deletes the copy at the target, and copies the source again";
 
-#[derive(Default, Serialize, Deserialize)]
-pub(super) struct State {
-    pub(super) addresses: String,
-    /// The namespaces that were empty, and now belong to the migration.
-    pub(super) claimed: BTreeSet<String>,
-    /// The namespace of the position key.
-    pub(super) home: Option<String>,
-    pub(super) copy: CopyState,
-    /// The offset and the selected database at the switch.
-    pub(super) switched: Option<(u64, String)>,
-}
-
-pub(super) struct Target {
+pub(super) struct Target<'t> {
+    pub(super) options: &'t MigrateOptions,
+    pub(super) observer: &'t dyn Observer,
     file: StateFile,
     pub(super) state: State,
     pub(super) loader: Loader,
+    pub(super) fetcher: Fetcher,
     held: BTreeSet<String>,
 }
 
-impl Target {
-    pub(super) fn open(directory: &Path, source: &Endpoint, target: &Endpoint) -> Result<Target> {
-        let (file, addresses) = (
-            StateFile::lock(directory.join("state.json"))?,
-            format!("from {} to {}", source.address, target.address),
-        );
-        let state = match file.load::<State>()? {
-            Some(state) if state.addresses == addresses => state,
-            Some(state) => fail!(
-                "{} belongs to the migration {}: choose another --work-dir",
-                directory.display(),
-                state.addresses
-            ),
-            None => State { addresses, ..State::default() },
-        };
-        Ok(Target { file, state, loader: Loader::connect(target)?, held: BTreeSet::new() })
+impl<'t> Target<'t> {
+    pub(super) fn open(
+        source: &Endpoint,
+        target: &Endpoint,
+        options: &'t MigrateOptions,
+        observer: &'t dyn Observer,
+    ) -> Result<Target<'t>> {
+        let file = StateFile::lock(options.work_dir.join("state.json"))?;
+        let (mut state, mut loader) =
+            (file.load::<State>()?.unwrap_or_default().upgraded(), Loader::connect(target)?);
+        let (id, to) =
+            (server_id(&loader.client.info("default")?, false).to_owned(), format!(" to {}", target.address));
+        if state.claimed.is_empty() && !state.is_switched() {
+            state = State::default();
+            (state.addresses, state.flags) = (format!("from {}{to}", source.address), options.fixed_flags());
+        }
+        // Another store at the same address lacks the bookmark, and another source has another replication id.
+        if state.target_id != id && !state.addresses.ends_with(&to) || state.flags != options.fixed_flags() {
+            let (directory, addresses, flags) = (options.work_dir.display(), &state.addresses, &state.flags);
+            fail!("{directory} belongs to the migration {addresses}{flags}: choose another --work-dir");
+        }
+        state.target_id = id;
+        Ok(Target {
+            options,
+            observer,
+            file,
+            state,
+            loader,
+            fetcher: Fetcher::connect(target)?,
+            held: BTreeSet::new(),
+        })
     }
 
     pub(super) fn save(&self) -> Result<()> {
@@ -80,7 +66,7 @@ impl Target {
     /// Holds expiry and places the bookmark in a namespace before its first write. Returns whether either was
     /// still needed.
     pub(super) fn claim(&mut self, namespace: &str) -> Result<bool> {
-        if self.held.contains(namespace) && self.state.copy.bookmark.namespaces.contains(namespace) {
+        if self.held.contains(namespace) && self.state.bookmark.namespaces.contains(namespace) {
             return Ok(false);
         }
         if !self.state.claimed.contains(namespace) {
@@ -91,35 +77,44 @@ impl Target {
         self.save()?;
         self.loader.time_floor = hold(&mut self.loader.client, namespace)?;
         self.held.insert(namespace.to_owned());
-        if !self.state.copy.bookmark.place(&mut self.loader.client, namespace)? {
+        if !self.state.bookmark.place(&mut self.loader.client, namespace)? {
             fail!("the user must be allowed to use the keys kvorum-import:* in namespace {namespace}");
         }
         self.save().map(|()| true)
     }
 
-    /// Records a failure if the target no longer has what earlier runs have written.
+    /// Claims the namespaces of earlier runs, and returns that of the position keys.
+    pub(super) fn claim_all(&mut self) -> Result<String> {
+        let first = self.options.namespace_of(self.options.from.as_deref().unwrap_or("0"));
+        let home = self.state.home.clone().unwrap_or_else(|| first.to_owned());
+        for namespace in [&home].into_iter().chain(&self.state.claimed.clone()) {
+            self.claim(namespace)?;
+        }
+        Ok(home)
+    }
+
+    /// Fails if the target no longer has what earlier runs have written.
     pub(super) fn confirm_position(&mut self) -> Result<()> {
-        let (copy, client) = (&mut self.state.copy, &mut self.loader.client);
-        if copy.failure.is_some() {
-            return Ok(());
+        let (state, client) = (&mut self.state, &mut self.loader.client);
+        let mut lost = state.bookmark.find_loss(client)?;
+        for (index, copy) in state.copies.iter_mut().enumerate() {
+            if let Some(home) = &state.home
+                && stored_offset(client, home, &position_key(index))? < copy.committed
+            {
+                lost = Some(home.clone());
+            }
+            // Nothing confirms the part of a snapshot that release 0.3.0 has loaded, and it can be loaded again.
+            if !copy.is_loaded && state.bookmark.namespaces.is_empty() {
+                copy.counts = Counts::default();
+            }
         }
-        let mut lost = copy.bookmark.find_loss(client)?;
-        if let Some(home) = self.state.home.as_ref().filter(|_| copy.committed > 0)
-            && stored_offset(client, home, MIGRATION_POSITION_KEY)? < copy.committed
-        {
-            lost = Some(home.clone());
-        }
-        copy.failure = lost.as_deref().map(describe_loss);
-        // Nothing confirms the part of a snapshot that release 0.3.0 has loaded, and it can be loaded again.
-        if !copy.is_loaded && copy.bookmark.namespaces.is_empty() {
-            copy.counts = Counts::default();
-        }
-        Ok(())
+        // A supervisor repeats the command, and the source may have lost its data since the failure.
+        state.failure.clone().or(lost.as_deref().map(describe_loss)).map_or(Ok(()), |why| self.diverge(why))
     }
 
     /// Saves the state if the target still has all writes, which must be complete.
     pub(super) fn confirm_and_save(&mut self) -> Result<()> {
-        match self.state.copy.bookmark.advance(&mut self.loader.client)? {
+        match self.state.bookmark.advance(&mut self.loader.client)? {
             Some(namespace) => self.diverge(describe_loss(&namespace)),
             None => self.save(),
         }
@@ -143,70 +138,67 @@ impl Target {
     }
 
     /// Records that only a new copy can make the target equal to the source, and returns the error.
-    pub(super) fn diverge(&mut self, why: impl std::fmt::Display) -> Result<()> {
-        self.state.copy.failure = Some(why.to_string());
+    fn diverge(&mut self, why: impl std::fmt::Display) -> Result<()> {
+        self.state.failure = Some(why.to_string());
         self.save()?;
-        fail!("{why}\n--recopy deletes the copy at the target, and copies the source again")
+        fail!("{why}\n{RECOPY}")
     }
 
-    /// Imports the snapshot, or the rest of it.
-    pub(super) fn load_snapshot(&mut self, path: &Path, observer: &dyn Observer) -> Result<()> {
-        let options = ImportOptions::default();
-        let checked = Input::open(Some(path), &options, observer)
-            .and_then(|input| Ok((Survey::of(&input, &options, &self.loader, observer)?, input)));
-        let (survey, input) = match checked {
-            Ok(checked) => checked,
-            Err(error) => return self.diverge(error),
-        };
-        if let Some((_, list)) = survey.unsupported() {
-            return self.diverge(list);
-        }
-        if !self.state.copy.is_cleared {
-            self.check_still_held()?;
-            for namespace in &self.state.claimed {
-                self.loader.client.call(namespace, &[b"FLUSHDB"])?;
-            }
-            self.state.copy.is_cleared = true;
-        }
-        for namespace in &survey.namespaces {
-            self.claim(namespace)?;
-        }
-        let (mut progress, mut interval) =
-            (Progress::new("copying", Some(survey.items)), Interval::of_seconds(SAVE_EVERY_SECONDS));
-        input.read(&Silent, &mut |item| {
-            let is_due = progress.advance(item.bytes(), observer) && interval.is_due();
-            match item {
-                _ if progress.records <= self.state.copy.counts.read => return Ok(()),
-                Item::Record(record) => self.loader.put(record)?,
-                Item::Library(code) => self.loader.load_library(&code)?,
-                _ => fail!("the snapshot has changed since it was checked"),
-            }
-            if is_due { self.checkpoint(progress.records) } else { Ok(()) }
-        })?;
-        self.checkpoint(progress.records)?;
-        self.state.copy.is_loaded = true;
-        observer.note(&format!("copied the snapshot; {}", self.state.copy.counts));
-        self.save()
+    /// Forgets all progress. The keys stay until the source has delivered their replacement.
+    pub(super) fn begin_again(&mut self) -> Result<()> {
+        self.delete_positions()?;
+        self.state.bookmark.namespaces.clear();
+        (self.state.copies, self.state.failure) = Default::default();
+        Ok(())
     }
 
-    fn checkpoint(&mut self, read: u64) -> Result<()> {
+    /// Deletes the keys and the position of a primary.
+    pub(super) fn clear(&mut self, primary: usize) -> Result<()> {
+        self.check_still_held()?;
+        let is_only = self.state.copies.len() == 1;
+        if is_only {
+            self.state.bookmark.namespaces.clear();
+            self.save()?;
+        }
+        for namespace in self.state.claimed.clone() {
+            self.loader.client.call(&namespace, &[b"DEL", position_key(primary).as_bytes()])?;
+            if is_only {
+                self.loader.client.call(&namespace, &[b"FLUSHDB"])?;
+            } else {
+                self.delete_keys_of(primary, &namespace)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete_keys_of(&mut self, primary: usize, namespace: &str) -> Result<()> {
+        let (mut cursor, name) = (KeyCursor::default(), namespace.into());
+        while let Some(keys) = cursor.next(&mut self.loader.client, namespace)? {
+            for key in keys.into_iter().filter(|key| self.state.copies[primary].owns(key)) {
+                self.loader.assign(&name, &vec![b"DEL".to_vec(), key])?;
+            }
+        }
         self.loader.flush()?;
-        self.state.copy.counts.read = read;
-        match self.loader.outcome.drain_into(&mut self.state.copy.counts).first() {
-            Some(first) => self.diverge(format!("the target refused the {first}")),
-            None => self.confirm_and_save(),
-        }
+        std::mem::take(&mut self.loader.outcome)
+            .rejected
+            .first()
+            .map_or(Ok(()), |first| fail!("cannot delete the {first}"))
+    }
+
+    fn delete_positions(&mut self) -> Result<()> {
+        let Some(home) = &self.state.home else { return Ok(()) };
+        (0..self.state.copies.len()).try_for_each(|index| {
+            self.loader.client.call(home, &[b"DEL", position_key(index).as_bytes()]).map(drop)
+        })
     }
 
     /// Makes the target ready for clients. This can be repeated after a crash.
     pub(super) fn release(&mut self) -> Result<()> {
-        if let Some(home) = &self.state.home {
-            self.loader.client.call(home, &[b"DEL", MIGRATION_POSITION_KEY.as_bytes()])?;
-        }
-        self.state.copy.bookmark.remove(&mut self.loader.client)?;
+        self.delete_positions()?;
+        self.state.bookmark.remove(&mut self.loader.client)?;
         self.state.claimed.iter().try_for_each(|namespace| release(&mut self.loader.client, namespace))?;
         // A later migration may use the same namespaces.
-        (self.state.home, self.state.claimed, self.state.copy.bookmark) = Default::default();
+        (self.state.home, self.state.claimed, self.state.bookmark) = Default::default();
         self.save()
     }
 }

@@ -18,6 +18,7 @@ pub(crate) struct Client {
     connection: Option<Connection>,
     /// The namespace and moment that every connection must read, also after it was reopened.
     past: Option<(String, Moment)>,
+    retries: bool,
 }
 
 /// The reply to `INFO`.
@@ -59,7 +60,18 @@ pub(crate) struct Usage {
 impl Client {
     /// Connects without retrying, so that a wrong address is reported at once.
     pub(crate) fn connect(endpoint: &Endpoint) -> Result<Client> {
-        Ok(Client { endpoint: endpoint.clone(), connection: Some(Connection::open(endpoint)?), past: None })
+        Ok(Client {
+            endpoint: endpoint.clone(),
+            connection: Some(Connection::open(endpoint)?),
+            past: None,
+            retries: true,
+        })
+    }
+
+    /// Connects for a caller that turns to another server if this one fails or is silent for `timeout`.
+    pub(crate) fn without_retries(endpoint: &Endpoint, timeout: Duration) -> Result<Client> {
+        let connection = Some(Connection::with_timeout(endpoint, timeout)?);
+        Ok(Client { endpoint: endpoint.clone(), connection, past: None, retries: false })
     }
 
     /// Makes all later commands read a namespace as of `moment`. Other namespaces can then not be used.
@@ -86,6 +98,9 @@ impl Client {
                 work(&mut connection).inspect(|_| self.connection = Some(connection))
             });
             let Err(Error::Transient(why)) = result else { return result };
+            if !self.retries {
+                return Err(Error::Transient(why));
+            }
             if first_failure.get_or_insert_with(clock::now).elapsed() > RETRY_FOR {
                 fail!("{why} (retried for {} s)", RETRY_FOR.as_secs());
             }

@@ -42,7 +42,7 @@ impl Primary {
 }
 
 /// Returns the endpoint of another node, with the login and the certificates of `seed`.
-pub(super) fn node_at(seed: &Endpoint, address: &str) -> Endpoint {
+pub(crate) fn node_at(seed: &Endpoint, address: &str) -> Endpoint {
     Endpoint { address: address.to_owned(), ..seed.clone() }
 }
 
@@ -55,6 +55,11 @@ fn own_line(client: &mut Client) -> Result<String> {
         Some(line) => Ok(line.to_owned()),
         None => fail!("{} does not list itself in CLUSTER NODES", client.endpoint.address),
     }
+}
+
+/// Returns the slots that the node of `client` owns and is not migrating.
+pub(crate) fn settled_slots(client: &mut Client) -> Result<Slots> {
+    Ok(parse_line(&own_line(client)?).1)
 }
 
 /// Returns the id of the node that `client` is connected to.
@@ -79,7 +84,7 @@ fn parse_line(line: &str) -> (&str, Slots) {
 }
 
 /// Returns the addresses of the primaries, each with its slots as the node of `client` knows them.
-pub(super) fn owners(client: &mut Client) -> Result<BTreeMap<String, Slots>> {
+pub(crate) fn owners(client: &mut Client) -> Result<BTreeMap<String, Slots>> {
     let (ranges, mut owners) = (client.ask(&[b"CLUSTER", b"SLOTS"])?, BTreeMap::<_, Slots>::new());
     let own_host = client.endpoint.address.rsplit_once(':').map_or("", |(host, _)| host);
     for range in ranges.items() {

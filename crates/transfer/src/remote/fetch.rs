@@ -19,7 +19,10 @@ pub(crate) struct Fetcher {
 
 impl Fetcher {
     pub(crate) fn connect(endpoint: &Endpoint) -> Result<Fetcher> {
-        let mut client = Client::connect(endpoint)?;
+        Fetcher::over(Client::connect(endpoint)?)
+    }
+
+    pub(crate) fn over(mut client: Client) -> Result<Fetcher> {
         // Without an argument, the command accesses no key, and the error shows whether it exists.
         let has_exact_times =
             !refusable(client.ask(&[b"PEXPIRETIME"]))?.is_err_and(|why| why.contains("unknown command"));

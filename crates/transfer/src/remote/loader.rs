@@ -113,7 +113,7 @@ pub(crate) struct Loader {
     lanes: Vec<Lane>,
     namespace: Namespace,
     started_ms: u64,
-    value_bytes_max: usize,
+    pub(crate) value_bytes_max: usize,
 }
 
 impl Loader {

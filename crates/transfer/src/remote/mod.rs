@@ -16,5 +16,5 @@ pub(crate) mod own_keys;
 pub(crate) mod replay;
 pub(crate) mod scan;
 pub(crate) mod sizes;
-mod source;
+pub(crate) mod source;
 mod throttle;

@@ -27,8 +27,6 @@ pub(crate) fn is_temporary_key(key: &[u8]) -> bool {
 }
 
 pub(crate) fn is_own_key(key: &[u8]) -> bool {
-    let prefixes = [POSITION_PREFIX, BOOKMARK_PREFIX, PROBE_PREFIX];
-    is_temporary_key(key)
-        || key == MIGRATION_POSITION_KEY.as_bytes()
-        || prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+    let prefixes = [MIGRATION_POSITION_KEY, POSITION_PREFIX, BOOKMARK_PREFIX, PROBE_PREFIX];
+    is_temporary_key(key) || prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
 }

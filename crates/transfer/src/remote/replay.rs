@@ -92,6 +92,11 @@ pub(crate) struct Replayer {
     /// The transfer's bookmark, which must survive the flushes of the source.
     pub(crate) bookmark: Bookmark,
     pub(crate) outcome: Outcome,
+    /// The namespace that receives all commands, in place of those that the source has selected.
+    pub(crate) into: Option<Namespace>,
+    /// If this is set, it receives the first command that is not known to have succeeded and all later ones, each with
+    /// its database and whether it has succeeded.
+    pub(crate) unsettled: Option<Vec<(Namespace, Words, bool)>>,
     pending: Vec<Step>,
     words: usize,
     bytes: usize,
@@ -112,8 +117,20 @@ impl Replayer {
             marker.close(&mut batch, &position);
             execute(connection, &batch).map(|_| position)
         })?;
-        let (namespaces, bookmark, outcome, pending) = Default::default();
-        Ok(Replayer { client, marker, committed, namespaces, bookmark, outcome, pending, words: 0, bytes: 0 })
+        let (namespaces, bookmark, outcome, into, unsettled, pending) = Default::default();
+        Ok(Replayer {
+            client,
+            marker,
+            committed,
+            namespaces,
+            bookmark,
+            outcome,
+            into,
+            unsettled,
+            pending,
+            words: 0,
+            bytes: 0,
+        })
     }
 
     /// Queues a command. Its result is in `outcome` after [`Replayer::flush`] at the latest.
@@ -131,6 +148,18 @@ impl Replayer {
         (self.words, self.bytes) = (0, 0);
         let steps = std::mem::take(&mut self.pending);
         self.commit_or_split(&steps)
+    }
+
+    /// Stores a position up to which all commands have been queued or left out.
+    pub(crate) fn skip_to(&mut self, position: &Position) -> Result<()> {
+        self.flush()?;
+        if *position == self.committed { Ok(()) } else { self.commit(&[], position) }
+    }
+
+    fn settle(&mut self, step: &Step, has_succeeded: bool) {
+        if let Some(steps) = self.unsettled.as_mut().filter(|steps| !has_succeeded || !steps.is_empty()) {
+            steps.push((step.after.namespace.clone(), step.words.clone(), has_succeeded));
+        }
     }
 
     fn run_outside(&mut self, mut step: Step) -> Result<()> {
@@ -157,6 +186,7 @@ impl Replayer {
         let Some(last) = steps.last() else { return Ok(()) };
         let Err(why) = refusable(self.commit(steps, &last.after))? else { return Ok(()) };
         if steps.len() == 1 {
+            self.settle(last, false);
             self.outcome.add(Err(why), || last.describe());
             return Ok(());
         }
@@ -183,6 +213,7 @@ impl Replayer {
                 Some(Reply::Error(text)) => Err(printable(text)),
                 _ => Ok(()),
             };
+            self.settle(step, result.is_ok() && !replies.is_empty());
             self.outcome.add(result, || step.describe());
         }
         Ok(())
@@ -200,8 +231,9 @@ impl Replayer {
         };
         let mut flushed = BTreeSet::new();
         for step in steps {
+            let namespace = self.into.as_ref().unwrap_or(&step.after.namespace);
             if may_flush(&step.words) {
-                flushed.insert(&*step.after.namespace);
+                flushed.insert(&**namespace);
             }
             if step.words[0] == b"FLUSHALL" {
                 flushed.extend(self.namespaces.iter().map(String::as_str));
@@ -210,7 +242,7 @@ impl Replayer {
                     batch.push(&[b"FLUSHDB"]);
                 }
             } else {
-                select(&mut batch, &step.after.namespace);
+                select(&mut batch, namespace);
                 batch.push_words(&step.words);
             }
             indices.push(batch.len().saturating_sub(2));

@@ -227,19 +227,49 @@ impl Scanner {
 
     fn read_libraries(&mut self, sink: Sink<'_>) -> Result<()> {
         // Libraries have no history, and the scan's own client may read the past.
-        let mut client = Client::connect(&self.seed)?;
-        let payload = match refusable(client.ask(&[b"FUNCTION", b"DUMP"]))? {
-            Err(why) if why.contains("unknown command") => return Ok(()),
-            other => other.context("cannot read the function libraries (--from leaves them out)")?,
+        libraries(&mut Client::connect(&self.seed)?)?
+            .into_iter()
+            .try_for_each(|code| sink(Item::Library(code)))
+    }
+}
+
+/// Returns the source code of a server's function libraries.
+pub(crate) fn libraries(client: &mut Client) -> Result<Vec<Vec<u8>>> {
+    let payload = match refusable(client.ask(&[b"FUNCTION", b"DUMP"]))? {
+        Err(why) if why.contains("unknown command") => return Ok(Vec::new()),
+        other => other.context("cannot read the function libraries (--from leaves them out)")?,
+    };
+    let libraries = kvorum_model::restored_libraries(payload.bytes(), STRING_BYTES_MAX)
+        .context("cannot decode the function libraries")?;
+    Ok(libraries.into_iter().map(Vec::from).collect())
+}
+
+/// A scan of the names of the keys in one namespace of one server.
+#[derive(Default)]
+pub(crate) struct KeyCursor(Option<String>);
+
+impl KeyCursor {
+    pub(crate) fn next(&mut self, client: &mut Client, namespace: &str) -> Result<Option<Vec<Vec<u8>>>> {
+        let cursor = match self.0.as_deref() {
+            Some("0") => return Ok(None),
+            cursor => cursor.unwrap_or("0"),
         };
-        let libraries = kvorum_model::restored_libraries(payload.bytes(), STRING_BYTES_MAX)
-            .context("cannot decode the function libraries")?;
-        libraries.into_iter().try_for_each(|code| sink(Item::Library(code.into())))
+        let page = client.call(namespace, &[b"SCAN", cursor.as_bytes(), b"COUNT", b"500"])?;
+        self.0 = Some(page.at(0).text());
+        Ok(Some(
+            page.at(1)
+                .items()
+                .iter()
+                .map(Reply::bytes)
+                .filter(|key| !is_own_key(key))
+                .map(Vec::from)
+                .collect(),
+        ))
     }
 }
 
 /// Returns an id that differs for another server at the same address, and for a Redis that has restarted.
-fn server_id(info: &Info, is_redis: bool) -> &str {
+pub(crate) fn server_id(info: &Info, is_redis: bool) -> &str {
     match info.get("cluster_id") {
         _ if is_redis => info.get("run_id"),
         "" => info.get("store_id"),

@@ -18,7 +18,7 @@ const SAMPLES: &[u8] = b"1024";
 const ELEMENT_BYTES: u64 = 1 << 10;
 
 /// Sends the command that `push` appends for each key, and returns the replies and refusals.
-pub(super) fn ask_each(
+pub(crate) fn ask_each(
     client: &mut Client,
     namespace: &str,
     keys: &[&[u8]],

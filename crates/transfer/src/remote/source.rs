@@ -29,8 +29,8 @@ const EXPIRY_MARGIN_MS: u64 = 1000;
 /// A callback that receives the index and the content of each key.
 type Each<'e> = &'e mut dyn FnMut(usize, Item) -> Result<()>;
 
-pub(super) struct SourceReader {
-    pub(super) fetcher: Fetcher,
+pub(crate) struct SourceReader {
+    pub(crate) fetcher: Fetcher,
     /// Kvorum limits the memory for replies by itself, and never evicts keys because of them.
     pub(super) is_redis: bool,
     reports_deletions: bool,
@@ -41,7 +41,7 @@ pub(super) struct SourceReader {
 }
 
 impl SourceReader {
-    pub(super) fn new(
+    pub(crate) fn new(
         fetcher: Fetcher,
         is_redis: bool,
         reports_deletions: bool,
@@ -110,11 +110,26 @@ impl SourceReader {
         is_available
     }
 
+    pub(crate) fn set_rate(&mut self, bytes_per_second: Option<u64>) {
+        self.throttle = Throttle::new(bytes_per_second);
+    }
+
     fn read_bounded(&mut self, namespace: &Namespace, keys: &[&[u8]], each: Each<'_>) -> Result<()> {
         if !self.is_redis && self.throttle.bytes_per_second.is_none() {
             return self.fetcher.fetch(namespace, keys, each);
         }
         let sizes = estimate_sizes(&mut self.fetcher.client, namespace, keys)?;
+        self.read_sized(namespace, keys, &sizes, each)
+    }
+
+    /// Reads keys whose sizes have been estimated, without asking why one is missing.
+    pub(crate) fn read_sized(
+        &mut self,
+        namespace: &Namespace,
+        keys: &[&[u8]],
+        sizes: &[u64],
+        each: Each<'_>,
+    ) -> Result<()> {
         for part in split_by_size((0..keys.len()).collect(), |index| sizes[*index], IN_FLIGHT_BYTES_MAX) {
             match part[..] {
                 [index] if self.is_redis && sizes[index] > IN_FLIGHT_BYTES_MAX => {

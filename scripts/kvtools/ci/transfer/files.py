@@ -72,11 +72,29 @@ def unsupported(rig: Rig) -> None:
     source.pipeline(command.split() for command in commands.split(";"))
     url = f"redis://{source.address}"
     assert "ARSET, XNACK" in rig.run("migrate", url, status=1)
-    for output in rig.run("import", "dump.rdb", status=1), rig.run("migrate", url, "--ignore-commands", status=1):
-        assert all(name in output for name in ("1 × type array", "IDMP", "XNACK")), output
-    assert rig.target()("DBSIZE") == 0
-    assert "4 read: 1 written, 0 expired, 0 rejected, 3 skipped" in rig.run("import", "dump.rdb", "--skip-unsupported")
-    assert "4 read: 1 written, 0 expired, 3 rejected" in rig.run("import", url, status=2)
+    assert "1 × type array" in rig.run("import", "dump.rdb", status=1) and rig.target()("DBSIZE") == 0
+    process = rig.start("migrate", url, "--ignore-commands")
+    assert 'key "array"' in rig.run("migrate", "--switch", status=1)
+    kill(process)
+    rig.start("migrate", url, "--skip-unsupported")
+    assert 'key "array"' in rig.run("migrate", "--switch") and "waiting for a snapshot" not in rig.log()
+    assert rig.target()("XAUTOCLAIM", "s", "g", "other", 60_000, 0, "JUSTID")[1] == [b"1-1"]
+    assert "4 read: 3 written, 0 expired, 0 rejected, 1 skipped" in rig.run("import", "dump.rdb", "--skip-unsupported")
+    assert "4 read: 3 written, 0 expired, 1 rejected" in rig.run("import", url, status=2)
+
+
+def unusual_files(rig: Rig) -> None:
+    """A snapshot with an end mark and very many pending entries, and a log with a trimming limit."""
+    source, count = rig.redis("--appendonly", "yes"), 1_000_000 if rig.is_full else 10_000
+    source.pipeline([("XADD", "capped", "MAXLEN", "~", 100, "LIMIT", 100, "*", "a", 1)] * 300)
+    source("CONFIG", "SET", "appendonly", "no")
+    rig.run("import", "appendonlydir")
+    source("EVAL", "for i = 1, ARGV[1] do redis.call('XADD', 's', i .. '-1', 'f', i) end", 0, count)
+    source.pipeline(command.split() for command in ("XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >", "XDEL s 7-1", "XCLAIM s g d 0 9-1"))
+    piped = subprocess.run(["redis-cli", "-u", f"redis://{source.address}", "--rdb", "-"], capture_output=True).stdout
+    (rig.directory / "piped.rdb").write_bytes(piped)
+    rig.run("import", "piped.rdb")
+    assert_contents(rig.target(), contents(source))
 
 
 def kills(rig: Rig) -> None:

@@ -86,20 +86,20 @@ def migration(rig: Rig) -> None:
 
 
 def divergence(rig: Rig) -> None:
-    """A target that differs is never switched to, and a switch under load loses no acknowledged write."""
+    """A source that has lost its data never empties the target, and a switch under load loses no acknowledged write."""
     source, target = rig.redis(), rig.target()
     words = "migrate", f"redis://{source.address}"
     process = rig.start(*words)
     await_target(rig, source, process)
     source.pipeline([("SET", "a", 1), ("COPY", "a", "a", "DB", 3), ("FLUSHALL",), ("SET", "mark", 10)])
     await_target(rig, source, process)
-    target("SET", "extra", 1)
-    assert "1 keys at the source, but 2 at the target" in rig.run("migrate", "--switch", status=1)
-    target("RENAME", "extra", "mark")
-    assert "1 of 1 keys differ" in rig.run("migrate", "--switch", "--pause", "600", status=1)
     source("SWAPDB", 0, 3)
-    assert process.wait(60) == 1 and "SWAPDB" in rig.log()
+    until("the databases are swapped", 60, lambda: not target("EXISTS", "mark"))
+    # A new copy is possible at any time, not only after a failure.
+    kill(process)
+    target("SET", "extra", 1)
     await_target(rig, source, process := rig.start(*words, "--recopy"))
+    assert not target("EXISTS", "extra")
     # This looks like a restart without data, which must not empty the target.
     source.pipeline([("DEBUG", "CHANGE-REPL-ID"), ("CLIENT", "KILL", "TYPE", "replica"), ("FLUSHDB",), ("SET", "mark", 20)])
     assert process.wait(60) == 1 and "new replication id" in rig.log() and target("EXISTS", "mark")

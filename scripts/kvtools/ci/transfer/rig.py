@@ -74,11 +74,11 @@ def read_command(key: bytes, kind: bytes) -> Command:
     return commands[kind]
 
 
-def contents(server: Client) -> dict[Any, Any]:
+def contents(server: Client, databases: Iterable[int] = DATABASES) -> dict[Any, Any]:
     """Returns the function libraries, and the type, expiry time and a hash of the value of each key."""
     client = Client(server.address)
     found: dict[Any, Any] = {"libraries": sorted(pairs(row)[b"library_code"] for row in client("FUNCTION", "LIST", "WITHCODE"))}
-    for database in DATABASES:
+    for database in databases:
         client("SELECT", database)
         keys = client("KEYS", "*")
         kinds, times = (client.pipeline((name, key) for key in keys) for name in ("TYPE", "PEXPIRETIME"))

@@ -1,0 +1,51 @@
+//! Files that are ambiguous or too large, or that come from servers which the tests cannot run.
+
+use crate::process::Reply;
+use crate::rig::Rig;
+
+/// Returns a snapshot without a checksum.
+fn snapshot(records: &[&[u8]]) -> Vec<u8> {
+    [b"REDIS0015", &records.concat()[..], b"\xff\0\0\0\0\0\0\0\0"].concat()
+}
+
+#[test]
+fn templates_metadata_and_the_hashes_of_release_candidates_are_loaded() {
+    let mut rig = Rig::new();
+    let records: [&[u8]; 6] = [
+        b"\xf2\x05\x01\x01f",
+        b"\x20\x05array\x05\x01v",
+        b"\x1e\x06packed\x0c\x0c\0\0\0\x02\0\x05\x01\x81v\x02\xff",
+        b"\x6b\x09\xf3\x01name\x02\x07\0\x04\x06tagged\x01\x01f\x01v",
+        b"\x16\x05early\x01\x81\0\0\x10\0\0\0\0\0\x01f\x01v",
+        b"\x17\x05small\x0f\x0f\0\0\0\x03\0\x81f\x02\x81v\x02\0\x01\xff",
+    ];
+    rig.write("in.rdb", snapshot(&records));
+    rig.expect("import in.rdb", 0, "5 written");
+    for key in ["array", "packed", "tagged", "early", "small"] {
+        assert_eq!(rig.call(&format!("HGET {key} f")), Reply::bulk("v"), "{key}");
+    }
+    assert_eq!(rig.call("HPEXPIRETIME early FIELDS 1 f"), Reply::Array(vec![Reply::Integer(1 << 44)]));
+    rig.write("in.rdb", snapshot(&[b"\x0f\x0dwrong-length!\0\x07\x01\x01\0"]));
+    rig.expect("import in.rdb", 0, "1 written");
+    rig.write("in.rdb", snapshot(&[b"\x63\x06future"]));
+    rig.expect("import in.rdb", 1, "unknown value type 99 in the key \"future\"");
+}
+
+/// The compressed data is invalid, so the test fails if anything tries to expand it.
+#[test]
+fn a_string_beyond_the_limit_of_the_target_is_skipped_unread() {
+    let rig = Rig::new();
+    rig.write("in.rdb", snapshot(&[b"\0\x06bitmap\xc3\x01\x80\x20\0\0\0\xff", b"\0\x01a\x01b"]));
+    rig.expect("import in.rdb", 1, "max_value), such as the key \"bitmap\"");
+    rig.expect("import in.rdb --skip-unsupported", 0, "1 written, 0 expired, 0 rejected, 1 skipped");
+}
+
+#[test]
+fn a_quote_does_not_silently_join_rows_of_tab_separated_text() {
+    let mut rig = Rig::new();
+    rig.write("in.tsv", "id\tname\n1\t\"Weird Al\n2\tAda\n3\tThe 12\"\n");
+    rig.expect("import in.tsv --key {id}", 1, "line 2: a quote seems to join several rows");
+    rig.expect("import in.tsv --key {id} --quotes yes", 0, "1 written");
+    rig.expect("import in.tsv --key {id} --quotes no", 0, "3 written");
+    assert_eq!(rig.call("HGET 1 name"), Reply::bulk("\"Weird Al"));
+}

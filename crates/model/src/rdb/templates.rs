@@ -1,0 +1,72 @@
+//! Hashes of Redis 8.10 whose field names are stored once for a whole file.
+//!
+//! ```text
+//! template   id · number · field…
+//! small      30 · listpack of id, value…
+//! others     32 · id · value…
+//! ```
+
+use super::blobs::listpack;
+use super::elements::{Decoded, Element};
+use super::reader::Reader;
+use super::{Read, Unreadable, VERSION_OF_VALKEY, kind, too_large};
+use crate::number::parse_u64;
+use crate::view::TAG_HASH;
+use std::collections::BTreeMap;
+
+const BYTES_MAX: usize = 256 << 20;
+const OVERHEAD_BYTES: usize = 48;
+
+/// The templates that a file has defined so far.
+#[derive(Default)]
+pub struct Templates {
+    fields: BTreeMap<u64, Vec<Vec<u8>>>,
+    bytes: usize,
+}
+
+impl Templates {
+    /// Returns whether values of this type refer to a template.
+    pub fn is_used_by(kind: u8, version: u16) -> bool {
+        matches!(kind, kind::TEMPLATE_LISTPACK | kind::TEMPLATE_ARRAY) && version != VERSION_OF_VALKEY
+    }
+
+    /// Reads a template.
+    pub fn define(&mut self, from: &mut Reader<'_>) -> Read<()> {
+        let (id, mut fields) = (from.length()?, Vec::new());
+        for _ in 0..from.length()? {
+            let field = from.string()?.into_owned();
+            self.bytes += field.len() + OVERHEAD_BYTES;
+            if self.bytes > BYTES_MAX {
+                return Err(too_large(BYTES_MAX));
+            }
+            fields.push(field);
+        }
+        if fields.is_empty() || self.fields.insert(id, fields).is_some() {
+            Err(Unreadable::Damaged)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Reads a hash that refers to a template, and passes its fields to `each`.
+    pub fn read_hash(
+        &self,
+        from: &mut Reader<'_>,
+        kind: u8,
+        each: &mut dyn FnMut(Element<'_>) -> Read<()>,
+    ) -> Read<Decoded> {
+        let fields_of = |id: Option<u64>| id.and_then(|id| self.fields.get(&id)).ok_or(Unreadable::Damaged);
+        if kind == kind::TEMPLATE_ARRAY {
+            fields_of(Some(from.length()?))?
+                .iter()
+                .try_for_each(|field| each(Element::Field(field, &from.string()?, None)))?;
+            return Ok(Decoded::Plain(TAG_HASH));
+        }
+        let mut left: Option<std::slice::Iter<'_, Vec<u8>>> = None;
+        listpack(&from.string()?, &mut |word| match &mut left {
+            None => fields_of(parse_u64(word)).map(|fields| left = Some(fields.iter())),
+            Some(fields) => each(Element::Field(fields.next().ok_or(Unreadable::Damaged)?, word, None)),
+        })?;
+        left.filter(|fields| fields.len() == 0).map(|_| Decoded::Plain(TAG_HASH)).ok_or(Unreadable::Damaged)
+    }
+}

@@ -1,0 +1,207 @@
+//! Keeps the target up to date with all primaries, and compares all keys.
+
+use super::lag::Lag;
+use super::primary::{Attempt, Feed, Primary};
+use super::reconcile::{Findings, PAGE_KEYS, Round};
+use super::target::Target;
+use crate::clock::{self, Interval};
+use crate::data::record::Namespace;
+use crate::error::Result;
+use crate::remote::scan::KeyCursor;
+use crate::remote::sizes::ask_each;
+use crate::reply::Reply;
+use crate::report::Progress;
+use std::time::{Duration, Instant};
+
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(120);
+
+/// Called between pages. It ends a comparison that is no longer wanted.
+pub(super) type Check<'c> = &'c dyn Fn() -> Attempt<()>;
+
+pub(super) struct Migration<'m> {
+    pub(super) target: Target<'m>,
+    pub(super) primaries: Vec<Primary>,
+    pub(super) findings: Findings,
+    /// While the source takes no writes, the time by which the switch must be decided.
+    pub(super) final_deadline: Option<Instant>,
+    lag: Lag,
+    sample: Interval,
+    report: Interval,
+    upkeep: Interval,
+}
+
+impl<'m> Migration<'m> {
+    pub(super) fn new(target: Target<'m>, primaries: Vec<Primary>) -> Migration<'m> {
+        let ([sample, report, upkeep], (findings, final_deadline, lag)) =
+            ([1, 10, 1].map(Interval::of_seconds), Default::default());
+        Migration { target, primaries, findings, final_deadline, lag, sample, report, upkeep }
+    }
+
+    /// Takes in some writes of each primary, and returns whether there were any.
+    pub(super) fn advance(&mut self) -> Result<bool> {
+        let (mut is_busy, mut applied, mut received) = (false, 0, 0);
+        for primary in &mut self.primaries {
+            is_busy |= primary.advance(&mut self.target)?;
+            if let Feed::Stream(follower) = &primary.feed {
+                (applied, received) =
+                    (applied + follower.position.offset, received + follower.link.spool.end());
+            }
+        }
+        if self.sample.is_due() {
+            self.lag.sample(applied, received, clock::now());
+        }
+        if self.report.is_due() {
+            self.checkpoint()?;
+        }
+        Ok(is_busy)
+    }
+
+    fn checkpoint(&mut self) -> Result<()> {
+        self.target.check_still_held()?;
+        self.target.confirm_and_save()?;
+        let mut commands = 0;
+        for primary in &mut self.primaries {
+            if let Feed::Stream(follower) = &mut primary.feed {
+                commands += follower.applied();
+                follower.trim(&mut self.target)?;
+            }
+        }
+        let (keys, lag) = (self.pending_keys(), self.lag.report(clock::now()));
+        let stream = if self.target.options.scan {
+            String::new()
+        } else {
+            format!(", {commands} commands applied, {lag}")
+        };
+        self.target.observer.note(&format!("following: {keys} keys to read again{stream}"));
+        Ok(())
+    }
+
+    pub(super) fn pending_keys(&self) -> usize {
+        self.primaries.iter().map(|primary| primary.pending.len()).sum()
+    }
+
+    pub(super) fn has_gap(&self) -> bool {
+        self.primaries.iter().any(|primary| primary.pending.has_gap)
+    }
+
+    fn deadline(&self) -> Instant {
+        self.final_deadline.unwrap_or_else(|| clock::now() + CATCH_UP_WITHIN)
+    }
+
+    pub(super) fn catch_up(&mut self) -> Attempt<()> {
+        let deadline = self.deadline();
+        self.primaries.iter_mut().try_for_each(|primary| {
+            primary.check_slots(&mut self.target)?;
+            primary.catch_up(&mut self.target, deadline)
+        })
+    }
+
+    /// Checks the primaries and settles the keys that are due, once a second. Returns whether it was time for that.
+    pub(super) fn upkeep(&mut self) -> Attempt<bool> {
+        if !self.upkeep.is_due() {
+            return Ok(false);
+        }
+        self.primaries.iter_mut().try_for_each(|primary| primary.check_slots(&mut self.target))?;
+        self.settle(Some(clock::now()), &|| Ok(u64::MAX))?;
+        // A comparison gets its turn, however long this has taken.
+        self.upkeep = Interval::of_seconds(1);
+        Ok(true)
+    }
+
+    /// Tries once to settle the pending keys, or those that are due. `bytes_max` is that of [`Round::run`].
+    pub(super) fn settle(
+        &mut self,
+        due_at: Option<Instant>,
+        bytes_max: &dyn Fn() -> Attempt<u64>,
+    ) -> Attempt<()> {
+        for index in 0..self.primaries.len() {
+            for (database, keys) in self.primaries[index].pending.list(due_at) {
+                keys.chunks(PAGE_KEYS)
+                    .try_for_each(|page| self.reconcile(index, &database, page, bytes_max()?))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn reconcile(
+        &mut self,
+        index: usize,
+        database: &Namespace,
+        keys: &[Vec<u8>],
+        bytes_max: u64,
+    ) -> Attempt<()> {
+        self.advance()?;
+        let (deadline, is_final) = (self.deadline(), self.final_deadline.is_some());
+        let (target, primary, findings) = (&mut self.target, &mut self.primaries[index], &mut self.findings);
+        Round { target, primary, findings, database, deadline, is_final }.run(keys, bytes_max)
+    }
+
+    /// Compares all keys of both sides. Afterwards each key is equal or pending, unless there is a new gap.
+    pub(super) fn compare_all(&mut self, check: Check<'_>) -> Attempt<()> {
+        self.catch_up()?;
+        self.target.check_still_held()?;
+        self.findings = Findings::default();
+        let had_gap = self.has_gap();
+        for Primary { pending, .. } in &mut self.primaries {
+            (pending.has_gap, pending.is_comparing) = (false, true);
+        }
+        // Writes that the scans have overtaken must still be listed.
+        let result = self
+            .find_extra_keys(check)
+            .and_then(|()| self.compare_source_keys(check))
+            .and_then(|()| self.catch_up());
+        for Primary { pending, .. } in &mut self.primaries {
+            (pending.has_gap, pending.is_comparing) = (pending.has_gap || had_gap && result.is_err(), false);
+        }
+        result
+    }
+
+    fn compare_source_keys(&mut self, check: Check<'_>) -> Attempt<()> {
+        let options = self.target.options;
+        for index in 0..self.primaries.len() {
+            let databases = self.primaries[index].ask(|client| client.info("keyspace"))?.databases();
+            for database in databases.keys().filter(|database| options.selects(database)) {
+                let mut cursor = KeyCursor::default();
+                while let Some(keys) = self.primaries[index].ask(|client| cursor.next(client, database))? {
+                    check()?;
+                    self.reconcile(index, &database.as_str().into(), &keys, u64::MAX)?;
+                    self.findings.keys += keys.len() as u64;
+                    self.target.observer.progress(Progress {
+                        records: self.findings.keys,
+                        ..Progress::new("comparing", None)
+                    });
+                    self.upkeep()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn find_extra_keys(&mut self, check: Check<'_>) -> Attempt<()> {
+        for namespace in self.target.state.claimed.clone() {
+            let (database, mut cursor) = (self.target.options.database_of(&namespace), KeyCursor::default());
+            while let Some(keys) = cursor.next(&mut self.target.loader.client, &namespace)? {
+                check()?;
+                for index in 0..self.primaries.len() {
+                    let keys = Vec::from_iter(
+                        keys.iter()
+                            .map(Vec::as_slice)
+                            .filter(|key| self.target.state.copies[index].owns(key)),
+                    );
+                    let found = self.primaries[index].ask(|client| {
+                        ask_each(client, &database, &keys, |batch, _, key| batch.push(&[b"EXISTS", key]))
+                    })?;
+                    let extra = keys.iter().zip(found).filter(|(_, found)| *found != Ok(Reply::Integer(1)));
+                    self.reconcile(
+                        index,
+                        &database,
+                        &Vec::from_iter(extra.map(|(key, _)| key.to_vec())),
+                        u64::MAX,
+                    )?;
+                }
+                self.upkeep()?;
+            }
+        }
+        Ok(())
+    }
+}

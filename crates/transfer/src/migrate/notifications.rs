@@ -1,0 +1,135 @@
+//! Learns from keyspace notifications which keys a primary has written.
+
+use super::locator::{Locator, locked};
+use super::worker::{Signals, Worker};
+use crate::clock::Interval;
+use crate::data::batch::Batch;
+use crate::error::{Context as _, Result, printable};
+use crate::remote::connection::{Connection, Endpoint, refusable};
+use crate::reply::Reply;
+use std::collections::HashMap;
+use std::io::{BufRead as _, ErrorKind};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const BYTES_MAX: usize = 64 << 20;
+const ENTRY_BYTES: usize = 128;
+const POLL_EVERY: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct Events {
+    /// The databases and keys, each with whether anything but an expiration or eviction has happened to it.
+    pub(super) keys: HashMap<(String, Vec<u8>), bool>,
+    /// Whether notifications have been lost.
+    pub(super) has_gap: bool,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Inbox {
+    events: Events,
+    /// The address of the server while the subscription exists.
+    server: Option<String>,
+    /// The numbers of the last barrier that was requested, and of the last that has come back.
+    requested: u64,
+    passed: u64,
+}
+
+pub(super) struct Subscription {
+    inbox: Arc<Mutex<Inbox>>,
+    pub(super) worker: Worker<()>,
+}
+
+impl Subscription {
+    pub(super) fn start(locator: &Arc<Locator>, database: Option<&str>) -> Result<Subscription> {
+        let (inbox, pattern) =
+            (Arc::<Mutex<Inbox>>::default(), format!("__keyevent@{}__:*", database.unwrap_or("*")));
+        let (shared, locator) = (Arc::clone(&inbox), Arc::clone(locator));
+        let worker = Worker::start(move |signals| {
+            signals.repeat(&locator, |primary, _| {
+                let ended = listen(primary, &pattern, &shared, signals);
+                locked(&shared).server = None;
+                ended.map(|()| None)
+            })
+        })?;
+        Ok(Subscription { inbox, worker })
+    }
+
+    pub(super) fn take(&self) -> Events {
+        std::mem::take(&mut locked(&self.inbox).events)
+    }
+
+    /// Requests a barrier, which arrives after the notifications of all writes so far.
+    pub(super) fn request_barrier(&self) {
+        locked(&self.inbox).requested += 1;
+    }
+
+    /// Returns whether the last barrier has arrived, or `None` if there is no subscription at this server.
+    pub(super) fn has_passed(&self, server: &str) -> Option<bool> {
+        let mut inbox = locked(&self.inbox);
+        // A former primary may still be running. The thread then subscribes again.
+        inbox.server.take_if(|own| own != server);
+        inbox.server.is_some().then_some(inbox.passed == inbox.requested)
+    }
+}
+
+fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Signals) -> Result<()> {
+    let mut connection = Connection::with_timeout(primary, TIMEOUT)?;
+    refusable(connection.call(&[b"PSUBSCRIBE", pattern.as_bytes()]))?
+        .context("cannot subscribe to the keyspace notifications")?;
+    locked(inbox).events.has_gap = true;
+    locked(inbox).server = Some(primary.address.clone());
+    let (mut sent, mut awaited, mut keep_alive) = (0, 0u32, Interval::of_seconds(5));
+    while signals.is_wanted() {
+        let Inbox { requested, server: Some(_), .. } = *locked(inbox) else {
+            return Err(connection.lost(&std::io::Error::other("it is no longer the primary")));
+        };
+        if requested > sent || keep_alive.is_due() {
+            (sent, awaited) = (requested, awaited + 1);
+            connection.send(&Batch::of(&[b"PING", sent.to_string().as_bytes()]))?;
+        }
+        if awaited == 0 && !has_data(&mut connection)? {
+            continue;
+        }
+        let message = connection.read()?;
+        if message.at(0).bytes() == b"pong" {
+            (locked(inbox).passed, awaited) =
+                (message.at(1).text().parse().unwrap_or(0), awaited.saturating_sub(1));
+        } else {
+            locked(inbox).events.add(&message);
+        }
+    }
+    Ok(())
+}
+
+/// Waits a moment for the start of a message.
+fn has_data(connection: &mut Connection) -> Result<bool> {
+    if !connection.stream.buffer().is_empty() {
+        return Ok(true);
+    }
+    connection.socket.set_read_timeout(Some(POLL_EVERY))?;
+    let is_silent = connection.stream.fill_buf().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+    connection.socket.set_read_timeout(Some(TIMEOUT))?;
+    Ok(!is_silent)
+}
+
+impl Events {
+    fn add(&mut self, message: &Reply) {
+        let (channel, key) = (printable(message.at(2).bytes()), message.at(3).bytes());
+        let parts = channel.strip_prefix("__keyevent@").and_then(|rest| rest.split_once("__:"));
+        // The migration's own reads cause misses.
+        let Some((database, event)) =
+            parts.filter(|(database, event)| *event != "keymiss" && database.parse::<u16>().is_ok())
+        else {
+            return;
+        };
+        if self.bytes > BYTES_MAX {
+            *self = Events { has_gap: true, ..Events::default() };
+        }
+        *self.keys.entry((database.to_owned(), key.to_vec())).or_insert_with(|| {
+            self.bytes += key.len() + ENTRY_BYTES;
+            false
+        }) |= !matches!(event, "expired" | "hexpired" | "evicted");
+    }
+}

@@ -1,0 +1,54 @@
+//! The options of a migration.
+
+use crate::data::record::Namespace;
+use crate::remote::connection::Endpoint;
+use std::path::PathBuf;
+
+/// The options of [`migrate`](super::migrate).
+#[derive(Clone, Default)]
+pub struct MigrateOptions {
+    /// The directory for the snapshot, the replication stream and the state.
+    pub work_dir: PathBuf,
+    /// Whether to start although the source's statistics list commands that Kvorum lacks.
+    pub ignore_commands: bool,
+    /// Whether to delete the copy and begin again.
+    pub recopy: bool,
+    /// The only database to copy.
+    pub from: Option<String>,
+    /// The namespace that receives that database.
+    pub into: Option<String>,
+    /// Whether to switch without the keys that Kvorum cannot store.
+    pub skip_unsupported: bool,
+    /// Whether to scan the source and follow its keyspace notifications, instead of replicating it.
+    pub scan: bool,
+    /// Whether the operator stops the writes before the switch, because the source cannot be paused.
+    pub no_pause: bool,
+    /// The sentinels that know the primary. The host of the source is then the name of their service.
+    pub sentinels: Vec<Endpoint>,
+    /// The highest average rate at which keys are read from a primary while it is not paused.
+    pub bytes_per_second: Option<u64>,
+}
+
+impl MigrateOptions {
+    pub(super) fn selects(&self, database: &str) -> bool {
+        self.from.as_deref().is_none_or(|from| from == database)
+    }
+
+    /// Returns the namespace of a selected database.
+    pub(super) fn namespace_of<'n>(&'n self, database: &'n str) -> &'n str {
+        self.into.as_deref().unwrap_or(database)
+    }
+
+    /// Returns the database that one of the migration's namespaces receives.
+    pub(super) fn database_of(&self, namespace: &str) -> Namespace {
+        self.from.as_deref().unwrap_or(namespace).into()
+    }
+
+    /// Returns the flags that all runs of a migration must share.
+    pub(super) fn fixed_flags(&self) -> String {
+        let flag = |name, value: &Option<String>| {
+            value.as_ref().map(|value| format!(" --{name} {value}")).unwrap_or_default()
+        };
+        flag("from", &self.from) + &flag("into", &self.into) + if self.scan { " --scan" } else { "" }
+    }
+}

@@ -1,0 +1,141 @@
+//! The keys of a primary that are not known to be equal at the target.
+//!
+//! The list need not survive a crash, because every switch begins with a comparison of all keys.
+
+use crate::clock;
+use crate::data::record::{Namespace, Words};
+use crate::remote::own_keys::is_own_key;
+use kvorum_model::{Args, resolve};
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+/// Beyond this size the list is dropped, and all keys are compared instead.
+const BYTES_MAX: usize = 128 << 20;
+const ENTRY_BYTES: usize = 96;
+
+/// A key is read this long after a write, so that one read covers several. The delay doubles while the key is busy.
+const DELAY: Duration = Duration::from_millis(250);
+const DOUBLINGS_MAX: u32 = 8;
+
+#[derive(Clone, Copy)]
+pub(super) struct Entry {
+    /// Whether the target has missed a write. Otherwise the key only awaits its comparison.
+    pub(super) is_wrong: bool,
+    /// Whether a write has arrived since the last read began.
+    pub(super) is_written: bool,
+    reads: u32,
+    due: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct Pending {
+    keys: BTreeMap<Namespace, HashMap<Vec<u8>, Entry>>,
+    bytes: usize,
+    /// Whether keys may differ that are not listed.
+    pub(super) has_gap: bool,
+    /// Whether all keys are being compared. A scan can miss a key that is written meanwhile, so such keys are listed.
+    pub(super) is_comparing: bool,
+    /// The number of writes that cannot have been expirations.
+    pub(super) writes: u64,
+}
+
+impl Pending {
+    pub(super) fn len(&self) -> usize {
+        self.keys.values().map(HashMap::len).sum()
+    }
+
+    pub(super) fn get(&self, database: &str, key: &[u8]) -> Option<Entry> {
+        self.keys.get(database)?.get(key).copied()
+    }
+
+    fn entry(&mut self, database: &Namespace, key: &[u8]) -> &mut Entry {
+        if self.bytes > BYTES_MAX {
+            self.note_gap();
+        }
+        self.keys.entry(database.clone()).or_default().entry(key.to_vec()).or_insert_with(|| {
+            self.bytes += key.len() + ENTRY_BYTES;
+            Entry { is_wrong: false, is_written: true, reads: 0, due: clock::now() + DELAY }
+        })
+    }
+
+    /// Lists a key that has been written.
+    pub(super) fn add(&mut self, database: &Namespace, key: &[u8], is_wrong: bool) {
+        if !is_own_key(key) {
+            let entry = self.entry(database, key);
+            (entry.is_written, entry.is_wrong) = (true, entry.is_wrong || is_wrong);
+        }
+    }
+
+    pub(super) fn begin_read(&mut self, database: &Namespace, key: &[u8]) {
+        let entry = self.entry(database, key);
+        (entry.is_written, entry.reads) = (false, (entry.reads + 1).min(DOUBLINGS_MAX));
+        entry.due = clock::now() + DELAY * (1 << entry.reads);
+    }
+
+    pub(super) fn remove(&mut self, database: &str, key: &[u8]) {
+        if self.keys.get_mut(database).and_then(|keys| keys.remove(key)).is_some() {
+            self.bytes -= key.len() + ENTRY_BYTES;
+        }
+    }
+
+    pub(super) fn note_gap(&mut self) {
+        (self.keys, self.bytes, self.has_gap) = (BTreeMap::new(), 0, true);
+    }
+
+    pub(super) fn note_flush(&mut self) {
+        self.keys.values_mut().flat_map(HashMap::values_mut).for_each(|entry| entry.is_written = true);
+    }
+
+    /// Records a command of the source. What it computes from a listed key may be wrong too.
+    pub(super) fn note_command(&mut self, database: &Namespace, words: &Words, is_replayed: bool) {
+        if is_replayed && self.bytes == 0 && !self.is_comparing {
+            return;
+        }
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let keys: Vec<&[u8]> = match resolve(Args::new(&words)) {
+            Ok(spec) => spec.keys_of(Args::new(&words)).collect(),
+            // Any argument of an unknown command may be a key.
+            Err(_) => words[1..].iter().copied().filter(|word| word.len() <= u16::MAX.into()).collect(),
+        };
+        let worst = keys.iter().filter_map(|key| self.get(database, key)).map(|entry| entry.is_wrong).max();
+        let ignores_old_values = matches!(
+            words[..],
+            [b"DEL" | b"UNLINK" | b"MSET", ..] | [b"SET", _, _] | [b"SET", _, _, b"PXAT", _]
+        );
+        // The patterns of `SORT` read keys that it does not name.
+        let is_suspect = !ignores_old_values && (worst.is_some() || self.is_comparing || words[0] == b"SORT");
+        for key in keys {
+            if !is_replayed || is_suspect || self.get(database, key).is_some() {
+                self.add(database, key, !is_replayed || is_suspect && worst == Some(true));
+            }
+        }
+    }
+
+    /// Returns the keys of each database, or only those that are due at a time.
+    pub(super) fn list(&self, due_at: Option<Instant>) -> Vec<(Namespace, Vec<Vec<u8>>)> {
+        let due = |keys: &HashMap<Vec<u8>, Entry>| {
+            keys.iter()
+                .filter(|(_, entry)| due_at.is_none_or(|now| entry.due <= now))
+                .map(|(key, _)| key.clone())
+                .collect()
+        };
+        self.keys.iter().map(|(database, keys)| (database.clone(), due(keys))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missed_write_spreads_to_the_keys_that_are_computed_from_its_key() {
+        let (mut pending, zero) = (Pending::default(), Namespace::from("0"));
+        for (index, command) in
+            ["INCR a", "RENAME a b", "DEL b c", "SUNIONSTORE d b", "INCR e"].into_iter().enumerate()
+        {
+            pending.note_command(&zero, &command.split(' ').map(Vec::from).collect(), index > 0);
+        }
+        let listed = b"abcde".map(|key| pending.get("0", &[key]).map(|entry| entry.is_wrong));
+        assert_eq!(listed, [Some(true), Some(true), None, Some(true), None]);
+    }
+}

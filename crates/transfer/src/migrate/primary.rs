@@ -1,0 +1,193 @@
+//! One primary of the source: its writes, and reads of its keys.
+
+use super::follower::Follower;
+use super::locator::{Locator, continues, locked, other_history};
+use super::notifications::Subscription;
+use super::pending::Pending;
+use super::target::{RECOPY, Target};
+use crate::clock;
+use crate::error::{Error, Result};
+use crate::remote::client::{Client, Info};
+use crate::remote::cluster::settled_slots;
+use crate::remote::fetch::Fetcher;
+use crate::remote::source::SourceReader;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const POLL_EVERY: Duration = Duration::from_micros(200);
+
+/// The reason why a comparison or a switch has not been completed.
+pub(super) enum Failure {
+    /// The migration continues, and the step can be tried again.
+    Declined(String),
+    /// The migration stops.
+    Fatal(Error),
+}
+
+pub(super) type Attempt<T> = Result<T, Failure>;
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::Fatal(error)
+    }
+}
+
+pub(super) fn decline<T>(why: impl std::fmt::Display) -> Attempt<T> {
+    Err(Failure::Declined(why.to_string()))
+}
+
+pub(super) enum Feed {
+    Stream(Box<Follower>),
+    Notifications(Subscription),
+}
+
+pub(super) struct Primary {
+    pub(super) index: usize,
+    pub(super) locator: Arc<Locator>,
+    pub(super) feed: Feed,
+    pub(super) pending: Pending,
+    /// It is dropped at its first error, so consecutive reads that succeed have reached the same process.
+    reader: Option<SourceReader>,
+    bytes_per_second: Option<u64>,
+    /// The statistics of the commands that change keys without a notification.
+    silent_commands: String,
+}
+
+impl Primary {
+    pub(super) fn open(target: &mut Target<'_>, index: usize, locator: Arc<Locator>) -> Result<Primary> {
+        let feed = if target.options.scan {
+            target.claim_all()?;
+            Feed::Notifications(Subscription::start(&locator, target.options.from.as_deref())?)
+        } else {
+            Feed::Stream(Box::new(Follower::open(target, index, &locator, None)?))
+        };
+        let (pending, reader, silent_commands) = Default::default();
+        Ok(Primary {
+            index,
+            locator,
+            feed,
+            pending,
+            reader,
+            bytes_per_second: target.options.bytes_per_second,
+            silent_commands,
+        })
+    }
+
+    pub(super) fn read<T>(&mut self, work: impl FnOnce(&mut SourceReader) -> Result<T>) -> Attempt<T> {
+        let connect =
+            || SourceReader::new(Fetcher::over(self.locator.find()?.0)?, true, false, self.bytes_per_second);
+        let result = self
+            .reader
+            .take()
+            .map_or_else(connect, Ok)
+            .and_then(|mut reader| work(&mut reader).inspect(|_| self.reader = Some(reader)));
+        result.or_else(decline)
+    }
+
+    pub(super) fn ask<T>(&mut self, work: impl FnOnce(&mut Client) -> Result<T>) -> Attempt<T> {
+        self.read(|reader| work(&mut reader.fetcher.client))
+    }
+
+    pub(super) fn set_rate(&mut self, bytes_per_second: Option<u64>) {
+        self.bytes_per_second = bytes_per_second;
+        self.reader.iter_mut().for_each(|reader| reader.set_rate(bytes_per_second));
+    }
+
+    /// Takes in some of the writes that have arrived. Returns whether more may be waiting.
+    pub(super) fn advance(&mut self, target: &mut Target<'_>) -> Result<bool> {
+        match &mut self.feed {
+            Feed::Stream(follower) => {
+                if let Some(offered) = follower.worker.poll(target.observer)? {
+                    let address = &offered.address;
+                    target.observer.note(&format!("{address} cannot continue the stream (after a failover, or see its repl-backlog-size), so it is copied again"));
+                    **follower = Follower::open(target, self.index, &self.locator, Some(offered))?;
+                    self.pending.note_gap();
+                }
+                follower.advance(target, &mut self.pending)
+            }
+            Feed::Notifications(subscription) => {
+                subscription.worker.poll(target.observer)?;
+                let events = subscription.take();
+                if events.has_gap {
+                    self.pending.note_gap();
+                }
+                for ((database, key), is_write) in events.keys {
+                    self.pending.writes += u64::from(is_write);
+                    self.pending.add(&database.into(), &key, true);
+                }
+                Ok(false)
+            }
+        }
+    }
+
+    /// Takes in all writes that the primary has executed so far. This also confirms that the preceding reads came from
+    /// the server whose history the target has.
+    pub(super) fn catch_up(&mut self, target: &mut Target<'_>, deadline: Instant) -> Attempt<()> {
+        let (info, address) = self.inspect(target)?;
+        if let Feed::Notifications(subscription) = &self.feed {
+            subscription.request_barrier();
+        }
+        loop {
+            let has_arrived = match &self.feed {
+                Feed::Stream(follower) => (locked(&follower.link.origin).0 == info.get("master_replid"))
+                    .then(|| follower.position.offset >= info.number("master_repl_offset")),
+                Feed::Notifications(subscription) => subscription.has_passed(&address),
+            };
+            match has_arrived {
+                Some(true) if target.options.scan => return Ok(self.advance(target).map(drop)?),
+                Some(true) => return Ok(()),
+                None => {
+                    self.reader = None;
+                    return decline(format!("the link to {address} is not established yet; try again"));
+                }
+                _ if clock::now() > deadline => {
+                    return decline(
+                        "the target has not caught up in time; try again when the lag is small, or with a longer --pause",
+                    );
+                }
+                _ if self.advance(target)? => {}
+                _ => clock::pause(POLL_EVERY),
+            }
+        }
+    }
+
+    /// Returns the primary's `INFO` and its address.
+    pub(super) fn inspect(&mut self, target: &mut Target<'_>) -> Attempt<(Info, String)> {
+        let (locator, section) =
+            (Arc::clone(&self.locator), if target.options.scan { "all" } else { "replication" });
+        let (info, address) =
+            self.ask(|client| Ok((locator.inspect(client, section)?, client.endpoint.address.clone())))?;
+        if !target.options.scan {
+            return Ok((info, address));
+        }
+        let (copy, run_id, id) =
+            (&mut target.state.copies[self.index], info.get("run_id"), info.get("master_replid"));
+        if copy.run_id != run_id || copy.replication_id != id {
+            if !copy.run_id.is_empty() && copy.run_id != run_id && !continues(&info, &copy.replication_id) {
+                return Err(other_history(&address).into());
+            }
+            (copy.run_id, copy.replication_id) = (run_id.to_owned(), id.to_owned());
+            target.save()?;
+        }
+        let statistics =
+            ["cmdstat_flushdb", "cmdstat_flushall", "cmdstat_swapdb"].map(|name| info.get(name)).concat();
+        if statistics != self.silent_commands {
+            self.silent_commands = statistics;
+            self.pending.note_gap();
+        }
+        Ok((info, address))
+    }
+
+    /// Stops the migration if the primary's slots have changed. Two streams have no order between them, so the deletion
+    /// of a moved key could overtake its arrival.
+    pub(super) fn check_slots(&mut self, target: &mut Target<'_>) -> Attempt<()> {
+        let found =
+            target.state.copies[self.index].slots.is_some().then(|| self.ask(settled_slots)).transpose()?;
+        // A primary that has failed over has lost its slots too.
+        let (_, address) = self.inspect(target)?;
+        let both = found.as_ref().zip(target.state.copies[self.index].slots.as_ref());
+        both.and_then(|(found, known)| found.symmetric_difference(known).next()).map_or(Ok(()), |slot| {
+Err(Error::Failed(format!("slot {slot} is moving from or to {address}, which a migration cannot follow: move it back and repeat this command, or wait until the cluster has settled\n{RECOPY}")).into())
+})
+    }
+}

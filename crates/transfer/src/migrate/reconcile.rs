@@ -1,0 +1,155 @@
+//! Compares single keys with the source while both sides change, and copies those that differ.
+//!
+//! A key is read at the source, and the target then catches up. If no write to the key has arrived meanwhile, the target
+//! must have exactly what was read. Otherwise the key stays pending, at the latest until the source is paused.
+
+use super::primary::{Attempt, Primary};
+use super::target::Target;
+use crate::data::digest::digest;
+use crate::data::record::{Item, Namespace, Record, describe_key};
+use crate::data::split::split_by_size;
+use crate::error::Result;
+use crate::import::survey::within_limits;
+use crate::remote::sizes::estimate_sizes;
+use kvorum_model::TAG_STREAM;
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+pub(super) const PAGE_KEYS: usize = 500;
+/// The size of the values that wait in memory for the target to catch up.
+const PAGE_BYTES: u64 = 8 << 20;
+const DIFFERENCES_SHOWN: u64 = 20;
+const UNSUPPORTED_NAMED: usize = 100_000;
+
+/// What has been found since the last comparison of all keys began.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// The number of keys that the source has listed.
+    pub(super) keys: u64,
+    /// The number of keys that differed although the target had missed no known write.
+    pub(super) differences: u64,
+    /// Describes the keys and libraries that the target cannot store.
+    pub(super) unsupported: BTreeSet<String>,
+}
+
+impl Findings {
+    pub(super) fn note_unsupported(&mut self, description: String) {
+        let is_full = self.unsupported.len() >= UNSUPPORTED_NAMED;
+        self.unsupported.insert(if is_full {
+            "more keys, which are too many to name".to_owned()
+        } else {
+            description
+        });
+    }
+}
+
+/// One attempt to settle keys of a database.
+pub(super) struct Round<'r, 't> {
+    pub(super) target: &'r mut Target<'t>,
+    pub(super) primary: &'r mut Primary,
+    pub(super) findings: &'r mut Findings,
+    pub(super) database: &'r Namespace,
+    pub(super) deadline: Instant,
+    /// Whether the source takes no writes.
+    pub(super) is_final: bool,
+}
+
+impl Round<'_, '_> {
+    /// Settles keys, except those above `bytes_max` that only await their comparison.
+    pub(super) fn run(&mut self, keys: &[Vec<u8>], bytes_max: u64) -> Attempt<()> {
+        let (database, keys) = (self.database, Vec::from_iter(keys.iter().map(Vec::as_slice)));
+        let sizes = self.primary.ask(|client| estimate_sizes(client, database, &keys))?;
+        let is_wrong = |key| self.primary.pending.get(database, key).is_some_and(|entry| entry.is_wrong);
+        let sized =
+            keys.into_iter().zip(sizes).filter(|(key, bytes)| *bytes <= bytes_max || is_wrong(key)).collect();
+        for page in split_by_size(sized, |(_, bytes)| *bytes, PAGE_BYTES) {
+            let (keys, sizes): (Vec<_>, Vec<_>) = page.into_iter().unzip();
+            keys.iter().for_each(|key| self.primary.pending.begin_read(database, key));
+            let mut items = Vec::new();
+            self.primary.read(|reader| {
+                reader.read_sized(database, &keys, &sizes, &mut |index, item| {
+                    items.push((keys[index], item));
+                    Ok(())
+                })
+            })?;
+            self.primary.catch_up(self.target, self.deadline)?;
+            // Without a replay, an outdated value does no harm.
+            let is_usable = |key| {
+                self.primary
+                    .pending
+                    .get(database, key)
+                    .is_some_and(|entry| !entry.is_written || self.target.options.scan)
+            };
+            items.retain(|(key, item)| is_usable(key) && !matches!(item, Item::Invalid(_)));
+            self.store(items)?;
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, items: Vec<(&[u8], Item)>) -> Attempt<()> {
+        let (database, options) = (self.database, self.target.options);
+        let namespace = Namespace::from(options.namespace_of(database));
+        let has_exact_times = self.primary.read(|reader| Ok(reader.fetcher.has_exact_times))?;
+        self.target.claim(&namespace)?;
+        let (keys, mut stored) = (Vec::from_iter(items.iter().map(|(key, _)| *key)), vec![None; items.len()]);
+        self.target.fetcher.fetch(&namespace, &keys, &mut |index, item| {
+            summary(&item, has_exact_times).map(|found| stored[index] = found)
+        })?;
+        let now_ms = self.target.loader.client.time_ms()?;
+        for ((key, item), stored) in items.into_iter().zip(stored) {
+            let Some(entry) = self.primary.pending.get(database, key) else { continue };
+            let item = within_limits(item, &self.target.loader);
+            let differs = summary(&item, has_exact_times)? != stored;
+            // A paused source hides its expired keys, but does not delete them yet.
+            let has_expired = stored.is_some_and(|(_, time)| time.is_some_and(|at| at <= now_ms));
+            if differs && !entry.is_wrong && !options.scan && !has_expired {
+                self.note_difference(key);
+            }
+            // Consumer groups change without a notification.
+            let is_unwatched = options.scan
+                && !self.is_final
+                && matches!(&item, Item::Record(record) if record.value.tag == TAG_STREAM);
+            if is_unwatched {
+                self.primary.pending.add(database, key, true);
+            } else if !entry.is_written {
+                self.primary.pending.remove(database, key);
+            }
+            if let Item::Unsupported { kind, .. } = &item {
+                self.findings.note_unsupported(format!("{}: {kind}", describe_key(database, key)));
+            }
+            match item {
+                // The summary leaves out the times and counts of deliveries.
+                Item::Record(record) if differs || entry.is_wrong && !record.value.is_large() => {
+                    self.target.loader.put(Record { namespace: namespace.clone(), ..record })?;
+                }
+                _ if differs => {
+                    self.target.loader.assign(&namespace, &vec![b"DEL".to_vec(), key.to_vec()])?;
+                }
+                _ => {}
+            }
+        }
+        self.target.loader.flush()?;
+        std::mem::take(&mut self.target.loader.outcome)
+            .rejected
+            .into_iter()
+            .for_each(|text| self.findings.note_unsupported(text));
+        Ok(())
+    }
+
+    fn note_difference(&mut self, key: &[u8]) {
+        self.findings.differences += 1;
+        if self.findings.differences <= DIFFERENCES_SHOWN {
+            self.target.observer.note(&format!(
+                "the {} differs at the target, and is corrected",
+                describe_key(self.database, key)
+            ));
+        }
+    }
+}
+
+/// Returns the hash and the expiry time of a key that exists.
+fn summary(item: &Item, has_exact_times: bool) -> Result<Option<(u64, Option<u64>)>> {
+    let Item::Record(record) = item else { return Ok(None) };
+    Ok(digest(record, 0)?
+        .map(|digest| (digest, record.expires_at.map(|at| if has_exact_times { at } else { 0 }))))
+}
