@@ -27,12 +27,6 @@ pub fn skip_key_metadata(from: &mut Reader<'_>) -> Read<()> {
     (0..from.length()?).try_for_each(|_| from.fixed::<4>().and_then(|_| skip_module_items(from)))
 }
 
-/// Skips the name and the ranges of Valkey's running import of slots.
-pub fn skip_slot_import(from: &mut Reader<'_>) -> Read<()> {
-    from.string()?;
-    (0..from.length()?).try_for_each(|_| from.length().and_then(|_| from.length()).map(drop))
-}
-
 fn skip_module_items(from: &mut Reader<'_>) -> Read<()> {
     loop {
         match from.length()? {

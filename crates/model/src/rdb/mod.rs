@@ -29,7 +29,7 @@ pub use elements::{
     Decoded, Element, open_payload, read_value, seal_payload, type_byte, version_for, write_length,
     write_stream_entries, write_string,
 };
-pub use foreign::{skip_key_metadata, skip_module_data, skip_slot_import};
+pub use foreign::{skip_key_metadata, skip_module_data};
 pub(crate) use hash_times::save_hash_with_times;
 pub use libraries::{dumped_libraries, restored_libraries};
 pub(crate) use load::{Loaded, is_string, load_value};

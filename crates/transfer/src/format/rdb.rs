@@ -6,8 +6,10 @@ use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use kvorum_model::rdb::{
     CHECKSUM, Reader, Templates, VERSION_OF_VALKEY, VERSION_READ_MAX, skip_key_metadata, skip_module_data,
-    skip_slot_import, version_for, write_length, write_string,
+    version_for, write_length, write_string,
 };
+use kvorum_model::{SLOTS, slot};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::FileExt as _;
@@ -74,8 +76,13 @@ pub(crate) fn read(input: &mut dyn BufRead, sink: Sink<'_>) -> Result<bool> {
 pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink: Sink<'_>) -> Result<bool> {
     let mut input = Summed::new(input);
     let version = read_header(&mut input)?;
-    let mut file =
-        FileState { version, namespace: "0".into(), templates: Templates::default(), value_bytes_max };
+    let mut file = FileState {
+        version,
+        namespace: "0".into(),
+        templates: Templates::default(),
+        foreign_slots: BTreeSet::new(),
+        value_bytes_max,
+    };
     loop {
         let offset = input.offset;
         match next_item(&mut Reader::of_file(&mut input, STRING_BYTES_MAX), &mut file) {
@@ -118,10 +125,21 @@ struct FileState {
     version: u16,
     namespace: Namespace,
     templates: Templates,
+    /// The slots that the server was importing. Their keys still belong to another node.
+    foreign_slots: BTreeSet<u16>,
     value_bytes_max: usize,
 }
 
 impl FileState {
+    fn note_slot_import(&mut self, from: &mut Reader<'_>) -> Result<()> {
+        from.string()?;
+        for _ in 0..from.length()? {
+            let range = from.length()?..=from.length()?;
+            self.foreign_slots.extend((0..SLOTS).filter(|slot| range.contains(&(*slot).into())));
+        }
+        Ok(())
+    }
+
     fn read_value(&self, from: &mut Reader<'_>, kind: u8) -> Result<MaybeValue> {
         let limit = self.value_bytes_max;
         if kind == 0 {
@@ -149,7 +167,7 @@ fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>
             TABLE_SIZES => _ = (from.length()?, from.length()?),
             SLOT_INFO => _ = (from.length()?, from.length()?, from.length()?),
             HASH_TEMPLATE if file.version != VERSION_OF_VALKEY => file.templates.define(from)?,
-            KEY_METADATA if file.version == VERSION_OF_VALKEY => skip_slot_import(from)?,
+            KEY_METADATA if file.version == VERSION_OF_VALKEY => file.note_slot_import(from)?,
             KEY_METADATA => skip_key_metadata(from)?,
             IDLE_TIME | MEMORY_RANK => _ = from.length()?,
             FREQUENCY => _ = from.byte()?,
@@ -159,6 +177,13 @@ fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>
             kind => {
                 let (namespace, key) = (file.namespace.clone(), from.string()?.into_owned());
                 return Ok(Some(match file.read_value(from, kind) {
+                    Ok(_) if !file.foreign_slots.is_empty() && file.foreign_slots.contains(&slot(&key)) => {
+                        Item::Unsupported {
+                            namespace,
+                            kind: "key of a slot that another node still owns".to_owned(),
+                            key: Some(key),
+                        }
+                    }
                     Ok(Ok(value)) => Item::Record(Record { namespace, key, expires_at, value }),
                     Ok(Err(name)) => {
                         Item::Unsupported { namespace, kind: format!("type {name}"), key: Some(key) }

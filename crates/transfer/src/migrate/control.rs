@@ -45,7 +45,7 @@ pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<(String, b
         Some((mark @ ("+" | "?"), report)) => Ok((report.to_owned(), mark == "+")),
         Some((_, why)) => fail!("{why}"),
         None => fail!(
-            "the migration has stopped: see its output, and start it again to learn whether it has switched"
+            "the migration has stopped: see its output, and start it again to learn whether it has switched; if not, CLIENT UNPAUSE ends any pause of the source"
         ),
     }
 }

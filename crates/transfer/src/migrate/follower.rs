@@ -69,7 +69,9 @@ impl Follower {
             self.replayer.unsettled.replace(Vec::new()).unwrap_or_default()
         {
             pending.note_command(&database, &words, has_succeeded);
-            pending.has_gap |= !has_succeeded && words[0].starts_with(b"FLUSH");
+            if !has_succeeded && words[0].starts_with(b"FLUSH") {
+                pending.note_gap();
+            }
         }
         Ok(self.position.offset > before)
     }
@@ -88,7 +90,7 @@ impl Follower {
             b"FUNCTION" | b"SCRIPT" => options.from.is_none(),
             _ => options.selects(&database) || other.as_ref().is_some_and(|other| options.selects(other)),
         };
-        if !is_selected {
+        if !is_selected || pending.is_foreign(&words) {
             return Ok(());
         }
         pending.writes += u64::from(!may_be_expiration(&words));

@@ -1,6 +1,6 @@
 //! The replica's side of Redis' replication protocol.
 
-use super::locator::{Locator, continues, locked, other_history};
+use super::locator::{Locator, continues, has_kept, locked, other_history};
 use super::spool::Spool;
 use super::state::CopyState;
 use super::worker::{Signals, Worker};
@@ -13,6 +13,7 @@ use crate::report::{Observer, Progress};
 use std::fs::File;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::Path;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -94,6 +95,7 @@ impl FullSync {
 /// The replication stream of one primary.
 pub(super) struct Link {
     pub(super) spool: Spool,
+    locator: Arc<Locator>,
     /// The replication id of the stream, and the address from which it last came.
     pub(super) origin: Mutex<(String, String)>,
 }
@@ -107,8 +109,11 @@ impl Link {
         open: Option<Connection>,
     ) -> Result<(Arc<Link>, Worker<FullSync>)> {
         let (spool, mut segment) = Spool::open(directory)?;
-        let link =
-            Arc::new(Link { spool, origin: Mutex::new((copy.replication_id.clone(), copy.address.clone())) });
+        let link = Arc::new(Link {
+            spool,
+            locator: Arc::clone(locator),
+            origin: Mutex::new((copy.replication_id.clone(), copy.address.clone())),
+        });
         let (shared, locator) = (Arc::clone(&link), Arc::clone(locator));
         let worker = Worker::start(move |signals| {
             match open.map_or(Ok(()), |connection| shared.receive(connection, &mut segment, signals)) {
@@ -127,19 +132,15 @@ impl Link {
         segment: &mut File,
         signals: &Signals,
     ) -> Result<Option<FullSync>> {
-        let (id, address) = locked(&self.origin).clone();
+        let id = locked(&self.origin).0.clone();
         if !continues(info, &id) {
             return Err(other_history(&primary.address));
         }
         let (connection, reply) = handshake(primary, &id, &(self.spool.end() + 1).to_string())?;
         let Some(new_id) = reply.strip_prefix("+CONTINUE ") else {
             let sync = FullSync::parse(primary, connection, &reply)?;
-            // A replica may have been promoted without the last writes. The same server has restarted from an old file.
-            return if sync.id == id || primary.address != address {
-                Ok(Some(sync))
-            } else {
-                Err(other_history(&address))
-            };
+            // A replica may have been promoted without the last writes.
+            return if has_kept(info, &id) { Ok(Some(sync)) } else { Err(other_history(&primary.address)) };
         };
         *locked(&self.origin) = (new_id.to_owned(), primary.address.clone());
         signals.note(format!("{} continues the replication stream", primary.address));
@@ -150,14 +151,17 @@ impl Link {
         connection.socket.set_read_timeout(Some(POLL_EVERY))?;
         let (mut buffer, mut interval, mut last_data, mut owes_ack) =
             (vec![0; 256 << 10], Interval::of_seconds(1), clock::now(), true);
+        let mut is_asked = false;
         while signals.is_wanted() {
             // The source starts the stream only after an acknowledgement, and drops a replica that sends none.
             if std::mem::take(&mut owes_ack) || interval.is_due() {
-                connection.send(&Batch::of(&[
-                    b"REPLCONF",
-                    b"ACK",
-                    self.spool.end().to_string().as_bytes(),
-                ]))?;
+                // `FAILOVER` promotes the first replica that has everything, so the last byte is acknowledged only on request.
+                // A paused source cannot ask, and waits for it when it shuts down.
+                let offset = self
+                    .spool
+                    .end()
+                    .saturating_sub((!is_asked && !self.locator.is_switched.load(SeqCst)).into());
+                connection.send(&Batch::of(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]))?;
             }
             match connection.stream.read(&mut buffer) {
                 Ok(0) => return Err(connection.lost(&ErrorKind::UnexpectedEof.into())),
@@ -165,7 +169,8 @@ impl Link {
                     self.spool.append(segment, &buffer[..read])?;
                     last_data = clock::now();
                     // A client is waiting in `WAIT`. A value with this text causes only a needless acknowledgement.
-                    owes_ack = buffer[..read].windows(6).any(|bytes| bytes == b"GETACK");
+                    is_asked = buffer[..read].windows(6).any(|bytes| bytes == b"GETACK");
+                    owes_ack = is_asked;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock && last_data.elapsed() < SILENCE_MAX => {
                     owes_ack = true;
@@ -194,7 +199,8 @@ mod tests {
         );
         Spool::reset(directory.path(), 0).unwrap();
         let (spool, mut segment) = Spool::open(directory.path()).unwrap();
-        let link = Link { spool, origin: Mutex::default() };
+        let link =
+            Link { spool, origin: Mutex::default(), locator: Arc::new(Locator::new(&primary, &[], None)) };
         std::thread::spawn(move || {
             link.receive(Connection::open(&primary)?, &mut segment, &Signals::default())
         });

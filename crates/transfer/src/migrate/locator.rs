@@ -104,6 +104,12 @@ pub(super) fn continues(info: &Info, id: &str) -> bool {
     !id.is_empty() && [info.get("master_replid"), info.get("master_replid2")].contains(&id)
 }
 
+/// Returns whether a server has this history, or has taken it over as a replica. One that has restarted from a file
+/// continues it too, but possibly from long ago.
+pub(super) fn has_kept(info: &Info, id: &str) -> bool {
+    continues(info, id) && (info.get("master_replid") == id || info.number("total_net_repl_input_bytes") > 0)
+}
+
 /// The target may now have the only copy of the data, so nothing is deleted there without being asked.
 pub(super) fn other_history(address: &str) -> Error {
     Error::Failed(format!(

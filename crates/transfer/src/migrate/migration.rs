@@ -162,7 +162,10 @@ impl<'m> Migration<'m> {
             let databases = self.primaries[index].ask(|client| client.info("keyspace"))?.databases();
             for database in databases.keys().filter(|database| options.selects(database)) {
                 let mut cursor = KeyCursor::default();
-                while let Some(keys) = self.primaries[index].ask(|client| cursor.next(client, database))? {
+                while let Some(mut keys) =
+                    self.primaries[index].ask(|client| cursor.next(client, database))?
+                {
+                    keys.retain(|key| self.primaries[index].pending.owns(key));
                     check()?;
                     self.reconcile(index, &database.as_str().into(), &keys, u64::MAX)?;
                     self.findings.keys += keys.len() as u64;

@@ -5,8 +5,8 @@
 use crate::clock;
 use crate::data::record::{Namespace, Words};
 use crate::remote::own_keys::is_own_key;
-use kvorum_model::{Args, resolve};
-use std::collections::{BTreeMap, HashMap};
+use kvorum_model::{Args, resolve, slot};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 /// Beyond this size the list is dropped, and all keys are compared instead.
@@ -31,6 +31,10 @@ pub(super) struct Entry {
 pub(super) struct Pending {
     keys: BTreeMap<Namespace, HashMap<Vec<u8>, Entry>>,
     bytes: usize,
+    /// In a cluster, the slots of the primary.
+    pub(super) slots: Option<BTreeSet<u16>>,
+    /// Whether this list has seen every write since the snapshot, so that no key is wrong without being marked so.
+    pub(super) knows_all_misses: bool,
     /// Whether keys may differ that are not listed.
     pub(super) has_gap: bool,
     /// Whether all keys are being compared. A scan can miss a key that is written meanwhile, so such keys are listed.
@@ -48,6 +52,24 @@ impl Pending {
         self.keys.get(database)?.get(key).copied()
     }
 
+    pub(super) fn owns(&self, key: &[u8]) -> bool {
+        self.slots.as_ref().is_none_or(|slots| slots.contains(&slot(key)))
+    }
+
+    /// Returns whether a command concerns a slot of another primary. A node that imports a slot passes on its writes.
+    pub(super) fn is_foreign(&self, words: &Words) -> bool {
+        self.slots.is_some() && {
+            let words = Vec::from_iter(words.iter().map(Vec::as_slice));
+            resolve(Args::new(&words))
+                .is_ok_and(|spec| spec.keys_of(Args::new(&words)).any(|key| !self.owns(key)))
+        }
+    }
+
+    /// Returns whether a switch must not leave a key unread.
+    pub(super) fn may_be_wrong(&self, database: &str, key: &[u8]) -> bool {
+        !self.knows_all_misses || self.get(database, key).is_some_and(|entry| entry.is_wrong)
+    }
+
     fn entry(&mut self, database: &Namespace, key: &[u8]) -> &mut Entry {
         if self.bytes > BYTES_MAX {
             self.note_gap();
@@ -60,7 +82,7 @@ impl Pending {
 
     /// Lists a key that has been written.
     pub(super) fn add(&mut self, database: &Namespace, key: &[u8], is_wrong: bool) {
-        if !is_own_key(key) {
+        if !is_own_key(key) && self.owns(key) {
             let entry = self.entry(database, key);
             (entry.is_written, entry.is_wrong) = (true, entry.is_wrong || is_wrong);
         }
@@ -79,6 +101,7 @@ impl Pending {
     }
 
     pub(super) fn note_gap(&mut self) {
+        self.knows_all_misses = false;
         (self.keys, self.bytes, self.has_gap) = (BTreeMap::new(), 0, true);
     }
 

@@ -1,7 +1,7 @@
 //! One primary of the source: its writes, and reads of its keys.
 
 use super::follower::Follower;
-use super::locator::{Locator, continues, locked, other_history};
+use super::locator::{Locator, has_kept, locked, other_history};
 use super::notifications::Subscription;
 use super::pending::Pending;
 use super::target::{RECOPY, Target};
@@ -55,13 +55,16 @@ pub(super) struct Primary {
 
 impl Primary {
     pub(super) fn open(target: &mut Target<'_>, index: usize, locator: Arc<Locator>) -> Result<Primary> {
+        let is_new = !target.options.scan && !target.state.copies[index].is_loaded;
         let feed = if target.options.scan {
             target.claim_all()?;
             Feed::Notifications(Subscription::start(&locator, target.options.from.as_deref())?)
         } else {
             Feed::Stream(Box::new(Follower::open(target, index, &locator, None)?))
         };
-        let (pending, reader, silent_commands) = Default::default();
+        let (copy, mut pending, (reader, silent_commands)) =
+            (&target.state.copies[index], Pending::default(), Default::default());
+        (pending.slots, pending.knows_all_misses) = (copy.slots.clone(), is_new && copy.counts.rejected == 0);
         Ok(Primary {
             index,
             locator,
@@ -163,7 +166,7 @@ impl Primary {
         let (copy, run_id, id) =
             (&mut target.state.copies[self.index], info.get("run_id"), info.get("master_replid"));
         if copy.run_id != run_id || copy.replication_id != id {
-            if !copy.run_id.is_empty() && copy.run_id != run_id && !continues(&info, &copy.replication_id) {
+            if !copy.run_id.is_empty() && copy.run_id != run_id && !has_kept(&info, &copy.replication_id) {
                 return Err(other_history(&address).into());
             }
             (copy.run_id, copy.replication_id) = (run_id.to_owned(), id.to_owned());

@@ -59,9 +59,11 @@ impl Round<'_, '_> {
     pub(super) fn run(&mut self, keys: &[Vec<u8>], bytes_max: u64) -> Attempt<()> {
         let (database, keys) = (self.database, Vec::from_iter(keys.iter().map(Vec::as_slice)));
         let sizes = self.primary.ask(|client| estimate_sizes(client, database, &keys))?;
-        let is_wrong = |key| self.primary.pending.get(database, key).is_some_and(|entry| entry.is_wrong);
-        let sized =
-            keys.into_iter().zip(sizes).filter(|(key, bytes)| *bytes <= bytes_max || is_wrong(key)).collect();
+        let sized = keys
+            .into_iter()
+            .zip(sizes)
+            .filter(|(key, bytes)| self.should_read(key, *bytes, bytes_max))
+            .collect();
         for page in split_by_size(sized, |(_, bytes)| *bytes, PAGE_BYTES) {
             let (keys, sizes): (Vec<_>, Vec<_>) = page.into_iter().unzip();
             keys.iter().for_each(|key| self.primary.pending.begin_read(database, key));
@@ -84,6 +86,19 @@ impl Round<'_, '_> {
             self.store(items)?;
         }
         Ok(())
+    }
+
+    fn should_read(&mut self, key: &[u8], bytes: u64, bytes_max: u64) -> bool {
+        let (pending, database) = (&mut self.primary.pending, self.database);
+        // Reading a large key in vain is costly for the source, so it must first have been quiet for a while.
+        if bytes > PAGE_BYTES
+            && !self.is_final
+            && pending.get(database, key).is_some_and(|entry| entry.is_written)
+        {
+            pending.begin_read(database, key);
+            return false;
+        }
+        bytes <= bytes_max || pending.may_be_wrong(database, key)
     }
 
     fn store(&mut self, items: Vec<(&[u8], Item)>) -> Attempt<()> {

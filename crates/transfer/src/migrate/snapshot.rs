@@ -1,7 +1,7 @@
 //! Downloads the snapshot of a primary, and loads it into the target.
 
 use super::link::FullSync;
-use super::locator::Locator;
+use super::locator::{Locator, has_kept, other_history};
 use super::spool::Spool;
 use super::state::{CopyState, directory_of};
 use super::target::{RECOPY, Target};
@@ -45,8 +45,8 @@ pub(super) fn download(
 
 fn request(copy: &CopyState, locator: &Locator) -> Result<FullSync> {
     let (client, info) = locator.find()?;
-    if !copy.replication_id.is_empty() && !super::locator::continues(&info, &copy.replication_id) {
-        return Err(super::locator::other_history(&client.endpoint.address));
+    if !copy.replication_id.is_empty() && !has_kept(&info, &copy.replication_id) {
+        return Err(other_history(&client.endpoint.address));
     }
     FullSync::request(&client.endpoint)
 }

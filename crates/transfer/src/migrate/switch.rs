@@ -120,7 +120,7 @@ fn conclude(
             databases.iter().flat_map(|(database, keys)| keys.iter().map(move |key| (database, key)))
         {
             match primary.pending.get(database, key) {
-                Some(entry) if entry.is_wrong => {
+                Some(_) if primary.pending.may_be_wrong(database, key) => {
                     return decline(format!(
                         "the {} could not be copied; try again",
                         describe_key(database, key)
@@ -144,10 +144,10 @@ fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
     let Migration { target, primaries, findings, .. } = migration;
     if target.options.from.is_none() {
         primaries[0].ask(libraries)?.iter().try_for_each(|code| target.loader.load_library(code))?;
-        std::mem::take(&mut target.loader.outcome)
-            .rejected
-            .into_iter()
-            .for_each(|text| findings.note_unsupported(text));
+        std::mem::take(&mut target.loader.outcome).rejected.into_iter().for_each(|text| {
+            findings
+                .note_unsupported(text + " (if the target has an obsolete library, delete that one there)");
+        });
     }
     Ok(())
 }

@@ -64,20 +64,27 @@ impl Marker {
         Ok(Position::of_reply(&connection.pipeline(&batch)?[1]))
     }
 
-    /// Completes a transaction, which ends in the marker's namespace.
-    fn close(&self, batch: &mut Batch, position: &Position) {
+    fn push_set(&self, batch: &mut Batch, position: &Position) {
         batch.push(&[
             b"SET",
             self.key.as_bytes(),
             format!("{} {}", position.offset, position.namespace).as_bytes(),
         ]);
+    }
+
+    /// Completes a transaction, which ends in the marker's namespace.
+    fn close(&self, batch: &mut Batch, position: &Position) {
+        self.push_set(batch, position);
         batch.push(&[b"EXEC"]);
     }
 }
 
 fn execute(connection: &mut Connection, transaction: &Batch) -> Result<Vec<Reply>> {
     match connection.pipeline(transaction)?.pop() {
-        Some(Reply::Array(replies)) => Ok(replies),
+        Some(Reply::Array(replies)) => match replies.first() {
+            Some(Reply::Error(text)) => Err(Error::of_reply(text)),
+            _ => Ok(replies),
+        },
         _ => Err(Error::Transient("the position key was changed by another connection".to_owned())),
     }
 }
@@ -229,6 +236,8 @@ impl Replayer {
                 selected = namespace.into();
             }
         };
+        // At `max-size` the last write can be refused alone, but the first takes all later ones with it.
+        self.marker.push_set(&mut batch, after);
         let mut flushed = BTreeSet::new();
         for step in steps {
             let namespace = self.into.as_ref().unwrap_or(&step.after.namespace);

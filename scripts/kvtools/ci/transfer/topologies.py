@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from kvtools.ci.transfer.live import await_target
 from kvtools.ci.transfer.rig import Client, Rig, assert_contents, contents
 from kvtools.ci.transfer.sources import info
 from kvtools.harness.network import free_ports
@@ -194,3 +195,27 @@ def from_cluster(rig: Rig) -> None:
         crash(servers[0])
         return words
     survive(rig, servers, words, fail_over)
+
+
+def old_snapshot(rig: Rig) -> None:
+    """Regression test: a restart from an old file at another address was taken for a failover, and replaced the copy."""
+    source = rig.redis()
+    await_target(rig, source, process := rig.start("migrate", f"redis://{source.address}"))
+    source.pipeline([("SAVE",), ("SET", "newer", 1)])
+    await_target(rig, source, process)
+    kill(process)
+    words = "migrate", f"redis://{rig.redis().address}"
+    assert rig.start(*words).wait(60) == 1 and rig.target()("EXISTS", "newer")
+    rig.start(*words, "--recopy")
+    rig.run("migrate", "--switch")
+
+
+def planned_failover(rig: Rig) -> None:
+    """Regression test: FAILOVER chose the migration as the new primary."""
+    source = rig.redis()
+    await_target(rig, source, process := rig.start("migrate", f"redis://{source.address}"))
+    replica = with_replica(rig, "replica.rdb", source)
+    source("FAILOVER")
+    until("the replica is promoted", 60, lambda: replica("ROLE")[0] == b"master")
+    await_target(rig, replica, process)
+    rig.run("migrate", "--switch")

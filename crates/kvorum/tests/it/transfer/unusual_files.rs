@@ -49,3 +49,11 @@ fn a_quote_does_not_silently_join_rows_of_tab_separated_text() {
     rig.expect("import in.tsv --key {id} --quotes no", 0, "3 written");
     assert_eq!(rig.call("HGET 1 name"), Reply::bulk("\"Weird Al"));
 }
+
+#[test]
+fn keys_of_a_slot_that_valkey_was_still_importing_are_not_loaded() {
+    let rig = Rig::new();
+    // The range is from 0 to 4095, and `b` is in slot 3300.
+    rig.write("in.rdb", b"VALKEY080\xf3\x03job\x01\0\x4f\xff\0\x01a\x01v\0\x01b\x01v\xff\0\0\0\0\0\0\0\0");
+    rig.expect("import in.rdb", 1, "1 × key of a slot that another node still owns, such as the key \"b\"");
+}
