@@ -115,6 +115,11 @@ impl Follower {
                 if target.claim(options.namespace_of(&database))? {
                     self.share_namespaces(target);
                 }
+                if let [name, .., code] = &words[..]
+                    && name == b"FUNCTION"
+                {
+                    target.note_library(code)?;
+                }
                 pending.note_command(&database, &words, true);
                 delay_expiry(&mut words, target.loader.time_floor);
                 self.replayer.push(words, self.position.clone())?;

@@ -147,20 +147,24 @@ impl Link {
         self.receive(connection, segment, signals).map(|()| None)
     }
 
+    fn is_source_stopping(&self) -> bool {
+        let address = locked(&self.origin).1.clone();
+        let info = self.locator.connect(&address).and_then(|mut client| client.info("server"));
+        info.is_ok_and(|info| info.number("shutdown_in_milliseconds") > 0)
+    }
+
     fn receive(&self, mut connection: Connection, segment: &mut File, signals: &Signals) -> Result<()> {
         connection.socket.set_read_timeout(Some(POLL_EVERY))?;
         let (mut buffer, mut interval, mut last_data, mut owes_ack) =
             (vec![0; 256 << 10], Interval::of_seconds(1), clock::now(), true);
-        let mut is_asked = false;
+        let (mut is_asked, mut is_stopping) = (false, false);
         while signals.is_wanted() {
             // The source starts the stream only after an acknowledgement, and drops a replica that sends none.
             if std::mem::take(&mut owes_ack) || interval.is_due() {
-                // `FAILOVER` promotes the first replica that has everything, so the last byte is acknowledged only on request.
-                // A paused source cannot ask, and waits for it when it shuts down.
-                let offset = self
-                    .spool
-                    .end()
-                    .saturating_sub((!is_asked && !self.locator.is_switched.load(SeqCst)).into());
+                // `FAILOVER` promotes the first replica that has everything, so the last byte is acknowledged only to a
+                // source that waits for it in order to shut down. For `WAIT`, that byte is part of the request.
+                let is_complete = is_stopping || self.locator.is_switched.load(SeqCst);
+                let offset = self.spool.end().saturating_sub((!is_complete).into());
                 connection.send(&Batch::of(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]))?;
             }
             match connection.stream.read(&mut buffer) {
@@ -170,10 +174,11 @@ impl Link {
                     last_data = clock::now();
                     // A client is waiting in `WAIT`. A value with this text causes only a needless acknowledgement.
                     is_asked = buffer[..read].windows(6).any(|bytes| bytes == b"GETACK");
-                    owes_ack = is_asked;
+                    (owes_ack, is_stopping) = (is_asked, false);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock && last_data.elapsed() < SILENCE_MAX => {
                     owes_ack = true;
+                    is_stopping |= std::mem::take(&mut is_asked) && self.is_source_stopping();
                 }
                 Err(error) => return Err(connection.lost(&error)),
             }

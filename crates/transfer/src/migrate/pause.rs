@@ -69,10 +69,15 @@ pub(super) fn begin(migration: &mut Migration<'_>, pause: Duration) -> Attempt<(
 
 /// Where this fails, the pause ends by itself.
 pub(super) fn cancel(migration: &mut Migration<'_>) {
+    // A server has only one pause, on which the migration of another database may be relying.
+    let is_shared = migration.target.options.from.is_some();
+    if is_shared {
+        migration.target.observer.note("the source stays paused for the announced time; CLIENT UNPAUSE ends that, which is safe unless another of its databases is being switched");
+    }
     let mut has_ended = true;
     for primary in &mut migration.primaries {
         primary.set_rate(migration.target.options.bytes_per_second);
-        has_ended &= primary.ask(|client| client.ask(&[b"CLIENT", b"UNPAUSE"])).is_ok();
+        has_ended &= !is_shared && primary.ask(|client| client.ask(&[b"CLIENT", b"UNPAUSE"])).is_ok();
     }
     if has_ended && let Ok(now_ms) = migration.target.loader.client.time_ms() {
         migration.target.state.paused_until_ms = now_ms + MARGIN_MS;

@@ -133,8 +133,11 @@ impl Round<'_, '_> {
                 self.findings.note_unsupported(format!("{}: {kind}", describe_key(database, key)));
             }
             match item {
-                // The summary leaves out the times and counts of deliveries.
-                Item::Record(record) if differs || entry.is_wrong && !record.value.is_large() => {
+                // The summary leaves out the details of consumer groups that Redis does not replicate.
+                Item::Record(record)
+                    if differs
+                        || (entry.is_wrong || record.value.tag == TAG_STREAM) && !record.value.is_large() =>
+                {
                     self.target.loader.put(Record { namespace: namespace.clone(), ..record })?;
                 }
                 _ if differs => {

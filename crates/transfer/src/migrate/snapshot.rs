@@ -107,7 +107,7 @@ fn load_rest(target: &mut Target<'_>, primary: usize, path: &Path) -> Result<()>
                     .loader
                     .put(Record { namespace: options.namespace_of(&record.namespace).into(), ..record })?;
             }
-            Some(Item::Library(code)) => target.loader.load_library(&code)?,
+            Some(Item::Library(code)) => target.load_library(&code)?,
             _ => copy.counts.skipped += 1,
         }
         if is_due { checkpoint(target, primary, progress.records) } else { Ok(()) }

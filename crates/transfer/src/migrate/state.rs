@@ -48,6 +48,8 @@ struct OnlyCopy {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct State {
+    /// The names of the function libraries that have come from the source.
+    pub(super) libraries: BTreeSet<String>,
     /// The source and the target of the first run.
     pub(super) addresses: String,
     pub(super) target_id: String,

@@ -38,7 +38,9 @@ pub(super) fn switch(
         return Ok(format!("{summary}switched: point the clients to {address} now"));
     }
     pause::require_sentinels(migration)?;
+    let comparison_began = clock::now();
     migration.compare_all(&is_wanted)?;
+    let fits_in_pause = comparison_began.elapsed() < request.pause / 4;
     for _ in 0..ROUNDS_MAX {
         let (began, before) = (clock::now(), migration.pending_keys());
         migration.settle(None, &|| is_wanted().map(|()| u64::MAX))?;
@@ -58,7 +60,11 @@ pub(super) fn switch(
     let paused = clock::now();
     let summary = pause::begin(migration, request.pause)
         .and_then(|()| {
-            conclude(migration, request.pause.saturating_sub(paused.elapsed()), is_blind, &is_wanted)
+            migration.final_deadline = Some(paused + request.pause / 2);
+            migration.catch_up()?;
+            // A source that keeps flushing a database always leaves a gap.
+            let compares_all = is_blind || fits_in_pause && migration.has_gap();
+            conclude(migration, request.pause.saturating_sub(paused.elapsed()), compares_all, &is_wanted)
         })
         .inspect_err(|_| {
             if !migration.target.state.is_switched() {
@@ -111,7 +117,7 @@ fn conclude(
     }
     if migration.has_gap() {
         return decline(
-            "the source has failed over or changed whole databases during the comparison; try again",
+            "the source has failed over or changed whole databases during the comparison; try again, if necessary with a longer --pause",
         );
     }
     let mut uncompared = Vec::new();
@@ -143,7 +149,7 @@ fn conclude(
 fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
     let Migration { target, primaries, findings, .. } = migration;
     if target.options.from.is_none() {
-        primaries[0].ask(libraries)?.iter().try_for_each(|code| target.loader.load_library(code))?;
+        target.replace_libraries(&primaries[0].ask(libraries)?)?;
         std::mem::take(&mut target.loader.outcome).rejected.into_iter().for_each(|text| {
             findings
                 .note_unsupported(text + " (if the target has an obsolete library, delete that one there)");

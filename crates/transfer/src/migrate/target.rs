@@ -5,6 +5,7 @@ use super::state::{State, position_key};
 use crate::error::{Result, fail};
 use crate::remote::bookmark::describe_loss;
 use crate::remote::connection::Endpoint;
+use crate::remote::connection::refusable;
 use crate::remote::fetch::Fetcher;
 use crate::remote::hold::{hold, release, require_empty};
 use crate::remote::loader::Loader;
@@ -185,6 +186,33 @@ impl<'t> Target<'t> {
             .map_or(Ok(()), |first| fail!("cannot delete the {first}"))
     }
 
+    /// Remembers that a library comes from the source, before it is loaded.
+    pub(super) fn note_library(&mut self, code: &[u8]) -> Result<()> {
+        if library_name(code).is_some_and(|name| self.state.libraries.insert(name)) {
+            self.save()
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn load_library(&mut self, code: &[u8]) -> Result<()> {
+        self.note_library(code).and_then(|()| self.loader.load_library(code))
+    }
+
+    /// Loads the source's libraries, and deletes those that it no longer has. The target's own libraries stay.
+    pub(super) fn replace_libraries(&mut self, codes: &[Vec<u8>]) -> Result<()> {
+        let current = codes.iter().filter_map(|code| library_name(code)).collect();
+        for name in self.state.libraries.difference(&current) {
+            match refusable(self.loader.client.ask(&[b"FUNCTION", b"DELETE", name.as_bytes()]))? {
+                Err(why) if !why.contains("not found") => {
+                    fail!("cannot delete the function library {name:?}: {why}")
+                }
+                _ => {}
+            }
+        }
+        codes.iter().try_for_each(|code| self.load_library(code))
+    }
+
     fn delete_positions(&mut self) -> Result<()> {
         let Some(home) = &self.state.home else { return Ok(()) };
         (0..self.state.copies.len()).try_for_each(|index| {
@@ -201,4 +229,9 @@ impl<'t> Target<'t> {
         (self.state.home, self.state.claimed, self.state.bookmark) = Default::default();
         self.save()
     }
+}
+
+fn library_name(code: &[u8]) -> Option<String> {
+    let header = std::str::from_utf8(code.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?).ok()?;
+    header.split_whitespace().find_map(|word| word.strip_prefix("name=")).map(str::to_owned)
 }

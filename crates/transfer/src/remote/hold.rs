@@ -12,7 +12,15 @@ const PROBES: u64 = 128;
 
 /// Fails unless a namespace is empty. Commands give the source's results only if they find the source's data.
 pub(crate) fn require_empty(client: &mut Client, namespace: &str) -> Result<()> {
-    if !client.is_empty(namespace)? {
+    let is_empty = client.is_empty(namespace).map_err(|error| {
+        if !error.to_string().contains("out of range") {
+            return error;
+        }
+        Error::Failed(format!(
+            "the target has no namespace {namespace}: raise its setting `databases`, or use --from and --into"
+        ))
+    })?;
+    if !is_empty {
         fail!("namespace {namespace} at {} must be empty, but contains keys", client.endpoint.address);
     }
     Ok(())

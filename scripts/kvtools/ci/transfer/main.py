@@ -8,12 +8,20 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from kvtools.ci.transfer import switches
 from kvtools.ci.transfer.files import append_only, kills, many_keys, payloads, round_trips, unsupported, unusual_files
 from kvtools.ci.transfer.live import divergence, emptied_target, migration
 from kvtools.ci.transfer.repairs import permissions, repairs, two_servers
 from kvtools.ci.transfer.rig import Client, Rig
 from kvtools.ci.transfer.sources import cluster_address, expiring_keys, full_cache, redis_cluster
-from kvtools.ci.transfer.topologies import from_cluster, old_snapshot, planned_failover, promoted, under_sentinel, without_psync
+from kvtools.ci.transfer.topologies import (
+    from_cluster,
+    old_snapshot,
+    planned_failover,
+    promoted,
+    under_sentinel,
+    without_psync,
+)
 from kvtools.harness.checks import Checks
 from kvtools.harness.cluster import Cluster
 from kvtools.harness.node import Node
@@ -36,7 +44,7 @@ def tests_for(peer: str, layout: str, options: argparse.Namespace) -> dict[str, 
     tests: dict[str, Callable[[Rig], None]] = {test.__name__: test for test in (payloads, migration, kills)}
     if peer == "redis-8" or options.full or options.only:
         tests |= {test.__name__: test for test in (round_trips, append_only, divergence, emptied_target, expiring_keys, full_cache, redis_cluster)}
-        tests |= {test.__name__: test for test in (unusual_files, repairs, permissions, two_servers, old_snapshot, planned_failover)}
+        tests |= {test.__name__: test for test in (unusual_files, repairs, permissions, two_servers, old_snapshot, planned_failover, *switches.TESTS)}
     topologies: list[tuple[str, Callable[[Rig], None]]] = [("redis-7", under_sentinel), ("redis-7", without_psync), ("redis-8", promoted), ("valkey-9", from_cluster)]
     tests |= {test.__name__: test for usual_peer, test in topologies if peer == usual_peer or options.full or options.only}
     if layout == "groups":

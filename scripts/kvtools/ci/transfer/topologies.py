@@ -215,6 +215,7 @@ def planned_failover(rig: Rig) -> None:
     source = rig.redis()
     await_target(rig, source, process := rig.start("migrate", f"redis://{source.address}"))
     replica = with_replica(rig, "replica.rdb", source)
+    assert source.pipeline([("SET", "waited", 1), ("WAIT", 2, 60_000)])[1] == 2
     source("FAILOVER")
     until("the replica is promoted", 60, lambda: replica("ROLE")[0] == b"master")
     await_target(rig, replica, process)

@@ -57,3 +57,10 @@ fn keys_of_a_slot_that_valkey_was_still_importing_are_not_loaded() {
     rig.write("in.rdb", b"VALKEY080\xf3\x03job\x01\0\x4f\xff\0\x01a\x01v\0\x01b\x01v\xff\0\0\0\0\0\0\0\0");
     rig.expect("import in.rdb", 1, "1 × key of a slot that another node still owns, such as the key \"b\"");
 }
+
+#[test]
+fn a_json_line_beyond_the_limit_is_refused_before_its_end() {
+    let rig = Rig::new();
+    rig.write("in.jsonl", format!("{{\"id\":\"{}", "x".repeat(65 << 20)));
+    rig.expect("import in.jsonl --key {id}", 1, "line 1 is longer than");
+}
