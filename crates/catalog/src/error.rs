@@ -123,6 +123,12 @@ impl Error {
     }
 }
 
+impl From<Error> for ErrorReply {
+    fn from(error: Error) -> Self {
+        error.error_reply()
+    }
+}
+
 impl From<kvorum_engine::Error> for Error {
     /// Converts an error from a read, from opening the store, or from a write that the engine rejected.
     fn from(error: kvorum_engine::Error) -> Self {

@@ -27,10 +27,16 @@ impl Eviction {
         }
     }
 
-    /// Returns the policy with this name, ignoring case.
+    /// Parses a policy. The other policies of Redis stand for the one that may evict the same keys.
     pub fn from_name(name: &str) -> Option<Eviction> {
-        let all = [Eviction::Off, Eviction::AllKeysLru, Eviction::VolatileLru];
-        all.into_iter().find(|policy| name.eq_ignore_ascii_case(policy.name()))
+        match name.to_ascii_lowercase().as_str() {
+            "noeviction" | "off" => Some(Eviction::Off),
+            "allkeys-lru" | "allkeys-lfu" | "allkeys-random" => Some(Eviction::AllKeysLru),
+            "volatile-lru" | "volatile-lfu" | "volatile-random" | "volatile-ttl" => {
+                Some(Eviction::VolatileLru)
+            }
+            _ => None,
+        }
     }
 
     /// Returns whether the policy evicts nothing.

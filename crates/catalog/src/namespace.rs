@@ -1,6 +1,8 @@
 //! The identity of a namespace: its mode, its number of shards, and the handle used to refer to it.
 
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
+use std::hash::{Hash, Hasher};
 
 /// The replication mode of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,13 +37,41 @@ pub const SHARDS_MAX: u16 = 1024;
 
 /// A handle to a namespace of this node, obtained from `Node::namespace`. A namespace's number, mode and
 /// shard count never change, so the handle carries them and finding a key's shard needs no lookup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Eq)]
 pub struct NamespaceId {
     id: u16,
     shards: u16,
     mode: Mode,
     /// The number for `SELECT`, or [`NO_NUMBER`].
     number: u16,
+}
+
+// A namespace gets a number when it replaces a database, and its earlier handles must stay equal to the new ones.
+impl PartialEq for NamespaceId {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id
+    }
+}
+
+impl Ord for NamespaceId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.id.cmp(&other.id)
+    }
+}
+
+impl PartialOrd for NamespaceId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Hash for NamespaceId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.id.hash(state);
+    }
 }
 
 impl NamespaceId {

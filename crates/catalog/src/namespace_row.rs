@@ -52,6 +52,9 @@ impl Row {
                 let value = since.map_or(value, |since| since.to_string());
                 row.extend_from_slice(format!("{word}={value}\n").as_bytes());
             }
+            if let Some(link) = &settings.link {
+                row.extend_from_slice(format!("link={}\n", serde_json::json!(link)).as_bytes());
+            }
         }
         row
     }
@@ -82,6 +85,7 @@ impl Row {
             let (word, value) = line.split_once('=').ok_or("a setting and its value")?;
             changes.push(match word {
                 "expiry" => NamespaceChange::ExpiryHeldSince(Some(value.parse().map_err(|_| "a time")?)),
+                "link" => NamespaceChange::Link(serde_json::from_str(value).map_err(|_| "a link")?),
                 _ => NamespaceChange::parse(word, value).map_err(|_| "known settings")?,
             });
         }

@@ -3,12 +3,14 @@
 
 use crate::error::{Error, Result};
 use crate::eviction::Eviction;
+use crate::link::Link;
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
 use crate::version::Feature;
 use crate::words::{ReadMode, durability_as_word, durability_name, events_as_letters, parse_durability};
 use crate::zone::{self, Zone};
 use kvorum_engine::Durability;
 use kvorum_model::EventClasses;
+use kvorum_model::duration_ms;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of namespaces on a node.
@@ -84,6 +86,12 @@ pub struct NamespaceSettings {
     /// Strong namespaces only: the zone in which the leaders run while it has a healthy node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_zone: Option<Zone>,
+    /// Strong namespaces only: the size in bytes beyond which the history is shortened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_bytes_max: Option<u64>,
+    /// Strong namespaces only: the role towards standbys, which only the `STANDBY` commands change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<Box<Link>>,
 }
 
 /// A change of one setting.
@@ -106,6 +114,9 @@ pub enum NamespaceChange {
     ExpiryHeldSince(Option<u64>),
     Eviction(Eviction),
     LeaderZone(Option<Zone>),
+    HistoryBytesMax(Option<u64>),
+    /// Has no effect unless its revision is higher than the current one.
+    Link(Box<Link>),
 }
 
 impl NamespaceSettings {
@@ -127,6 +138,8 @@ impl NamespaceSettings {
             expiry_held_since: None,
             eviction: Eviction::Off,
             leader_zone: None,
+            history_bytes_max: None,
+            link: None,
         }
     }
 
@@ -186,6 +199,9 @@ impl NamespaceSettings {
             NamespaceChange::Groups(groups) => self.groups = groups,
             NamespaceChange::UnorderedPipelines(unordered) => self.unordered_pipelines = unordered,
             NamespaceChange::LeaderZone(zone) => self.leader_zone = zone,
+            NamespaceChange::HistoryBytesMax(bytes) => self.history_bytes_max = bytes,
+            NamespaceChange::Link(link) if link.revision > self.link().revision => self.link = Some(link),
+            NamespaceChange::Link(_) => {}
             NamespaceChange::Eviction(policy) => self.eviction = policy,
             NamespaceChange::ExpiryHeldSince(since) => {
                 self.expiry_held_since = since.map(|since| self.expiry_held_since.unwrap_or(since));
@@ -217,6 +233,16 @@ impl NamespaceSettings {
             Mode::Available if self.events != plain.events => invalid(only("events", "strong")),
             Mode::Available if self.groups != plain.groups => invalid(only("groups", "strong")),
             Mode::Available if self.leader_zone.is_some() => invalid(only("leader-zone", "strong")),
+            Mode::Available if self.history_bytes_max.is_some() => invalid(only("history-size", "strong")),
+            Mode::Available if self.link.is_some() => {
+                invalid("only strong namespaces can have or be a standby".to_owned())
+            }
+            Mode::Strong if !self.eviction.is_off() && self.link().is_active() => {
+                invalid("a namespace with eviction can neither have nor be a standby".to_owned())
+            }
+            Mode::Strong if self.history_ms == 0 && !self.link().standbys.is_empty() => {
+                invalid("a namespace with a standby needs a history".to_owned())
+            }
             Mode::Available if self.unordered_pipelines => invalid(only("pipelines", "strong")),
             Mode::Available if self.expiry_held_since.is_some() => invalid(only("expiry", "strong")),
             Mode::Available if !self.eviction.is_off() => invalid(only("eviction", "strong")),
@@ -226,6 +252,12 @@ impl NamespaceSettings {
             ),
             _ => Ok(()),
         }
+    }
+
+    /// Returns the namespace's link, which is that of a primary without standbys unless it has been set.
+    pub fn link(&self) -> &Link {
+        static NONE: std::sync::LazyLock<Link> = std::sync::LazyLock::new(Link::default);
+        self.link.as_deref().unwrap_or(&NONE)
     }
 
     /// Returns the settings that apply to the mode, as pairs of name and value.
@@ -252,6 +284,7 @@ impl NamespaceSettings {
                 pairs.push(("conflicts", conflicts.to_owned()));
             }
         }
+        pairs.extend(self.history_bytes_max.map(|bytes| ("history-size", size_text(bytes))));
         pairs.extend(self.bytes_max.map(|bytes| ("max-size", size_text(bytes))));
         pairs.extend((!self.eviction.is_off()).then(|| ("eviction", self.eviction.name().to_owned())));
         pairs.extend(self.groups.map(|groups| ("groups", groups.to_string())));
@@ -275,6 +308,8 @@ impl NamespaceSettings {
             .or(self.expiry_held_since.map(|_| Feature::HeldExpiry))
             .or((!self.eviction.is_off()).then_some(Feature::Eviction))
             .max(self.leader_zone.as_ref().map(|_| Feature::LeaderZone))
+            .max(self.history_bytes_max.map(|_| Feature::HistorySize))
+            .max(self.link.as_ref().map(|_| Feature::Standby))
     }
 }
 
@@ -287,6 +322,8 @@ impl NamespaceChange {
             NamespaceChange::UnorderedPipelines(_) => Some(Feature::PipelineOrder),
             NamespaceChange::ExpiryHeldSince(_) => Some(Feature::HeldExpiry),
             NamespaceChange::LeaderZone(_) => Some(Feature::LeaderZone),
+            NamespaceChange::HistoryBytesMax(_) => Some(Feature::HistorySize),
+            NamespaceChange::Link(_) => Some(Feature::Standby),
             NamespaceChange::Eviction(_) => Some(Feature::Eviction),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)
@@ -338,6 +375,9 @@ impl NamespaceChange {
                 let change = class.map(|class| NamespaceChange::Durability(Some(class)));
                 (change, "synced, written, buffered or default")
             }
+            "history" if default || value.eq_ignore_ascii_case("off") => {
+                (Some(NamespaceChange::HistoryMs(0)), "")
+            }
             "history" => (
                 duration_ms(value).map(NamespaceChange::HistoryMs),
                 "a duration such as 0, 90s, 15m, 36h or 10d",
@@ -354,14 +394,11 @@ impl NamespaceChange {
                 EventClasses::parse(value).map(NamespaceChange::Events),
                 "letters of Redis' notify-keyspace-events, or off",
             ),
-            "max-size" if value.eq_ignore_ascii_case("off") => (Some(NamespaceChange::BytesMax(None)), ""),
-            "max-size" => (
-                size_bytes(value).map(|bytes| NamespaceChange::BytesMax(Some(bytes))),
-                "a size such as 500MiB or 50GiB, at least 1MiB, or off",
-            ),
+            "max-size" => (size_limit(value).map(NamespaceChange::BytesMax), SIZE_LIMITS),
+            "history-size" => (size_limit(value).map(NamespaceChange::HistoryBytesMax), SIZE_LIMITS),
             _ => {
                 return Err(Error::Invalid(format!(
-                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction, leader-zone"
+                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction, leader-zone, history-size"
                 )));
             }
         };
@@ -422,17 +459,6 @@ fn duration_text(ms: u64) -> String {
     unit.map_or_else(|| "0".to_owned(), |(name, unit)| format!("{}{name}", ms / unit))
 }
 
-/// Parses a duration into milliseconds. A unit is required, except for 0.
-pub fn duration_ms(text: &str) -> Option<u64> {
-    if text == "0" {
-        return Some(0);
-    }
-    let digits = text.find(|byte: char| !byte.is_ascii_digit())?;
-    let (number, unit) = text.split_at_checked(digits)?;
-    let (_, unit) = UNITS.into_iter().find(|(name, _)| unit.eq_ignore_ascii_case(name))?;
-    number.parse::<u64>().ok()?.checked_mul(unit)
-}
-
 /// Units of size, largest first.
 const SIZES: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
@@ -443,6 +469,12 @@ pub const MAX_SIZE_MIN_BYTES: u64 = 1 << 20;
 pub fn size_text(bytes: u64) -> String {
     let unit = SIZES.into_iter().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
     unit.map_or_else(|| bytes.to_string(), |(name, unit)| format!("{}{name}", bytes / unit))
+}
+
+const SIZE_LIMITS: &str = "a size such as 500MiB or 50GiB, at least 1MiB, or off";
+
+fn size_limit(text: &str) -> Option<Option<u64>> {
+    if text.eq_ignore_ascii_case("off") { Some(None) } else { size_bytes(text).map(Some) }
 }
 
 /// Parses a size into bytes. A number without a unit is in bytes.

@@ -48,6 +48,12 @@ pub enum Feature {
     LeaderZone,
     /// The return of a leaving node.
     CancelledRemovals,
+    /// Queries of the history for elements, causes, or several prefixes.
+    FeedDetails,
+    /// The namespace setting `history-size`.
+    HistorySize,
+    /// The roles of namespaces, and the commands that apply patches.
+    Standby,
 }
 
 impl Feature {
@@ -70,6 +76,9 @@ impl Feature {
             Feature::PlannerTrials => (5, "checking the result of a split"),
             Feature::LeaderZone => (5, "the setting leader-zone"),
             Feature::CancelledRemovals => (5, "cancelling a removal"),
+            Feature::FeedDetails => (5, "reading the elements or the cause of a change"),
+            Feature::HistorySize => (5, "the setting history-size"),
+            Feature::Standby => (5, "a standby"),
         }
     }
 

@@ -49,6 +49,9 @@ impl Map {
             Change::CreateNamespace { name, settings } => self.create_namespace(name, settings),
             Change::SetNamespace { id, changes } => self.set_namespace(*id, changes),
             Change::DropNamespace { id } => self.drop_namespace(*id),
+            Change::ReplaceNamespace { id, by, revisions, settings } => {
+                self.replace_namespace(*id, *by, *revisions, settings)
+            }
             Change::NewDatabase { name, settings, also_used } => {
                 self.new_database(name, settings, *also_used)
             }
@@ -310,6 +313,29 @@ impl Map {
         if row.settings.groups.is_some() {
             self.decisions.forget(id);
         }
+        Ok(Applied::Done)
+    }
+
+    fn replace_namespace(
+        &mut self,
+        id: u16,
+        by: u16,
+        revisions: [u64; 2],
+        settings: &NamespaceSettings,
+    ) -> Answer {
+        settings.check()?;
+        let found = [id, by].map(|id| self.living_mut(id).ok().map(|row| row.settings.link().revision));
+        // Nodes recognise a replacement by its higher id.
+        if found != revisions.map(Some) || by <= id {
+            return Ok(Applied::Outdated);
+        }
+        let replaced = self.living_mut(id)?;
+        replaced.dropped = true;
+        let name = replaced.name.clone();
+        self.decisions.forget(id);
+        self.groups.retain(|shard, _| shard.namespace != id);
+        let row = self.living_mut(by)?;
+        (row.name, row.settings) = (name, settings.clone());
         Ok(Applied::Done)
     }
 

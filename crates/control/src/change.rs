@@ -43,6 +43,10 @@ pub enum Change {
     /// Recreates a numbered database with a new id and these settings, deleting its contents. `also_used`
     /// allows this even if it may hold keys. Requires that all nodes speak protocol version 2.
     NewDatabase { name: String, settings: NamespaceSettings, also_used: bool },
+    /// Drops the namespace `id`, and gives its name to the namespace `by`, with these settings. `revisions` are those
+    /// that their links must still have.
+    ReplaceNamespace { id: u16, by: u16, revisions: [u64; 2], settings: NamespaceSettings },
+
     /// Assigns members to the groups of a namespace at its first use.
     Activate { id: u16 },
     /// Nominates a replica to lead a group in a new epoch, if `last` is still the group's latest epoch.
@@ -96,6 +100,7 @@ impl Change {
                 settings.feature()
             }
             Change::SetNamespace { changes, .. } => changes.iter().filter_map(NamespaceChange::feature).max(),
+            Change::ReplaceNamespace { .. } => Some(Feature::Standby),
             Change::Decide(step) => Some(step.feature()),
             Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } => {
                 Some(Feature::ReplicaGroups)

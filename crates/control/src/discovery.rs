@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const VOTERS_MAX: usize = 5;
 
 /// Returns the id of the cluster founded by these stores.
-pub(super) fn cluster_of(stores: impl Iterator<Item = StoreId>) -> ClusterId {
+pub fn cluster_of(stores: impl Iterator<Item = StoreId>) -> ClusterId {
     let stores: BTreeSet<StoreId> = stores.collect();
     let bytes: Vec<u8> = stores.iter().flat_map(|store| store.0.to_le_bytes()).collect();
     // Never zero, which means no cluster.

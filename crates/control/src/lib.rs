@@ -82,6 +82,7 @@ pub use change::{Applied, Change};
 pub use clocks::ClockComparison;
 pub use decisions::{Action, Decision, Decisions, Reason};
 pub use decommission::{Leaving, Remaining};
+pub use discovery::cluster_of;
 pub use eviction::was_removed;
 pub use health::Health;
 pub use heartbeat::Report;

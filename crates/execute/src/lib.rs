@@ -1,7 +1,7 @@
 //! Evaluates the commands of `kvorum_model` on the data of one node.
 //!
-//! This crate knows no network: it depends on neither the transport nor the control plane. `kvorum-node`, its only
-//! user, decides where a command runs and replicates its effects. Start at [`LocalStore`] and [`execute`].
+//! This crate knows no network: it depends on neither the transport nor the control plane. `kvorum-node`
+//! decides where a command runs and replicates its effects. Start at [`LocalStore`] and [`execute`].
 #![forbid(unsafe_code)]
 #![expect(
     missing_docs,
@@ -38,7 +38,6 @@ pub use base::limits::{
 };
 pub use base::node_parts::NodeParts;
 pub use base::paths::ExecutionPath;
-pub use base::purged::PurgeFilter;
 pub use base::request::{COMPOSITE_PREFIX, TransactionMode};
 pub use base::waits::{Waited, Waits};
 pub use base::watched::{Watch, decode_versions, decode_watches, encode_watches};
@@ -88,6 +87,7 @@ pub use history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
 pub use history::moment::PastMoment;
 pub use history::standalone;
 pub use history::standalone::{AWAIT_MAX, adjust_windows};
+pub use kvorum_catalog::purged::PurgeFilter;
 pub use local_store::{LocalStore, store_settings};
 pub use namespaces::last_uses::KeyHash;
 pub use namespaces::pending_reads::PendingReads;
@@ -95,7 +95,7 @@ pub use namespaces::shard::{Shard, Writer};
 pub use namespaces::standalone::{ReplicationMode, StandaloneMode};
 pub use namespaces::{
     Databases, LocalShare, Namespace, NamespaceInfo, SPACE_WAIT_MAX, Table, active_eviction, info,
-    used_database,
+    replaces_namesake, used_database,
 };
 pub use pubsub::wire::is_list;
 pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic, wire};

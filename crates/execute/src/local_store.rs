@@ -55,6 +55,8 @@ pub struct LocalStore {
     pub changing_namespaces: Mutex<()>,
     pub cursors: Mutex<Cursors>,
     pub key_counts: KeyCounts,
+    /// Limits the concurrent reads of the history that load values.
+    pub(crate) history_reads: Arc<tokio::sync::Semaphore>,
     pub scripts: CodeRegistry,
     pub users: UserCache,
     pub long_scripts: LongScripts,
@@ -120,6 +122,7 @@ impl LocalStore {
             changing_namespaces: Mutex::new(()),
             cursors: Mutex::new(Cursors::new(parts.seed as u64 ^ epoch, found.version)),
             key_counts: KeyCounts::new(settings.memory_bytes / 128),
+            history_reads: Arc::new(tokio::sync::Semaphore::new(2)),
             scripts: CodeRegistry::new(SCRIPTS_BYTES_MAX, Functions::new(found.functions)),
             users: UserCache::new(found.users),
             long_scripts: LongScripts::new(settings.max_script_time_ms),
@@ -150,7 +153,7 @@ impl LocalStore {
         }
         local.timings.expired.follow(&local.namespaces);
         for namespace in local.namespaces.all() {
-            local.pubsub.describe(namespace.id, &namespace.name(), namespace.settings().events);
+            local.pubsub.describe(namespace.id(), &namespace.name(), namespace.settings().events);
         }
         local.reserve_last_uses();
         Ok(local)

@@ -1,12 +1,19 @@
 //! Lists the changes of several shards in the order of their positions. All functions block.
 
+use crate::difference::Versions;
 use crate::past::{Records, Segment, ShardHistory};
+use crate::record::Commit;
 use crate::record::Record;
 use crate::stamp::{Position, Stamp};
+use crate::stored::record_of;
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::with_user_key;
+use kvorum_engine::Found;
 use kvorum_engine::{FoundKind, FoundVersion, Version, View};
+use kvorum_model::{
+    Difference, Edit, TAG_PAGED, TAG_STRING, incarnation_of_value, is_internal_key, string_bytes,
+};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -14,6 +21,9 @@ use std::collections::BinaryHeap;
 const EXAMINED_MAX: usize = 100_000;
 /// The size of a change apart from its key and value, in bytes.
 const CHANGE_BYTES: usize = 128;
+/// The largest change of one key that is described as elements, and as a patch.
+const ELEMENTS_BYTES_MAX: usize = 1 << 20;
+const PATCH_BYTES_MAX: usize = 4 << 20;
 
 /// What has happened to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,14 +51,43 @@ pub struct Change {
     pub tag: u8,
     /// The expiry time of the written value, in Unix milliseconds.
     pub expires_at: Option<u64>,
-    /// The written value, if it was asked for.
+    /// The written value or the patch, if it was asked for and is not too large.
     pub value: Option<Bytes>,
+    /// What the query has [asked for](Wanted) besides.
+    pub details: Details,
+}
+
+/// The parts of a change that a query must ask for.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Details {
+    /// Whether the change has only removed what had expired.
+    pub is_expiry: bool,
+    /// The length of a string that was left out.
+    pub value_bytes: Option<u64>,
+    /// The commands that repeat the change of a collection.
+    pub edits: Option<Vec<Edit>>,
+}
+
+/// The parts of a query that need cluster version 5.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Wanted {
+    /// If there are any, a key must also begin with one of these prefixes.
+    pub prefixes: Vec<Bytes>,
+    /// Whether [`Details::is_expiry`] is determined.
+    pub cause: bool,
+    /// Whether [`Details::edits`] is determined.
+    pub edits: bool,
+    /// Whether the value of each change is its patch.
+    pub patches: bool,
 }
 
 impl Change {
     /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
-        CHANGE_BYTES + [&self.key, &self.value].into_iter().flatten().map(Bytes::len).sum::<usize>()
+        let words = self.details.edits.iter().flatten().flatten();
+        CHANGE_BYTES
+            + words.map(|word| word.len() + size_of::<Bytes>()).sum::<usize>()
+            + [&self.key, &self.value].into_iter().flatten().map(Bytes::len).sum::<usize>()
     }
 
     pub(crate) fn flush(position: Position, version: Version) -> Change {
@@ -60,6 +99,7 @@ impl Change {
             tag: 0,
             expires_at: None,
             value: None,
+            details: Details::default(),
         }
     }
 }
@@ -73,9 +113,17 @@ pub struct FeedQuery {
     pub bytes_max: u64,
     /// The tag of the values that are returned with their changes, or `None` to return no values.
     pub value_tag: Option<u8>,
+    /// Further conditions and details. Without this, changes have no details.
+    pub wanted: Option<Wanted>,
 }
 
 impl FeedQuery {
+    fn selects(&self, key: &[u8]) -> bool {
+        let prefixes = self.wanted.as_ref().map_or(&[][..], |wanted| &wanted.prefixes);
+        !is_internal_key(key)
+            && (prefixes.is_empty() || prefixes.iter().any(|prefix| key.starts_with(prefix)))
+    }
+
     pub(crate) fn is_full(&self, count: usize, bytes: usize) -> bool {
         count as u64 >= self.count || bytes as u64 >= self.bytes_max
     }
@@ -106,13 +154,13 @@ pub fn feed(
         sources.push(source);
     }
     let (mut changes, mut bytes, mut examined) = (Vec::new(), 0, 0);
-    while let Some(Reverse((Listed { position, op, key }, at))) = heads.pop() {
+    while let Some(Reverse((Listed { position, versions, key }, at))) = heads.pop() {
         let source = &mut sources[at];
         let change = match key {
-            None => Some(Change::flush(position, op)),
-            Some(key) if key.starts_with(prefix) => {
-                let view = View::at(op).of(source.history.snapshot);
-                Some(source.history.describe(position, &key, &view, query)?)
+            None => Some(Change::flush(position, versions.op)),
+            Some(key) if key.starts_with(prefix) && query.selects(&key) => {
+                let view = View::at(versions.op).of(source.history.snapshot);
+                Some(source.history.describe(position, &key, &view, Some(versions), query)?)
             }
             Some(_) => None,
         };
@@ -132,27 +180,73 @@ impl ShardHistory<'_> {
         Ok(with_user_key(key, |key| self.tree.version_of(key, view))?)
     }
 
-    /// Describes the change that has left `key` as `view` shows it.
+    /// Describes the change that has left `key` as `view` shows it. `versions` are those of its commit, if known.
     pub(crate) fn describe(
         &self,
         position: Position,
         key: &[u8],
         view: &View<'_>,
+        versions: Option<Versions>,
         query: &FeedQuery,
     ) -> Result<Change> {
         // Copy the key and value, because slices would keep whole table blocks in memory.
-        let (found, own_key) = (self.entry(key, view)?, Some(Bytes::copy_from_slice(key)));
-        let Some(FoundVersion { kind: FoundKind::Value, version, expires_at, tag, .. }) = found else {
-            let version = found.map_or(view.at, |found| found.version);
-            return Ok(Change { kind: ChangeKind::Delete, key: own_key, ..Change::flush(position, version) });
+        let mut change = Change {
+            kind: ChangeKind::Delete,
+            key: Some(Bytes::copy_from_slice(key)),
+            ..Change::flush(position, view.at)
         };
-        let mut value = None;
-        if query.value_tag == Some(tag) {
-            let found = with_user_key(key, |key| self.tree.get(key, view))?;
-            let found = found.filter(|found| found.value.len() as u64 <= query.bytes_max);
-            value = found.map(|found| Bytes::copy_from_slice(&found.value));
+        let read = || {
+            Result::<_>::Ok(
+                with_user_key(key, |key| self.tree.get(key, view))?.filter(Found::is_value).map(record_of),
+            )
+        };
+        let detailed = query.wanted.as_ref().zip(versions);
+        if let Some((Wanted { patches: true, .. }, versions)) = detailed {
+            return Ok(Change {
+                kind: ChangeKind::Write,
+                value: self.patch(key, read()?, versions)?,
+                ..change
+            });
         }
-        Ok(Change { position, kind: ChangeKind::Write, key: own_key, version, tag, expires_at, value })
+        match self.entry(key, view)? {
+            Some(FoundVersion { kind: FoundKind::Value, version, expires_at, tag, .. }) => {
+                change = Change { kind: ChangeKind::Write, version, tag, expires_at, ..change };
+            }
+            found => change.version = found.map_or(view.at, |found| found.version),
+        }
+        if change.kind == ChangeKind::Write && matches!(change.tag, TAG_STRING | TAG_PAGED) {
+            if let Some(record) = query.value_tag.map(|_| read()).transpose()?.flatten() {
+                let length = string_bytes(&record.value, record.tag);
+                if query.value_tag == Some(record.tag) && length <= query.bytes_max {
+                    change.value = Some(Bytes::copy_from_slice(&record.value));
+                } else if query.wanted.is_some() {
+                    change.details.value_bytes = Some(length);
+                }
+            }
+        } else if let Some((wanted, versions)) = detailed.filter(|(wanted, _)| wanted.cause || wanted.edits)
+            && let Some(difference) = self.difference(key, read()?, versions, ELEMENTS_BYTES_MAX)?
+        {
+            let now_ms = position.stamp.time_ms();
+            change.details.is_expiry = difference.is_expiry(now_ms);
+            change.details.edits = wanted.edits.then(|| difference.to_edits(now_ms)).flatten();
+        }
+        Ok(change)
+    }
+
+    fn patch(
+        &self,
+        key: &[u8],
+        new: Option<kvorum_model::Record>,
+        versions: Versions,
+    ) -> Result<Option<Bytes>> {
+        let difference = match &new {
+            Some(record) if record.value.len() > PATCH_BYTES_MAX => None,
+            Some(record) if incarnation_of_value(record.tag, &record.value).is_some() => {
+                self.difference(key, new, versions, PATCH_BYTES_MAX)?
+            }
+            _ => Some(Difference { new, ..Difference::default() }),
+        };
+        Ok(difference.map(|difference| difference.to_patch()))
     }
 }
 
@@ -160,7 +254,7 @@ impl ShardHistory<'_> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Listed {
     pub(crate) position: Position,
-    op: Version,
+    pub(crate) versions: Versions,
     /// `None` for a flush.
     pub(crate) key: Option<Bytes>,
 }
@@ -176,13 +270,24 @@ pub(crate) struct ShardFeed<'s> {
     record: Option<Record>,
     /// The position of the last key that was read.
     last: Position,
+    /// The last commit that began with a flush. Only the first part of its record says so.
+    flushed_in: Option<Version>,
 }
 
 impl<'s> ShardFeed<'s> {
     pub(crate) fn new(shard: u16, history: ShardHistory<'s>, after: Position, upto: Stamp) -> Result<Self> {
         let from = if shard < after.shard { after.stamp } else { after.stamp.previous() };
-        let (segments, last) = (history.segments(from)?, Position { stamp: from, shard, index: 0 });
-        Ok(ShardFeed { history, after, stamps: (from, upto), segments, records: None, record: None, last })
+        let (segments, last) = (history.segments(from, upto)?, Position { stamp: from, shard, index: 0 });
+        Ok(ShardFeed {
+            history,
+            after,
+            stamps: (from, upto),
+            segments,
+            records: None,
+            record: None,
+            last,
+            flushed_in: None,
+        })
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Listed>> {
@@ -200,16 +305,23 @@ impl<'s> ShardFeed<'s> {
                 && let Some(key) = record.next_key()?
             {
                 self.last.index += 1;
-                return Ok(Some(Listed { position: self.last, op: record.commit.op, key: Some(key) }));
+                let Commit { op, before, .. } = record.commit;
+                let versions = Versions { before: (self.flushed_in != Some(op)).then_some(before), op };
+                return Ok(Some(Listed { position: self.last, versions, key: Some(key) }));
             }
             self.record = self.next_record()?;
             let Some(Record { commit, is_flushed, .. }) = &self.record else { return Ok(None) };
             if commit.stamp != self.last.stamp {
                 self.last = Position { stamp: commit.stamp, index: 0, ..self.last };
             }
+            self.flushed_in = is_flushed.then_some(commit.op).or(self.flushed_in);
             // A flush covers all shards of the namespace under one stamp, so the first shard reports it for all.
             if *is_flushed && self.last.shard == 0 {
-                return Ok(Some(Listed { position: self.last, op: commit.op, key: None }));
+                return Ok(Some(Listed {
+                    position: self.last,
+                    versions: Versions { before: None, op: commit.op },
+                    key: None,
+                }));
             }
         }
     }

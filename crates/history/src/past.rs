@@ -14,6 +14,8 @@ pub struct ShardHistory<'s> {
     /// The highest version that is read.
     pub(crate) top: Version,
     pub(crate) window: Window,
+    /// All segments after the horizon, if the reader has looked them up once for many reads.
+    pub(crate) known_segments: Option<&'s [Segment]>,
 }
 
 /// The versions of a shard's tree that make up its state at a stamp.
@@ -75,7 +77,7 @@ impl<'s> ShardHistory<'s> {
 
     fn open_at(tree: &'s Tree, snapshot: &'s Snapshot, top: Version) -> Result<Option<ShardHistory<'s>>> {
         let window = Window::read(tree, &View::at(top).of(snapshot))?;
-        Ok(window.map(|window| ShardHistory { tree, snapshot, top, window }))
+        Ok(window.map(|window| ShardHistory { tree, snapshot, top, window, known_segments: None }))
     }
 
     /// Returns the shard's window, with `reserved` raised to the stamp of its last commit. A writer continues from
@@ -113,7 +115,7 @@ impl<'s> ShardHistory<'s> {
 
     /// Returns the segment of `stamp`, and the commit with the lowest version among those that it has after `stamp`.
     fn first_after(&self, stamp: Stamp) -> Result<(Segment, Option<Commit>)> {
-        let segment = self.segments(stamp)?.pop().unwrap_or(Segment::whole(self.top));
+        let segment = self.segments(stamp, stamp)?.pop().unwrap_or(Segment::whole(self.top));
         let mut later = self.records(segment, stamp, Stamp::MAX)?;
         let Some(mut first) = later.next().transpose()?.map(|record| record.commit) else {
             return Ok((segment, None));
@@ -131,8 +133,13 @@ impl<'s> ShardHistory<'s> {
         Ok((segment, Some(first)))
     }
 
-    /// Returns the segments that have records after `stamp`, newest first. The last one has the state at `stamp`.
-    pub(crate) fn segments(&self, stamp: Stamp) -> Result<Vec<Segment>> {
+    /// Returns the segments that have records after `stamp` and up to `upto`, newest first.
+    /// The last one has the state at `stamp`.
+    pub(crate) fn segments(&self, stamp: Stamp, upto: Stamp) -> Result<Vec<Segment>> {
+        if let Some(all) = self.known_segments {
+            let index = |stamp| all.partition_point(|segment| segment.after >= stamp).min(all.len() - 1);
+            return Ok(all[index(upto.max(stamp))..=index(stamp)].to_vec());
+        }
         let (mut segment, mut segments) = (Segment::whole(self.top), Vec::new());
         while let Some(found) = self.tree.get(LAST_FLUSH_KEY, &View::at(segment.top).of(self.snapshot))?
             && found.is_value()
@@ -140,7 +147,7 @@ impl<'s> ShardHistory<'s> {
             && let (flush, before) = decode_flush(found)?
             && flush > stamp
         {
-            segments.push(Segment { after: flush.previous(), ..segment });
+            segments.extend((flush <= upto).then_some(Segment { after: flush.previous(), ..segment }));
             segment = Segment { upto: flush.previous(), ..Segment::whole(before) };
         }
         segments.push(segment);
@@ -189,6 +196,10 @@ impl Iterator for Records {
         let since = self.since;
         let entry =
             self.range.as_mut()?.find(|entry| !matches!(entry, Ok((_, found)) if found.version <= since))?;
-        Some(entry.map_err(Into::into).and_then(|(key, found)| Record::decode(&key, found.value)))
+        Some(
+            entry
+                .map_err(Into::into)
+                .and_then(|(key, found)| Ok(Record::decode(&key, found.value)?.with_tag(found.tag))),
+        )
     }
 }

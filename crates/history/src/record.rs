@@ -4,6 +4,7 @@
 //! key   = 0x60 · 1 · stamp 8 · op id 8 · part 4
 //! value = flags 1 · version before 8 · [low 8 · high 8] · (length 2 · user key)…
 //! flags = 1: the shard was flushed before the keys were written · 2: has low and high
+//! tag   = in the first part: four times the binary logarithm of the bytes that the commit writes
 //! ```
 //!
 //! A flush hides all earlier records, and a scan would have to pass over them to find it. So each flush also writes an
@@ -14,11 +15,13 @@
 //! value = stamp 8 · version before 8
 //! ```
 
+use crate::element_record::ChangedElements;
 use crate::stamp::Stamp;
 use crate::window::KIND;
 use bytes::{Buf, BufMut, Bytes};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Attributes, Found, Version};
+use kvorum_model::{TAG_PAGED, count_in, incarnation_of_value};
 
 const RECORD: u8 = 1;
 pub(crate) const LAST_FLUSH_KEY: &[u8] = &[KIND, 2];
@@ -27,6 +30,10 @@ const HAS_BOUNDS: u8 = 2;
 
 /// The size of the keys at which a record continues in a further part, so that readers need little memory.
 const PART_BYTES: usize = 2 << 10;
+/// The assumed size of a stored entry apart from its key and value, and that of an element that a commit does not write.
+const ENTRY_BYTES: u64 = 16;
+const ELEMENT_BYTES: u64 = 64;
+const TAGS_PER_DOUBLING: f64 = 4.0;
 
 /// Where a commit stands among the others of its shard.
 ///
@@ -59,6 +66,9 @@ pub struct ChangedKeys {
     is_flushed: bool,
     /// The encoded keys of each part of the record.
     parts: Vec<Vec<u8>>,
+    elements: ChangedElements,
+    written_bytes: u64,
+    has_deletion: bool,
 }
 
 impl ChangedKeys {
@@ -74,9 +84,47 @@ impl ChangedKeys {
         }
     }
 
+    /// Like [`ChangedKeys::add`], with the key's new tag and value unless it is deleted.
+    pub fn add_write(&mut self, key: &[u8], value: Option<(u8, &[u8])>) {
+        self.add(key);
+        // The record repeats the key.
+        self.written_bytes += 2 * (key.len() as u64 + ENTRY_BYTES);
+        self.has_deletion |= value.is_none();
+        let Some((tag, value)) = value else { return };
+        self.written_bytes += value.len() as u64;
+        if let Some(incarnation) = incarnation_of_value(tag, value) {
+            let count = count_in(&Bytes::copy_from_slice(value)).unwrap_or(0);
+            self.elements
+                .add_collection(incarnation, if tag == TAG_PAGED { count } else { count * ELEMENT_BYTES });
+        }
+    }
+
+    /// Adds the write of any other entry of the tree, such as an element.
+    pub fn add_entry(&mut self, tree_key: &[u8], value_bytes: usize) {
+        self.written_bytes += (2 * tree_key.len() + value_bytes) as u64 + ENTRY_BYTES;
+        self.elements.add_entry(tree_key);
+    }
+
+    /// Leaves out the element records, for a commit that has no room for them.
+    pub fn omit_elements(&mut self) {
+        self.elements.omit_records();
+    }
+
+    /// Returns whether the commit neither writes a user key nor flushes.
+    pub fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    fn size_tag(&self, commit: &Commit) -> u8 {
+        // The pieces of a long command have no records, so its result counts when it gets its key. `RENAME` also
+        // gives a collection a key, but deletes another.
+        let staged = if self.has_deletion { 0 } else { self.elements.published_bytes(commit.before) };
+        (((self.written_bytes + staged) as f64).log2() * TAGS_PER_DOUBLING).round() as u8
+    }
+
     /// Notes that all keys of the shard are deleted, including those that were added so far.
     pub fn flush(&mut self) {
-        *self = ChangedKeys { is_flushed: true, parts: vec![Vec::new()] };
+        *self = ChangedKeys { is_flushed: true, parts: vec![Vec::new()], ..ChangedKeys::default() };
     }
 
     /// Returns whether the commit deletes all keys of the shard, and therefore its window too.
@@ -104,8 +152,13 @@ impl ChangedKeys {
                 value.put_u64(commit.high.0);
             }
             value.extend_from_slice(keys);
-            put(&key, &value, attributes);
+            put(
+                &key,
+                &value,
+                Attributes { tag: if number == 0 { self.size_tag(commit) } else { 0 }, ..attributes },
+            );
         }
+        self.elements.records(commit.before, commit.op).for_each(|(key, names)| put(&key, names, attributes));
         if self.is_flushed {
             put(
                 LAST_FLUSH_KEY,
@@ -135,6 +188,7 @@ pub(crate) fn decode_flush(found: Found) -> Result<(Stamp, Version)> {
 pub(crate) struct Record {
     pub(crate) commit: Commit,
     pub(crate) is_flushed: bool,
+    size_tag: u8,
     /// The keys that [`Record::next_key`] has not returned yet.
     keys: Bytes,
 }
@@ -152,7 +206,16 @@ impl Record {
         if flags & HAS_BOUNDS != 0 {
             (commit.low, commit.high) = (Stamp(value.try_get_u64().ok()?), Stamp(value.try_get_u64().ok()?));
         }
-        Some(Record { commit, is_flushed: flags & FLUSHED != 0, keys: value })
+        Some(Record { commit, is_flushed: flags & FLUSHED != 0, size_tag: 0, keys: value })
+    }
+
+    pub(crate) fn with_tag(self, size_tag: u8) -> Record {
+        Record { size_tag, ..self }
+    }
+
+    /// Returns the approximate size of the commit's writes in the first part, and next to nothing in the others.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        (f64::from(self.size_tag) / TAGS_PER_DOUBLING).exp2() as u64
     }
 
     pub(crate) fn next_key(&mut self) -> Result<Option<Bytes>> {
@@ -165,6 +228,6 @@ impl Record {
     }
 }
 
-fn malformed() -> Error {
+pub(crate) fn malformed() -> Error {
     Error::Storage("a change record is malformed".to_owned())
 }

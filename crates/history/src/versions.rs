@@ -1,5 +1,6 @@
 //! Lists the changes of one key. All functions block.
 
+use crate::feed::Listed;
 use crate::feed::{Change, ChangeKind, FeedQuery, ShardFeed};
 use crate::past::ShardHistory;
 use crate::stamp::{Position, Stamp};
@@ -9,7 +10,12 @@ use kvorum_engine::{FoundKind, Version};
 impl ShardHistory<'_> {
     /// Returns the changes of `key` up to the closed stamp `upto`, newest first. `shard` is the index of this shard.
     /// The list ends with the value that the key had at the horizon, if any.
-    pub fn changes_of(
+    pub fn changes_of(&self, shard: u16, key: &[u8], upto: Stamp, query: &FeedQuery) -> Result<Vec<Change>> {
+        let segments = self.segments(self.window.horizon, Stamp::MAX)?;
+        ShardHistory { known_segments: Some(&segments), ..*self }.list_changes(shard, key, upto, query)
+    }
+
+    fn list_changes(
         &self,
         shard: u16,
         key: &[u8],
@@ -25,7 +31,13 @@ impl ShardHistory<'_> {
             if oldest.includes(found.version) {
                 let last_seen = upto.min(found.expires_at.map_or(Stamp::MAX, Stamp::last_of));
                 if found.kind == FoundKind::Value && last_seen >= horizon {
-                    changes.push(self.describe(Position::of_initial_value(last_seen), key, &view, query)?);
+                    changes.push(self.describe(
+                        Position::of_initial_value(last_seen),
+                        key,
+                        &view,
+                        None,
+                        query,
+                    )?);
                 }
                 break;
             }
@@ -35,9 +47,11 @@ impl ShardHistory<'_> {
             if found.kind == FoundKind::Tombstone && !self.exists_at(key, upto)? {
                 continue;
             }
-            let listed = self.position_of(shard, key, stamp)?;
-            let position = listed.unwrap_or(Position { stamp, shard: 0, index: 0 });
-            let mut change = self.describe(position, key, &view, query)?;
+            let listed = self.listing_of(shard, key, stamp)?;
+            let position =
+                listed.as_ref().map_or(Position { stamp, shard: 0, index: 0 }, |listed| listed.position);
+            let mut change =
+                self.describe(position, key, &view, listed.as_ref().map(|listed| listed.versions), query)?;
             if listed.is_none() && change.kind == ChangeKind::Delete {
                 change.kind = ChangeKind::Flush;
             }
@@ -73,7 +87,8 @@ impl ShardHistory<'_> {
     /// Searches for the record of `version` as if the records were in the order of their versions, as nearly all are.
     fn guess_stamp(&self, version: Version, mut upto: Stamp) -> Result<Option<Stamp>> {
         let (mut after, mut middle) = (self.window.horizon, self.window.horizon);
-        let segment = self.segments(after)?.into_iter().rfind(|segment| segment.top >= version);
+        let all = self.known_segments.unwrap_or_default();
+        let segment = all[..all.partition_point(|segment| segment.top >= version)].last().copied();
         while let Some(segment) = segment.filter(|_| after < upto) {
             match self.records(segment, middle, upto)?.next().transpose()?.map(|record| record.commit) {
                 Some(commit) if commit.op < version => after = commit.stamp,
@@ -85,12 +100,12 @@ impl ShardHistory<'_> {
         Ok(None)
     }
 
-    /// Returns the position at which the feed lists `key` with `stamp`.
-    fn position_of(&self, shard: u16, key: &[u8], stamp: Stamp) -> Result<Option<Position>> {
+    /// Returns the change with which the feed lists `key` with `stamp`.
+    fn listing_of(&self, shard: u16, key: &[u8], stamp: Stamp) -> Result<Option<Listed>> {
         let mut feed = ShardFeed::new(shard, *self, Position::end_of(stamp.previous()), stamp)?;
         while let Some(listed) = feed.next()? {
             if listed.key.as_deref() == Some(key) {
-                return Ok(Some(listed.position));
+                return Ok(Some(listed));
             }
         }
         Ok(None)

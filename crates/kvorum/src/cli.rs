@@ -122,11 +122,13 @@ pub(crate) fn parse() -> Command {
         Some(("cli", matches)) => {
             Command::Prompt { sources: sources(matches), matches: Box::new(matches.clone()) }
         }
-        Some((name @ ("import" | "export" | "migrate" | "rewind"), matches)) => Command::Transfer {
-            sources: sources(matches),
-            name: name.to_owned(),
-            matches: Box::new(matches.clone()),
-        },
+        Some((name @ ("import" | "export" | "migrate" | "rewind" | "standby"), matches)) => {
+            Command::Transfer {
+                sources: sources(matches.subcommand().map_or(matches, |(_, inner)| inner)),
+                name: name.to_owned(),
+                matches: Box::new(matches.clone()),
+            }
+        }
         Some(("completions", matches)) => {
             Command::Completions(matches.get_one::<Shell>("shell").copied().unwrap_or(Shell::Bash))
         }
@@ -287,8 +289,19 @@ fn folder(matches: &ArgMatches, id: &str) -> PathBuf {
 /// Returns the flags of the named settings. The settings file and the environment still apply to all
 /// settings.
 fn flags_of(names: &[&str]) -> Vec<Arg> {
-    let wanted = |flag: &Arg| flag.get_id() == "config" || names.iter().any(|name| flag.get_id() == name);
-    flags().into_iter().filter(wanted).collect()
+    let connects = names.contains(&"resp") || names.contains(&"http");
+    let wanted = |flag: &Arg| {
+        let id = flag.get_id().as_str();
+        id == "config" || names.contains(&id) || connects && id == "server"
+    };
+    let for_client = |flag: Arg| {
+        match flag.get_id().as_str() {
+ "resp" => flag.help("Address of the node's Redis protocol, instead of --server [default: 127.0.0.1:6379] [env: KVORUM_RESP]"),
+ "http" => flag.help("Address of the node's HTTP interface, instead of --server [default: 127.0.0.1:8379] [env: KVORUM_HTTP]"),
+ _ => flag,
+}
+    };
+    flags().into_iter().filter(wanted).map(for_client).collect()
 }
 
 fn flags() -> Vec<Arg> {

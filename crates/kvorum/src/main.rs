@@ -12,6 +12,7 @@ mod cluster;
 mod diagnose;
 #[cfg(target_os = "linux")]
 mod huge_pages;
+mod locate;
 mod log;
 mod maintenance;
 mod manual;
@@ -58,45 +59,46 @@ fn main() -> ExitCode {
     let outcome = match command {
         cli::Command::Serve(sources) => load(&sources).and_then(|settings| serve::serve(&settings, sources)),
         cli::Command::Backup { sources, matches } => {
-            load(&sources).and_then(|settings| backup::backup(&settings, &matches))
+            locate::over_http(&sources).and_then(|settings| backup::backup(&settings, &matches))
         }
         cli::Command::Restore { sources, matches } => {
-            load(&sources).and_then(|settings| backup::restore(&settings, &matches))
+            locate::over_resp(&sources).and_then(|settings| backup::restore(&settings, &matches))
         }
         cli::Command::Check { sources, dir, at_ms, saving } => {
             load(&sources).and_then(|settings| check::check(&settings, &dir, at_ms, saving.as_ref()))
         }
-        cli::Command::Bench { sources, matches } => {
-            load(&sources).and_then(|settings| bench::bench(&bench::Options::of(&matches, &settings)?))
-        }
+        cli::Command::Bench { sources, matches } => locate::over_either(&sources)
+            .and_then(|settings| bench::bench(&bench::Options::of(&matches, &settings)?)),
         cli::Command::Namespace { sources, action } => {
-            load(&sources).and_then(|settings| namespaces::namespace(&settings, &action))
+            locate::over_http(&sources).and_then(|settings| namespaces::namespace(&settings, &action))
         }
         cli::Command::ClusterStatus { sources, shards } => {
-            load(&sources).and_then(|settings| status::status(&settings, shards))
+            locate::over_http(&sources).and_then(|settings| status::status(&settings, shards))
         }
         cli::Command::Node { sources, command } => {
-            load(&sources).and_then(|settings| nodes::run_node_command(&settings, &command))
+            locate::over_http(&sources).and_then(|settings| nodes::run_node_command(&settings, &command))
         }
         cli::Command::Maintenance { sources, command } => {
-            load(&sources).and_then(|settings| command.run(&settings))
+            locate::over_http(&sources).and_then(|settings| command.run(&settings))
         }
         cli::Command::Ready { sources, wait } => {
-            load(&sources).and_then(|settings| ready::ready(&settings, wait))
+            locate::over_http_within(&sources, wait).and_then(|settings| ready::ready(&settings, wait))
         }
-        cli::Command::ClusterVerify(sources) => load(&sources).and_then(|settings| verify::verify(&settings)),
+        cli::Command::ClusterVerify(sources) => {
+            locate::over_http(&sources).and_then(|settings| verify::verify(&settings))
+        }
         cli::Command::Diagnose { sources, file } => {
-            load(&sources).and_then(|settings| diagnose::diagnose(&settings, &file))
+            locate::over_http(&sources).and_then(|settings| diagnose::diagnose(&settings, &file))
         }
         cli::Command::Playground { nodes } => playground::playground(nodes),
         cli::Command::Prompt { sources, matches } => {
-            match load(&sources).and_then(|settings| prompt::Options::of(&matches, &settings)) {
+            match locate::over_resp(&sources).and_then(|settings| prompt::Options::of(&matches, &settings)) {
                 Ok(options) => return prompt::run(options),
                 Err(problem) => Err(problem),
             }
         }
         cli::Command::Transfer { sources, name, matches } => {
-            match load(&sources).and_then(|settings| transfer::run(&name, &matches, &settings)) {
+            match locate::over_resp(&sources).and_then(|settings| transfer::run(&name, &matches, &settings)) {
                 Ok(status) => return status,
                 Err(problem) => Err(problem),
             }

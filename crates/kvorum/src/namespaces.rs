@@ -22,7 +22,7 @@ impl Action {
     pub(crate) fn commands(flags: &[Arg]) -> Vec<clap::Command> {
         let name = || Arg::new("name").value_name("NAME").required(true).help("Name of the namespace");
         let settings = |least| {
-            let help = "Settings, as SETTING=VALUE or SETTING VALUE: mode, shards (both fixed at creation), groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction, leader-zone";
+            let help = "Settings, as SETTING=VALUE or SETTING VALUE: mode, shards (both fixed at creation), groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction, leader-zone, history-size";
             Arg::new("setting").value_name("SETTING=VALUE").num_args(least..).required(least > 0).help(help)
         };
         let command =
@@ -100,6 +100,7 @@ fn listing(namespaces: &[Value]) -> String {
             "pipelines",
             "leader-zone",
             "history",
+            "history-size",
             "read",
             "grace",
             "conflicts",

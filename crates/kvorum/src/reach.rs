@@ -6,6 +6,7 @@ use crate::unverified::AnyServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvorum_node::certificates::{pair_with_key, read_certificates, read_key, read_pem, with_advice};
+use kvorum_server::{Credentials, Login};
 use std::sync::Arc;
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -39,6 +40,15 @@ pub(crate) fn login(settings: &Settings) -> Option<Vec<String>> {
         None => secret.map(|secret| vec![secret]),
         Some(user) => Some(vec![user.clone(), secret.unwrap_or_default()]),
     }
+}
+
+/// Returns the login of a node in other clusters. It shows its own certificate if they ask for one.
+pub(crate) fn standby_credentials(settings: &Settings) -> Credentials {
+    let settings = Settings { tls_authority: settings.standby.tls_authority.clone(), ..settings.clone() };
+    Credentials(Arc::new(move |uses_tls| {
+        let tls = uses_tls.then(|| ClientCertificates::of(&settings)?.config()).transpose()?;
+        Ok(Login { user: settings.standby.user.clone(), password: settings.standby.password()?, tls })
+    }))
 }
 
 /// The certificates of a client.

@@ -146,6 +146,7 @@ fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
     server.sentinel_name.clone_from(&settings.sentinel_name);
     server.databases = settings.databases as u16;
     server.sentinel_auth = settings.sentinel_auth;
+    server.standby_credentials = crate::reach::standby_credentials(settings);
     server.advertise.clone_from(&settings.advertise);
     server.http = settings.http.as_deref().map(resolve).transpose()?;
     match settings.threads {

@@ -42,7 +42,26 @@ fn text_of(status: &Value, each: bool) -> String {
     if !list(&cluster["nodes"]).is_empty() {
         text.push_str(&tables(cluster, each, status["time"].as_u64().unwrap_or(0)));
     }
-    text + &operations(status)
+    text + &standbys(status) + &operations(status)
+}
+
+fn standbys(status: &Value) -> String {
+    let row = |link: &Value| {
+        let lag = link["lag_seconds"].as_f64().map_or("-".to_owned(), |lag| format!("{lag:.1} s"));
+        vec![
+            show(&link["namespace"]),
+            show(&link["role"]),
+            lag,
+            show(&link["source"]),
+            names(&link["standbys"]),
+        ]
+    };
+    let rows: Vec<_> = list(&status["standbys"]).iter().map(row).collect();
+    if rows.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}", table(&["NAMESPACE", "ROLE", "LAG", "SOURCE", "STANDBYS"], &rows))
+    }
 }
 
 /// Formats the long operations of all nodes. Transfers have a table of their own.

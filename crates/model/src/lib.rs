@@ -14,6 +14,7 @@ mod args;
 mod catalogue;
 mod command;
 mod context;
+mod duration;
 mod effects;
 mod element;
 mod error;
@@ -24,6 +25,7 @@ pub mod fuzz;
 mod glob;
 mod hints;
 mod hyperloglog;
+mod internal_key;
 mod invariant;
 mod long_double;
 mod notice;
@@ -50,9 +52,14 @@ pub use command::evict::{EVICT, EVICT_VOLATILE};
 pub use command::keyspace::{SCAN_COUNT_DEFAULT, ScanOptions, check_flush, pattern_matches};
 pub use command::part::STRING_BYTES_MAX;
 pub use command::rename::cross_database_spec;
+pub use command::replicate::{CHECK_POSITION, FLUSH, PATCH, PUBLISH_STAGED, READ_POSITION};
 pub use command::script::{script_name, with_caller_rules};
 pub use context::{Context, evaluate, evaluate_at};
+pub use duration::duration_ms;
 pub use effects::{Effect, Effects, Value};
+pub use element::difference::{Difference, EntryChange, field_time_key};
+pub use element::edits::Edit;
+pub use element::patch::{NO_BASE, Patch, PatchBuilder, PatchKind, entry_name, incarnation_of_value};
 pub use element::{
     ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
     LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
@@ -64,6 +71,7 @@ pub use event::EventClasses;
 pub use float::{decimal_text, double_text};
 pub use glob::{Case, glob_match, literal_prefix};
 pub use hints::{Anchor, Hints, WholeRead, Window};
+pub use internal_key::{CLAIM_PREFIX, INTERNAL_PREFIX, is_internal_key};
 pub use invariant::Invariant;
 pub use notice::{Listeners, NotificationSettings};
 pub use number::{parse_i64, parse_u64};

@@ -8,6 +8,7 @@ use crate::effects::{Effect, Effects};
 use crate::element::earliest_field_expiry;
 use crate::error::Stop;
 use crate::event::{DELETED, Event, EventClasses, EventOrder, KeyChange};
+use crate::internal_key::is_internal_key;
 use crate::publication::{Audience, Publication};
 use crate::reply::Reply;
 use crate::spec::CommandSpec;
@@ -154,7 +155,8 @@ impl NotificationSettings<'_> {
 
 /// Returns the effects in the order in which Redis publishes their events.
 fn in_order<'e, 'r>(order: EventOrder, args: Args<'_>, effects: &'e Effects<'r>) -> Vec<&'e Effect<'r>> {
-    let mut ordered: Vec<&Effect<'_>> = effects.as_slice().iter().collect();
+    let mut ordered: Vec<&Effect<'_>> =
+        effects.as_slice().iter().filter(|effect| !is_internal_key(effect.key())).collect();
     match order {
         EventOrder::AsChanged => {}
         EventOrder::DestinationFirst => ordered.sort_by_key(|effect| effect.key() == args.at(1)),

@@ -48,6 +48,7 @@ const GROUPS: &[&[CommandSpec]] = &[
     command::function::SPECS,
     command::namespace::SPECS,
     command::history::SPECS,
+    command::standby::SPECS,
     command::cluster::SPECS,
     command::nodes::SPECS,
 ];
@@ -160,6 +161,10 @@ pub fn resolve(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
 /// Like [`resolve`], for commands forwarded by other nodes: also accepts the commands that are internal to
 /// the cluster.
 pub fn resolve_forwarded(args: Args<'_>) -> Result<&'static CommandSpec, ErrorReply> {
+    // A standby sends these by the thousand, and `resolve` would format an error for each.
+    if let Some(spec) = command::replicate::find(args) {
+        return Ok(spec);
+    }
     let internal = [command::block::find, command::script::bound, command::evict::find];
     resolve(args).or_else(|error| internal.iter().find_map(|find| find(args)).ok_or(error))
 }

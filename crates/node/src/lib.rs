@@ -37,6 +37,7 @@ mod test_node;
 
 pub use admin::census::Census;
 pub use admin::hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};
+pub use admin::link_status::LinkStatus;
 pub use admin::measures::{Lag, LeaderChanges, NodeMetrics, PeerMetrics};
 pub use admin::primaries::{Primaries, Primary, SentinelNode};
 pub use admin::servers::NodeAnswer;
@@ -76,11 +77,16 @@ pub use kvorum_execute::{
     TransactionOutcome, Waited, Watched,
 };
 pub use kvorum_history::{Change, ChangeKind, FeedPage, Position};
+pub use kvorum_history::{local_zone, parse_time, parse_time_in};
+pub use kvorum_model::duration_ms;
 pub use kvorum_transport::text_file;
 pub use manage::namespaces::Namespaces;
 pub use node::{Node, NodeParts};
-pub use route::history::changes::ChangeOptions;
+pub use route::history::pages::{
+    ChangeFields, ChangeOptions, ChangePage, FeedRequest, KeyFilter, ReplyMemory,
+};
 pub use route::history::points::HistoryPoint;
+pub use route::history::tail::{FeedWait, SharedPage};
 pub use route::long_read::LongRead;
 pub use route::scan_order::ScanOrder;
 pub use route::{Caller, Cancellation, Held, STALE_AGE_MAX_MS, transaction_replies};

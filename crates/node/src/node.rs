@@ -50,6 +50,8 @@ pub(crate) struct Inner {
     pub(crate) upkeep: Worker,
     pub(crate) orphans: OrphanSweep,
     pub(crate) sweeper: Worker,
+    pub(crate) tails: crate::route::history::tail::Tails,
+    pub(crate) links: parking_lot::Mutex<Vec<crate::admin::link_status::LinkStatus>>,
     pub(crate) watcher: Worker,
     pub(crate) scrubber: Worker,
     /// Set when a backup has met a damaged file, which the next scrub will find too.
@@ -142,6 +144,8 @@ impl Node {
             upkeep: Worker::default(),
             orphans: OrphanSweep::default(),
             sweeper: Worker::default(),
+            tails: crate::route::history::tail::Tails::default(),
+            links: parking_lot::Mutex::default(),
             watcher: Worker::default(),
             scrubber: Worker::default(),
             wants_scrub: AtomicBool::default(),
@@ -247,7 +251,7 @@ impl Node {
 
     /// The namespace called `name`.
     pub fn namespace(&self, name: &[u8]) -> Option<NamespaceId> {
-        self.inner.namespaces.named(name).map(|namespace| namespace.id)
+        self.inner.namespaces.named(name).map(|namespace| namespace.id())
     }
 
     /// Returns the node's current durability class.

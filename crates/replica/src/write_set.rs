@@ -35,6 +35,9 @@ const HAS_SHARD: u8 = 32;
 /// the request's idempotency record.
 const FREES_BESIDE_BYTES_MAX: usize = 4 << 10;
 
+/// A larger item gets no element records, because with them it might not fit into a message.
+const ELEMENTS_RECORDED_BYTES_MAX: usize = 12 << 20;
+
 /// Returns the hash by which the log identifies a tree key.
 pub fn key_hash(tree_key: &[u8]) -> KeyHash {
     KeyHash(xxh3_64(tree_key))
@@ -127,9 +130,15 @@ impl WriteSet {
         // The decoder needs `Bytes`. Converting the vector to it and back does not copy the buffer.
         let bytes = Bytes::from(std::mem::take(&mut self.bytes));
         for (_, write) in encoded_writes(&bytes) {
-            if let Some(key) = write.key.strip_prefix(&[KeyKind::User as u8]) {
-                shards.entry(write.shard).or_default().add(key);
+            let keys = shards.entry(write.shard).or_default();
+            match write.key.strip_prefix(&[KeyKind::User as u8]) {
+                Some(key) => keys.add_write(key, write.value.map(|value| (write.tag, value))),
+                None => keys.add_entry(write.key, write.value.map_or(0, <[u8]>::len)),
             }
+        }
+        shards.retain(|_, keys| !keys.is_empty());
+        if bytes.len() > ELEMENTS_RECORDED_BYTES_MAX {
+            shards.values_mut().for_each(ChangedKeys::omit_elements);
         }
         self.bytes = bytes.into();
         shards

@@ -27,6 +27,7 @@ mod status;
 
 pub use acl::audit::{AuditReopen, AuditTarget};
 pub use acl::file::check_users_file;
+pub use kvorum_standby::{Credentials, Login};
 pub use listen::listener::{BindError, Bound, ServeError, Server};
 pub use net::tls::{ClientTls, TlsSettings};
 pub use observe::log_level::LogLevel;

@@ -124,6 +124,8 @@ pub struct ServerSettings {
     pub console: ConsoleAccess,
     /// The interval between two points of `/v1/status/history`, which keeps at most 720 points.
     pub history_step: Duration,
+    /// The login with which this node reads the sources and standbys in other clusters.
+    pub standby_credentials: kvorum_standby::Credentials,
     /// The highest values to which the size limits of these settings can be changed at run time. They depend
     /// on the node's own settings.
     pub(crate) highest: LimitCeilings,
@@ -177,6 +179,7 @@ impl Default for ServerSettings {
             http_hosts: Vec::new(),
             console: ConsoleAccess::default(),
             history_step: Duration::from_secs(5),
+            standby_credentials: kvorum_standby::Credentials::default(),
             highest: LimitCeilings { bulk_bytes: u64::MAX, query_buffer_bytes: u64::MAX },
         }
     }

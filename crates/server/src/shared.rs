@@ -248,8 +248,7 @@ impl Shared {
 
     /// The name of a namespace.
     pub(crate) fn name_of(&self, namespace: NamespaceId) -> String {
-        let all = self.node.namespaces().list();
-        all.into_iter().find(|one| one.id == namespace).map(|one| one.name).unwrap_or_default()
+        self.node.namespaces().by_id(self.node.current(namespace)).map(|info| info.name).unwrap_or_default()
     }
 
     /// The settings as they are now.
@@ -319,9 +318,19 @@ impl Shared {
         }
     }
 
+    /// Returns the node as its standbys and sources see it.
+    pub(crate) fn site(self: &Arc<Self>) -> kvorum_standby::Site {
+        let (shared, credentials) = (Arc::clone(self), self.settings().standby_credentials.clone());
+        kvorum_standby::Site {
+            node: self.node.clone(),
+            credentials,
+            publish: Arc::new(move |message| Shared::publish(&shared, message, None)),
+        }
+    }
+
     /// Returns whether `CLIENT PAUSE` or `MONITOR` is active, so that commands must be checked one by one.
     pub(crate) fn is_observed(&self) -> bool {
-        self.pause.is_on() || self.monitors.is_any()
+        self.pause.is_on() || self.node.may_delay_writes() || self.monitors.is_any()
     }
 
     /// Applies `change` atomically: if it fails, nothing changes.
@@ -364,7 +373,7 @@ impl Host for Shared {
     fn serve(&self, key: &Bytes) {
         // During `CLIENT PAUSE`, blocked clients are only woken, and each retries by itself once it may
         // continue.
-        let generation = (!self.pause.is_on()).then(|| self.generation());
+        let generation = (!self.pause.is_on() && !self.node.may_delay_writes()).then(|| self.generation());
         for kind in self.wait_queues.kinds(key) {
             while let Some((ticket, claim)) = self.wait_queues.claim(key, &kind, generation) {
                 if claim.execute(|| self.wait_queues.served(&kind, key, ticket)) == ClaimOutcome::No {

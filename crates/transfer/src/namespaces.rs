@@ -2,7 +2,9 @@
 
 use crate::error::Result;
 use crate::remote::client::Client;
+use crate::remote::connection::Connection;
 use crate::remote::connection::Endpoint;
+use crate::reply::Reply;
 
 /// The state of a namespace on a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,4 +39,11 @@ pub fn create_namespace(server: &Endpoint, name: &str, settings: &[(&str, String
     let words: Vec<_> =
         ["NAMESPACE", "CREATE", name].into_iter().chain(settings).map(str::as_bytes).collect();
     Client::connect(server)?.ask(&words).map(drop)
+}
+
+/// Sends one command to a namespace, and never repeats it.
+pub fn call_once(server: &Endpoint, namespace: &str, words: &[&str]) -> Result<Reply> {
+    let mut connection = Connection::open(server)?;
+    connection.select(namespace)?;
+    connection.call(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>())
 }

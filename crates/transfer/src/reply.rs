@@ -55,7 +55,7 @@ impl Reply {
     }
 
     /// Returns the items of an array; empty for anything else.
-    pub(crate) fn items(&self) -> &[Reply] {
+    pub fn items(&self) -> &[Reply] {
         if let Reply::Array(items) = self { items } else { &[] }
     }
 
@@ -65,7 +65,7 @@ impl Reply {
     }
 
     /// Returns the value for `name` in an array of alternating names and values, or nil.
-    pub(crate) fn field(&self, name: &str) -> &Reply {
+    pub fn field(&self, name: &str) -> &Reply {
         let pair = self.items().as_chunks().0.iter().find(|[key, _]| key.bytes() == name.as_bytes());
         pair.map_or(&Reply::Nil, |[_, value]| value)
     }

@@ -11,11 +11,14 @@ mod tests;
 pub use plan::Recovery;
 
 use crate::change::Change;
+use crate::map::Map;
 use crate::map::NodeState;
 use crate::planner::PROPOSAL_CHANGES_MAX;
 use crate::{Control, ControlError};
 use kvorum_catalog::is_mutated;
+use kvorum_catalog::link::Link;
 use kvorum_catalog::reach;
+use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
@@ -94,6 +97,7 @@ impl Control {
         let remove = |store| Change::SetNode { store, from: map.state(store), to: NodeState::Left };
         let mut changes: Vec<Change> = returns.chain(gone.map(remove)).collect();
         if !changes.is_empty() {
+            changes.extend(notices_to_standbys(&map));
             return changes;
         }
         // A node that has joined meanwhile may already be a member of a recovered group.
@@ -109,4 +113,13 @@ impl Control {
         }
         changes
     }
+}
+
+/// Returns the changes that keep standbys from continuing a history from which the recovery may remove writes.
+fn notices_to_standbys(map: &Map) -> impl Iterator<Item = Change> {
+    map.namespaces.iter().filter(|(_, row)| !row.dropped).filter_map(|(id, row)| {
+        let link = row.settings.link.as_ref()?;
+        let link = Link { recoveries: link.recoveries + 1, ..link.next(link.role.clone()) };
+        Some(Change::SetNamespace { id: *id, changes: vec![NamespaceChange::Link(link.into())] })
+    })
 }

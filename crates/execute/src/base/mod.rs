@@ -8,7 +8,6 @@ pub(crate) mod known_users;
 pub(crate) mod limits;
 pub(crate) mod node_parts;
 pub(crate) mod paths;
-pub(crate) mod purged;
 pub(crate) mod request;
 pub(crate) mod waits;
 pub(crate) mod watched;

@@ -8,6 +8,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::keys::{keys_estimate, range_in, user_key};
 use kvorum_engine::{Baseline, FoundKind, Snapshot, Tree, TreeId, View};
 use kvorum_model::expired_since;
+use kvorum_model::is_internal_key;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -134,7 +135,10 @@ impl TreeCount {
             expiries_max,
         };
         for entry in range_in(tree, b"", None, &View::newest().of(snapshot))? {
-            count.add(entry?.1.expires_at);
+            let (key, found) = entry?;
+            if !is_internal_key(&key[1..]) {
+                count.add(found.expires_at);
+            }
         }
         Ok(count)
     }
@@ -160,7 +164,7 @@ impl TreeCount {
             let found = tree.version_of(key, &View::newest().of(snapshot))?;
             Ok(found.filter(|found| found.kind == FoundKind::Value).map(|found| found.expires_at))
         };
-        for key in changed {
+        for key in changed.into_iter().filter(|key| !is_internal_key(&key[1..])) {
             // Compaction may have removed a former entry that has expired. It then stays in the count, as expired.
             expiry_in(&key, former.snapshot())?.into_iter().for_each(|expiry| self.remove(expiry));
             expiry_in(&key, snapshot)?.into_iter().for_each(|expiry| self.add(expiry));

@@ -96,8 +96,8 @@ impl Traffic {
         {
             for requests in requests.chunk_by(|one, next| one.namespace == next.namespace) {
                 let namespace = requests.first().and_then(|first| table.get(first.namespace.id()));
-                if let Some(namespace) = namespace.filter(|namespace| namespace.id.mode() == Mode::Strong) {
-                    self.record(namespace.id, requests, unit, namespace.settings().unordered_pipelines);
+                if let Some(namespace) = namespace.filter(|namespace| namespace.id().mode() == Mode::Strong) {
+                    self.record(namespace.id(), requests, unit, namespace.settings().unordered_pipelines);
                 }
             }
         }

@@ -8,6 +8,7 @@ use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
 use kvorum_catalog::NamespaceId;
+use kvorum_model::Cause;
 use kvorum_model::{
     DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, StagedView, Stop, View,
     commands_of_block,
@@ -50,11 +51,22 @@ impl CommandEnv<'_> {
         if spec.is_block() {
             return self.evaluate_block(call, effects);
         }
+        self.local.namespaces.check_access(self.namespace, spec)?;
         if (spec.uses_version)(args) {
             view.expose_versions();
         }
         self.local.namespaces.note_command(self.namespace, spec, args, self.now_ms);
         let mut reply = self.evaluate_short_or_long(call, effects)?;
+        // A long script may have begun before the role changed. A read such as `PFCOUNT` only updates a cache.
+        if !effects.is_empty()
+            && !spec.flags.has(Flags::REPLICATES)
+            && let Err(error) = self.local.namespaces.check_writable(self.namespace)
+        {
+            effects.clear();
+            if spec.is_write() || spec.runs_scripts() {
+                return Err(error.into());
+            }
+        }
         if spec.flags.has(Flags::BLOCKING) && spec.group == Group::Stream && spec.is_write() {
             spec.keys_of(args).for_each(|key| self.local.pubsub.group_streams.insert(key));
         }
@@ -91,7 +103,7 @@ impl CommandEnv<'_> {
                     effects.extend(std::mem::take(&mut own));
                     reply
                 }
-                Err(Stop::Error(error)) => Reply::Error(error),
+                Err(Stop::Error(error)) if error.cause() != Cause::NotWritable => Reply::Error(error),
                 Err(stop) => return Err(stop),
             };
             reply_bytes += reply.value_bytes();

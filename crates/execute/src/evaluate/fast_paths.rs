@@ -5,6 +5,7 @@
 
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
+use kvorum_catalog::link::Access;
 use kvorum_catalog::{Mode, NamespaceId};
 use kvorum_model::{Args, CommandSpec, StringWrite};
 
@@ -17,7 +18,9 @@ impl LocalStore {
     /// Returns the namespace if reading a string involves nothing but its lookup.
     #[inline]
     pub fn for_plain_reads(&self, id: NamespaceId) -> Option<&Namespace> {
-        self.strong_namespace(id).filter(|_| self.pubsub.notices(id, false).is_none())
+        self.strong_namespace(id).filter(|namespace| {
+            namespace.access() != Access::Loading && self.pubsub.notices(id, false).is_none()
+        })
     }
 
     /// Returns the namespace if the commands involve nothing but storing their strings. The caller must hold the
@@ -29,7 +32,8 @@ impl LocalStore {
         now_ms: u64,
     ) -> Option<&Namespace> {
         self.strong_namespace(id).filter(|namespace| {
-            self.pubsub.notices(id, true).is_none()
+            namespace.access() == Access::Full
+                && self.pubsub.notices(id, true).is_none()
                 && self.long_commands.holds.is_empty()
                 && namespace.has_space_for(|| self.written_bytes(commands, now_ms))
         })
@@ -58,9 +62,9 @@ impl LocalStore {
         if !namespace.is_unlimited() {
             namespace.charge(self.written_bytes(commands.clone(), now_ms));
             let keys = writes(commands.clone(), now_ms).map(|(key, write)| (key, write.expires_at));
-            self.namespaces.note_writes(namespace.id, keys, now_ms);
+            self.namespaces.note_writes(namespace.id(), keys, now_ms);
         }
-        self.count_accesses(namespace.id, commands, &[], now_ms);
+        self.count_accesses(namespace.id(), commands, &[], now_ms);
     }
 
     pub(super) fn strong_namespace(&self, id: NamespaceId) -> Option<&Namespace> {

@@ -4,10 +4,12 @@ use super::messages::{HistoryReply, HistoryRequest, HistoryWork};
 use crate::evaluate::across::query::{LockedTree, Query, scan_group};
 use crate::evaluate::keyspace::walk::PastTrees;
 use crate::local_store::LocalStore;
+use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_engine::{Snapshot, Tree, View};
 use kvorum_history::{ShardHistory, Stamp, Window, feed, time_text};
 use kvorum_model::ErrorReply;
+use std::sync::Arc;
 
 /// The shards of a request at a moment when every commit up to `closed` was stored.
 pub struct ClosedShards {
@@ -38,8 +40,25 @@ fn discarded() -> Error {
 }
 
 impl ClosedShards {
-    /// Answers a request that reads the trees. Blocks.
-    pub fn answer(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
+    /// Answers a request that reads the trees, on a thread that may block.
+    pub async fn answer(self, local: Arc<LocalStore>, request: HistoryRequest) -> Result<HistoryReply> {
+        // The length of a value is known only once it has been read, so no client has reserved memory for it yet.
+        let turn = match &request.work {
+            HistoryWork::Feed { query, .. } | HistoryWork::Versions { query, .. }
+                if query.value_tag.is_some() =>
+            {
+                Arc::clone(&local.history_reads).acquire_owned().await.ok()
+            }
+            _ => None,
+        };
+        blocking(move || {
+            let _turn = turn;
+            self.read_within_history(&local, &request)
+        })
+        .await
+    }
+
+    fn read_within_history(&self, local: &LocalStore, request: &HistoryRequest) -> Result<HistoryReply> {
         let oldest = match &request.work {
             HistoryWork::Feed { after, .. } => after.completed(),
             _ => request.stamp,
@@ -95,7 +114,14 @@ impl ClosedShards {
                 let tree = LockedTree { tree, view: state.view(&self.snapshot), without_tombstones: 0 };
                 HistoryReply::Read { result: tree.answer(query).ok_or_else(invalid)?? }
             }
-            HistoryWork::Extent { .. } | HistoryWork::Start | HistoryWork::Stop | HistoryWork::Await => {
+            HistoryWork::Stored { from, is_single, bytes_max } => {
+                HistoryReply::Stored { page: first.stored(stamp, from, *is_single, *bytes_max as usize)? }
+            }
+            HistoryWork::Fence { .. }
+            | HistoryWork::Extent { .. }
+            | HistoryWork::Start
+            | HistoryWork::Stop
+            | HistoryWork::Await => {
                 return Err(invalid());
             }
         })

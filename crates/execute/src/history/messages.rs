@@ -5,6 +5,7 @@ use crate::evaluate::across::query::{Query, QueryResult};
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::ShardRange;
 use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
+use kvorum_history::{Details, StoredPage, StoredPlace, Wanted};
 
 /// A request about shards of one replica group.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,6 +34,11 @@ pub enum HistoryWork {
     Versions { key: Bytes, query: FeedQuery },
     /// Reads the state at the stamp.
     Read { query: Query },
+    /// Reads keys of the first shard at the stamp, in their stored form.
+    Stored { from: StoredPlace, is_single: bool, bytes_max: u32 },
+    /// Returns the [`Extent`] once no further write of a client can be committed. The namespace's link must have this
+    /// revision, and must not allow writes.
+    Fence { revision: u64 },
 }
 fields!(enum HistoryWork {
     1 => Extent { max_age_ms },
@@ -42,6 +48,8 @@ fields!(enum HistoryWork {
     5 => Read { query },
     6 => Stop {},
     7 => Start {},
+    8 => Stored { from, is_single, bytes_max },
+    9 => Fence { revision },
 });
 
 #[derive(Debug, Clone, PartialEq)]
@@ -51,6 +59,7 @@ pub enum HistoryReply {
     Feed { page: FeedPage },
     Versions { changes: Vec<Change> },
     Read { result: QueryResult },
+    Stored { page: StoredPage },
 }
 fields!(enum HistoryReply {
     1 => Extent { extent },
@@ -58,6 +67,7 @@ fields!(enum HistoryReply {
     3 => Feed { page },
     4 => Versions { changes },
     5 => Read { result },
+    6 => Stored { page },
 });
 
 /// The stamps between which the history of some shards lies.
@@ -77,11 +87,70 @@ impl Extent {
 }
 
 fields!(struct Position { stamp, shard, index });
-fields!(struct FeedQuery { count, bytes_max, value_tag });
+fields!(struct StoredPlace { key, entry });
+fields!(struct StoredPage { patches, next });
+fields!(struct Wanted { prefixes, cause, edits, patches });
+fields!(struct Details { is_expiry, value_bytes, edits });
 fields!(struct FeedPage { changes, end });
-fields!(struct Change { position, kind, key, version, tag, expires_at, value });
 fields!(enum ChangeKind {
     1 => Write {},
     2 => Delete {},
     3 => Flush {},
 });
+
+/// Encodes two optional fields with one byte of flags. Without the second, that is the encoding of the first alone,
+/// which release 0.3.0 reads.
+fn put_extended(first: Option<&impl Field>, second: Option<&impl Field>, to: &mut BytesMut) {
+    Field::put(&(u8::from(first.is_some()) | u8::from(second.is_some()) << 1), to);
+    first.into_iter().for_each(|first| first.put(to));
+    second.into_iter().for_each(|second| second.put(to));
+}
+
+fn get_extended<A: Field, B: Field>(from: &mut Reader) -> Result<(Option<A>, Option<B>), DecodeError> {
+    let flags @ 0..4 = from.byte()? else { return Err(DecodeError("known flags")) };
+    Ok((
+        (flags & 1 != 0).then(|| A::get(from)).transpose()?,
+        (flags & 2 != 0).then(|| B::get(from)).transpose()?,
+    ))
+}
+
+impl Field for FeedQuery {
+    fn put(&self, to: &mut BytesMut) {
+        (self.count, self.bytes_max).put(to);
+        put_extended(self.value_tag.as_ref(), self.wanted.as_ref(), to);
+    }
+
+    fn get(from: &mut Reader) -> Result<Self, DecodeError> {
+        let ((count, bytes_max), (value_tag, wanted)) = (Field::get(from)?, get_extended(from)?);
+        Ok(FeedQuery { count, bytes_max, value_tag, wanted })
+    }
+}
+
+impl Field for Change {
+    fn put(&self, to: &mut BytesMut) {
+        (self.position, self.kind).put(to);
+        self.key.put(to);
+        (self.version, (self.tag, self.expires_at)).put(to);
+        put_extended(
+            self.value.as_ref(),
+            Some(&self.details).filter(|details| **details != Details::default()),
+            to,
+        );
+    }
+
+    fn get(from: &mut Reader) -> Result<Self, DecodeError> {
+        let ((position, kind), key) = Field::get(from)?;
+        let (version, (tag, expires_at)) = Field::get(from)?;
+        let (value, details) = get_extended(from)?;
+        Ok(Change {
+            position,
+            kind,
+            key,
+            version,
+            tag,
+            expires_at,
+            value,
+            details: details.unwrap_or_default(),
+        })
+    }
+}

@@ -24,7 +24,7 @@ pub async fn answer(
     namespace: &Namespace,
     request: HistoryRequest,
 ) -> Result<Option<HistoryReply>> {
-    let (id, own) = (namespace.id, Arc::clone(local));
+    let (id, own) = (namespace.id(), Arc::clone(local));
     match request.work {
         HistoryWork::Extent { max_age_ms } => {
             let is_old = |(extent, _): (Extent, _)| extent.clock.is_older_than(max_age_ms, local.time.now());
@@ -38,6 +38,16 @@ pub async fn answer(
             // Whatever the durability class, a cursor must not name commits that a crash can take back.
             Commit::new(&local.store, sequence, Durability::Synced).durable().await?;
             Ok(Some(HistoryReply::Extent { extent }))
+        }
+        // Writers check the role under their latches, all of which the extent takes.
+        HistoryWork::Fence { revision } if namespace.settings().link().revision != revision => Ok(None),
+        HistoryWork::Fence { .. } => {
+            Box::pin(answer(
+                local,
+                namespace,
+                HistoryRequest { work: HistoryWork::Extent { max_age_ms: u64::MAX }, ..request },
+            ))
+            .await
         }
         HistoryWork::Await => {
             let changed = namespace.changed.notified();
@@ -61,7 +71,7 @@ pub async fn answer(
                 snapshot: local.store.snapshot(),
                 closed: request.stamp,
             };
-            blocking(move || shards.answer(&own, &request)).await.map(Some)
+            shards.answer(own, request).await.map(Some)
         }
     }
 }
@@ -75,7 +85,7 @@ fn latch_all(local: &LocalStore, namespace: NamespaceId) -> Latches<'_> {
 /// Returns the extent of the history, and the sequence of its last commit.
 fn extent(local: &LocalStore, namespace: &Namespace) -> Option<(Extent, Sequence)> {
     let _guard = local.standalone().filter(|guard| guard.covers(namespace))?;
-    let mut latches = latch_all(local, namespace.id);
+    let mut latches = latch_all(local, namespace.id());
     latches.writers().try_fold((Extent::default(), 0), |(all, sequence), writer| {
         let Window { horizon, reserved, .. } = writer.window?;
         Some((all.and(Extent { horizon, clock: reserved }), writer.sequence().max(sequence)))
@@ -100,7 +110,11 @@ fn advance(local: &LocalStore, id: NamespaceId) -> Result<()> {
 /// that a trustworthy clock has shown, or 0. Blocks.
 pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, trusted_ms: u64) -> Result<()> {
     change_windows(local, namespace, |windows| {
-        WindowChange::due(windows, namespace.settings().history_ms, trusted_ms)
+        WindowChange::due(
+            windows,
+            namespace.history_ms_within_size(namespace.settings().history_ms, trusted_ms),
+            trusted_ms,
+        )
     })
 }
 
@@ -113,7 +127,7 @@ fn change_windows(
     else {
         return Ok(());
     };
-    let mut latches = latch_all(local, namespace.id);
+    let mut latches = latch_all(local, namespace.id());
     let mut windows: Vec<_> = latches.writers().map(|writer| writer.window).collect();
     let Some(change) = choose(&windows) else {
         return Ok(());

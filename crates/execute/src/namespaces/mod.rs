@@ -1,10 +1,12 @@
 //! The namespaces of a node and their shards, and the changes to them in its store.
 
+mod access;
 mod databases;
 mod eviction;
 mod eviction_hooks;
 pub(crate) mod last_uses;
 pub(crate) mod pending_reads;
+mod refusals;
 pub(crate) mod shard;
 mod space;
 pub(crate) mod standalone;
@@ -13,7 +15,7 @@ mod usage;
 
 pub use databases::Databases;
 pub use eviction::{SPACE_WAIT_MAX, active_eviction};
-pub use table::{Namespace, Table};
+pub use table::{Namespace, Table, replaces_namesake};
 pub use usage::LocalShare;
 
 use crate::local_store::LocalStore;
@@ -35,7 +37,7 @@ pub struct NamespaceInfo {
 }
 
 pub fn info(namespace: &Namespace) -> NamespaceInfo {
-    NamespaceInfo { id: namespace.id, name: namespace.name(), settings: namespace.settings() }
+    NamespaceInfo { id: namespace.id(), name: namespace.name(), settings: namespace.settings() }
 }
 
 /// A node without a cluster changes namespaces directly. In a cluster the control plane decides, and the
@@ -67,7 +69,7 @@ impl LocalStore {
         self.namespaces.check_capacity(settings.shards)?;
         self.check_version(settings)?;
         let id = self.system.next_namespace()?;
-        self.replace(before.id.id(), id, name, settings).map(info)
+        self.replace(before.id().id(), id, name, settings).map(info)
     }
 
     pub fn change_namespace(&self, name: &str, changes: &[NamespaceChange]) -> Result<NamespaceInfo> {
@@ -75,12 +77,29 @@ impl LocalStore {
         let namespace = self.find_namespace(name)?;
         let settings = namespace.settings().with(changes)?;
         self.check_version(&settings)?;
-        self.install(namespace.id.id(), name, &settings).map(info)
+        self.install(namespace.id().id(), name, &settings).map(info)
+    }
+
+    /// Drops the namespace `id` and gives its name to `by`, if their links still have these revisions.
+    pub fn replace_namespace(
+        &self,
+        id: u16,
+        by: u16,
+        revisions: [u64; 2],
+        settings: &NamespaceSettings,
+    ) -> Result<()> {
+        let _one = self.changing_namespaces.lock();
+        let found = [id, by].map(|id| self.namespaces.get(id).filter(|known| !known.is_dropped()));
+        let is_current =
+            by > id && found.map(|known| Some(known?.settings().link().revision)) == revisions.map(Some);
+        found[0]
+            .filter(|_| is_current)
+            .map_or(Ok(()), |old| self.replace(id, by, &old.name(), settings).map(drop))
     }
 
     pub fn drop_namespace(&self, name: &str) -> Result<()> {
         let _one = self.changing_namespaces.lock();
-        let id = self.find_namespace(name)?.id;
+        let id = self.find_namespace(name)?.id();
         if id.is_built_in() {
             return Err(Error::Invalid(format!("{name} is a built-in namespace and cannot be dropped")));
         }
@@ -103,12 +122,12 @@ impl LocalStore {
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
-        self.pubsub.describe(namespace.id, name, settings.events);
+        self.pubsub.describe(namespace.id(), name, settings.events);
         self.reserve_last_uses();
         Ok(namespace)
     }
 
-    /// Atomically persists that a numbered database has a new id, makes that visible, and drops the trees of
+    /// Atomically persists that a name belongs to a new id, makes that visible, and drops the trees of
     /// the old id. The caller must hold `changing_namespaces`.
     pub fn replace(
         &self,
@@ -122,7 +141,7 @@ impl LocalStore {
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
-        self.pubsub.describe(namespace.id, name, settings.events);
+        self.pubsub.describe(namespace.id(), name, settings.events);
         self.pubsub.forget(before);
         self.reserve_last_uses();
         table::drop_trees(&self.store, before)?;

@@ -90,7 +90,7 @@ impl StandaloneGuard<'_> {
     /// Returns whether commands in `namespace` run in standalone mode. In a cluster this requires a strong
     /// namespace whose shards are in the cluster map, because a node that joins later must find them there.
     pub fn covers(&self, namespace: &Namespace) -> bool {
-        self.held.is_none() || (namespace.id.mode() == Mode::Strong && namespace.is_in_use())
+        self.held.is_none() || (namespace.id().mode() == Mode::Strong && namespace.is_in_use())
     }
 }
 

@@ -1,6 +1,7 @@
 //! The namespace table of a node. Every command looks up a namespace, so lookups by id take no lock: each
 //! slot is filled once and never changes.
 
+use super::access::AccessState;
 use super::databases::Databases;
 use super::eviction::EvictionState;
 use super::last_uses::LastUses;
@@ -12,7 +13,9 @@ use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::settings::{Conflicts, NAMESPACES_MAX, NamespaceSettings, TOTAL_SHARDS_MAX};
 use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::{Durability, Store};
+use kvorum_history::HistoryMeter;
 use kvorum_history::{ShardHistory, Stamp};
+use parking_lot::Mutex;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -36,6 +39,10 @@ pub struct Table {
     pub(super) has_evicting: AtomicBool,
     /// Notified when a namespace gets settings under which it evicts.
     pub eviction_enabled: Notify,
+    /// Changes whenever a namespace is added, changed or dropped.
+    pub changes: tokio::sync::watch::Sender<()>,
+    /// The time of the monotonic clock until which writes wait for a switch, in microseconds, or 0.
+    pub(super) delays_until: AtomicU64,
     pub last_uses: LastUses,
     /// The number of keys that this node has evicted, including those of dropped namespaces.
     pub evicted: AtomicU64,
@@ -43,7 +50,15 @@ pub struct Table {
 
 /// This node's state for a namespace: a set of keys with its own settings and shards, like a Redis database.
 pub struct Namespace {
-    pub id: NamespaceId,
+    first_handle: NamespaceId,
+    /// The handle since the namespace has replaced a numbered database.
+    numbered_handle: OnceLock<NamespaceId>,
+    /// The id of the namespace that has replaced this one.
+    successor: OnceLock<u16>,
+    pub(super) access: AccessState,
+    pub history_meter: Mutex<HistoryMeter>,
+    /// The size of the history in bytes and the time at which it begins, readable while the meter runs.
+    pub history_extent: Mutex<Option<(u64, u64)>>,
     shards: Box<[Shard]>,
     dropped: AtomicBool,
     /// Whether the cluster map has the namespace's shards.
@@ -66,6 +81,38 @@ pub struct Namespace {
 const NODE_DEFAULT: u8 = u8::MAX;
 
 impl Namespace {
+    fn new(handle: NamespaceId, name: &str, settings: &NamespaceSettings, epoch: u64) -> Namespace {
+        Namespace {
+            first_handle: handle,
+            numbered_handle: OnceLock::new(),
+            successor: OnceLock::new(),
+            access: AccessState::default(),
+            history_meter: Mutex::default(),
+            history_extent: Mutex::default(),
+            shards: (0..settings.shards).map(|_| Shard::new(epoch)).collect(),
+            dropped: AtomicBool::new(false),
+            in_use: AtomicBool::new(false),
+            durability: AtomicU8::new(NODE_DEFAULT),
+            keeps_siblings: AtomicBool::new(false),
+            expiry_held_since: AtomicU64::new(u64::MAX),
+            last_stamp: AtomicU64::new(0),
+            changed: Notify::new(),
+            space: Space::default(),
+            eviction: EvictionState::default(),
+            // Start without a size limit, because `describe` adjusts the space balance by the
+            // difference between the old and the new limit.
+            described: RwLock::new((
+                name.to_owned(),
+                NamespaceSettings { bytes_max: None, ..settings.clone() },
+            )),
+        }
+    }
+
+    #[inline]
+    pub fn id(&self) -> NamespaceId {
+        *self.numbered_handle.get().unwrap_or(&self.first_handle)
+    }
+
     pub fn name(&self) -> String {
         self.described.read().0.clone()
     }
@@ -100,7 +147,7 @@ impl Namespace {
 
     /// Returns the shards in order.
     pub fn shards(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
-        (0..).zip(&self.shards).map(|(index, shard)| (ShardId { namespace: self.id.id(), index }, shard))
+        (0..).zip(&self.shards).map(|(index, shard)| (ShardId { namespace: self.id().id(), index }, shard))
     }
 
     /// Returns the durability class for a write: the stronger of the connection's request and the namespace's
@@ -113,6 +160,15 @@ impl Namespace {
             _ => None,
         };
         own.max(asked).unwrap_or(node)
+    }
+
+    /// Returns `history_ms`, or less if the history up to `now_ms` would exceed `history-size`.
+    pub fn history_ms_within_size(&self, history_ms: u64, now_ms: u64) -> u64 {
+        let bytes_max = self.settings().history_bytes_max;
+        // Latches may be held, so this must not wait for a measurement.
+        let oldest_ms =
+            bytes_max.and_then(|bytes_max| self.history_meter.try_lock()?.oldest_ms_within(bytes_max));
+        oldest_ms.map_or(history_ms, |oldest_ms| history_ms.min(now_ms.saturating_sub(oldest_ms).max(1)))
     }
 
     /// Returns the highest stamp that has been issued in standalone mode.
@@ -176,6 +232,8 @@ impl Table {
             databases: Databases::default(),
             has_evicting: AtomicBool::new(false),
             eviction_enabled: Notify::new(),
+            changes: tokio::sync::watch::Sender::new(()),
+            delays_until: AtomicU64::new(0),
             last_uses: LastUses::default(),
             evicted: AtomicU64::new(0),
         };
@@ -214,6 +272,18 @@ impl Table {
         self.get(id)
     }
 
+    /// Returns the namespace that has taken the place of this one, or else the namespace itself.
+    #[inline]
+    pub fn current(&self, mut namespace: NamespaceId) -> NamespaceId {
+        while namespace.number().is_none()
+            && let Some(successor) =
+                self.get(namespace.id()).and_then(|known| self.get(*known.successor.get()?))
+        {
+            namespace = successor.id();
+        }
+        self.databases.current(namespace)
+    }
+
     /// Returns the numbered databases of `SELECT`.
     pub fn databases(&self) -> &Databases {
         &self.databases
@@ -223,7 +293,9 @@ impl Table {
     pub fn all(&self) -> impl Iterator<Item = &Namespace> {
         let ids: Vec<u16> = self.names.read().values().copied().collect();
         let mut all: Vec<&Namespace> = ids.into_iter().filter_map(|id| self.get(id)).collect();
-        all.sort_unstable_by_key(|namespace| (namespace.id.number().unwrap_or(u16::MAX), namespace.id.id()));
+        all.sort_unstable_by_key(|namespace| {
+            (namespace.id().number().unwrap_or(u16::MAX), namespace.id().id())
+        });
         all.into_iter()
     }
 
@@ -231,7 +303,7 @@ impl Table {
     pub fn check_capacity(&self, shards: u16) -> Result<()> {
         let (count, used) = self
             .all()
-            .fold((0, 0), |(count, used), namespace| (count + 1, used + u32::from(namespace.id.shards())));
+            .fold((0, 0), |(count, used), namespace| (count + 1, used + u32::from(namespace.id().shards())));
         if count >= NAMESPACES_MAX {
             return Err(Error::Invalid(format!("the limit of {NAMESPACES_MAX} namespaces is reached")));
         }
@@ -258,34 +330,21 @@ impl Table {
         let mut names = self.names.write();
         let before = names.get(name).copied().filter(|before| *before != id);
         // A recreated database has a higher id than its predecessor.
-        if before.is_some_and(|before| before > id || database_number(name).is_none()) {
+        if before.is_some_and(|before| before > id || !replaces_namesake(name, settings)) {
             return wrong("its name is already in use");
         }
-        let namespace = index.get_or_init(|| Namespace {
-            id: NamespaceId::named(id, name, settings.mode, settings.shards),
-            shards: (0..settings.shards).map(|_| Shard::new(epoch)).collect(),
-            dropped: AtomicBool::new(false),
-            in_use: AtomicBool::new(false),
-            durability: AtomicU8::new(NODE_DEFAULT),
-            keeps_siblings: AtomicBool::new(false),
-            expiry_held_since: AtomicU64::new(u64::MAX),
-            last_stamp: AtomicU64::new(0),
-            changed: Notify::new(),
-            space: Space::default(),
-            eviction: EvictionState::default(),
-            // Start without a size limit, because `describe` below adjusts the space balance by the
-            // difference between the old and the new limit.
-            described: RwLock::new((
-                name.to_owned(),
-                NamespaceSettings { bytes_max: None, ..settings.clone() },
-            )),
-        });
+        let handle = NamespaceId::named(id, name, settings.mode, settings.shards);
+        let namespace = index.get_or_init(|| Namespace::new(handle, name, settings, epoch));
         if namespace.is_dropped()
-            || namespace.id.mode() != settings.mode
-            || namespace.id.shards() != settings.shards
+            || namespace.id().mode() != settings.mode
+            || namespace.id().shards() != settings.shards
         {
             return wrong("its id belonged to another namespace");
         }
+        if handle.number() != namespace.id().number() {
+            namespace.numbered_handle.get_or_init(|| handle);
+        }
+        self.set_access(id, settings.link());
         namespace.describe(name, settings);
         names.retain(|_, other| *other != id);
         names.insert(name.to_owned(), id);
@@ -293,10 +352,12 @@ impl Table {
             self.has_evicting.store(true, Relaxed);
             self.eviction_enabled.notify_one();
         }
-        self.databases.set(namespace.id);
+        self.databases.set(namespace.id());
         if let Some(before) = before.and_then(|before| self.get(before)) {
+            before.successor.get_or_init(|| id);
             before.dropped.store(true, Release);
         }
+        self.changes.send_replace(());
         Ok(namespace)
     }
 
@@ -306,7 +367,13 @@ impl Table {
             namespace.dropped.store(true, Release);
         }
         self.names.write().retain(|_, other| *other != id);
+        self.changes.send_replace(());
     }
+}
+
+/// Returns whether a namespace takes the place of an older one with the same name.
+pub fn replaces_namesake(name: &str, settings: &NamespaceSettings) -> bool {
+    database_number(name).is_some() || settings.link().lineage.is_some()
 }
 
 fn places() -> SlotRow {

@@ -4,9 +4,9 @@
 //! history has passed, so near the limit the live entries are counted instead.
 
 use super::Namespace;
-use crate::base::purged::PurgeFilter;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::KeyKind;
+use kvorum_catalog::purged::PurgeFilter;
 use kvorum_engine::{CountBudget, Direction, ScanLimit, Tree, View, Visited};
 use kvorum_model::{Incarnation, TAG_STRING, incarnation_in};
 use std::collections::HashSet;

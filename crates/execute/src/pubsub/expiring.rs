@@ -20,7 +20,8 @@ impl LocalStore {
         if !pubsub.due.is_scope_fresh(now_ms) && !self.refresh_expiring(led, now_ms)? {
             return Ok(Vec::new());
         }
-        let named = |(name, key): (Arc<str>, Bytes)| Some((self.namespaces.named(name.as_bytes())?.id, key));
+        let named =
+            |(name, key): (Arc<str>, Bytes)| Some((self.namespaces.named(name.as_bytes())?.id(), key));
         Ok(pubsub.due.take(now_ms).into_iter().filter_map(named).collect())
     }
 
@@ -36,7 +37,7 @@ impl LocalStore {
                     .is_some_and(|(_, events)| pubsub.is_cached() || reports_expiry(events))
         };
         let namespaces: Vec<_> =
-            self.namespaces.all().map(|namespace| namespace.id).filter(is_tracked).collect();
+            self.namespaces.all().map(|namespace| namespace.id()).filter(is_tracked).collect();
         if namespaces.is_empty() {
             pubsub.due.clear();
             return Ok(false);

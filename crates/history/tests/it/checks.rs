@@ -17,7 +17,7 @@ fn event(change: &Change) -> Event {
 }
 
 fn query(count: u64) -> FeedQuery {
-    FeedQuery { count, bytes_max: 1 << 20, value_tag: Some(0) }
+    FeedQuery { count, bytes_max: 1 << 20, value_tag: Some(0), wanted: None }
 }
 
 pub(crate) fn a_state(namespace: &mut Namespace, closed: Stamp) {

@@ -7,7 +7,6 @@ use crate::meter::ProgressMeter;
 use crate::settings::Settings;
 use crate::settings::backup::{BucketUrl, Provider, show_time};
 use clap::{Arg, ArgMatches};
-use jiff::Timestamp;
 use kvorum_engine::fs::StdFs;
 use kvorum_node::NodeParts;
 use kvorum_node::backup::{self, Page, RestorePoint, Restored};
@@ -74,16 +73,16 @@ fn looks_remote(path: &str) -> bool {
 
 /// Returns the flag that selects one of the backups in a bucket.
 pub(crate) fn at_flag() -> Arg {
-    Arg::new("at").long("at").value_name("TIME").value_parser(parse_time).help(
+    Arg::new("at").long("at").value_name("TIME").allow_hyphen_values(true).value_parser(parse_time).help(
         "Use the newest backup in a bucket up to this time (2026-12-20T14:00Z) or up to the end of this day in UTC (2026-12-20)",
     )
 }
 
 /// Returns a time, or the end of a day, in Unix milliseconds.
 fn parse_time(text: &str) -> Result<u64, &'static str> {
-    let time = text.parse::<Timestamp>().or_else(|_| format!("{text}T23:59:59.999Z").parse());
-    let unix_ms = time.ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
-    unix_ms.ok_or("expected a day such as 2026-12-20, or a time with its offset such as 2026-12-20T14:00Z")
+    let parse = crate::settings::backup::parse_time;
+    let unix_ms = parse(text).or_else(|_| parse(&format!("{text}T23:59:59.999Z"))).ok();
+    unix_ms.ok_or("expected a day such as 2026-12-20, or a time such as 2026-12-20T14:00Z or -2h")
 }
 
 /// One backup that is ready to be read.

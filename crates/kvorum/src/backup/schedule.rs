@@ -90,7 +90,7 @@ impl Schedule {
     fn run(&self, node: &Node, stopping: &Receiver<()>) {
         let (mut wait, mut retry_delay) = (Duration::ZERO, TICK);
         while stopping.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
-            let Some(id) = node.backup_id().filter(|_| is_responsible(node)) else {
+            let Some(id) = node.backup_id().filter(|_| node.runs_cluster_tasks()) else {
                 node.set_backup_problem(None);
                 (wait, retry_delay) = (Duration::ZERO, TICK);
                 continue;
@@ -161,11 +161,4 @@ impl Schedule {
         node.set_backup_problem(upload.finish(page.taken_ms, self.settings.keep).err());
         Ok(page.taken_ms)
     }
-}
-
-/// Returns whether the node is standalone or leads the control plane.
-fn is_responsible(node: &Node) -> bool {
-    node.cluster_status().is_none_or(|status| {
-        status.nodes.iter().any(|row| row.id == status.me && status.control.as_ref() == Some(&row.name))
-    })
 }

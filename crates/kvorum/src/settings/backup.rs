@@ -307,17 +307,19 @@ pub(super) const RESTORE_TO: Setting = Setting {
     default: "",
     help: "Moment to which a restore turns back the namespaces that have a history, such as 2026-12-20T14:03:10Z.",
     set: |settings, text| {
-        let time = |text: &str| {
-            text.parse::<Timestamp>()
-                .map_err(|_| "a time with its offset, such as 2026-12-20T14:00Z".to_owned())
-        };
-        settings.backup.restore_to_ms =
-            optional(text, time)?.map(|time| time.as_millisecond().try_into().unwrap_or(0));
+        settings.backup.restore_to_ms = optional(text, parse_time)?;
         Ok(())
     },
     get: |settings| settings.backup.restore_to_ms.map(show_time).unwrap_or_default(),
     quoted: true,
 };
+
+/// Parses a time in any of the forms that `ASOF` takes, into Unix milliseconds.
+#[expect(clippy::disallowed_methods, reason = "a time of day refers to the user's present date")]
+pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    kvorum_node::parse_time(text, now.as_millis() as u64).map_err(|why| why.replace("expected ", ""))
+}
 
 /// Formats Unix milliseconds so that `--at` and `restore_to` accept them.
 pub(crate) fn show_time(unix_ms: u64) -> String {

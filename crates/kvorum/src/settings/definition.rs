@@ -78,6 +78,8 @@ pub(crate) struct Settings {
     pub(crate) cluster_tls_authority: Option<PathBuf>,
     pub(crate) max_clock_skew_ms: usize,
     pub(crate) backup: backup::BackupSettings,
+    pub(crate) standby: super::standby::StandbySettings,
+    pub(crate) server: Option<String>,
     pub(crate) log: LogLevel,
     pub(crate) log_format: LogFormat,
 }

@@ -13,6 +13,7 @@ mod rates;
 mod redis;
 pub(crate) mod secrets;
 mod service;
+mod standby;
 mod table;
 
 pub(crate) use definition::{ENVIRONMENT_PREFIX, Setting, Settings};
@@ -131,6 +132,8 @@ impl Settings {
             cluster_tls_key: None,
             cluster_tls_authority: None,
             max_clock_skew_ms: 0,
+            standby: standby::StandbySettings::default(),
+            server: None,
             backup: backup::BackupSettings::default(),
             log: LogLevel::default(),
             log_format: LogFormat::Text,

@@ -2,6 +2,7 @@
 
 use crate::address::split;
 use kvorum_node::certificates::NameField;
+use kvorum_node::duration_ms;
 use kvorum_node::zone;
 use kvorum_node::{Durability, STRONG_NAMESPACES};
 use kvorum_server::AuditTarget;
@@ -46,16 +47,9 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
 /// Parses a duration such as `5m` into a whole number of `unit`, between two inclusive bounds. A plain number
 /// is in that unit.
 pub(super) fn duration(text: &str, unit: &str, least: usize, most: usize) -> Result<usize, String> {
-    let milliseconds = |given: &str| match if given.is_empty() { unit } else { given } {
-        "ms" => Some(1),
-        "s" | "sec" => Some(1_000),
-        "m" | "min" => Some(60_000),
-        "h" => Some(3_600_000),
-        "d" => Some(86_400_000),
-        _ => None,
-    };
-    quantity(text, milliseconds)
-        .zip(milliseconds(unit))
+    let has_no_unit = text.trim().bytes().all(|byte| byte.is_ascii_digit());
+    duration_ms(&format!("{text}{}", if has_no_unit { unit } else { "" }))
+        .zip(duration_ms(&format!("1{unit}")))
         .filter(|(total, step)| total.is_multiple_of(*step))
         .and_then(|(total, step)| usize::try_from(total / step).ok())
         .filter(|number| (least..=most).contains(number))

@@ -15,7 +15,6 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("io-threads", "threads"),
     ("loglevel", "log"),
     ("maxclients", "max_clients"),
-    ("maxmemory", "memory"),
     ("port", "resp"),
     ("protected-mode", "protected_mode"),
     ("proto-max-bulk-len", "max_value"),
@@ -42,6 +41,10 @@ const NOTES: &[(&str, &str)] = &[
     ("include", "all settings belong in one file"),
     ("loadmodule", "Kvorum has no modules"),
     ("logfile", "the log goes to standard error"),
+    (
+        "maxmemory",
+        "`memory` limits the process, and data beyond it stays on disk; to limit the data, run CONFIG SET maxmemory SIZE once",
+    ),
     (
         "maxmemory-policy",
         "for a cache, run CONFIG SET maxmemory SIZE maxmemory-policy POLICY once; the namespace keeps them",
@@ -121,9 +124,8 @@ fn value(name: &str, argument: &str, directives: &Directives<'_>) -> String {
         ("durability", _) => "written".into(),
         ("log", "nothing") => "error".into(),
         ("databases", count) if count.parse().is_ok_and(|count: u16| count < 16) => "16".into(),
-        ("memory", "0") => "auto".into(),
         // In Redis, kb, mb and gb are powers of 1024.
-        ("memory" | "max_value", size) => size.replace("kb", "KiB").replace("mb", "MiB").replace("gb", "GiB"),
+        ("max_value", size) => size.replace("kb", "KiB").replace("mb", "MiB").replace("gb", "GiB"),
         ("tls_clients", "yes") => "required".into(),
         ("tls_clients", _) => "optional".into(),
         _ => argument.into(),

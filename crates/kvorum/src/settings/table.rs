@@ -274,6 +274,16 @@ pub(crate) const TABLE: &[Setting] = &[
         quoted: true,
     },
     Setting {
+        name: "server",
+        value: "URL",
+        default: "",
+        help: "For subcommands: the node to connect to, as HOST[:PORT] of the Redis protocol or redis[s]://[USER:PASSWORD@]HOST[:PORT].\n\
+               A subcommand that uses HTTP asks the node for that port.",
+        set: |settings, text| optional(text, |url| Ok(url.to_owned())).map(|url| settings.server = url),
+        get: |settings| settings.server.clone().unwrap_or_default(),
+        quoted: true,
+    },
+    Setting {
         name: "user",
         value: "NAME",
         default: "",
@@ -514,6 +524,9 @@ pub(crate) const TABLE: &[Setting] = &[
     backup::IDENTITY_FILE,
     backup::RESTORE_FROM,
     backup::RESTORE_TO,
+    super::standby::USER,
+    super::standby::PASSWORD_FILE,
+    super::standby::TLS_AUTHORITY,
     Setting {
         name: "shutdown_delay",
         value: "SECONDS",

@@ -32,7 +32,7 @@ fn max_rate() -> Arg {
 }
 
 /// Returns the subcommands. `flags_of` returns the flags of settings.
-pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> [Command; 4] {
+pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> Vec<Command> {
     let node = flags_of(&[
         "resp",
         "user",
@@ -42,8 +42,13 @@ pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> [Command; 4] {
         "tls_certificate",
         "tls_key",
     ]);
-    [import(), export(), migrate(), rewind()]
-        .map(|command| command.next_help_heading("Kvorum node").args(&node).args_override_self(true))
+    let with_node =
+        |command: Command| command.next_help_heading("Kvorum node").args(&node).args_override_self(true);
+    let standby = Command::new("standby")
+        .about("Keep a copy of a namespace in another cluster, and switch to it")
+        .subcommand_required(true)
+        .subcommands(super::standby::commands().map(with_node));
+    [import(), export(), migrate(), rewind()].into_iter().map(with_node).chain([standby]).collect()
 }
 
 fn import() -> Command {
@@ -208,6 +213,11 @@ fn rewind() -> Command {
                 .value_parser(value_parser!(OsString))
                 .action(ArgAction::Append)
                 .conflicts_with("prefix"),
+            flag("elements", "Undo only the changed elements of hashes, sets and sorted sets"),
+            value("field", "NAME", "Undo only this field or member, and no other keys; can be repeated")
+                .value_parser(value_parser!(OsString))
+                .action(ArgAction::Append),
+            flag("expire", "Delete the keys and fields whose past time to live has ended since"),
             flag("overwrite", "Also rewind keys that were written again after --until"),
             flag("list", "List all affected keys instead of the first ten of each kind"),
             flag("yes", "Write the keys instead of showing what would happen"),

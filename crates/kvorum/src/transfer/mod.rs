@@ -5,6 +5,7 @@ mod endpoints;
 mod flags;
 mod redis_files;
 mod rewind;
+mod standby;
 mod times;
 
 pub(crate) use console::Console;
@@ -37,6 +38,7 @@ pub(crate) fn run(name: &str, matches: &ArgMatches, settings: &Settings) -> Resu
         "import" => import(matches, settings),
         "export" => export(matches, settings),
         "rewind" => rewind::rewind(matches, &endpoint(settings)?),
+        "standby" => standby::run(matches, &endpoint(settings)?).map(|()| 0),
         _ => migrate(matches, settings),
     };
     missed

@@ -87,6 +87,11 @@ fn options(matches: &ArgMatches) -> Result<RewindOptions, &'static str> {
         to: when("to"),
         until: when("until"),
         overwrite: matches.get_flag("overwrite"),
+        elements: matches
+            .get_many("field")
+            .map(|names| names.map(bytes).collect())
+            .or_else(|| matches.get_flag("elements").then(Vec::new)),
+        expire: matches.get_flag("expire"),
         dry_run: !matches.get_flag("yes"),
     })
 }

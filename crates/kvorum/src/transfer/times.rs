@@ -2,13 +2,10 @@
 #![expect(clippy::disallowed_methods, reason = "a time of day refers to the user's present date")]
 
 use jiff::Timestamp;
-use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
+use kvorum_node::{local_zone, parse_time_in};
 use kvorum_transfer::When;
 use std::time::SystemTime;
-
-const TIME_FORMATS: [&str; 2] = ["%H:%M", "%H:%M:%S%.f"];
-const DATE_FORMATS: [&str; 2] = ["%Y-%m-%d ", "%Y-%m-%dT"];
 
 /// Parses an argument. Local times are converted here, and the server checks all other forms.
 pub(super) fn parse_when(text: &str) -> Result<When, String> {
@@ -26,16 +23,6 @@ pub(super) fn time_text(time_ms: u64) -> String {
     )
 }
 
-fn local_zone() -> Result<TimeZone, String> {
-    match TimeZone::try_system() {
-        Err(error) if std::env::var_os("TZ").is_some() => {
-            Err(format!("TZ names no known time zone: {error}"))
-        }
-        // A machine without a configured zone, such as a container, uses UTC.
-        zone => Ok(zone.unwrap_or(TimeZone::UTC)),
-    }
-}
-
 fn parse(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, String>) -> Result<When, String> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if text.eq_ignore_ascii_case("now") {
@@ -45,30 +32,11 @@ fn parse(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, String>
     } else if is_number || text.strip_prefix('-').is_some_and(|rest| rest.starts_with(char::is_numeric)) {
         return Ok(When::Time(text.to_owned()));
     }
-    let time = match text.parse::<Timestamp>() {
-        Ok(time) => time,
-        Err(_) => local_time(text, now, &zone()?)?,
-    };
-    // A negative number would be read as a duration.
-    let time_ms = u64::try_from(time.as_millisecond()).map_err(|_| "the time is before 1970")?;
+    let time_ms = parse_time_in(text, now.as_millisecond().cast_unsigned(), zone)?;
+    if time_ms == 0 {
+        return Err("the time is before 1970".to_owned());
+    }
     Ok(When::Time(time_ms.to_string()))
-}
-
-fn local_time(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, String> {
-    let today = zone.to_datetime(now).date();
-    let in_format = |format: &str| {
-        let dated =
-            DATE_FORMATS.iter().find_map(|date| DateTime::strptime(format!("{date}{format}"), text).ok());
-        dated.or_else(|| Some(today.to_datetime(Time::strptime(format, text).ok()?)))
-    };
-    let local = TIME_FORMATS.into_iter().find_map(in_format).ok_or(
-        "expected a cursor, or a time such as 14:00, '2026-12-26 14:00', 2026-12-26T14:00:00Z or -10m",
-    )?;
-    zone.to_ambiguous_timestamp(local).unambiguous().map_err(|_| {
-        format!(
-            "the clocks were changed, so {local} occurred twice or never: add an offset, as in {local}+01:00"
-        )
-    })
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ const READS_HISTORY: Flags = Flags::READONLY.with(Flags::NOSCRIPT).with(Flags::N
 
 const COUNT: Argument = Argument::integer("count").token("COUNT").optional();
 const WITH_VALUES: Argument = Argument::word("withvalues", "WITHVALUES").optional();
+const WITH_ELEMENTS: Argument = Argument::word("withelements", "WITHELEMENTS").optional();
+const WITH_CAUSE: Argument = Argument::word("withcause", "WITHCAUSE").optional();
 
 const fn spec(name: &'static str, arity: i32, run: SessionCommand) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Server, Run::Session(run)).flags(READS_HISTORY)
@@ -19,7 +21,7 @@ const fn spec(name: &'static str, arity: i32, run: SessionCommand) -> CommandSpe
 pub(crate) const SPECS: &[CommandSpec] = &[
     spec("history", -2, SessionCommand::History)
         .key(RO_ACCESS)
-        .arguments(&[KEY, COUNT, Argument::string("cursor").token("BEFORE").optional(), WITH_VALUES])
+        .arguments(&[KEY, COUNT, Argument::string("cursor").token("BEFORE").optional(), WITH_VALUES, WITH_ELEMENTS, WITH_CAUSE])
         .costs("O(N) where N is the number of changes returned.")
         .docs(SINCE_0_3, "Returns the last changes of a key in a namespace with a history, newest first."),
     spec("asof", -1, SessionCommand::AsOf)
@@ -46,7 +48,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::string("prefix").token("PREFIX").optional(),
             COUNT,
             Argument::integer("milliseconds").token("BLOCK").optional(),
-            WITH_VALUES,
+            WITH_VALUES, WITH_ELEMENTS, WITH_CAUSE, Argument::word("transactions", "TRANSACTIONS").optional(),
         ])
         .costs("O(N) where N is the number of changes examined.")
         .docs(SINCE_0_3, "Returns the next committed changes of a namespace with a history, and a cursor to continue from."),

@@ -36,6 +36,7 @@ pub(crate) mod part;
 mod pick;
 pub(crate) mod pubsub;
 pub(crate) mod rename;
+pub(crate) mod replicate;
 mod scan;
 pub(crate) mod script;
 pub(crate) mod server;
@@ -43,6 +44,7 @@ pub(crate) mod set;
 mod set_options;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;
+pub(crate) mod standby;
 pub(crate) mod stream;
 pub(crate) mod string;
 mod timeout;
@@ -52,6 +54,7 @@ pub(crate) mod transaction;
 const SINCE_0_1: &str = "0.1.0";
 const SINCE_0_2: &str = "0.2.0";
 const SINCE_0_3: &str = "0.3.0";
+const SINCE_0_4: &str = "0.4.0";
 
 /// The access flags of keys, as named in key specifications.
 mod access {

@@ -75,7 +75,7 @@ const NAMESPACE: &[CommandSpec] = &[
             SINCE_0_1,
             "Creates a namespace, or recreates a numbered database that was never used. Settings: mode, \
              shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, \
-             expiry, max-size, eviction, leader-zone.",
+             expiry, max-size, eviction, leader-zone, history-size.",
         ),
     session("namespace|set", -5, SessionCommand::NamespaceSet)
         .flags(CHANGE)

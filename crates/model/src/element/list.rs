@@ -23,7 +23,7 @@ use std::ops::{ControlFlow, Range};
 const MIDDLE: u64 = 1 << 63;
 
 /// The first byte of the metadata state of a dense list, whose elements are at consecutive positions.
-const DENSE: u8 = 0;
+pub(super) const DENSE: u8 = 0;
 
 /// The minimum number of adjacent list elements that are deleted with one range deletion (purge marker).
 /// Fewer get a tombstone each.

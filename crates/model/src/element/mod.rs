@@ -15,6 +15,8 @@ mod builder;
 mod changes;
 mod copy;
 mod cursor;
+pub(crate) mod difference;
+pub(crate) mod edits;
 mod empty_ranges;
 mod entry_size;
 mod expanded;
@@ -28,6 +30,7 @@ mod name;
 mod operands;
 mod pages;
 mod part;
+pub(crate) mod patch;
 mod range;
 mod runs;
 mod set_merge;
@@ -149,6 +152,9 @@ impl Space {
     pub(crate) const MEMBERS: Space = Space(b'M');
     /// Members of a sorted set, by score.
     pub(crate) const SCORES: Space = Space(b'Z');
+    /// Entries of a stream, by id.
+    pub(crate) const STREAM: Space = Space(b'S');
+
     /// Pending entries of a stream's groups, by id.
     pub(crate) const PENDING: Space = Space(b'P');
     /// The pending entries of a stream's consumer groups, by consumer. This byte must directly follow that of

@@ -49,6 +49,8 @@ impl Flags {
     pub const COUNTS_KEYS: Flags = Flags(1 << 24);
     /// The command does not count as a use of its keys for eviction.
     pub const KEEPS_IDLE: Flags = Flags(1 << 25);
+    /// The command repeats a change of the source, so a standby executes it.
+    pub const REPLICATES: Flags = Flags(1 << 26);
 }
 
 const FLAG_NAMES: [(Flags, &str); 18] = [

@@ -71,6 +71,7 @@ pub enum SessionCommand {
     History,
     AsOf,
     Changes,
+    Standby,
     ClusterInfo,
     ClusterMyId,
     ClusterNodes,

@@ -76,8 +76,9 @@ impl Censuses {
         let used = local
             .namespaces
             .all()
-            .filter(|namespace| !namespace.is_dropped() && local.trees(namespace.id).next().is_some());
-        let counted = used.map(|namespace| Ok((namespace.id.id(), census(local, namespace.id, &snapshot)?)));
+            .filter(|namespace| !namespace.is_dropped() && local.trees(namespace.id()).next().is_some());
+        let counted =
+            used.map(|namespace| Ok((namespace.id().id(), census(local, namespace.id(), &snapshot)?)));
         let counted: HashMap<u16, Census> = counted.collect::<Result<_>>()?;
         *self.known.lock() = Some(counted);
         let ended = local.clock.monotonic();

@@ -1,12 +1,40 @@
 //! Keeps the histories of the namespaces as long as their settings say.
 
 use crate::node::Inner;
+use kvorum_catalog::link::Role;
+use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Result, ShardId, is_mutated};
+use kvorum_execute::Namespace;
+use kvorum_history::may_have_history;
 use kvorum_history::{Retention, WindowChange};
 use kvorum_replica::{Draft, ShardReplica};
 
+/// The longest time after a start for which a namespace with standbys keeps its whole history.
+const RETURN_MS_MAX: u64 = 300_000;
+
 impl Inner {
+    /// Returns whether a history must not be shortened, because it may list changes that a promoted standby lacks.
+    pub(super) fn holds_history(&self, settings: &NamespaceSettings) -> bool {
+        let uptime_ms = self.clock.monotonic().saturating_sub(self.opened_at).as_millis();
+        let has_just_returned = uptime_ms < u128::from(settings.history_ms.min(RETURN_MS_MAX));
+        match settings.link().role {
+            Role::Primary => has_just_returned && !settings.link().standbys.is_empty(),
+            Role::HandingOver { .. } | Role::Superseded { .. } | Role::Rewinding { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Updates the size of a namespace's history from the shards on this node. Blocks.
+    pub(super) fn measure_history(&self, namespace: &Namespace) -> Result<()> {
+        let trees: Vec<_> =
+            self.trees(namespace.id()).map(|(_, tree)| tree).filter(|tree| may_have_history(tree)).collect();
+        let mut meter = namespace.history_meter.lock();
+        meter.update(&trees, namespace.id().shards(), &self.store.snapshot())?;
+        *namespace.history_extent.lock() = meter.oldest_ms().map(|oldest_ms| (meter.bytes(), oldest_ms));
+        Ok(())
+    }
+
     /// Returns the version that decides what may be stored: that of the cluster, or else that of the store.
     pub(crate) fn cluster_version(&self) -> u16 {
         self.cluster.get().map_or_else(|| self.version(), |cluster| cluster.control.map().cluster_version())
@@ -46,6 +74,10 @@ impl Inner {
             retention = retention.and(Retention::of(tree, &snapshot, version)?);
         }
         let history_ms = self.wanted_history_ms(first.namespace);
+        let history_ms = self
+            .namespaces
+            .get(first.namespace)
+            .map_or(history_ms, |known| known.history_ms_within_size(history_ms, trusted_ms));
         cluster.with_replica(first, |replica, now, out| {
             if replica
                 .trees()

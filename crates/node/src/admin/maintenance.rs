@@ -120,9 +120,12 @@ impl Inner {
     fn upkeep_of(&self, namespace: &Namespace, synced: Sequence, passed: u64) -> Result<()> {
         let (settings, version) = (namespace.settings(), self.cluster_version());
         let (trusted_ms, history_ms) = (Time::trusted_ms(passed), settings.unrecorded_history_ms(version));
-        let passed = self.namespaces.expiry_time(namespace.id.id(), passed);
+        let passed = self.namespaces.expiry_time(namespace.id().id(), passed);
+        let trusted_ms = if self.holds_history(&settings) { 0 } else { trusted_ms };
         let strong = settings.mode == Mode::Strong;
         if strong && Feature::History.is_in(version) {
+            self.measure_history(namespace)
+                .unwrap_or_else(|error| tracing::debug!("cannot measure the history: {error}"));
             // A failure leaves the history as long as it is, and must not keep other namespaces from their upkeep.
             let adjusted = adjust_windows(self, namespace, trusted_ms);
             adjusted.unwrap_or_else(|error| tracing::warn!("cannot adjust the history: {error}"));

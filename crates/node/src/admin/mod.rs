@@ -4,6 +4,7 @@ pub(crate) mod answering;
 pub(crate) mod census;
 mod history;
 pub(crate) mod hot_keys_of_nodes;
+pub(crate) mod link_status;
 pub(crate) mod maintenance;
 pub(crate) mod measures;
 pub(crate) mod namespace_sizes;

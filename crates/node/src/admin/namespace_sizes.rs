@@ -37,14 +37,14 @@ impl Inner {
         let Some(cluster) = self.cluster.get().filter(|_| self.standalone().is_none()) else {
             return LocalShare::default();
         };
-        if namespace.id.mode() == Mode::Available {
+        if namespace.id().mode() == Mode::Available {
             let nodes = u64::from(cluster.available.nodes()).max(1);
             let copies = namespace.settings().replication.map_or(COPIES, u64::from).min(nodes);
             return LocalShare { absent_shards: Vec::new(), part: copies, whole: nodes };
         }
         let absent = namespace.shards().filter(|(id, _)| self.namespaces.read_replica(*id, |_| ()).is_none());
         let absent_shards: Vec<u16> = absent.map(|(id, _)| id.index).collect();
-        let whole = u64::from(namespace.id.shards());
+        let whole = u64::from(namespace.id().shards());
         match whole.saturating_sub(absent_shards.len() as u64) {
             // This node has no replica of the namespace yet. Use the default share, because replicas may be
             // created, and written to, before the next measurement.

@@ -58,6 +58,8 @@ pub struct NamespaceStats {
     pub evicted: u64,
     /// The bytes that counted towards `max-size` at the last measurement, or 0 without a limit.
     pub used_bytes: u64,
+    /// The size of the history in bytes, and the time that it covers.
+    pub history: Option<(u64, Duration)>,
 }
 
 impl Node {
@@ -80,20 +82,23 @@ impl Node {
     /// Returns the statistics for `INFO` and `/metrics`.
     pub fn stats(&self) -> NodeStats {
         let inner = &*self.inner;
-        let used = inner.namespaces.all().filter(|namespace| inner.trees(namespace.id).next().is_some());
+        let used = inner.namespaces.all().filter(|namespace| inner.trees(namespace.id()).next().is_some());
         let namespaces = used.map(|namespace| NamespaceStats {
-            namespace: namespace.id,
+            namespace: namespace.id(),
             name: namespace.name(),
-            keys_estimate: inner.trees(namespace.id).map(|(_, tree)| keys_estimate(tree)).sum(),
+            keys_estimate: inner.trees(namespace.id()).map(|(_, tree)| keys_estimate(tree)).sum(),
             bytes: inner
-                .trees(namespace.id)
+                .trees(namespace.id())
                 .map(|(_, tree)| tree.stats())
                 .map(|tree| tree.table_bytes + tree.memtable_bytes)
                 .sum(),
-            census: inner.censuses.get(namespace.id),
-            expired: inner.timings.expired.of(namespace.id.id()),
+            census: inner.censuses.get(namespace.id()),
+            expired: inner.timings.expired.of(namespace.id().id()),
             evicted: namespace.eviction.evicted.load(Relaxed),
             used_bytes: namespace.used_bytes(),
+            history: namespace.history_extent.lock().map(|(bytes, oldest_ms)| {
+                (bytes, Duration::from_millis(self.now_ms().saturating_sub(oldest_ms)))
+            }),
         });
         let store = inner.store.stats();
         NodeStats {

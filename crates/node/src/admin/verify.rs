@@ -137,8 +137,11 @@ impl Verifier<'_> {
     /// Waits for as long as a replica of the shard takes at `verify_rate`, judging by the local shards of its namespace.
     async fn pace(&self, shard: ShardId, operation: &Operation) -> Result<()> {
         let inner = &self.node.inner;
-        let trees =
-            inner.namespaces.get(shard.namespace).into_iter().flat_map(|namespace| inner.trees(namespace.id));
+        let trees = inner
+            .namespaces
+            .get(shard.namespace)
+            .into_iter()
+            .flat_map(|namespace| inner.trees(namespace.id()));
         let sizes = trees
             .map(|(_, tree)| tree.stats())
             .map(|stats| stats.memtable_bytes + stats.table_bytes + stats.blob_bytes);

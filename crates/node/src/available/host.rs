@@ -27,7 +27,7 @@ impl Host for LocalHost {
     fn namespace(&self, id: u16) -> Option<NamespaceState> {
         let namespace = self.0.namespaces.get(id)?;
         Some(NamespaceState {
-            id: namespace.id,
+            id: namespace.id(),
             is_dropped: namespace.is_dropped(),
             has_trees: namespace.has_trees(),
             keeps_siblings: namespace.keeps_siblings(),
@@ -39,7 +39,7 @@ impl Host for LocalHost {
             .namespaces
             .all()
             .filter(|namespace| namespace.has_trees())
-            .map(|namespace| namespace.id.id())
+            .map(|namespace| namespace.id().id())
             .collect()
     }
 

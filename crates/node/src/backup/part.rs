@@ -121,8 +121,8 @@ pub(super) async fn handle_request(
         BackupRequest::Begin => {
             inner.begin_part(cluster, backup, from, sends_heartbeats)?;
             let is_used =
-                |kept: &&kvorum_execute::Namespace| kept.id.mode() == Mode::Available && kept.has_trees();
-            let namespaces = inner.namespaces.all().filter(is_used).map(|kept| kept.id.id()).collect();
+                |kept: &&kvorum_execute::Namespace| kept.id().mode() == Mode::Available && kept.has_trees();
+            let namespaces = inner.namespaces.all().filter(is_used).map(|kept| kept.id().id()).collect();
             json(&BeginResponse { map: cluster.control.map().version, namespaces })
         }
         BackupRequest::Pause => {
@@ -294,7 +294,7 @@ fn add_available(
         let Some(is_whole) = cluster.available.is_complete(&node.inner.host, *namespace)? else { continue };
         whole.extend(Some(*namespace).filter(|_| is_whole));
         let Some(kept) = node.inner.namespaces.get(*namespace) else { continue };
-        trees.extend(node.inner.trees(kept.id).map(|(shard, tree)| {
+        trees.extend(node.inner.trees(kept.id()).map(|(shard, tree)| {
             debug_assert_eq!(*tree.name(), *tree_name(shard));
             of_tree(shard, u64::MAX, tree.clone())
         }));

@@ -27,7 +27,7 @@ impl Node {
     /// Returns the namespaces that need an [`Evictor`].
     pub fn evicting_namespaces(&self) -> Vec<NamespaceId> {
         let all = self.inner.namespaces.all();
-        all.filter(|namespace| namespace.eviction.is_on()).map(|namespace| namespace.id).collect()
+        all.filter(|namespace| namespace.eviction.is_on()).map(|namespace| namespace.id()).collect()
     }
 
     /// Waits until a namespace may have begun to evict since the last call. Only one task may wait.

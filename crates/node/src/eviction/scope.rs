@@ -43,10 +43,10 @@ impl Scope {
             })
         });
         Some(Scope {
-            namespace: namespace.id,
+            namespace: namespace.id(),
             policy,
             bytes_max,
-            all_shards: namespace.id.shards(),
+            all_shards: namespace.id().shards(),
             shards: shards.collect(),
         })
     }

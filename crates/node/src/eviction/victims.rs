@@ -105,9 +105,9 @@ impl Search {
         let holds = &local.long_commands.holds;
         let is_victim = |key: &[u8], has_expiry: bool| {
             scope.may_evict(has_expiry)
-                && local.namespaces.last_uses.idle_ms(KeyHash::of(namespace.id.id(), key), now_ms) >= idle_ms_min
+                && local.namespaces.last_uses.idle_ms(KeyHash::of(namespace.id().id(), key), now_ms) >= idle_ms_min
                 // The command would wait for the long command that holds the key, and so would all writers.
-                && !holds.names(namespace.id, key)
+                && !holds.names(namespace.id(), key)
         };
         let mut picker = Picker { is_victim: &is_victim, keys: Vec::new(), key_bytes: 0, wanted_bytes };
         while !self.is_exhausted() {

@@ -178,7 +178,7 @@ fn find(control: &Control, name: &str) -> Result<u16> {
     control.map().namespace(name).ok_or_else(|| Error::NoNamespace(name.to_owned()))
 }
 
-async fn agree(control: &Control, change: Change) -> Result<Applied> {
+pub(super) async fn agree(control: &Control, change: Change) -> Result<Applied> {
     control.change(change).await.map_err(|error| match error {
         ControlError::Refused(text) => Error::Invalid(text),
         ControlError::Unknown(text) => Error::Unknown(text),

@@ -2,4 +2,5 @@
 
 mod agreed_namespaces;
 mod functions;
+mod links;
 pub(crate) mod namespaces;

@@ -16,10 +16,10 @@ pub struct Namespaces {
 }
 
 impl Node {
-    /// Returns the namespace that currently has the same database number, which changes when a database is
-    /// recreated. A namespace without a number is returned unchanged.
+    /// Returns the namespace that has taken the place of this one, or else the namespace itself. A database is replaced
+    /// when it is recreated, and any namespace by a new copy of it.
     pub fn current(&self, namespace: NamespaceId) -> NamespaceId {
-        self.inner.namespaces.databases().current(namespace)
+        self.inner.namespaces.current(namespace)
     }
 
     /// Returns a handle to list, create, change and drop namespaces.
@@ -207,7 +207,9 @@ impl Namespaces {
     pub async fn drop(&self, name: &str) -> Result<()> {
         self.refresh_for_change().await?;
         if let Some(database) = self.get(name.as_bytes()).filter(|info| info.id.number().is_some()) {
-            let emptied = self.create_database(name, database.settings, true).await?;
+            let emptied = self
+                .create_database(name, NamespaceSettings { link: None, ..database.settings }, true)
+                .await?;
             return self.follow_history(emptied, false).await.map(drop);
         }
         if let Some(cluster) = self.node.inner.cluster.get() {

@@ -139,7 +139,7 @@ impl OrphanSweep {
                 {
                     let mut noted = self.with_due_fields.lock();
                     let room = NOTED_MAX.saturating_sub(noted.len());
-                    noted.extend(with_due_fields.into_iter().take(room).map(|key| (namespace.id, key)));
+                    noted.extend(with_due_fields.into_iter().take(room).map(|key| (namespace.id(), key)));
                 }
                 if !orphans.is_empty() {
                     let purged = write::purge(local, cluster, shard, &orphans)?;
@@ -154,8 +154,8 @@ impl OrphanSweep {
 /// Returns, in order, the shards that contain owner records. Every collection that is stored as one entry per
 /// element has such a record, which maps its id back to its key.
 fn collections(local: &LocalStore) -> impl Iterator<Item = (ShardId, &Tree)> {
-    let strong = local.namespaces.all().filter(|namespace| namespace.id.mode() == Mode::Strong);
-    let mut shards: Vec<_> = strong.flat_map(|namespace| local.trees(namespace.id)).collect();
+    let strong = local.namespaces.all().filter(|namespace| namespace.id().mode() == Mode::Strong);
+    let mut shards: Vec<_> = strong.flat_map(|namespace| local.trees(namespace.id())).collect();
     shards.retain(|(_, tree)| tree.entries_with(OWNER) > 0);
     shards.sort_unstable_by_key(|(shard, _)| *shard);
     shards.into_iter()

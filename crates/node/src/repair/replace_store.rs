@@ -98,8 +98,8 @@ impl<'a> Replacement<'a> {
 pub(crate) fn request_if_needed(local: &LocalStore, cluster: &Cluster) -> Result<bool, Error> {
     let damage = local.store.damage();
     let is_available = |name: &str| {
-        let namespaces = local.namespaces.all().filter(|namespace| namespace.id.mode() == Mode::Available);
-        namespaces.flat_map(|namespace| local.trees(namespace.id)).any(|(_, tree)| &*tree.name() == name)
+        let namespaces = local.namespaces.all().filter(|namespace| namespace.id().mode() == Mode::Available);
+        namespaces.flat_map(|namespace| local.trees(namespace.id())).any(|(_, tree)| &*tree.name() == name)
     };
     let is_own = |name: &str| [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE].contains(&name) || is_available(name);
     let Some((_, error)) = damage.iter().find(|(tree, _)| is_own(tree)) else { return Ok(false) };

@@ -12,11 +12,11 @@ pub(crate) fn founding_rows(table: &Table, database_shards: Option<u16>) -> BTre
     let row = |namespace: &Namespace| NamespaceRow {
         name: namespace.name(),
         settings: namespace.settings(),
-        active: namespace.id.number() == Some(0) || namespace.has_trees(),
+        active: namespace.id().number() == Some(0) || namespace.has_trees(),
         dropped: false,
     };
     let mut rows: BTreeMap<u16, NamespaceRow> =
-        table.all().map(|namespace| (namespace.id.id(), row(namespace))).collect();
+        table.all().map(|namespace| (namespace.id().id(), row(namespace))).collect();
     if let Some(shards) = database_shards {
         let next = rows.last_key_value().map_or(0, |(last, _)| *last).max(BUILT_IN - 1) + 1;
         let others = table.databases().all().filter(|database| database.shards() != shards);

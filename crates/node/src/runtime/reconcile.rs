@@ -3,10 +3,10 @@
 use super::Cluster;
 use super::group_identity::group_of;
 use kvorum_catalog::boot_time;
-use kvorum_catalog::namespace::database_number;
 use kvorum_catalog::reach;
 use kvorum_catalog::{Result, ShardId};
 use kvorum_control::{GroupRow, Map, NamespaceRow, Report};
+use kvorum_execute::replaces_namesake;
 use kvorum_execute::{LocalStore, ReplicationMode};
 use kvorum_replica::ReplicaInput;
 use kvorum_sync::{Epoch, Members, Moment};
@@ -61,6 +61,10 @@ impl Cluster {
         // newer one.
         let _one = self.following.lock();
         let map = self.control.map();
+        // A replica that this map nominates must refuse writes at once, before the settings have been stored.
+        for (id, row) in &map.namespaces {
+            self.table.set_access(*id, row.settings.link());
+        }
         let mut more = self.namespaces_differ(&map);
         if !more {
             self.control.report(&Report::Applied { version: map.version, is_awaited: false });
@@ -135,11 +139,11 @@ impl Cluster {
         self.stored.cluster.fetch_max(map.finalizing, Relaxed);
         self.control.report(&Report::StoredVersion(local.version()));
         let is_awaited = self.namespaces_differ(map);
-        // Install numbered databases first, so that a recreated one replaces its predecessor atomically.
-        let is_database = |row: &NamespaceRow| !row.dropped && database_number(&row.name).is_some();
-        let (databases, others): (Vec<_>, Vec<_>) =
-            map.namespaces.iter().partition(|(_, row)| is_database(row));
-        for (id, row) in databases.into_iter().chain(others) {
+        // Install replacements first, so that each takes the place of its predecessor atomically.
+        let may_replace = |row: &NamespaceRow| !row.dropped && replaces_namesake(&row.name, &row.settings);
+        let (replacements, others): (Vec<_>, Vec<_>) =
+            map.namespaces.iter().partition(|(_, row)| may_replace(row));
+        for (id, row) in replacements.into_iter().chain(others) {
             if self.namespace_differs(*id, row) {
                 install(local, *id, row)?;
             }
@@ -220,9 +224,10 @@ fn install(local: &LocalStore, id: u16, row: &NamespaceRow) -> Result<()> {
     if row.dropped {
         return local.remove(id);
     }
-    // Check whether this is a numbered database that was recreated.
-    let before = local.namespaces.named(row.name.as_bytes()).map(|before| before.id);
-    if let Some(before) = before.filter(|before| before.number().is_some() && before.id() < id) {
+    let before = local.namespaces.named(row.name.as_bytes()).map(|before| before.id());
+    if let Some(before) =
+        before.filter(|before| replaces_namesake(&row.name, &row.settings) && before.id() < id)
+    {
         return local.replace(before.id(), id, &row.name, &row.settings).map(drop);
     }
     local.install(id, &row.name, &row.settings).map(drop)

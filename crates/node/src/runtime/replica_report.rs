@@ -38,7 +38,9 @@ impl Cluster {
         let mut available = self.available.report();
         if !self.store.damage().is_empty() {
             let is_damaged = |id: &u16| {
-                self.table.get(*id).is_some_and(|namespace| self.is_damaged(ShardRange::all_of(namespace.id)))
+                self.table
+                    .get(*id)
+                    .is_some_and(|namespace| self.is_damaged(ShardRange::all_of(namespace.id())))
             };
             available.damaged = available.used.iter().copied().filter(is_damaged).collect();
         }

@@ -6,7 +6,8 @@ use crate::upkeep::{entries, settle};
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::ErrorReply;
 use kvorum_node::{
-    ChangeOptions, Durability, FeedPage, HistoryPoint, NamespaceChange, NamespaceId, Node, NodeSettings,
+    ChangeFields, ChangeOptions, ChangePage, Durability, FeedRequest, HistoryPoint, NamespaceChange,
+    NamespaceId, Node, NodeSettings,
 };
 use std::sync::Arc;
 
@@ -16,8 +17,17 @@ pub(crate) fn set_history(node: &Node, length: &str) {
     wait(node.namespaces().set("0", vec![NamespaceChange::parse("history", length).unwrap()])).unwrap();
 }
 
-pub(crate) fn feed(node: &Node, from: HistoryPoint) -> Result<FeedPage, ErrorReply> {
-    wait(node.changes(NAMESPACE, from, &"".into(), ChangeOptions { count: 10_000, with_values: true }))
+pub(crate) fn feed(node: &Node, from: HistoryPoint) -> Result<ChangePage, ErrorReply> {
+    let options = ChangeOptions {
+        count: 10_000,
+        fields: ChangeFields { values: true, ..ChangeFields::default() },
+        transactions: false,
+    };
+    wait(node.changes(
+        FeedRequest { namespace: NAMESPACE, prefixes: &["".into()], is_visible: None, options },
+        from,
+        &mut (),
+    ))
 }
 
 /// Executes commands in the past. Returns their replies as text, or the code of the error.

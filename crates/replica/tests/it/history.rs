@@ -50,7 +50,7 @@ struct Run {
 fn changes(member: &ShardReplica, snapshot: &Snapshot, after: Stamp, upto: Stamp) -> Vec<Change> {
     let open = |tree| ShardHistory::open(tree, snapshot).unwrap().unwrap();
     let shards: Vec<_> = (0..).zip(member.trees().as_slice().iter().map(open)).collect();
-    let query = FeedQuery { count: u64::MAX, bytes_max: u64::MAX, value_tag: Some(0) };
+    let query = FeedQuery { count: u64::MAX, bytes_max: u64::MAX, value_tag: Some(0), wanted: None };
     feed(&shards, Position::end_of(after), upto, b"", &query).unwrap().changes
 }
 

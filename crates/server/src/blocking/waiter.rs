@@ -25,6 +25,18 @@ pub(crate) struct BlockedCommand {
     pub(crate) words: Vec<Bytes>,
 }
 
+impl BlockedCommand {
+    /// Returns the same command for the namespace that has replaced its own, if there is one.
+    pub(crate) fn in_replacement(&self, node: &Node) -> Option<BlockedCommand> {
+        let namespace = node.current(self.namespace);
+        (namespace != self.namespace).then(|| BlockedCommand {
+            spec: self.spec,
+            namespace,
+            words: self.words.clone(),
+        })
+    }
+}
+
 /// The server operations that blocked clients need.
 pub(crate) trait Host: Send + Sync {
     fn node(&self) -> &Node;

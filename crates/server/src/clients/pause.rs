@@ -7,6 +7,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+/// How often a delayed write checks whether the switch of its namespace has ended.
+pub(crate) const SWITCH_CHECK_EVERY: Duration = Duration::from_millis(10);
+
 /// The current pause, if any.
 #[derive(Default)]
 pub(crate) struct Pause {
@@ -67,10 +70,10 @@ impl Pause {
     /// Waits until `until` or until the pause ends, whichever comes first.
     pub(crate) async fn wait(&self, until: Instant) {
         let ended = self.ended.notified();
-        if self.is_on() {
-            // Ignore the timeout: it means that `CLIENT PAUSE` has run its full duration.
-            let _ = timeout_at(until, ended).await;
-        }
+        // Without a pause, the command waits for a switch, or the pause has just ended.
+        let until =
+            if self.is_on() { until } else { until.min(crate::base::time::now() + SWITCH_CHECK_EVERY) };
+        _ = timeout_at(until, ended).await;
     }
 }
 

@@ -2,11 +2,12 @@
 
 use crate::acl::trust::NO_USERS;
 use crate::acl::{Denied, Identity, KeyVisibility, Namespace, Rights, STALE_USERS};
-use crate::base::time;
+use crate::memory::Reservation;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::{Args, CommandSpec, ErrorReply, resolve, type_name};
-use kvorum_node::{Change, ChangeKind, ChangeOptions, FeedPage, HistoryPoint, NamespaceId, Position};
+use kvorum_node::{Change, ChangeKind, ChangeOptions, HistoryPoint, NamespaceId, Position};
+use kvorum_node::{ChangePage, FeedRequest, FeedWait, KeyFilter, ReplyMemory};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +16,12 @@ pub(crate) const FEED_COUNTS: (usize, usize) = (100, 10_000);
 /// The default and the maximum number of changes of one key.
 pub(crate) const KEY_COUNTS: (usize, usize) = (10, 1_000);
 
-/// The least time between two pages without changes, so that a filter does not keep the groups busy.
-const EMPTY_PAGE_EVERY: Duration = Duration::from_millis(10);
+/// The pause after a read that has not advanced, because a transaction across groups is still open.
+const STALLED_PAUSE: Duration = Duration::from_millis(10);
+/// How often a waiting consumer's permissions are looked up again.
+const RIGHTS_EVERY: Duration = Duration::from_millis(500);
+/// The age of a cursor up to which its consumer shares the reads of those that have caught up.
+const SHARED_AGE_MS_MAX: u64 = 250;
 
 /// A consumer's place in the feed, and what it wants to receive.
 pub(crate) struct Feed {
@@ -25,65 +30,104 @@ pub(crate) struct Feed {
     pub(crate) from: HistoryPoint,
     pub(crate) prefix: Bytes,
     pub(crate) options: ChangeOptions,
+    /// The memory of the last page.
+    pub(crate) memory: Reservation,
+}
+
+impl ReplyMemory for Reservation {
+    async fn reserve(&mut self, bytes: usize) {
+        if bytes as u64 > self.bytes() {
+            // Consumers that kept their smaller reservations could wait for each other.
+            self.set(0);
+            self.memory().room(bytes as u64).await;
+        }
+        self.set(bytes);
+    }
 }
 
 impl Feed {
+    /// Returns the next page without waiting for a change.
+    pub(crate) async fn read(&mut self, shared: &Shared) -> Result<ChangePage, ErrorReply> {
+        loop {
+            if let Some(page) = Box::pin(self.step(shared, false, &mut None)).await? {
+                return Ok(page);
+            }
+        }
+    }
+
     /// Returns the next page. Waits for a change until `give_up` resolves or the server stops.
     pub(crate) async fn next(
         &mut self,
         shared: &Shared,
         give_up: impl Future<Output = ()>,
-    ) -> Result<FeedPage, ErrorReply> {
-        let (mut page, mut give_up) = (self.read(shared).await?, std::pin::pin!(give_up));
-        while page.changes.is_empty() {
+    ) -> Result<ChangePage, ErrorReply> {
+        let is_recent = |position: Position| {
+            position == Position::end_of(position.stamp)
+                && shared.node.now_ms().abs_diff(position.stamp.time_ms()) <= SHARED_AGE_MS_MAX
+        };
+        let mut page = match self.from {
+            HistoryPoint::Position(position) if is_recent(position) => None,
+            _ => Some(self.read(shared).await?),
+        };
+        let (mut give_up, mut waiting) = (std::pin::pin!(give_up), None);
+        while page.as_ref().is_none_or(|page| page.changes.is_empty()) {
+            let (before, waits) = (self.from, page.as_ref().is_none_or(|page| page.is_caught_up));
             let next = tokio::select! {
                 biased;
                 () = &mut give_up => None,
                 () = shared.shutdown.stopping() => None,
-                next = self.wait_and_read(shared, page.end) => next.ok(),
+                next = Box::pin(self.step(shared, waits, &mut waiting)) => next.ok(),
             };
             // After an error the consumer still gets its cursor. If the error lasts, the next call reports it.
             let Some(next) = next else { break };
-            page = next;
-        }
-        Ok(page)
-    }
-
-    async fn wait_and_read(&mut self, shared: &Shared, position: Position) -> Result<FeedPage, ErrorReply> {
-        let earliest = time::now() + EMPTY_PAGE_EVERY;
-        shared.node.await_changes(self.namespace, position).await?;
-        let page = self.read(shared).await?;
-        if page.changes.is_empty() {
-            tokio::time::sleep_until(earliest).await;
-        }
-        Ok(page)
-    }
-
-    /// Reads a page. The permissions are looked up for each, because a feed can outlast them.
-    async fn read(&mut self, shared: &Shared) -> Result<FeedPage, ErrorReply> {
-        let mut rights = self.rights(shared).await?;
-        loop {
-            let page = Box::pin(self.read_as(shared, &rights)).await?;
-            // The page may have changes that were made after a permission was revoked.
-            let current = self.rights(shared).await?;
-            if current.has_same_rules(&rights) {
-                self.from = HistoryPoint::Position(page.end);
-                return Ok(page);
+            page = next.or(page);
+            if !waits && self.from == before {
+                tokio::time::sleep(STALLED_PAUSE).await;
             }
-            rights = current;
+        }
+        match page {
+            Some(page) => Ok(page),
+            None => self.read(shared).await,
         }
     }
 
-    async fn read_as(&self, shared: &Shared, rights: &Rights) -> Result<FeedPage, ErrorReply> {
-        let (id, spec, name) = (self.namespace, command()?.0, || shared.name_of(self.namespace));
-        let visibility = rights.visibility_under(spec, Namespace { id, name: &name }, &self.prefix);
-        let KeyVisibility::Some(starts) = visibility else {
-            return shared.node.changes(id, self.from, &self.prefix, self.options).await;
-        };
-        let is_visible = |key: &[u8]| {
+    /// Reads a page, or `waits` briefly for a shared one. Returns `None` if the user's permissions have changed
+    /// meanwhile, because the page may have changes that were made after one was revoked.
+    async fn step(
+        &mut self,
+        shared: &Shared,
+        waits: bool,
+        waiting: &mut Option<FeedWait>,
+    ) -> Result<Option<ChangePage>, ErrorReply> {
+        let rights = self.rights(shared).await?;
+        let (id, spec, name, node) =
+            (self.namespace, command()?.0, || shared.name_of(self.namespace), &shared.node);
+        let may_read = |key: &[u8]| {
             key.starts_with(&self.prefix) && rights.may_read(spec, Namespace { id, name: &name }, key)
         };
-        shared.node.visible_changes(id, self.from, &starts.common(), &is_visible, self.options).await
+        let (prefixes, is_visible) =
+            match rights.visibility_under(spec, Namespace { id, name: &name }, &self.prefix) {
+                KeyVisibility::All => (vec![self.prefix.clone()], None),
+                KeyVisibility::Some(starts) => (starts.ranges(b""), Some(&may_read as KeyFilter<'_>)),
+            };
+        let request = FeedRequest { namespace: id, prefixes: &prefixes, is_visible, options: self.options };
+        self.memory.set(0);
+        let page = match self.from {
+            HistoryPoint::Position(position) if waits => {
+                let wait = waiting.get_or_insert_with(|| node.wait_for_changes(request, position));
+                let (woken, after) = (tokio::time::timeout(RIGHTS_EVERY, wait.page()).await, wait.position());
+                waiting.take_if(|_| woken.is_ok());
+                match woken {
+                    Ok(Some(page)) => node.changes_in(request, after, page, &mut self.memory).await?,
+                    Ok(None) => node.changes(request, self.from, &mut self.memory).await?,
+                    Err(_) => ChangePage::caught_up(after),
+                }
+            }
+            from => node.changes(request, from, &mut self.memory).await?,
+        };
+        let is_valid = self.rights(shared).await?.has_same_rules(&rights);
+        waiting.take_if(|_| !is_valid);
+        Ok(is_valid.then_some(page).inspect(|page| self.from = HistoryPoint::Position(page.end)))
     }
 
     /// Returns the user's current rights, or an error if they do not allow the feed.
@@ -121,4 +165,21 @@ pub(crate) fn names_of(change: &Change) -> (&'static str, &'static str) {
 /// Returns the time of a change in Unix milliseconds, or `None` for a value that is older than the history.
 pub(crate) fn time_of(change: &Change) -> Option<u64> {
     (!change.position.is_initial_value()).then(|| change.position.stamp.time_ms())
+}
+
+/// Returns the name of what has caused a change.
+pub(crate) fn cause_of(change: &Change) -> &'static str {
+    if change.details.is_expiry { "expiry" } else { "client" }
+}
+
+/// Returns the field that says whether the change at `index` ends its transaction, or a list that was shortened.
+pub(crate) fn mark_of(
+    page: &ChangePage,
+    index: usize,
+    options: ChangeOptions,
+) -> Option<(&'static str, bool)> {
+    if options.transactions {
+        return Some(("ends_transaction", page.ends_transaction(index)));
+    }
+    (page.is_shortened && index + 1 == page.changes.len()).then_some(("shortened", true))
 }

@@ -4,10 +4,11 @@
 use super::text::JsonText;
 use crate::base::time;
 use crate::execute::feed::{Feed, names_of, time_of};
-use crate::memory::Reservation;
+use crate::execute::feed::{cause_of, mark_of};
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_node::{Change, ChangeOptions, FeedPage};
+use kvorum_model::ErrorReply;
+use kvorum_node::{Change, ChangeOptions, ChangePage};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,25 +19,30 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The pause before a page is requested again from groups that were unavailable.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
+const UNAVAILABLE: &str = ": the namespace is unavailable\n\n";
+
+/// Returns whether an error passes by itself. An `EventSource` would give up for good after the status of one.
+pub(super) fn is_outage(error: &ErrorReply) -> bool {
+    matches!(error.code(), "TRYAGAIN" | "CLUSTERDOWN" | "BUSY" | "LOADING")
+}
+
 /// The body of a response with server-sent events.
 pub(crate) struct EventStream {
     shared: Arc<Shared>,
     /// `None` after the last event.
     feed: Option<Feed>,
     unsent: JsonText,
-    reservation: Reservation,
 }
 
 impl EventStream {
-    /// Creates a stream that begins with `page`, which `feed` has just returned.
-    pub(super) fn new(
-        shared: Arc<Shared>,
-        feed: Feed,
-        page: &FeedPage,
-        reservation: Reservation,
-    ) -> EventStream {
-        let mut stream = EventStream { shared, feed: Some(feed), unsent: JsonText::default(), reservation };
-        stream.add(page);
+    /// Creates a stream that begins with the page that `feed` has just returned, or during an outage without one. Without a
+    /// feed it ends at once, so that the client connects again.
+    pub(super) fn new(shared: Arc<Shared>, feed: Option<Feed>, page: Option<&ChangePage>) -> EventStream {
+        let mut stream = EventStream { shared, feed, unsent: JsonText::default() };
+        match page {
+            Some(page) => stream.add(page),
+            None => stream.unsent.push(UNAVAILABLE),
+        }
         stream
     }
 
@@ -46,14 +52,14 @@ impl EventStream {
             if let Some(piece) = self.unsent.next() {
                 return Some(piece);
             }
-            self.reservation.set(0);
+
             let feed = self.feed.as_mut().filter(|_| !self.shared.shutdown.is_stopping())?;
             let until: Instant = time::now() + SILENCE_MAX;
             match feed.next(&self.shared, tokio::time::sleep_until(until)).await {
                 Ok(page) => self.add(&page),
-                Err(error) if matches!(error.code(), "TRYAGAIN" | "CLUSTERDOWN") => {
+                Err(error) if is_outage(&error) => {
                     tokio::time::sleep(RETRY_AFTER).await;
-                    self.unsent.push(": the namespace is unavailable\n\n");
+                    self.unsent.push(UNAVAILABLE);
                 }
                 Err(error) => {
                     self.unsent
@@ -64,14 +70,14 @@ impl EventStream {
         }
     }
 
-    fn add(&mut self, page: &FeedPage) {
+    fn add(&mut self, page: &ChangePage) {
         let Some(feed) = &self.feed else { return };
         let cursor = self.shared.node.cursors_of(feed.namespace);
-        self.reservation.set(page.changes.iter().map(Change::bytes).sum());
-        for change in &page.changes {
+
+        for (index, change) in page.changes.iter().enumerate() {
             let cursor = cursor(change.position);
             self.unsent.push(&format!("id: {cursor}\ndata: "));
-            add_change(&mut self.unsent, change, &cursor, feed.options);
+            add_change(&mut self.unsent, change, &cursor, feed.options, mark_of(page, index, feed.options));
             self.unsent.push("\n\n");
         }
         if page.changes.is_empty() {
@@ -84,13 +90,19 @@ impl EventStream {
 }
 
 /// Appends a change as a JSON object on one line.
-pub(super) fn add_change(text: &mut JsonText, change: &Change, cursor: &str, options: ChangeOptions) {
+pub(super) fn add_change(
+    text: &mut JsonText,
+    change: &Change,
+    cursor: &str,
+    options: ChangeOptions,
+    mark: Option<(&str, bool)>,
+) {
     let ((event, type_name), version) = (names_of(change), change.version);
     let (time, expires_at) = (Value::from(time_of(change)), Value::from(change.expires_at));
     text.push(&format!(
         "{{\"cursor\":\"{cursor}\",\"time\":{time},\"event\":\"{event}\",\"type\":\"{type_name}\",\"version\":\"{version}\",\"expires_at\":{expires_at}"
     ));
-    let value = options.with_values.then_some(("value", &change.value));
+    let value = options.fields.values.then_some(("value", &change.value));
     for (name, bytes) in [("key", &change.key)].into_iter().chain(value) {
         text.push(",");
         match bytes {
@@ -98,5 +110,27 @@ pub(super) fn add_change(text: &mut JsonText, change: &Change, cursor: &str, opt
             None => text.push(&format!("\"{name}\":null")),
         }
     }
+    if options.fields.elements {
+        text.push(",\"elements\":");
+        add_edits(text, change.details.edits.as_deref());
+    }
+    if options.fields.cause {
+        text.push(&format!(",\"cause\":\"{}\"", cause_of(change)));
+    }
+    mark.into_iter().for_each(|(name, flag)| text.push(&format!(",\"{name}\":{flag}")));
     text.push("}");
+}
+
+fn add_edits(text: &mut JsonText, edits: Option<&[Vec<Bytes>]>) {
+    let Some(edits) = edits else { return text.push("null") };
+    text.push("[");
+    for (index, edit) in edits.iter().enumerate() {
+        text.push(if index > 0 { ",[" } else { "[" });
+        for (index, word) in edit.iter().enumerate() {
+            text.push(if index > 0 { "," } else { "" });
+            text.push_bytes(word);
+        }
+        text.push("]");
+    }
+    text.push("]");
 }

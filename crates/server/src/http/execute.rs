@@ -3,6 +3,7 @@
 use super::answer::ShortResponse;
 use super::text::text;
 use super::trace;
+use crate::clients::pause::SWITCH_CHECK_EVERY;
 use crate::execute::caller::{Execution, publish_messages};
 use crate::memory::Reservation;
 use crate::session;
@@ -96,6 +97,11 @@ pub(super) async fn run(
         let spec = resolve(args).map_err(|error| error_response(&Reply::Error(error)))?;
         requests.push(Request { namespace: job.namespace, spec, args });
     }
+    while shared.node.delays_writes(job.namespace) && requests.iter().any(|request| request.spec.is_write()) {
+        tokio::time::sleep(SWITCH_CHECK_EVERY).await;
+    }
+    let job = Job { namespace: shared.node.current(job.namespace), ..job };
+    requests.iter_mut().for_each(|request| request.namespace = job.namespace);
     let mut session = Session::new();
     session.consistency = job.consistency;
     session.request_id = job.request_id.map(Bytes::copy_from_slice);
@@ -255,7 +261,8 @@ fn status_of(error: &ErrorReply) -> StatusCode {
         (Cause::Coded, "HISTORYGONE") => StatusCode::GONE,
         (Cause::Coded, "CONFLICT" | "WRONGTYPE") => StatusCode::CONFLICT,
         (Cause::Coded, "UNKNOWN" | "NOREPLICAS") => StatusCode::GATEWAY_TIMEOUT,
-        (_, "BUSY" | "MISCONF" | "TRYAGAIN" | "CLUSTERDOWN") => StatusCode::SERVICE_UNAVAILABLE,
+        (Cause::NotWritable, "READONLY") => StatusCode::CONFLICT,
+        (_, "LOADING" | "BUSY" | "MISCONF" | "TRYAGAIN" | "CLUSTERDOWN") => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

@@ -10,10 +10,6 @@ use crate::shared::Shared;
 use kvorum_node::{Consistency, Mode, NamespaceId, TransactionMode};
 use xxhash_rust::xxh3::Xxh3;
 
-/// The prefix for the idempotency key of the internal transaction that reserves a client's `Idempotency-Key`.
-/// No header can contain it, so the two cannot collide.
-const CLAIMED: &[u8] = b"\0claimed\0";
-
 /// Claims the idempotency key of a request, if it has one, for these commands. Fails if another request has
 /// claimed it.
 ///
@@ -44,12 +40,14 @@ pub(super) async fn claim(
         part(&version.to_le_bytes());
     }
     let print = hasher.digest128().to_le_bytes();
-    let claimed = [CLAIMED, id].concat();
+    let claimed = [kvorum_model::CLAIM_PREFIX, id].concat();
+    // Database 0 can be a standby while other namespaces accept writes.
+    let home = Some(shared.node.current(NamespaceId::ZERO)).filter(|zero| shared.node.is_writable(*zero));
     let job = Job {
         request_id: Some(&claimed),
         // The claim must not fail if database 0 is full: the request may be a delete, or concern another namespace.
         transaction: Some(TransactionMode::Multi),
-        ..Job::in_order(shared.node.current(NamespaceId::ZERO), Consistency::default())
+        ..Job::in_order(home.unwrap_or(namespace), Consistency::default())
     };
     run(shared, job, &[&[b"SET", &claimed, &print], &[b"DEL", &claimed]]).await.map(drop)
 }

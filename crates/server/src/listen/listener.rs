@@ -247,6 +247,7 @@ async fn accept_all(
     let mut probes = http::probes::Reserved::default();
     let _expiry = AbortOnDrop(tokio::spawn(expiry::run(Arc::clone(shared))).abort_handle());
     let _databases = AbortOnDrop(tokio::spawn(databases::run(Arc::clone(shared))).abort_handle());
+    let _standbys = AbortOnDrop(tokio::spawn(shared.site().run()).abort_handle());
     let _eviction = AbortOnDrop(tokio::spawn(eviction::run(Arc::clone(shared))).abort_handle());
     let _history = AbortOnDrop(tokio::spawn(history::run(Arc::clone(shared))).abort_handle());
     let _staleness = AbortOnDrop(tokio::spawn(staleness::watch(Arc::clone(shared))).abort_handle());

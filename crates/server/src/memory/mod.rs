@@ -443,6 +443,10 @@ impl Reservation {
         &self.account
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Records how many of the reserved bytes are commands queued for `EXEC`, unsent replies, and a reply
     /// that is being read.
     pub(crate) fn set_parts(&self, queued_bytes: usize, unsent_bytes: usize, pending_reply_bytes: usize) {

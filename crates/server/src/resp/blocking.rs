@@ -212,9 +212,19 @@ impl Pipeline {
         }
     }
 
-    async fn wait_for_elements(
+    async fn wait_for_elements(&mut self, wait: PendingWait, wire: &mut ClientSocket) -> io::Result<()> {
+        let mut next = Some(wait);
+        while let Some(wait) = next.take() {
+            self.wait_in_namespace(wait, &mut next, wire).await?;
+        }
+        Ok(())
+    }
+
+    /// Sets `next` if the wait continues in a namespace that has replaced that of the command.
+    async fn wait_in_namespace(
         &mut self,
         PendingWait { command, mut tries, until }: PendingWait,
+        next: &mut Option<PendingWait>,
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
@@ -242,6 +252,10 @@ impl Pipeline {
         let reply = loop {
             let (paused, generation) = (self.session.paused_until(command.spec, args), shared.generation());
             if paused.is_none() {
+                if let Some(command) = command.in_replacement(&shared.node) {
+                    *next = Some(PendingWait { command: command.into(), tries, until });
+                    return Ok(());
+                }
                 // The user may have lost permissions in the meantime.
                 if let Err(error) = self.session.permit_again(command.spec, args) {
                     break Reply::Error(error);

@@ -27,6 +27,8 @@ impl Pipeline {
             shared.pause.wait(until).await;
             self.session.client.blocked.set_paused(false);
         }
+        // A switch may have replaced the namespace.
+        self.session.settings();
         if shared.monitors.is_any() {
             self.session.show(spec, args);
         }

@@ -6,6 +6,7 @@ use super::commands::pubsub::{check_subscriber_command, is_subscribing};
 use super::kinds::is_waiting;
 use crate::acl::check_debug;
 use crate::base::endpoint::Endpoint;
+use crate::clients::pause::SWITCH_CHECK_EVERY;
 use kvorum_model::{
     Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec, lookup, resolve,
 };
@@ -149,7 +150,8 @@ impl Session {
 
     /// Returns the time until which `CLIENT PAUSE` delays a command, if it does.
     pub(crate) fn paused_until(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Instant> {
-        if !self.shared.pause.is_on() {
+        let is_switching = self.shared.node.delays_writes(self.namespace_of_next_command());
+        if !self.shared.pause.is_on() && !is_switching {
             return None;
         }
         let writes =
@@ -160,7 +162,10 @@ impl Session {
             (Some(_), _) => return None,
             (None, _) => writes(spec, args),
         };
-        self.shared.pause.holds(spec, writes)
+        self.shared
+            .pause
+            .holds(spec, writes)
+            .or_else(|| (is_switching && writes).then(|| crate::base::time::now() + SWITCH_CHECK_EVERY))
     }
 
     /// Sends a command to monitoring connections.

@@ -34,6 +34,7 @@ pub(crate) fn is_waiting(command: SessionCommand) -> bool {
             | C::History
             | C::AsOf
             | C::Changes
+            | C::Standby
     )
 }
 

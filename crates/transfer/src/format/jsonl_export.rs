@@ -36,6 +36,11 @@ pub(crate) fn write_library(code: &[u8], to: &mut dyn Write) -> Result<()> {
     Ok(writeln!(to, r#"{{"type":"library","value":{}}}"#, text(code))?)
 }
 
+/// Writes a line for a key that was deleted, or for a flush.
+pub(crate) fn write_deletion(namespace: &str, key: Option<&[u8]>, to: &mut dyn Write) -> Result<()> {
+    Ok(writeln!(to, "{}", json!({ "namespace": namespace, "key": key.map(text), "type": "none" }))?)
+}
+
 pub(crate) fn write_record(
     Record { namespace, key, expires_at, value }: &Record,
     to: &mut dyn Write,

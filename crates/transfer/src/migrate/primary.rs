@@ -106,6 +106,9 @@ impl Primary {
                     **follower = Follower::open(target, self.index, &self.locator, Some(offered))?;
                     self.pending.note_gap();
                 }
+                // After a failover, the reader is connected to a replica.
+                let address = locked(&follower.link.origin).1.clone();
+                self.reader.take_if(|reader| reader.fetcher.client.endpoint.address != address);
                 follower.advance(target, &mut self.pending)
             }
             Feed::Notifications(subscription) => {

@@ -7,9 +7,6 @@ use crate::moment::{Moment, When, cursor_of};
 use crate::reply::Reply;
 use std::time::Duration;
 
-const UNITS_MS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-
 /// The `history` setting of a namespace.
 #[derive(Clone)]
 pub(crate) struct HistorySetting {
@@ -23,9 +20,7 @@ pub(crate) struct HistorySetting {
 pub(crate) fn history_settings(client: &mut Client) -> Result<Vec<HistorySetting>> {
     let setting = |row: &Reply| {
         let text = row.field("history").text();
-        let (number, unit) = text.split_at(text.find(|char: char| !char.is_ascii_digit())?);
-        let (_, unit_ms) = UNITS_MS.into_iter().find(|(name, _)| *name == unit)?;
-        let duration_ms = number.parse::<u64>().ok()?.saturating_mul(unit_ms);
+        let duration_ms = kvorum_model::duration_ms(&text).filter(|duration_ms| *duration_ms > 0)?;
         Some(HistorySetting { namespace: printable(row.field("name").bytes()), text, duration_ms })
     };
     Ok(client.ask(&[b"NAMESPACE", b"LIST"])?.items().iter().filter_map(setting).collect())

@@ -7,6 +7,7 @@ use crate::data::batch::Batch;
 use crate::error::{Result, fail, printable};
 use crate::moment::{Moment, When, cursor_of};
 use crate::remote::client::Client;
+use crate::remote::connection::refusable;
 use crate::remote::history::resolve;
 use crate::reply::Reply;
 
@@ -25,6 +26,7 @@ struct Change {
     time_ms: Option<u64>,
     event: Event,
     key: Vec<u8>,
+    is_expiry: bool,
 }
 
 impl Change {
@@ -36,7 +38,13 @@ impl Change {
             other => fail!("the history contains the unknown event \"{}\"", printable(other)),
         };
         let (cursor, key) = (reply.field("cursor").text(), reply.field("key").bytes().to_vec());
-        Ok(Change { cursor, time_ms: reply.field("time").number(), event, key })
+        Ok(Change {
+            cursor,
+            time_ms: reply.field("time").number(),
+            event,
+            key,
+            is_expiry: reply.field("cause").bytes() == b"expiry",
+        })
     }
 
     fn list(reply: &Reply) -> Result<Vec<Change>> {
@@ -67,12 +75,14 @@ pub(super) struct Feed {
     until: Moment,
     /// The cursor of the first change after `until`, if one has been seen in the same millisecond.
     first_later: Option<String>,
+    /// Whether the server reports the causes of changes, once that is known.
+    has_causes: Option<bool>,
 }
 
 impl Feed {
     pub(super) fn new(client: Client, namespace: &str, prefix: &[u8], until: &Moment) -> Feed {
         let (namespace, prefix) = (namespace.to_owned(), prefix.to_vec());
-        Feed { client, namespace, prefix, until: until.clone(), first_later: None }
+        Feed { client, namespace, prefix, until: until.clone(), first_later: None, has_causes: None }
     }
 
     /// Returns the next keys that were changed after `cursor` and within the period.
@@ -115,12 +125,41 @@ impl Feed {
     }
 
     fn newest_changes(&mut self, keys: &[&[u8]], before: Option<&str>) -> Result<Vec<Option<Change>>> {
-        let mut batch = Batch::default();
-        for key in keys {
-            match before {
-                Some(cursor) => batch.push(&[b"HISTORY", key, b"COUNT", b"1", b"BEFORE", cursor.as_bytes()]),
-                None => batch.push(&[b"HISTORY", key, b"COUNT", b"1"]),
+        let mut newest = self
+            .changes_before(&keys.iter().map(|key| (*key, before.map(str::to_owned))).collect::<Vec<_>>())?;
+        // The removal of what has expired is not a write that a rewind must respect.
+        loop {
+            let is_expiry =
+                |change: &&mut Option<Change>| change.as_ref().is_some_and(|change| change.is_expiry);
+            let expired: Vec<_> =
+                keys.iter().zip(&mut newest).filter(|(_, change)| is_expiry(change)).collect();
+            if expired.is_empty() {
+                return Ok(newest);
             }
+            let places: Vec<_> = expired
+                .iter()
+                .map(|(key, change)| (**key, change.as_ref().map(|change| change.cursor.clone())))
+                .collect();
+            expired
+                .into_iter()
+                .zip(self.changes_before(&places)?)
+                .for_each(|((_, change), earlier)| *change = earlier);
+        }
+    }
+
+    /// Returns the newest change of each key, before its cursor if it has one.
+    fn changes_before(&mut self, keys: &[(&[u8], Option<String>)]) -> Result<Vec<Option<Change>>> {
+        if self.has_causes.is_none() {
+            self.has_causes = Some(
+                refusable(self.client.call(&self.namespace, &[b"CHANGES", b"$", b"WITHCAUSE"]))?.is_ok(),
+            );
+        }
+        let mut batch = Batch::default();
+        for (key, before) in keys {
+            let mut words = vec![&b"HISTORY"[..], key, b"COUNT", b"1"];
+            words.extend(before.iter().flat_map(|cursor| [b"BEFORE", cursor.as_bytes()]));
+            words.extend((self.has_causes == Some(true)).then_some(&b"WITHCAUSE"[..]));
+            batch.push(&words);
         }
         // This fails if the end of the period has left the history, in which case later changes may have too.
         batch.push(&[b"CHANGES", self.until.cursor.as_bytes(), b"COUNT", b"1"]);

@@ -3,12 +3,15 @@
 //! The keys come from the change feed, and after a flush also from a scan of the past. A rewind keeps no state:
 //! repeating it with the same period skips the keys that already have their past state.
 
+mod elements;
+mod export;
 mod feed;
 mod past;
 mod restorer;
 mod retention;
 mod room;
 
+pub use export::export_changes;
 pub use restorer::KeyOutcome;
 
 use crate::clock::Interval;
@@ -24,6 +27,7 @@ use crate::remote::history::{history_settings, resolve_all};
 use crate::remote::scan::prefix_pattern;
 use crate::reply::Reply;
 use crate::report::{Observer, Progress};
+use elements::{ElementRestorer, ElementWriter};
 use feed::Feed;
 use past::{PastKey, read_groups};
 use restorer::Restorer;
@@ -58,6 +62,10 @@ pub struct RewindOptions {
     pub overwrite: bool,
     /// Whether to report the outcomes without changing anything.
     pub dry_run: bool,
+    /// With this, only the changed elements of collections are undone. If it has names, nothing but those elements is.
+    pub elements: Option<Vec<Vec<u8>>>,
+    /// Whether the keys and fields are deleted whose past time to live has ended. Otherwise they keep their present one.
+    pub expire: bool,
 }
 
 /// A rewind whose period is fixed. Its moments have one entry for each namespace.
@@ -132,12 +140,16 @@ impl Rewind {
         let mut interval = Interval::of_seconds(RETENTION_CHECK_SECONDS);
         for (index, name) in self.namespaces.clone().iter().enumerate() {
             let (mut run, keys) = (self.connect(index)?, self.options.keys.clone());
-            run.for_each_key(&keys, &mut |run, group| {
+            let mut elements = self.connect_for_elements(index)?;
+            run.for_each_key(&keys, &mut |run, mut group| {
                 for past in &group {
                     progress.advance(past.bytes(), observer);
                 }
                 if interval.is_due() {
                     self.extend_history(observer)?;
+                }
+                if let Some(elements) = &mut elements {
+                    group = elements.rewind(group, &mut |key, outcome| report(name, key, outcome))?;
                 }
                 let writer = (!self.options.dry_run).then_some(&mut self.client);
                 run.rewind(group, writer, observer, &mut |key, outcome| report(name, key, outcome))
@@ -153,6 +165,31 @@ impl Rewind {
         self.retentions.iter_mut().try_for_each(|retention| retention.extend(client, is_dry_run, observer))
     }
 
+    fn connect_for_elements(&self, index: usize) -> Result<Option<ElementRestorer>> {
+        let RewindOptions {
+            elements: Some(names),
+            overwrite: overwrites,
+            expire: expires,
+            dry_run: is_dry_run,
+            ..
+        } = self.options.clone()
+        else {
+            return Ok(None);
+        };
+        let (endpoint, namespace) = (&self.client.endpoint, Namespace::from(self.namespaces[index].as_str()));
+        let mut until = Fetcher::connect(endpoint)?;
+        until.client.read_as_of(&namespace, &self.until[index]);
+        let writer = ElementWriter {
+            client: Client::connect(endpoint)?,
+            namespace,
+            names,
+            overwrites,
+            expires,
+            is_dry_run,
+        };
+        Ok(Some(ElementRestorer { until, writer }))
+    }
+
     fn connect(&self, index: usize) -> Result<NamespaceRun> {
         let (endpoint, name) = (&self.client.endpoint, self.namespaces[index].as_str());
         let prefix =
@@ -165,7 +202,7 @@ impl Rewind {
             to: self.to[index].clone(),
             past,
             seen: RecentKeys::default(),
-            restorer: Restorer::connect(endpoint, name, feed, self.options.overwrite)?,
+            restorer: Restorer::connect(endpoint, name, feed, self.options.overwrite, self.options.expire)?,
         })
     }
 }

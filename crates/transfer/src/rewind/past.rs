@@ -2,9 +2,13 @@
 
 use crate::data::record::{Item, Namespace, Record, describe_unsupported};
 use crate::data::split::split_by_size;
+use crate::data::value::Value;
 use crate::error::{Result, fail};
 use crate::remote::fetch::Fetcher;
 use crate::remote::own_keys::is_temporary_key;
+use kvorum_model::rdb::Element;
+use std::collections::HashMap;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// The size of the values that are kept from one request. Further ones are read again later.
 const MEMORY_BYTES_MAX: u64 = 16 << 20;
@@ -62,5 +66,35 @@ pub(super) fn read_groups(
         let keys: Vec<_> = part.into_iter().map(|(key, _)| key).collect();
         read_groups(fetcher, namespace, &keys, each)?;
     }
+    Ok(())
+}
+
+/// Gives a key, and each of its fields, the expiry time that it has at present if its past one has ended by `now_ms`.
+pub(super) fn renew(past: &mut Record, present: &Record, now_ms: u64) -> Result<()> {
+    let has_ended = |time: Option<u64>| time.is_some_and(|time| time <= now_ms);
+    if has_ended(past.expires_at) {
+        past.expires_at = present.expires_at;
+    }
+    if !has_ended(past.value.earliest_field_expiry()) {
+        return Ok(());
+    }
+    let (mut times, mut renewed) = (HashMap::new(), Value::new(past.value.tag));
+    present.value.for_each_piece(&mut |elements| {
+        for element in elements {
+            if let Element::Field(field, _, time) = *element {
+                times.insert(xxh3_128(field), time);
+            }
+        }
+        Ok(())
+    })?;
+    past.value.for_each_piece(&mut |elements| {
+        elements.iter().try_for_each(|element| match *element {
+            Element::Field(field, value, time) if has_ended(time) => {
+                renewed.push(Element::Field(field, value, *times.get(&xxh3_128(field)).unwrap_or(&time)))
+            }
+            other => renewed.push(other),
+        })
+    })?;
+    past.value = renewed;
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! by its value, which equals the past state.
 
 use super::feed::Feed;
+use super::past::renew;
 use super::past::{PastKey, record_of};
 use super::room::{Postponed, charged_bytes, would_fit};
 use crate::clock;
@@ -101,6 +102,8 @@ pub(super) struct Restorer {
     /// Collects the keys that find no room. Once it has been taken, the restorer makes room instead.
     pub(super) postponed: Option<Postponed>,
     overwrites: bool,
+    /// Whether a key is deleted if its past time to live has ended.
+    expires: bool,
     value_bytes_max: usize,
     /// Reads do not use the connection that writes, because reopening it would end its `WATCH`.
     client: Client,
@@ -113,6 +116,7 @@ impl Restorer {
         namespace: &str,
         feed: Feed,
         overwrites: bool,
+        expires: bool,
     ) -> Result<Restorer> {
         let (mut client, present) = (Client::connect(endpoint)?, Fetcher::connect(endpoint)?);
         let value_bytes_max = client.value_bytes_max()?;
@@ -122,6 +126,7 @@ impl Restorer {
             namespace: namespace.into(),
             postponed,
             overwrites,
+            expires,
             value_bytes_max,
             client,
             present,
@@ -289,11 +294,18 @@ impl Restorer {
 
     /// Reports and removes the keys that need no write, or must not get one.
     fn keep_keys_to_write(&mut self, pending: &mut Vec<Pending>, report: Report<'_>) -> Result<()> {
-        let keys: Vec<_> = pending.iter().map(|entry| entry.past.key.as_slice()).collect();
+        let (keys, mut records): (Vec<_>, Vec<_>) = pending
+            .iter_mut()
+            .map(|entry| (entry.past.key.as_slice(), entry.past.record.as_mut().filter(|_| !self.expires)))
+            .unzip();
         let changes = self.feed.last_changes(&keys)?;
         let existing: Vec<_> = (0..keys.len()).filter(|index| !changes[*index].has_removed_key).collect();
-        let (states, time_ms) =
-            self.read_present(&existing.iter().map(|index| keys[*index]).collect::<Vec<_>>())?;
+        let (states, time_ms) = self.read_present(
+            &existing.iter().map(|index| keys[*index]).collect::<Vec<_>>(),
+            &mut |index, present, now_ms| {
+                records[existing[index]].as_mut().map_or(Ok(()), |past| renew(past, present, now_ms))
+            },
+        )?;
         let mut present = vec![(None, 0); keys.len()];
         existing.into_iter().zip(states).for_each(|(index, state)| present[index] = state);
         let past = pending.iter().map(|entry| state_of(entry.past.record.as_ref(), time_ms));
@@ -318,7 +330,11 @@ impl Restorer {
     }
 
     /// Returns the current states and sizes of keys, and the time at which their expiry was judged.
-    fn read_present(&mut self, keys: &[&[u8]]) -> Result<(Vec<(State, u64)>, u64)> {
+    fn read_present(
+        &mut self,
+        keys: &[&[u8]],
+        inspect: &mut dyn FnMut(usize, &Record, u64) -> Result<()>,
+    ) -> Result<(Vec<(State, u64)>, u64)> {
         let mut states = vec![(None, 0); keys.len()];
         if keys.is_empty() {
             return Ok((states, self.client.time_ms()?));
@@ -329,6 +345,7 @@ impl Restorer {
         self.present.client.read_as_of(&self.namespace, &now);
         self.present.fetch(&self.namespace, keys, &mut |index, item| {
             let record = record_of(item)?;
+            record.iter().try_for_each(|record| inspect(index, record, time_ms))?;
             states[index] = (state_of(record.as_ref(), time_ms)?, record.as_ref().map_or(0, charged_bytes));
             Ok(())
         })?;
@@ -367,7 +384,7 @@ impl Restorer {
         build(connection, temporary, record)?;
         connection.call(&[b"WATCH", temporary])?;
         // A flush, another rewind, or a late write of an earlier attempt may have changed it before the `WATCH`.
-        let (states, time_ms) = self.read_present(&[temporary])?;
+        let (states, time_ms) = self.read_present(&[temporary], &mut |_, _, _| Ok(()))?;
         if states[0].0.map(|(digest, _)| digest) != exact_digest(record, time_ms)? {
             let key = describe_key(&self.namespace, &record.key);
             return Err(Error::Transient(format!(

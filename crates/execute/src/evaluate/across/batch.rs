@@ -216,6 +216,7 @@ impl Evaluation<'_> {
     ) -> Result<(Reply, u64), Stop> {
         check_flush(request.args)?;
         for namespace in namespaces {
+            self.groups.local.namespaces.check_access(*namespace, request.spec)?;
             self.groups.use_all(*namespace)?;
             own.entry(*namespace).or_default().clear_all();
         }

@@ -98,6 +98,7 @@ impl KeyspaceCommand {
         now_ms: u64,
     ) -> Result<KeyspaceCommand, ErrorReply> {
         let (namespace, args) = (request.namespace, request.args);
+        local.namespaces.check_access(namespace, request.spec)?;
         let kind = match kind {
             Keyspace::Keys => Kind::Keys { pattern: args.at(1).to_vec() },
             Keyspace::RandomKey => Kind::RandomKey { seed: local.cursors.lock().draw() },

@@ -76,6 +76,9 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Empties namespaces, in constant time.
     fn flush(&mut self, request: &Request<'r>, namespaces: &[NamespaceId]) -> Result<Reply, Stop> {
         check_flush(request.args)?;
+        namespaces
+            .iter()
+            .try_for_each(|namespace| self.view.local.namespaces.check_access(*namespace, request.spec))?;
         let has_any = |namespace: &NamespaceId| {
             self.view.local.namespaces.get(namespace.id()).is_some_and(has_any_records)
         };

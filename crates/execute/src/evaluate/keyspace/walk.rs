@@ -9,6 +9,7 @@ use kvorum_catalog::random_key::{random_key, weighted_start};
 use kvorum_catalog::{Error, Mode, Result, ShardId};
 use kvorum_engine::{Found, FoundKind, Snapshot, Tree, View};
 use kvorum_history::PastState;
+use kvorum_model::is_internal_key;
 use kvorum_model::{Invariant, ScanOptions, TAG_STRING, expired_since, literal_prefix, pattern_matches};
 use std::collections::BTreeSet;
 
@@ -88,7 +89,7 @@ impl<'w> Walk<'w> {
             self.expired = self.expired.max(Some(expires_at));
             return false;
         }
-        self.hidden.is_empty() || !self.hidden.contains(key)
+        !is_internal_key(key) && (self.hidden.is_empty() || !self.hidden.contains(key))
     }
 
     /// Returns the type tag of an entry. In an available namespace the stored tag holds the replica count
@@ -107,7 +108,7 @@ impl<'w> Walk<'w> {
         for tree in trees {
             let Counted { keys, expired } = known.count(tree, self.snapshot, self.now_ms)?;
             (count, self.expired) = (count + keys, self.expired.max(expired));
-            for key in self.hidden {
+            for key in self.hidden.iter().filter(|key| !is_internal_key(key)) {
                 let found = tree.version_of(&user_key(key), &self.view(tree))?;
                 let value = found.filter(|found| found.kind == FoundKind::Value);
                 count -= u64::from(

@@ -271,6 +271,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
                 // The elements of a collection are written at the same version (op id) as the entry under the
                 // collection's key.
                 put_element(&mut site.batch, tree, writer.write(), key, change);
+                site.record_element(shard, key, change);
             }
         }
         if !last {
@@ -316,7 +317,7 @@ impl LocalSite<'_> {
         for (shard, Change { namespace, version, effect, .. }) in overlay.take_waiting() {
             if let Some(tree) = self.local.tree(shard) {
                 put(self.local, &mut self.batch, tree, *version, *namespace, effect);
-                self.changed_keys(shard).into_iter().for_each(|keys| keys.add(effect.key()));
+                self.record_effect(shard, effect);
             }
         }
     }
@@ -469,7 +470,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                 None => {
                     let version = writer.write();
                     put(site.local, &mut site.batch, tree, version, change.namespace, &change.effect);
-                    site.changed_keys(shard).into_iter().for_each(|keys| keys.add(change.effect.key()));
+                    site.record_effect(shard, &change.effect);
                     if let Some(elements) = overlay.elements(change.namespace) {
                         let ranks = &site.local.ranks;
                         site.rank_changes.add(ranks, tree, version, &change.effect, shard.index, elements);
@@ -487,6 +488,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                     Some(replicated) => add_element(replicated.writes(shard), key, change),
                     None => put_element(&mut site.batch, tree, writer.write(), key, change),
                 }
+                site.record_element(shard, key, change);
             }
         }
         if let Some((shard, record)) = record {

@@ -76,7 +76,7 @@ impl Plan {
         let mut plan = Plan::new(guard);
         let mut known: Option<&Namespace> = None;
         for request in requests {
-            let namespace_entry = match known.filter(|known| known.id == request.namespace) {
+            let namespace_entry = match known.filter(|known| known.id() == request.namespace) {
                 Some(known) => known,
                 None => {
                     let namespace_entry = local.namespaces.get(request.namespace.id());

@@ -25,7 +25,7 @@ use crate::view::TAG_STREAM;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-pub(super) const ENTRIES: Space = Space(b'S');
+pub(super) const ENTRIES: Space = Space::STREAM;
 
 /// The minimum number of stream entries that are removed with one range deletion (purge marker) instead of a
 /// tombstone each. It equals the number that approximate trimming (`~`) removes at once.

@@ -10,6 +10,7 @@ mod certificates;
 mod cluster;
 mod finding;
 mod ledger;
+mod standbys;
 mod store;
 mod timeouts;
 mod transactions;
@@ -18,6 +19,7 @@ pub(crate) use finding::Finding;
 pub(crate) use ledger::ProblemTracker;
 pub(crate) use timeouts::Timeouts;
 
+use crate::admin::link_status::LinkStatus;
 use crate::node::{Inner, Node};
 use crate::runtime::ClusterStatus;
 use kvorum_catalog::problem::{Problem, Severity};
@@ -47,7 +49,7 @@ fn of_node(node: &Inner) -> Vec<Finding> {
 
 /// Reports the namespaces that hold expiry, because an abandoned migration would otherwise go unnoticed.
 fn expiry_held(node: &Inner) -> Option<Finding> {
-    let held = node.namespaces.all().filter(|namespace| node.namespaces.holds_expiry(namespace.id.id()));
+    let held = node.namespaces.all().filter(|namespace| node.namespaces.holds_expiry(namespace.id().id()));
     let names: Vec<String> = held.map(|namespace| namespace.name()).collect();
     let remedy = format!(
         "finish the migration or import, or run kvorum namespace set {} expiry=active, which deletes the keys whose time has passed",
@@ -67,6 +69,16 @@ impl Node {
     /// Returns [`Node::problems`] and the [`Node::cluster_status`] from which they were derived.
     pub fn problems_and_cluster(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
         self.inner.problems()
+    }
+
+    /// Returns the last known state of the namespaces that have a standby or are one.
+    pub fn links(&self) -> Vec<LinkStatus> {
+        self.inner.links.lock().clone()
+    }
+
+    /// Reports the state of the namespaces that have a standby or are one.
+    pub fn set_links(&self, links: Vec<LinkStatus>) {
+        *self.inner.links.lock() = links;
     }
 
     /// Records the state of the certificates with which the server secures its clients.
@@ -106,6 +118,7 @@ impl Inner {
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::diverged(status)));
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::second_cluster(status)));
         let own = found.len();
+        found.extend(standbys::look(&self.links.lock()));
         if let Some((_, status)) = &cluster {
             let has_served = self.has_served.fetch_or(status.shards.iter().any(|shard| shard.led), Relaxed);
             found.extend(cluster::look(status, has_served));

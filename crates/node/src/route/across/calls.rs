@@ -55,7 +55,7 @@ impl Router<'_> {
             }
             let namespace = self.node.inner.namespaces.get(shard.namespace);
             let leader = namespace
-                .and_then(|namespace| LeaderExecutor::shared(self.node, namespace.id, shard, timeout_ms));
+                .and_then(|namespace| LeaderExecutor::shared(self.node, namespace.id(), shard, timeout_ms));
             Ok(Box::pin(leader.ok_or(RetryReason::NotSent)?.take_part(&request)).await)
         };
         let reply = tokio::select! {

@@ -85,7 +85,7 @@ fn ask(
         };
         let leader = namespaces
             .get(shard.namespace)
-            .and_then(|known| LeaderExecutor::shared(node, known.id, shard, TIMEOUT_MS));
+            .and_then(|known| LeaderExecutor::shared(node, known.id(), shard, TIMEOUT_MS));
         return leader.ok_or(QueryError::Interrupted)?.query_blocking(grant, &query).map_err(
             |not| match not {
                 NotExecuted::Refused(text) => QueryError::Failed(ErrorReply::new(text)),

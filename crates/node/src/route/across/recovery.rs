@@ -120,7 +120,7 @@ async fn run(router: Router<'_>, shards: ShardRange, repair: Repair) -> Option<(
             router.call(batch.home, CommitRequest::Forget { batch }).await.ok().map(drop)
         }
         Repair::DeleteForgotten => {
-            let namespace = router.node.inner.namespaces.get(shards.first.namespace)?.id;
+            let namespace = router.node.inner.namespaces.get(shards.first.namespace)?.id();
             LeaderExecutor::shared(router.node, namespace, shards.first, 0)?.delete_forgotten().ok()
         }
     }

@@ -134,7 +134,7 @@ impl Router<'_> {
 
     /// Closes a call. Returns the highest version that it has written, and the outcomes of its leading commands.
     async fn recorded(&self, open: &OpenCall) -> Option<(u64, Vec<CommandOutcome>)> {
-        let namespace = self.node.inner.namespaces.get(open.shard.namespace)?.id;
+        let namespace = self.node.inner.namespaces.get(open.shard.namespace)?.id();
         let elapsed_ms = || now().micros_since(open.begun) / 1000;
         let spent_ms = if is_long_timeout(open.timeout_micros) { 0 } else { elapsed_ms() };
         let timeout_ms = TIMEOUT_MS.saturating_sub(spent_ms).max(CLOSE_MS_MIN);

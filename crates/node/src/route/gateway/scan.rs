@@ -32,6 +32,11 @@ impl Router<'_> {
             let mut replies = Box::pin(self.run_across(std::slice::from_ref(request), None, written)).await;
             return replies.pop().unwrap_or_else(|| Reply::Error(super::split::unknown(request.spec)));
         }
+        if !request.spec.is_write()
+            && let Err(error) = self.node.inner.namespaces.check_access(namespace, request.spec)
+        {
+            return Reply::Error(error);
+        }
         let done = match kind {
             Keyspace::Scan => self.scan(request).await,
             Keyspace::Keys => self.keys(namespace, args.at(1)).await,

@@ -152,7 +152,7 @@ impl Router<'_> {
                 .ask_within(
                     left.min(TIMEOUT_MS),
                     shard.into(),
-                    namespace_entry.id,
+                    namespace_entry.id(),
                     RetrySafety::Read,
                     &work,
                     None,

@@ -120,8 +120,17 @@ impl Node {
         stamp: Stamp,
         max_age_ms: u64,
     ) -> Result<Extent, ErrorReply> {
-        let replies =
-            self.ask_groups(namespace, shards, stamp, |_| HistoryWork::Extent { max_age_ms }).await?;
+        self.extent_after(namespace, shards, stamp, &HistoryWork::Extent { max_age_ms }).await
+    }
+
+    pub(super) async fn extent_after(
+        &self,
+        namespace: NamespaceId,
+        shards: ShardRange,
+        stamp: Stamp,
+        work: &HistoryWork,
+    ) -> Result<Extent, ErrorReply> {
+        let replies = self.ask_groups(namespace, shards, stamp, |_| work.clone()).await?;
         replies.into_iter().try_fold(Extent::default(), |all, reply| match reply {
             HistoryReply::Extent { extent } => Ok(all.and(extent)),
             _ => Err(unexpected()),

@@ -1,18 +1,21 @@
 //! Lists the changes of a namespace or of one key.
 
+use super::calls::ATTEMPTS_MAX;
 use super::calls::{ANY_AGE, unexpected};
+use super::pages::{ChangeOptions, ChangePage, FeedRequest, PAGE_BYTES, ReplyMemory};
 use super::points::HistoryPoint;
 use crate::node::Node;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::tasks::{Boxed, first};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_execute::{HistoryReply, HistoryRequest, HistoryWork, PastMoment, Request};
-use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
-use kvorum_model::{Args, ErrorReply, Reply, TAG_PAGED, TAG_STRING, resolve};
+use kvorum_history::Wanted;
+use kvorum_history::{Change, FeedPage, FeedQuery, Position, Stamp};
+use kvorum_model::{Args, ErrorReply, Reply, TAG_STRING, resolve};
 
-/// The size limit of a page in bytes, and the minimum share of it that each group may fill.
-const PAGE_BYTES: usize = 1 << 20;
+/// The least share of a page that each group may fill, in bytes.
 const GROUP_BYTES_MIN: usize = 16 << 10;
 
 /// How far the cursor of an idle namespace may lag. If it stayed at the last change, it would leave the history with it.
@@ -23,22 +26,23 @@ const CURSOR_AGE_MS_MAX: u64 = 1_000;
 const FILTERED_READS_MAX: u32 = 32;
 const FILTERED_COUNT_MAX: usize = 10_000;
 
-/// How many changes a client wants, and in which form.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChangeOptions {
-    /// The maximum number of changes.
-    pub count: usize,
-    /// Whether the values of strings are included.
-    pub with_values: bool,
+/// The most prefixes that a query carries. Beyond that, the groups only know what they have in common.
+const PREFIXES_MAX: usize = 256;
+/// The size of a change without optional fields that is reserved for it.
+const PLAIN_CHANGE_BYTES: usize = 256;
+
+fn common_prefix(prefixes: &[Bytes]) -> Bytes {
+    let shorten = |common: Bytes, next: Bytes| {
+        common.slice(..common.iter().zip(&next).take_while(|(one, other)| one == other).count())
+    };
+    prefixes.iter().cloned().reduce(shorten).unwrap_or_default()
 }
 
-impl ChangeOptions {
-    fn query(self, groups: usize) -> FeedQuery {
-        FeedQuery {
-            count: self.count as u64,
-            bytes_max: (PAGE_BYTES / groups.max(1)).max(GROUP_BYTES_MIN) as u64,
-            value_tag: self.with_values.then_some(TAG_STRING),
-        }
+fn expected_bytes(options: ChangeOptions) -> usize {
+    if options.fields.values || options.fields.elements {
+        PAGE_BYTES
+    } else {
+        (options.count * PLAIN_CHANGE_BYTES).min(PAGE_BYTES)
     }
 }
 
@@ -48,69 +52,82 @@ fn is_caught_up(from: HistoryPoint, present: Position) -> bool {
 }
 
 impl Node {
-    /// Returns the next changes after `from` whose keys begin with `prefix`. There may be none even though the page
-    /// ends before the present.
+    /// Returns the next changes after `from`. There may be none even though the page ends before the present.
     pub async fn changes(
         &self,
-        namespace: NamespaceId,
+        request: FeedRequest<'_>,
         from: HistoryPoint,
-        prefix: &Bytes,
-        options: ChangeOptions,
-    ) -> Result<FeedPage, ErrorReply> {
-        let (after, present) = self.feed_range(namespace, from).await?;
-        if is_caught_up(from, present) {
-            return Ok(FeedPage { changes: Vec::new(), end: after });
+        memory: &mut impl ReplyMemory,
+    ) -> Result<ChangePage, ErrorReply> {
+        // The beginning of the history can move between the steps of an attempt.
+        let mut attempts = if from == HistoryPoint::Oldest { ATTEMPTS_MAX } else { 1 };
+        loop {
+            attempts -= 1;
+            match self.try_changes(request, from, memory).await {
+                Err(error) if error.code() == "HISTORYGONE" && attempts > 0 => {}
+                page => return page,
+            }
         }
-        let mut page = self.read_feed(namespace, after, present, prefix, options).await?;
-        if self.complete(namespace, &mut page.changes, options).await? {
-            page.end = page.changes.last().map_or(after, |last| last.position);
-        }
-        Ok(page)
     }
 
-    /// Like [`Node::changes`], but returns only the keys that pass `is_visible`. The page ends at one of its own changes
-    /// or between two commits, so that its end reveals neither the name nor the shard of a hidden key.
-    ///
-    /// A page also ends after many hidden changes that begin with `prefix`. A client that may not see them must
-    /// therefore not choose the prefix.
-    pub async fn visible_changes(
+    async fn try_changes(
         &self,
-        namespace: NamespaceId,
+        request: FeedRequest<'_>,
         from: HistoryPoint,
-        prefix: &Bytes,
-        is_visible: &(impl Fn(&[u8]) -> bool + Sync),
-        options: ChangeOptions,
-    ) -> Result<FeedPage, ErrorReply> {
+        memory: &mut impl ReplyMemory,
+    ) -> Result<ChangePage, ErrorReply> {
+        let FeedRequest { namespace, prefixes, options, .. } = request;
         let (after, present) = self.feed_range(namespace, from).await?;
-        let (mut changes, mut end, mut each) = (Vec::new(), after, options);
+        let mut query = self.feed_query(options, prefixes)?;
         if is_caught_up(from, present) {
-            return Ok(FeedPage { changes, end });
+            return Ok(ChangePage::caught_up(after));
         }
-        let is_full = |changes: &[Change]| {
-            changes.len() >= options.count || changes.iter().map(Change::bytes).sum::<usize>() >= PAGE_BYTES
-        };
+        let mut all = FeedPage { changes: Vec::new(), end: after };
         for reads in 1.. {
-            let page = self.read_feed(namespace, end, present, prefix, each).await?;
-            let is_over = page.end == present || page.end <= end;
-            changes.extend(
-                page.changes.into_iter().filter(|change| change.key.as_deref().is_none_or(is_visible)),
-            );
-            end = page.end;
-            let is_long = reads >= FILTERED_READS_MAX && Position::end_of(end.completed()) > after;
-            if is_over || is_long || is_full(&changes) {
+            memory
+                .reserve(all.changes.iter().map(Change::bytes).sum::<usize>() + expected_bytes(options))
+                .await;
+            let page = self.read_feed(namespace, all.end, present, prefixes, &query).await?;
+            let is_over = page.end == present || page.end <= all.end;
+            all.changes.extend(page.changes.into_iter().filter(|change| request.shows(change)));
+            all.end = page.end;
+            let is_long = reads >= FILTERED_READS_MAX && Position::end_of(all.end.completed()) > after;
+            let has_enough = request.is_visible.is_none() || is_long || options.is_full(&all.changes);
+            if is_over || has_enough && !options.lacks_transaction_end(&all) {
                 break;
             }
-            each.count = (each.count * 2).min(FILTERED_COUNT_MAX);
+            query.count = (query.count * 2).min(FILTERED_COUNT_MAX as u64);
         }
-        let was_full = is_full(&changes);
-        let is_cut = self.complete(namespace, &mut changes, options).await? || was_full;
-        let last = changes.last().map_or(after, |last| last.position);
-        let end = if is_cut { last } else { last.max(Position::end_of(end.completed())) };
-        Ok(FeedPage { changes, end })
+        self.complete(namespace, request.cut(all, after, present), options, memory).await
+    }
+
+    pub(super) fn feed_query(
+        &self,
+        options: ChangeOptions,
+        prefixes: &[Bytes],
+    ) -> Result<FeedQuery, ErrorReply> {
+        let (fields, has_details) =
+            (options.fields, Feature::FeedDetails.check(self.inner.cluster_version()));
+        if fields.cause || fields.elements {
+            has_details.clone().map_err(|error| error.error_reply())?;
+        }
+        let prefixes =
+            if (2..=PREFIXES_MAX).contains(&prefixes.len()) { prefixes.to_vec() } else { Vec::new() };
+        Ok(FeedQuery {
+            count: options.count as u64,
+            bytes_max: PAGE_BYTES as u64,
+            value_tag: fields.values.then_some(TAG_STRING),
+            wanted: has_details.is_ok().then_some(Wanted {
+                prefixes,
+                cause: fields.cause,
+                edits: fields.elements,
+                patches: false,
+            }),
+        })
     }
 
     /// Returns the position of `from`, and that of the present.
-    async fn feed_range(
+    pub(super) async fn feed_range(
         &self,
         namespace: NamespaceId,
         from: HistoryPoint,
@@ -122,15 +139,22 @@ impl Node {
     }
 
     /// Reads a page from each group, and merges them up to the position that all have reached.
-    async fn read_feed(
+    pub(super) async fn read_feed(
         &self,
         namespace: NamespaceId,
         after: Position,
         present: Position,
-        prefix: &Bytes,
-        options: ChangeOptions,
+        prefixes: &[Bytes],
+        query: &FeedQuery,
     ) -> Result<FeedPage, ErrorReply> {
-        let work = |groups| HistoryWork::Feed { after, prefix: prefix.clone(), query: options.query(groups) };
+        let work = |groups: usize| {
+            let bytes_max = (query.bytes_max / groups.max(1) as u64).max(GROUP_BYTES_MIN as u64);
+            HistoryWork::Feed {
+                after,
+                prefix: common_prefix(prefixes),
+                query: FeedQuery { bytes_max, ..query.clone() },
+            }
+        };
         let (mut changes, mut end) = (Vec::new(), present);
         for reply in self.ask_groups(namespace, ShardRange::all_of(namespace), present.stamp, work).await? {
             let HistoryReply::Feed { page } = reply else { return Err(unexpected()) };
@@ -160,45 +184,43 @@ impl Node {
         key: &[u8],
         before: Option<Position>,
         options: ChangeOptions,
-    ) -> Result<Vec<Change>, ErrorReply> {
+        memory: &mut impl ReplyMemory,
+    ) -> Result<ChangePage, ErrorReply> {
         let shards = shard_of(namespace, key).into();
         let extent = self.extent(namespace, shards, Stamp::default(), ANY_AGE).await?;
+        let (query, empty) =
+            (self.feed_query(options, &[])?, ChangePage::caught_up(Position::end_of(extent.clock)));
         if before.is_some_and(Position::is_initial_value) {
-            return Ok(Vec::new());
+            return Ok(empty);
         }
         let upto = before.map_or(extent.clock, |before| before.stamp.previous().min(extent.clock));
-        let work = |_| HistoryWork::Versions { key: Bytes::copy_from_slice(key), query: options.query(1) };
+        let work = |_| HistoryWork::Versions { key: Bytes::copy_from_slice(key), query: query.clone() };
+        memory.reserve(expected_bytes(options)).await;
         let Some(HistoryReply::Versions { mut changes }) =
             self.ask_groups(namespace, shards, upto, work).await?.pop()
         else {
             return Err(unexpected());
         };
-        self.complete(namespace, &mut changes, options).await?;
-        Ok(changes)
+        changes.truncate(options.fitting(&changes, PAGE_BYTES));
+        let is_shortened = changes.len() < options.count
+            && options.is_full(&changes)
+            && changes.last().is_some_and(|last| !last.position.is_initial_value());
+        self.complete(namespace, ChangePage { changes, is_shortened, ..empty }, options, memory).await
     }
 
-    /// Cuts `changes` to the size of a page, and reads the values of the long strings among them. Returns whether
-    /// changes were removed.
-    async fn complete(
+    /// Reserves the memory for a page, and reads the values of its long strings.
+    pub(super) async fn complete(
         &self,
         namespace: NamespaceId,
-        changes: &mut Vec<Change>,
+        mut page: ChangePage,
         options: ChangeOptions,
-    ) -> Result<bool, ErrorReply> {
-        let (mut count, mut bytes) = (0, 0);
-        while count < options.count
-            && bytes < PAGE_BYTES
-            && let Some(change) = changes.get_mut(count)
-        {
-            let is_string = change.kind == ChangeKind::Write && matches!(change.tag, TAG_STRING | TAG_PAGED);
-            if options.with_values && is_string && change.value.is_none() {
-                change.value = self.long_value(namespace, change).await?;
-            }
-            (count, bytes) = (count + 1, bytes + change.bytes());
+        memory: &mut impl ReplyMemory,
+    ) -> Result<ChangePage, ErrorReply> {
+        memory.reserve(options.bytes(&page.changes)).await;
+        for change in page.changes.iter_mut().filter(|change| options.lacks_value(change)) {
+            change.value = self.long_value(namespace, change).await?;
         }
-        let is_cut = count < changes.len();
-        changes.truncate(count);
-        Ok(is_cut)
+        Ok(page)
     }
 
     async fn long_value(&self, namespace: NamespaceId, change: &Change) -> Result<Option<Bytes>, ErrorReply> {

@@ -43,13 +43,16 @@ fn foreign_cursor() -> ErrorReply {
 impl Node {
     /// Returns a function that encodes positions of a namespace as cursors.
     pub fn cursors_of(&self, namespace: NamespaceId) -> impl Fn(Position) -> String + Send + Sync + use<> {
-        let origin = self.cursor_origin(namespace);
+        let origin = self.origin(namespace) as u32;
         move |position| position.to_cursor(origin)
     }
 
     /// Decodes a cursor of a namespace.
     pub fn parse_cursor(&self, namespace: NamespaceId, cursor: &[u8]) -> Result<Position, ErrorReply> {
-        Position::from_cursor(cursor, self.cursor_origin(namespace)).map_err(|error| match error {
+        // Release 0.3.0 derived the cursors of a node without a cluster from the id of its store.
+        let former_origin = xxh3_64_with_seed(&self.inner.store_id, namespace.id().into()) as u32;
+        let position = Position::from_cursor(cursor, self.origin(namespace) as u32);
+        position.or_else(|_| Position::from_cursor(cursor, former_origin)).map_err(|error| match error {
             CursorError::Malformed => ErrorReply::new("ERR invalid cursor"),
             // `HISTORYGONE` makes a consumer start again, so it must not come from a node that cannot know.
             CursorError::Foreign if self.is_joining() => {
@@ -63,11 +66,8 @@ impl Node {
     /// Parses a time that is not in the future.
     pub fn parse_past_time(&self, text: &[u8]) -> Result<HistoryPoint, ErrorReply> {
         let now_ms = self.now_ms();
-        let time_ms = parse_time(text, now_ms).ok_or_else(|| {
-            ErrorReply::new(
-                "ERR invalid time: use RFC 3339 such as 2026-12-26T14:00:00Z, Unix milliseconds, or a duration before now such as -10m",
-            )
-        })?;
+        let time_ms = parse_time(&String::from_utf8_lossy(text), now_ms)
+            .map_err(|why| ErrorReply::new(format!("ERR invalid time: {why}")))?;
         // The client's clock may be slightly ahead.
         if time_ms > now_ms + self.inner.time.skew_ms() {
             return Err(ErrorReply::new(format!(
@@ -86,9 +86,13 @@ impl Node {
             .is_some_and(|cluster| cluster.standalone.replication_mode() == ReplicationMode::Unknown)
     }
 
-    /// Identifies a namespace of this cluster, or of this store if it has no cluster. A restore changes both.
-    fn cursor_origin(&self, namespace: NamespaceId) -> u32 {
-        let cluster = self.inner.cluster.get().map(|cluster| cluster.control.map().cluster.0.to_le_bytes());
-        xxh3_64_with_seed(&cluster.unwrap_or(self.inner.store_id), namespace.id().into()) as u32
+    /// Identifies a namespace of this cluster. A node without a cluster uses the id of the one that it would found, so
+    /// that its cursors stay valid when it does. A restore changes the origin.
+    pub fn origin(&self, namespace: NamespaceId) -> u64 {
+        let cluster = match self.inner.cluster.get() {
+            Some(cluster) => cluster.control.map().cluster,
+            None => kvorum_control::cluster_of([crate::runtime::store_id(self.inner.store_id)].into_iter()),
+        };
+        xxh3_64_with_seed(&cluster.0.to_le_bytes(), namespace.id().into())
     }
 }

@@ -397,8 +397,8 @@ fn batches_of<'w>(
 pub(crate) fn home(node: &Node, shard: ShardId) -> Result<NamespaceId, ForwardReply> {
     let kept = node.inner.namespaces.get(shard.namespace).filter(|kept| !kept.is_dropped());
     let kept = kept.ok_or(ForwardReply::NotHere(None))?;
-    if kept.id.mode() == Mode::Available || shard.index >= kept.id.shards() {
+    if kept.id().mode() == Mode::Available || shard.index >= kept.id().shards() {
         return Err(ForwardReply::Refused("ERR needs a strong namespace".to_owned()));
     }
-    Ok(kept.id)
+    Ok(kept.id())
 }

@@ -6,7 +6,6 @@ use super::shard_scan::pending;
 use crate::route::wire::forward_codec::ForwardReply;
 use crate::runtime::now;
 use kvorum_catalog::ShardRange;
-use kvorum_catalog::tasks::blocking;
 use kvorum_execute::{
     AWAIT_MAX, ClosedShards, Extent, HistoryReply, HistoryRequest, HistoryWork, Item, PendingReads,
     ReadDependencies, no_history,
@@ -34,6 +33,7 @@ impl LeaderExecutor<'_> {
                 return self.await_commit_after(request.stamp).await.map(|()| HistoryReply::Done);
             }
             HistoryWork::Stop => return self.stop_history(request.shards).await.map(|()| HistoryReply::Done),
+            HistoryWork::Fence { revision } => self.check_fenced(revision)?,
             _ => {}
         }
         let until = now().after_micros(LOCKS_WAIT_MICROS);
@@ -45,7 +45,9 @@ impl LeaderExecutor<'_> {
             };
             match request.work {
                 HistoryWork::Start => return Ok(HistoryReply::Done),
-                HistoryWork::Extent { .. } => return Ok(HistoryReply::Extent { extent }),
+                HistoryWork::Extent { .. } | HistoryWork::Fence { .. } => {
+                    return Ok(HistoryReply::Extent { extent });
+                }
                 _ if shards.closed >= request.stamp => break shards,
                 _ if now() < until => _ = tokio::time::timeout(CHECK_EVERY, unlocked).await,
                 HistoryWork::Feed { .. } => break shards,
@@ -53,7 +55,7 @@ impl LeaderExecutor<'_> {
             }
         };
         let (local, request) = (Arc::clone(&self.node.inner.local), request.clone());
-        let reply = blocking(move || shards.answer(&local, &request)).await;
+        let reply = shards.answer(local, request).await;
         // After damage was found, another replica takes over and can answer.
         let is_damaged = || self.is_damaged() && self.cluster.control.has_successor(self.shard);
         reply.map_err(
@@ -67,6 +69,22 @@ impl LeaderExecutor<'_> {
         let is_current = Box::pin(self.cluster.current_map()).await.is_ok();
         let is_confirmed = is_current && self.node.inner.wanted_history_ms(self.shard.namespace) == 0;
         if is_confirmed { refusal } else { NotExecuted::Capacity }
+    }
+
+    /// Fails unless neither this leader nor a later one can propose another write of a client.
+    fn check_fenced(&self, revision: u64) -> Result<(), NotExecuted> {
+        let map = self.cluster.control.map();
+        let link = map.namespaces.get(&self.shard.namespace).map(|row| row.settings.link());
+        let link = link.filter(|link| link.revision == revision).ok_or(NotExecuted::Capacity)?;
+        self.node.inner.namespaces.set_access(self.shard.namespace, link);
+        self.at_leader_to(false, |replica, _, _, _| {
+            // Any successor is then nominated by a later map, and so knows the role before it leads.
+            let nominated = map.groups.get(&replica.shard()).and_then(|row| row.nomination.as_ref());
+            let is_latest =
+                nominated.zip(replica.next_op()).is_some_and(|(last, op)| last.epoch == op.epoch());
+            let is_settled = replica.transactions().is_some_and(|all| all.prepared().is_empty());
+            if is_latest && is_settled { Ok(()) } else { Err(NotExecuted::Capacity) }
+        })
     }
 
     async fn stop_history(&self, shards: ShardRange) -> Result<(), NotExecuted> {
@@ -105,8 +123,10 @@ impl LeaderExecutor<'_> {
             self.at_leader_to(false, |replica, pending_reads, turn, out| {
                 check_shards(replica, request.shards)?;
                 let confirmed = replica.history().ok_or(NotExecuted::Capacity)?.confirmed();
-                let is_closed = !matches!(request.work, HistoryWork::Start | HistoryWork::Extent { .. })
-                    && request.stamp <= confirmed;
+                let is_closed = !matches!(
+                    request.work,
+                    HistoryWork::Start | HistoryWork::Extent { .. } | HistoryWork::Fence { .. }
+                ) && request.stamp <= confirmed;
                 let close = || self.propose_closing(request, replica, pending_reads, turn, out);
                 let in_flight = (!is_closed).then(close).transpose()?;
                 let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };

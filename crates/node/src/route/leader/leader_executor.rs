@@ -232,6 +232,7 @@ impl<'n> LeaderExecutor<'n> {
                 ));
             }
             self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
+            self.check_writable()?;
             let mut items = vec![Item::clear(shards)];
             self.record_whole(replica, Reply::Ok, &mut items);
             Ok(self.submit(replica, pending_reads, items, ReadDependencies::default(), None, turn, out))
@@ -331,6 +332,15 @@ impl<'n> LeaderExecutor<'n> {
             self.cluster.execute_effects(first, out);
         }
         answer
+    }
+
+    /// Fails unless the role of the namespace allows the writes of clients.
+    pub(super) fn check_writable(&self) -> Result<(), NotExecuted> {
+        self.node
+            .inner
+            .namespaces
+            .check_writable(self.namespace)
+            .map_err(|error| NotExecuted::Refused(error.to_wire()))
     }
 
     /// Whether damage has been found in this node's replica.

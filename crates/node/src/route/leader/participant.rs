@@ -14,6 +14,7 @@ use kvorum_commit::{BatchId, Decision, GrantId, Outcome, Resolution, Scope};
 use kvorum_execute::{
     Field, Item, PendingReads, PrepareContent, ReadDependencies, ShardChanges, decision_key, prepare_key,
 };
+use kvorum_model::INTERNAL_PREFIX;
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
 use kvorum_sync::OpId;
 use std::time::Duration;
@@ -61,6 +62,14 @@ impl Latched<'_> {
             .shards
             .iter()
             .try_for_each(|changes| check_shards(self.replica, self.here.shard_of(changes).into()))?;
+        // The gateway may have evaluated the writes with an older map. A standby's own have an internal key in each shard.
+        let is_from_client = |changes: &ShardChanges| {
+            (changes.clears || !changes.keys.is_empty())
+                && !changes.keys.iter().any(|change| change.key.starts_with(INTERNAL_PREFIX))
+        };
+        if writes.shards.iter().any(is_from_client) {
+            self.here.check_writable()?;
+        }
         let adds =
             writes.shards.iter().flat_map(|changes| &changes.keys).any(|change| change.value.is_some());
         self.turn.full.filter(|_| adds).map_or(Ok(()), |full| Err(refused(full)))?;

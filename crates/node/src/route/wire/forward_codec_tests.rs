@@ -84,7 +84,7 @@ fn granted(version: u64, value: Option<Bytes>) -> ForwardReply {
 fn feed_request(stamp: Stamp, prefix: Bytes) -> Work<Bytes> {
     let (shards, query) = (
         ShardId { namespace: 7, index: 3 }.into(),
-        FeedQuery { count: 9, bytes_max: 99, value_tag: Some(0) },
+        FeedQuery { count: 9, bytes_max: 99, value_tag: Some(0), wanted: None },
     );
     let work = HistoryWork::Feed { after: Position::end_of(stamp.previous()), prefix, query };
     Work::History(Box::new(HistoryRequest { shards, stamp, work }))
@@ -92,8 +92,16 @@ fn feed_request(stamp: Stamp, prefix: Bytes) -> Work<Bytes> {
 
 fn feed_reply(stamp: Stamp, key: Option<Bytes>) -> ForwardReply {
     let (position, value) = (Position { stamp, shard: 3, index: 1 }, key.clone());
-    let change =
-        Change { position, kind: ChangeKind::Write, key, version: 8, tag: 0, expires_at: Some(5), value };
+    let change = Change {
+        position,
+        kind: ChangeKind::Write,
+        key,
+        version: 8,
+        tag: 0,
+        expires_at: Some(5),
+        value,
+        details: kvorum_history::Details::default(),
+    };
     let page = FeedPage { changes: vec![change], end: Position::end_of(stamp) };
     ForwardReply::History(Box::new(HistoryReply::Feed { page }))
 }

@@ -211,9 +211,15 @@ fn the_feed_does_not_pass_a_decided_write_that_a_new_leader_has_yet_to_store() {
         // This key is in the group of `a`, and gets a later stamp.
         while world.command(0, ReadMode::Leader, "SET {a}later 1").await != Reply::Ok {}
         let (mut from, mut changes) = (HistoryPoint::Oldest, Vec::new());
-        let (options, prefix) = (ChangeOptions { count: 10, with_values: false }, bytes::Bytes::new());
+        let options = ChangeOptions { count: 10, ..ChangeOptions::default() };
+        let request = crate::FeedRequest {
+            namespace: NamespaceId::ZERO,
+            prefixes: &[bytes::Bytes::new()],
+            is_visible: None,
+            options,
+        };
         while !changes.iter().any(|(key, _)| key == "{a}later") {
-            let Ok(page) = world.node(1).changes(NamespaceId::ZERO, from, &prefix, options).await else {
+            let Ok(page) = world.node(1).changes(request, from, &mut ()).await else {
                 continue;
             };
             changes

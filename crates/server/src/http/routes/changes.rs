@@ -1,8 +1,10 @@
 //! `GET /v1/ns/{namespace}/changes` and `GET /v1/ns/{namespace}/history/{key}`.
 
+use crate::execute::feed::mark_of;
 use crate::execute::feed::{FEED_COUNTS, Feed, KEY_COUNTS};
 use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
+use crate::http::event_stream::is_outage;
 use crate::http::event_stream::{EventStream, add_change};
 use crate::http::execute::refusal;
 use crate::http::permit::Caller;
@@ -14,7 +16,8 @@ use bytes::Bytes;
 use hyper::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Response, StatusCode};
 use kvorum_model::parse_u64;
-use kvorum_node::{Change, ChangeOptions, HistoryPoint, NamespaceId, Position};
+use kvorum_node::{ChangeFields, ChangePage};
+use kvorum_node::{ChangeOptions, HistoryPoint, NamespaceId, Position};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,28 +30,37 @@ fn bad(text: impl Into<String>) -> ShortResponse {
     ShortResponse::text(StatusCode::BAD_REQUEST, text)
 }
 
-/// Parses `limit`, given its default and maximum, and `values`.
+/// Parses `limit`, given its default and maximum, and the optional fields.
 fn options(query: &Query, (count, count_max): (usize, usize)) -> Result<ChangeOptions, ShortResponse> {
     let limit = query.get("limit").map_or(Some(count), |limit| usize::try_from(parse_u64(limit)?).ok());
     let count = limit.filter(|limit| (1..=count_max).contains(limit));
     let count = count.ok_or_else(|| bad(format!("limit must be a number from 1 to {count_max}")))?;
-    match query.get("values") {
-        None | Some(b"false") => Ok(ChangeOptions { count, with_values: false }),
-        Some(b"true") => Ok(ChangeOptions { count, with_values: true }),
-        Some(_) => Err(bad("values must be true or false")),
+    let fields = ChangeFields {
+        values: flag(query, "values")?,
+        elements: flag(query, "elements")?,
+        cause: flag(query, "cause")?,
+    };
+    Ok(ChangeOptions { count, fields, transactions: false })
+}
+
+fn flag(query: &Query, name: &str) -> Result<bool, ShortResponse> {
+    match query.get(name) {
+        None | Some(b"false") => Ok(false),
+        Some(b"true") => Ok(true),
+        Some(_) => Err(bad(format!("{name} must be true or false"))),
     }
 }
 
 fn add_list(
     text: &mut JsonText,
-    changes: &[Change],
+    page: &ChangePage,
     cursor: &dyn Fn(Position) -> String,
     options: ChangeOptions,
 ) {
     text.push("\"changes\":[");
-    for (at, change) in changes.iter().enumerate() {
+    for (at, change) in page.changes.iter().enumerate() {
         text.push(if at > 0 { "," } else { "" });
-        add_change(text, change, &cursor(change.position), options);
+        add_change(text, change, &cursor(change.position), options, mark_of(page, at, options));
     }
     text.push("]}\n");
 }
@@ -59,12 +71,14 @@ pub(crate) async fn of_key(
     namespace: NamespaceId,
     key: &[u8],
     query: &Query,
-    reservation: Reservation,
+    mut reservation: Reservation,
 ) -> Result<Response<Body>, ShortResponse> {
     let (node, options, mut text) = (&shared.node, options(query, KEY_COUNTS)?, JsonText::default());
     let before = query.get("before").filter(|cursor| !cursor.is_empty());
     let before = before.map(|cursor| node.parse_cursor(namespace, cursor)).transpose().map_err(refusal)?;
-    let changes = Box::pin(node.changes_of(namespace, key, before, options)).await.map_err(refusal)?;
+    let changes = Box::pin(node.changes_of(namespace, key, before, options, &mut reservation))
+        .await
+        .map_err(refusal)?;
     text.push("{");
     add_list(&mut text, &changes, &node.cursors_of(namespace), options);
     Ok(text.into_response(reservation))
@@ -79,32 +93,50 @@ pub(crate) async fn feed(
     headers: &HeaderMap,
     reservation: Reservation,
 ) -> Result<Response<Body>, ShortResponse> {
-    let (options, from) = (options(query, FEED_COUNTS)?, start(shared, namespace, query, headers)?);
+    let options =
+        ChangeOptions { transactions: flag(query, "transactions")?, ..options(query, FEED_COUNTS)? };
+    let accepts = |value: &HeaderValue| value.to_str().is_ok_and(|value| value.contains(EVENT_STREAM));
+    let is_stream = headers.get_all(ACCEPT).iter().any(accepts);
+    let from = match start(shared, namespace, query, headers) {
+        Err(refused) if is_stream && refused.status == StatusCode::SERVICE_UNAVAILABLE => {
+            return Ok(stream(shared, None, None));
+        }
+        from => from?,
+    };
     let wait_ms = query.get("wait_ms").map_or(Some(0), parse_u64).filter(|wait_ms| *wait_ms <= WAIT_MS_MAX);
     let wait_ms = wait_ms.ok_or_else(|| bad(format!("wait_ms must be a number from 0 to {WAIT_MS_MAX}")))?;
     let prefix = Bytes::copy_from_slice(query.get("prefix").unwrap_or_default());
-    let mut feed = Feed { namespace, user: caller.rights.identity().clone(), from, prefix, options };
-    let accepts = |value: &HeaderValue| value.to_str().is_ok_and(|value| value.contains(EVENT_STREAM));
-    let is_stream = headers.get_all(ACCEPT).iter().any(accepts);
-    // A stream reads its first page at once too, so that an error can have a status.
-    let wait = (wait_ms > 0 && !is_stream).then(|| tokio::time::sleep(Duration::from_millis(wait_ms)));
-    let give_up = async {
-        if let Some(wait) = wait {
-            wait.await;
-        }
+    let mut feed = Feed {
+        namespace,
+        user: caller.rights.identity().clone(),
+        from,
+        prefix,
+        options,
+        memory: reservation,
     };
-    let page = Box::pin(feed.next(shared, give_up)).await.map_err(refusal)?;
-    if is_stream {
-        let mut response =
-            Response::new(Body::events(EventStream::new(Arc::clone(shared), feed, &page, reservation)));
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
-        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        return Ok(response);
+    // A stream reads its first page at once too, so that an error can have a status.
+    let page = if wait_ms > 0 && !is_stream {
+        Box::pin(feed.next(shared, tokio::time::sleep(Duration::from_millis(wait_ms)))).await
+    } else {
+        feed.read(shared).await
+    };
+    if is_stream && page.as_ref().err().is_none_or(is_outage) {
+        return Ok(stream(shared, Some(feed), page.as_ref().ok()));
     }
+    let page = page.map_err(refusal)?;
     let (cursor, mut text) = (shared.node.cursors_of(namespace), JsonText::default());
     text.push(&format!("{{\"cursor\":\"{}\",", cursor(page.end)));
-    add_list(&mut text, &page.changes, &cursor, options);
-    Ok(text.into_response(reservation))
+    add_list(&mut text, &page, &cursor, options);
+    Ok(text.into_response(feed.memory))
+}
+
+fn stream(shared: &Arc<Shared>, feed: Option<Feed>, page: Option<&ChangePage>) -> Response<Body> {
+    let mut response = Response::new(Body::events(EventStream::new(Arc::clone(shared), feed, page)));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // By default, nginx holds a response back until its buffer is full.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
 }
 
 /// Returns where the feed starts. `Last-Event-ID` takes precedence, because a browser reconnects to the same URL.

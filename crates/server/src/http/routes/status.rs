@@ -84,6 +84,7 @@ pub(crate) fn own(shared: &Shared) -> Value {
             "resp": shared.clients.list().len(), "http": shared.clients.http_count(), "max": settings.max_clients,
         },
         "namespaces": namespaces(shared, cluster.as_ref(), &latest),
+        "standbys": node.links(),
         "problems": problems,
         "operations": node.running_operations(cluster.as_ref()),
     })

@@ -201,7 +201,7 @@ impl Session {
             for durability in apply_after {
                 self.shared.node.set_durability(durability);
             }
-            Ok(())
+            Ok::<_, ErrorReply>(())
         })?;
         // A new password revokes tokens, possibly that of this request.
         self.client.postpone_acl_disconnect();

@@ -1,9 +1,13 @@
 //! `ASOF`, `HISTORY` and `CHANGES`.
 
+use crate::execute::feed::cause_of;
+use crate::execute::feed::mark_of;
 use crate::execute::feed::{FEED_COUNTS, Feed, KEY_COUNTS, names_of, time_of};
+use crate::memory::Reservation;
 use crate::session::Session;
 use bytes::Bytes;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, parse_u64};
+use kvorum_node::ChangePage;
 use kvorum_node::{Change, ChangeOptions, HistoryPoint, PastMoment, Position};
 use std::time::Duration;
 
@@ -18,13 +22,16 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     /// Parses `words`, given the default and the maximum of `COUNT`.
     fn parse(words: &[&'a [u8]], (count, count_max): (usize, usize)) -> Result<Options<'a>, ErrorReply> {
-        let changes = ChangeOptions { count, with_values: false };
+        let changes = ChangeOptions { count, ..ChangeOptions::default() };
         let (mut options, mut words) =
             (Options { changes, before: None, prefix: None, block_ms: None }, words.iter());
         while let Some(name) = words.next() {
             let mut value = || words.next().copied().ok_or_else(ErrorReply::syntax);
             match &name.to_ascii_uppercase()[..] {
-                b"WITHVALUES" => options.changes.with_values = true,
+                b"WITHVALUES" => options.changes.fields.values = true,
+                b"WITHELEMENTS" => options.changes.fields.elements = true,
+                b"WITHCAUSE" => options.changes.fields.cause = true,
+                b"TRANSACTIONS" => options.changes.transactions = true,
                 b"BEFORE" => options.before = Some(value()?),
                 b"PREFIX" if options.prefix.is_none() => options.prefix = Some(value()?),
                 b"COUNT" => {
@@ -53,22 +60,35 @@ fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
     Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
 }
 
-fn list(changes: Vec<Change>, cursor: impl Fn(Position) -> String, options: ChangeOptions) -> Reply {
-    let describe = |change: Change| {
-        let ((event, type_name), time_ms) = (names_of(&change), time_of(&change));
+fn list(page: &ChangePage, cursor: impl Fn(Position) -> String, options: ChangeOptions) -> Reply {
+    let describe = |(index, change): (usize, &Change)| {
+        let ((event, type_name), time_ms) = (names_of(change), time_of(change));
         let fields = [
             ("cursor", Reply::bulk(cursor(change.position))),
             ("time", number(time_ms)),
             ("event", Reply::text(event)),
-            ("key", change.key.map_or(Reply::Nil, Reply::Bulk)),
+            ("key", change.key.clone().map_or(Reply::Nil, Reply::Bulk)),
             ("type", Reply::text(type_name)),
             ("version", Reply::version(change.version)),
             ("expires_at", number(change.expires_at)),
         ];
-        let value = options.with_values.then(|| ("value", change.value.map_or(Reply::Nil, Reply::Bulk)));
-        map(fields.into_iter().chain(value))
+        let words = |edit: &Vec<Bytes>| Reply::Array(edit.iter().cloned().map(Reply::Bulk).collect());
+        let edits = || {
+            change
+                .details
+                .edits
+                .as_ref()
+                .map_or(Reply::Nil, |edits| Reply::Array(edits.iter().map(words).collect()))
+        };
+        let optional = [
+            options.fields.values.then(|| ("value", change.value.clone().map_or(Reply::Nil, Reply::Bulk))),
+            options.fields.elements.then(|| ("elements", edits())),
+            options.fields.cause.then(|| ("cause", Reply::text(cause_of(change)))),
+            mark_of(page, index, options).map(|(name, flag)| (name, Reply::Integer(flag.into()))),
+        ];
+        map(fields.into_iter().chain(optional.into_iter().flatten()))
     };
-    Reply::Array(changes.into_iter().map(describe).collect())
+    Reply::Array(page.changes.iter().enumerate().map(describe).collect())
 }
 
 impl Session {
@@ -114,18 +134,21 @@ impl Session {
         }
     }
 
-    /// `HISTORY key [COUNT n] [BEFORE cursor] [WITHVALUES]`.
+    /// `HISTORY key [COUNT n] [BEFORE cursor] [WITHVALUES] …`.
     pub(crate) async fn history(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let (node, options) = (&self.shared.node, Options::parse(args.from(2), KEY_COUNTS)?);
-        if options.prefix.is_some() || options.block_ms.is_some() {
+        if options.prefix.is_some() || options.block_ms.is_some() || options.changes.transactions {
             return Err(ErrorReply::syntax());
         }
         let before = options.before.map(|cursor| node.parse_cursor(self.namespace, cursor)).transpose()?;
-        let changes = Box::pin(node.changes_of(self.namespace, args.at(1), before, options.changes)).await?;
-        Ok(list(changes, node.cursors_of(self.namespace), options.changes))
+        let mut memory = Reservation::new(&self.shared.memory, self.client.account());
+        let page =
+            Box::pin(node.changes_of(self.namespace, args.at(1), before, options.changes, &mut memory))
+                .await?;
+        Ok(list(&page, node.cursors_of(self.namespace), options.changes))
     }
 
-    /// `CHANGES <$ | 0 | cursor | SINCE time> [PREFIX prefix] [COUNT n] [BLOCK milliseconds] [WITHVALUES]`. `gone`
+    /// `CHANGES <$ | 0 | cursor | SINCE time> [PREFIX prefix] [COUNT n] [BLOCK milliseconds] [WITHVALUES] …`. `gone`
     /// resolves when the client has disconnected.
     pub(crate) async fn changes(
         &mut self,
@@ -148,18 +171,21 @@ impl Session {
         };
         let give_up = async {
             match block_ms {
-                None => {}
-                Some(0) => gone.await,
+                None | Some(0) => gone.await,
                 Some(block_ms) => _ = tokio::time::timeout(Duration::from_millis(block_ms), gone).await,
             }
         };
         let (user, prefix) =
             (self.login.rights.identity().clone(), Bytes::copy_from_slice(prefix.unwrap_or_default()));
-        let mut feed = Feed { namespace, user, from, prefix, options };
-        let page = Box::pin(feed.next(&self.shared, give_up)).await;
+        let memory = Reservation::new(&self.shared.memory, self.client.account());
+        let mut feed = Feed { namespace, user, from, prefix, options, memory };
+        let page = match block_ms {
+            Some(_) => Box::pin(feed.next(&self.shared, give_up)).await,
+            None => feed.read(&self.shared).await,
+        };
         // The following commands of the same input get the permissions from after the wait.
         self.settings();
         let (page, cursor) = (page?, self.shared.node.cursors_of(namespace));
-        Ok(Reply::Array(vec![Reply::bulk(cursor(page.end)), list(page.changes, cursor, options)]))
+        Ok(Reply::Array(vec![Reply::bulk(cursor(page.end)), list(&page, cursor, options)]))
     }
 }

@@ -16,5 +16,6 @@ pub(super) mod pubsub;
 pub(super) mod replicas;
 pub(super) mod save;
 pub(super) mod script;
+mod standby;
 pub(super) mod track;
 pub(super) mod transaction;

@@ -208,6 +208,29 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
         "Size that counted towards `max-size` at the last measurement on this node, or 0 without a limit",
         |from, to| of_each(from, to, |namespace| namespace.used_bytes),
     ),
+    gauge(
+        "history_bytes",
+        &["namespace"],
+        "Size of the writes that the history covers, estimated from the shards on this node",
+        |from, to| {
+            of_each(from, to, |namespace| namespace.history.map_or(0, |(bytes, _)| bytes));
+        },
+    ),
+    gauge("history_seconds", &["namespace"], "How far back the history reaches", |from, to| {
+        for namespace in &from.node.namespaces {
+            namespace.history.into_iter().for_each(|(_, age)| to.with([&namespace.name], age.as_secs()));
+        }
+    }),
+    gauge(
+        "standby_lag_seconds",
+        &["namespace"],
+        "Upper bound on the time since the source was in the state that a standby has",
+        |from, to| {
+            for link in from.shared.node.links() {
+                link.lag_seconds.into_iter().for_each(|lag| to.with([&link.namespace], lag));
+            }
+        },
+    ),
     gauge("namespace_keys", &["namespace"], "Keys on this node: exact up to 100,000", |from, to| {
         of_each(from, to, |namespace| namespace.census.map_or(namespace.keys_estimate, |census| census.keys));
     }),

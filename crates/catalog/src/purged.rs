@@ -2,8 +2,8 @@
 //! collection's elements. Comparisons of replicas must ignore these entries, because each replica drops them
 //! at a different time.
 
-use kvorum_catalog::Result;
-use kvorum_catalog::keys::PURGE_KEYS;
+use crate::Result;
+use crate::keys::PURGE_KEYS;
 use kvorum_engine::{Direction, PurgeRange, Tree, View};
 
 /// A filter that matches purge markers and the entries that they cover. Keys must be queried in ascending

@@ -1,0 +1,77 @@
+//! Measures the size of a namespace's history as the bytes that its commits have written.
+
+use crate::past::ShardHistory;
+use crate::stamp::Stamp;
+use kvorum_catalog::Result;
+use kvorum_engine::{Snapshot, Tree, TreeId};
+use std::collections::BTreeMap;
+
+/// The number of change records that one update reads, so that measuring a long history after a start takes many.
+const RECORDS_MAX: usize = 200_000;
+/// The number of periods into which a history is divided, and their least length.
+const PERIODS: u64 = 1024;
+const PERIOD_MS_MIN: u64 = 250;
+
+/// The bytes that were written to the shards on this node, by time. Each change record is read once.
+#[derive(Debug, Default)]
+pub struct HistoryMeter {
+    /// The stamp up to which the records of each tree have been counted.
+    counted: Vec<(TreeId, Stamp)>,
+    /// The bytes of each period, by the Unix millisecond after its end.
+    periods: BTreeMap<u64, u64>,
+    horizon: Option<Stamp>,
+}
+
+impl HistoryMeter {
+    /// Counts the new records of `trees`, which stand for a namespace with `shards` shards. Blocks.
+    pub fn update(&mut self, trees: &[&Tree], shards: u16, snapshot: &Snapshot) -> Result<()> {
+        let ids = trees.iter().map(|tree| tree.id());
+        if !ids.clone().eq(self.counted.iter().map(|(id, _)| *id)) {
+            *self = HistoryMeter {
+                counted: ids.map(|id| (id, Stamp::default())).collect(),
+                ..HistoryMeter::default()
+            };
+        }
+        self.horizon = None;
+        let mut room = RECORDS_MAX;
+        for (tree, (_, counted)) in trees.iter().zip(&mut self.counted) {
+            let Some(history) = ShardHistory::open(tree, snapshot)? else { continue };
+            let (horizon, after) = (history.window.horizon, history.window.horizon.max(*counted));
+            self.horizon = self.horizon.max(Some(horizon));
+            for segment in history.segments(after, Stamp::MAX)?.into_iter().rev() {
+                for record in history.records(segment, after, Stamp::MAX)?.take(room) {
+                    let record = record?;
+                    (*counted, room) = (record.commit.stamp, room - 1);
+                    let period_ms = ((counted.time_ms() - horizon.time_ms()) / PERIODS)
+                        .max(PERIOD_MS_MIN)
+                        .next_power_of_two();
+                    let bytes = record.written_bytes() * u64::from(shards) / trees.len() as u64;
+                    *self.periods.entry((counted.time_ms() + 1).next_multiple_of(period_ms)).or_default() +=
+                        bytes;
+                }
+            }
+        }
+        self.periods =
+            self.periods.split_off(&self.horizon.map_or(u64::MAX, |horizon| horizon.time_ms() + 1));
+        Ok(())
+    }
+
+    /// Returns the size of the history in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.periods.values().sum()
+    }
+
+    /// Returns the time at which the history begins, in Unix milliseconds.
+    pub fn oldest_ms(&self) -> Option<u64> {
+        self.horizon.map(Stamp::time_ms)
+    }
+
+    /// Returns the time at which the history would have to begin to fit into `bytes_max`, or `None` if it fits.
+    pub fn oldest_ms_within(&self, bytes_max: u64) -> Option<u64> {
+        let mut total = 0;
+        self.periods.iter().rev().find_map(|(end_ms, bytes)| {
+            total += bytes;
+            (total > bytes_max).then_some(*end_ms)
+        })
+    }
+}

@@ -1,0 +1,107 @@
+//! Reads keys in their stored form, as patches from which a standby builds its copy. All functions block.
+
+use crate::past::ShardHistory;
+use crate::stamp::Stamp;
+use bytes::Bytes;
+use kvorum_catalog::Result;
+use kvorum_catalog::keys::{USER_KEYS_END, end_of_prefix, user_key};
+use kvorum_catalog::purged::PurgeFilter;
+use kvorum_engine::{Direction, Found, View};
+use kvorum_model::{
+    ELEMENT_KIND, Incarnation, PatchBuilder, PatchKind, Record, entry_name, incarnation_of_value,
+    is_internal_key,
+};
+
+/// The size that each entry counts for besides its key and value. It also limits the number of entries in a page.
+pub(crate) const ENTRY_BYTES: usize = 64;
+
+/// A place among the keys of a shard and the entries of their collections.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredPlace {
+    /// The first key to read.
+    pub key: Bytes,
+    /// The name of the first entry to read, if the key's collection has been read in part.
+    pub entry: Option<Bytes>,
+}
+
+/// Consecutive keys of a shard. A collection can continue in the next page, as an update.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredPage {
+    /// The keys, each with its patch.
+    pub patches: Vec<(Bytes, Bytes)>,
+    /// The place of the next page, if there is one.
+    pub next: Option<StoredPlace>,
+}
+
+pub(crate) fn record_of(Found { version, value, expires_at, tag, .. }: Found) -> Record {
+    Record { version, value, expires_at, tag }
+}
+
+impl ShardHistory<'_> {
+    /// Returns about `bytes_max` bytes of the state at `stamp`. With `is_single`, only the key of `from` is read.
+    pub fn stored(
+        &self,
+        stamp: Stamp,
+        from: &StoredPlace,
+        is_single: bool,
+        bytes_max: usize,
+    ) -> Result<StoredPage> {
+        let (state, first) = (self.state_at(stamp)?, user_key(&from.key));
+        let end = if is_single { [&first[..], &[0]].concat() } else { USER_KEYS_END.to_vec() };
+        let (view, mut page, mut room) = (state.view(self.snapshot), StoredPage::default(), bytes_max);
+        for entry in self.tree.range(&first[..]..&end[..], &view, Direction::Forward)? {
+            let (key, found) = entry?;
+            let (key, record) = (Bytes::copy_from_slice(&key[1..]), record_of(found));
+            if is_internal_key(&key) {
+                continue;
+            }
+            let bytes = key.len() + record.value.len() + ENTRY_BYTES;
+            if bytes > room && !page.patches.is_empty() {
+                page.next = Some(StoredPlace { key, entry: None });
+                break;
+            }
+            room = room.saturating_sub(bytes).max(1);
+            let begun = from.entry.as_deref().filter(|_| key == from.key);
+            let mut patch = PatchBuilder::new(
+                if begun.is_some() { PatchKind::Update } else { PatchKind::Replace },
+                &record,
+            );
+            if let Some(incarnation) = incarnation_of_value(record.tag, &record.value) {
+                let add = |name: &[u8], value: Bytes| patch.add_element(name, Some(&value));
+                let entry =
+                    self.visit_entries(incarnation, begun.unwrap_or_default(), &view, &mut room, add)?;
+                page.next = entry.is_some().then(|| StoredPlace { key: key.clone(), entry });
+            }
+            page.patches.push((key, patch.finish()));
+            if page.next.is_some() {
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    /// Visits the entries of a collection from the name `first` on, while there is room. Returns the name of the next.
+    pub(crate) fn visit_entries(
+        &self,
+        incarnation: Incarnation,
+        first: &[u8],
+        view: &View<'_>,
+        room: &mut usize,
+        mut each: impl FnMut(&[u8], Bytes),
+    ) -> Result<Option<Bytes>> {
+        let prefix = [&[ELEMENT_KIND], incarnation.as_bytes()].concat();
+        let (low, high) = ([&prefix, first].concat(), end_of_prefix(&prefix).unwrap_or_default());
+        let mut purged = PurgeFilter::of_collection(self.tree, view, incarnation.as_bytes())?;
+        for entry in self.tree.range(&low[..]..&high[..], view, Direction::Forward)? {
+            let (key, found) = entry?;
+            if *room == 0 {
+                return Ok(Some(Bytes::copy_from_slice(entry_name(&key))));
+            }
+            *room = room.saturating_sub(key.len() + found.value.len() + ENTRY_BYTES);
+            if !purged.has(&key, found.version) {
+                each(entry_name(&key), found.value);
+            }
+        }
+        Ok(None)
+    }
+}

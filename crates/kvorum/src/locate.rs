@@ -1,0 +1,60 @@
+//! `--server`: one address from which every subcommand finds the node, whichever protocol it uses.
+
+use crate::prompt::Url;
+use crate::settings::{Settings, Sources};
+use std::num::NonZeroU16;
+
+/// Loads the settings of a subcommand that uses the Redis protocol.
+pub(crate) fn over_resp(sources: &Sources) -> Result<Settings, String> {
+    let mut settings = Settings::load(sources).map_err(|error| error.to_string())?;
+    let is_given = |names: &[&str]| sources.flags.iter().any(|(name, _)| names.contains(name));
+    // A flag takes precedence over a server from the environment or the file, whose login must not go elsewhere.
+    if is_given(&["resp", "http"]) && settings.server.take().is_some() && is_given(&["server"]) {
+        return Err("--server cannot be combined with --resp or --http".to_owned());
+    }
+    let Some(server) = &settings.server else { return Ok(settings) };
+    let has_scheme = server.contains("://");
+    let url = Url::parse(&format!("{}{server}", if has_scheme { "" } else { "redis://" }))
+        .map_err(|why| format!("--server: {why}"))?;
+    if url.namespace.is_some() {
+        return Err("--server names a node: leave out the namespace".to_owned());
+    }
+    let scheme = if url.is_secured {
+        "rediss://"
+    } else if has_scheme {
+        "redis://"
+    } else {
+        ""
+    };
+    settings.resp = format!("{scheme}{}:{}", url.host, url.port);
+    (settings.user, settings.requirepass) =
+        (url.user.or(settings.user), url.password.or(settings.requirepass));
+    Ok(settings)
+}
+
+/// Loads the settings of a subcommand that uses HTTP.
+pub(crate) fn over_http(sources: &Sources) -> Result<Settings, String> {
+    let mut settings = over_resp(sources)?;
+    if settings.server.is_some() {
+        let node = crate::transfer::endpoint(&settings)?;
+        let info = kvorum_transfer::call_once(&node, "0", &["INFO", "server"]);
+        let info = info.map_err(|error| format!("cannot ask the node for its HTTP port: {error}"))?.text();
+        let port = info.lines().find_map(|line| line.strip_prefix("http_port:")?.parse::<NonZeroU16>().ok());
+        let port = port.ok_or("the node reports no HTTP port: pass --http")?;
+        let host = node.address.rsplit_once(':').map_or("", |(host, _)| host);
+        settings.http =
+            Some(format!("{}://{host}:{port}", if node.tls.is_some() { "https" } else { "http" }));
+    }
+    Ok(settings)
+}
+
+/// Like [`over_http`], for a node that may still be starting.
+pub(crate) fn over_http_within(sources: &Sources, wait: std::time::Duration) -> Result<Settings, String> {
+    over_resp(sources)?;
+    crate::ask::retry_for(wait, || over_http(sources).map(drop)).and_then(|()| over_http(sources))
+}
+
+/// Loads the settings of a subcommand that can use both protocols.
+pub(crate) fn over_either(sources: &Sources) -> Result<Settings, String> {
+    over_http(sources).or_else(|_| Ok(Settings { http: None, ..over_resp(sources)? }))
+}

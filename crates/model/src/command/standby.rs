@@ -1,0 +1,63 @@
+//! `STANDBY`, which makes one namespace follow another and exchanges their roles. The server executes it.
+
+use super::{SINCE_0_4, help};
+use crate::args::Args;
+use crate::error::ErrorReply;
+use crate::reply::Reply;
+use crate::spec::argument::Argument;
+use crate::spec::flags::{Flags, Group};
+use crate::spec::{CommandSpec, Run, SessionCommand};
+
+/// These commands wait for other nodes, so neither scripts nor transactions may contain them.
+const WAITS: Flags = Flags::NOSCRIPT.with(Flags::NO_MULTI);
+const STANDBY: Argument = Argument::string("standby");
+
+const fn spec(name: &'static str, arity: i32) -> CommandSpec {
+    CommandSpec::new(name, arity, Group::Server, Run::Session(SessionCommand::Standby))
+        .uses_namespace(|_| true)
+}
+
+const fn change(name: &'static str, arity: i32) -> CommandSpec {
+    spec(name, arity).flags(WAITS.with(Flags::ADMIN))
+}
+
+pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("standby", -2, Group::Server, Run::Container)
+    .subcommands(SUBCOMMANDS)
+    .costs("Depends on subcommand.")
+    .docs(SINCE_0_4, "A container for commands about standbys of the selected namespace.")];
+
+const SUBCOMMANDS: &[CommandSpec] = &[
+    change("standby|add", 3)
+        .arguments(&[STANDBY])
+        .docs(SINCE_0_4, "Registers a standby of the selected namespace."),
+    change("standby|remove", 3)
+        .arguments(&[STANDBY])
+        .docs(SINCE_0_4, "Makes the selected namespace forget a standby or a former primary."),
+    change("standby|follow", -3)
+        .arguments(&[Argument::string("source"), Argument::word("replace", "REPLACE").optional()])
+        .docs(SINCE_0_4, "Makes the selected namespace a standby. With REPLACE, its keys may be discarded."),
+    change("standby|switch", -2).arguments(&[STANDBY.optional()]).docs(
+        SINCE_0_4,
+        "Exchanges the roles of the selected namespace and its standby, without losing a write.",
+    ),
+    change("standby|promote", 2)
+        .docs(SINCE_0_4, "Makes the selected namespace accept writes, without waiting for its source."),
+    change("standby|rejoin", 2).docs(
+        SINCE_0_4,
+        "Undoes the unreplicated changes of a former primary, and makes it follow its successor.",
+    ),
+    spec("standby|status", 2)
+        .flags(WAITS.with(Flags::READONLY))
+        .docs(SINCE_0_4, "Returns the role and the lag of the selected namespace."),
+    spec("standby|read", 3)
+        .flags(WAITS.with(Flags::READONLY).with(Flags::SKIP_SLOWLOG).with(Flags::SKIP_MONITOR))
+        .arguments(&[Argument::string("request")])
+        .docs(SINCE_0_4, "An internal command with which a standby reads its source."),
+    CommandSpec::new("standby|help", 2, Group::Server, Run::Answer(standby_help))
+        .flags(Flags::LOADING.with(Flags::STALE))
+        .docs(SINCE_0_4, "Lists the subcommands of STANDBY."),
+];
+
+fn standby_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {
+    Ok(help::of("standby", SUBCOMMANDS))
+}

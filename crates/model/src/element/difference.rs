@@ -1,0 +1,88 @@
+//! What one commit has done to one key, in terms of its stored entries.
+
+use super::Space;
+use super::name::{HASH_BYTES, split};
+use super::patch::{Patch, PatchBuilder, PatchKind, incarnation_of_value};
+use crate::view::{Record, TAG_HASH, expired_since};
+use bytes::Bytes;
+
+/// A stored entry of an expanded collection, before and after a commit.
+#[derive(Debug, Clone)]
+pub struct EntryChange {
+    /// The [name](crate::entry_name) of the entry.
+    pub name: Bytes,
+    /// The earlier value. It is read only if the entry was deleted.
+    pub deleted: Option<Bytes>,
+    /// The new value.
+    pub value: Option<Bytes>,
+}
+
+/// The states of a key before and after a commit.
+#[derive(Debug, Clone, Default)]
+pub struct Difference {
+    /// The earlier record, which may have expired. The value of a string is left out.
+    pub old: Option<Record>,
+    /// The new record.
+    pub new: Option<Record>,
+    /// The names and values of the purge markers that were written.
+    pub purges: Vec<(Bytes, Bytes)>,
+    /// The changed entries if this [is an update](Difference::is_update), and otherwise all, ordered by name.
+    pub entries: Vec<EntryChange>,
+}
+
+impl EntryChange {
+    /// Returns the name of a field or member, and its new value or else the deleted one.
+    pub(super) fn named(&self) -> Option<(&[u8], &[u8])> {
+        split(self.name.get(1 + HASH_BYTES..)?, self.value.as_ref().or(self.deleted.as_ref())?)
+    }
+}
+
+impl Difference {
+    /// Returns whether the key holds the same expanded collection as before.
+    pub fn is_update(&self) -> bool {
+        let incarnation = |record: &Record| incarnation_of_value(record.tag, &record.value);
+        let [old, new] = [&self.old, &self.new].map(|record| record.as_ref().and_then(incarnation));
+        new.is_some() && old == new
+    }
+
+    /// Returns the encoded patch that repeats the change.
+    pub fn to_patch(&self) -> Bytes {
+        let Some(new) = &self.new else { return Bytes::from_static(Patch::DELETE) };
+        let mut patch =
+            PatchBuilder::new(if self.is_update() { PatchKind::Update } else { PatchKind::Replace }, new);
+        self.purges.iter().for_each(|(name, value)| patch.add_purge(name, value));
+        self.entries.iter().for_each(|entry| patch.add_element(&entry.name, entry.value.as_deref()));
+        patch.finish()
+    }
+
+    /// Returns whether the commit has only removed what had expired by `now_ms`: the key, or fields of a hash.
+    pub fn is_expiry(&self, now_ms: u64) -> bool {
+        let Some(old) = &self.old else { return false };
+        let Some(new) = &self.new else { return expired_since(old.expires_at, now_ms).is_some() };
+        let was_due = |entry: &&EntryChange| {
+            entry
+                .named()
+                .and_then(|(_, time)| time.try_into().ok())
+                .is_some_and(|time| u64::from_be_bytes(time) < now_ms)
+        };
+        let [old_expiry, new_expiry] =
+            [old, new].map(|record| super::key_expiry(record.tag, &record.value, record.expires_at));
+        let due = self.entries_in(Space::FIELD_TIMES).filter(was_due).count();
+        // Each expired field has three entries.
+        new.tag == TAG_HASH
+            && due > 0
+            && self.entries.len() == 3 * due
+            && old_expiry == new_expiry
+            && self.entries.iter().all(|entry| entry.value.is_none())
+    }
+
+    pub(super) fn entries_in(&self, space: Space) -> impl DoubleEndedIterator<Item = &EntryChange> {
+        self.entries.iter().filter(move |entry| entry.name.first() == Some(&space.0))
+    }
+}
+
+/// Returns the tree key of the expiry time of the hash field with this tree key, or `None` for any other entry.
+pub fn field_time_key(tree_key: &[u8]) -> Option<Vec<u8>> {
+    let (prefix, name) = tree_key.split_at_checked(super::REST - 1)?;
+    Some([prefix, &[Space::FIELD_TIMES.0], name.strip_prefix(&[Space::FIELDS.0])?].concat())
+}

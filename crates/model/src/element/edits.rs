@@ -1,0 +1,198 @@
+//! Describes the changed elements of a collection as Redis commands without their key, for the change feed.
+
+use super::difference::{Difference, EntryChange};
+use super::list::DENSE;
+use super::patch::take_counted;
+use super::{Expanded, Space, name};
+use crate::float::{self, double_text};
+use crate::packed::Packed;
+use crate::view::{Record, TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, expired_since};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// The name and the arguments of a command, without the key.
+pub type Edit = Vec<Bytes>;
+
+struct Edits(Vec<Edit>);
+
+impl Difference {
+    /// Returns the commands that turn the old collection into the new one at `now_ms`. Returns `None` for strings and
+    /// deleted keys, and for a large list with gaps, whose indexes cannot be derived from the changed entries.
+    pub fn to_edits(&self, now_ms: u64) -> Option<Vec<Edit>> {
+        let new = self.new.as_ref().filter(|new| (TAG_HASH..=TAG_STREAM).contains(&new.tag))?;
+        let packed = |record: &Record| Packed::read(record.value.clone(), None).ok();
+        let old = self
+            .old
+            .as_ref()
+            .filter(|old| old.tag == new.tag && expired_since(old.expires_at, now_ms).is_none());
+        let (old_packed, new_packed, mut edits) = (old.and_then(packed), packed(new), Edits(Vec::new()));
+        if !self.is_update() && (old_packed.is_none() || new_packed.is_none()) {
+            edits.add("DEL", &[]);
+        }
+        match (new.tag, new_packed) {
+            (TAG_LIST, Some(list)) => edits.packed_list(&old_packed.unwrap_or_default(), &list),
+            (tag, Some(all)) => edits.packed_members(tag, &old_packed.unwrap_or_default(), &all),
+            (TAG_LIST, None) => edits.list(self, new)?,
+            (TAG_STREAM, None) => edits.stream(self, new)?,
+            (tag, None) => edits.members(self, tag)?,
+        }
+        Some(edits.0)
+    }
+}
+
+/// Returns the names and values of a packed hash, set or sorted set.
+fn members_of(tag: u8, all: &Packed) -> Vec<(&[u8], &[u8])> {
+    match tag {
+        TAG_HASH => all.pairs().collect(),
+        TAG_SET => all.iter().map(|member| (member, &[][..])).collect(),
+        _ => all.pairs().map(|(score, member)| (member, score)).collect(),
+    }
+}
+
+fn number(bytes: &[u8]) -> Option<u64> {
+    bytes.try_into().ok().map(u64::from_be_bytes)
+}
+
+fn stream_id(bytes: &[u8]) -> Option<String> {
+    let (time, sequence) = bytes.split_at_checked(size_of::<u64>())?;
+    Some(format!("{}-{}", number(time)?, number(sequence)?))
+}
+
+/// Returns the positions of the elements of an expanded list without gaps.
+fn positions(list: &Record) -> Option<Range<u64>> {
+    let all = Expanded::read(&list.value, None)?;
+    let first = number(all.state.strip_prefix(&[DENSE])?)?;
+    Some(first..first.checked_add(all.count)?)
+}
+
+impl Edits {
+    fn add(&mut self, name: &'static str, arguments: &[&[u8]]) {
+        let arguments = arguments.iter().map(|argument| Bytes::copy_from_slice(argument));
+        self.0.push([Bytes::from_static(name.as_bytes())].into_iter().chain(arguments).collect());
+    }
+
+    fn member(&mut self, tag: u8, name: &[u8], value: Option<&[u8]>) {
+        match (tag, value) {
+            (TAG_HASH, Some(value)) => self.add("HSET", &[name, value]),
+            (TAG_HASH, None) => self.add("HDEL", &[name]),
+            (TAG_SET, Some(_)) => self.add("SADD", &[name]),
+            (TAG_SET, None) => self.add("SREM", &[name]),
+            (_, Some(score)) => self.add("ZADD", &[double_text(float::score(score)).as_bytes(), name]),
+            (_, None) => self.add("ZREM", &[name]),
+        }
+    }
+
+    fn packed_members(&mut self, tag: u8, old: &Packed, new: &Packed) {
+        let mut removed: BTreeMap<_, _> = members_of(tag, old).into_iter().collect();
+        for (name, value) in members_of(tag, new) {
+            if removed.remove(name) != Some(value) {
+                self.member(tag, name, Some(value));
+            }
+        }
+        removed.into_keys().for_each(|name| self.member(tag, name, None));
+    }
+
+    fn members(&mut self, difference: &Difference, tag: u8) -> Option<()> {
+        for entry in difference.entries_in(if tag == TAG_HASH { Space::FIELDS } else { Space::MEMBERS }) {
+            let (name, value) = entry.named()?;
+            let score =
+                if tag == TAG_SORTED_SET { Some(float::score_bytes(name::score(value)?)) } else { None };
+            self.member(
+                tag,
+                name,
+                entry.value.is_some().then_some(score.as_ref().map_or(value, |score| score)),
+            );
+        }
+        for entry in difference.entries_in(Space::FIELD_TIMES) {
+            let (name, time) = entry.named()?;
+            match entry.value {
+                Some(_) => {
+                    self.add("HPEXPIREAT", &[number(time)?.to_string().as_bytes(), b"FIELDS", b"1", name])
+                }
+                None => self.add("HPERSIST", &[b"FIELDS", b"1", name]),
+            }
+        }
+        Some(())
+    }
+
+    /// Aligns the lists at the shift that needs the fewest edits.
+    fn packed_list(&mut self, old: &Packed, new: &Packed) {
+        let [old, new] = [old, new].map(|list| list.iter().collect::<Vec<_>>());
+        // The old list begins at the position `new.len()`, so that no position is negative.
+        let is_kept = |position: usize, element| {
+            position.checked_sub(new.len()).and_then(|index| old.get(index)) == Some(element)
+        };
+        let changed =
+            |first: usize| (first..).zip(&new).filter(|(position, element)| !is_kept(*position, *element));
+        let popped =
+            old.iter().position(|element| Some(element) == new.first()).map(|count| new.len() + count);
+        let pushed =
+            new.iter().position(|element| Some(element) == old.first()).map(|count| new.len() - count);
+        let shifts = [new.len(), old.len()].into_iter().chain(popped).chain(pushed);
+        let first = shifts.min_by_key(|first| changed(*first).count()).unwrap_or_default();
+        let written: Vec<_> = changed(first).map(|(position, element)| (position as u64, *element)).collect();
+        let range = |first: usize, count: usize| first as u64..(first + count) as u64;
+        self.moved_list(range(new.len(), old.len()), range(first, new.len()), &written);
+    }
+
+    fn list(&mut self, difference: &Difference, new: &Record) -> Option<()> {
+        fn written(entry: &EntryChange) -> Option<(u64, &[u8])> {
+            Some((number(entry.name.get(1..)?)?, entry.value.as_deref()?))
+        }
+        let (old, new) = (
+            difference.old.as_ref().filter(|_| difference.is_update()).map_or(Some(0..0), positions)?,
+            positions(new)?,
+        );
+        let written: Vec<_> = difference
+            .entries_in(Space::LIST)
+            .filter_map(written)
+            .filter(|(position, _)| new.contains(position))
+            .collect();
+        self.moved_list(old, new, &written);
+        Some(())
+    }
+
+    /// Describes a list whose elements were at the positions `old`, and are now at `new`.
+    fn moved_list(&mut self, old: Range<u64>, new: Range<u64>, written: &[(u64, &[u8])]) {
+        let mut kept = old.start.max(new.start)..old.end.min(new.end);
+        if kept.is_empty() {
+            kept = new.start..new.start;
+            if !old.is_empty() {
+                self.add("DEL", &[]);
+            }
+        } else if kept != old {
+            let [first, last] = [kept.start, kept.end - 1].map(|position| (position - old.start).to_string());
+            self.add("LTRIM", &[first.as_bytes(), last.as_bytes()]);
+        }
+        let (before, rest) =
+            written.split_at(written.partition_point(|(position, _)| *position < kept.start));
+        before.iter().rev().for_each(|(_, element)| self.add("LPUSH", &[element]));
+        for (position, element) in rest {
+            if kept.contains(position) {
+                self.add("LSET", &[(position - new.start).to_string().as_bytes(), element]);
+            } else {
+                self.add("RPUSH", &[element]);
+            }
+        }
+    }
+
+    fn stream(&mut self, difference: &Difference, new: &Record) -> Option<()> {
+        for entry in difference.entries_in(Space::STREAM) {
+            let id = stream_id(entry.name.get(1..)?)?;
+            let mut fields = entry.value.as_deref().unwrap_or_default();
+            let words: Vec<_> =
+                [id.as_bytes()].into_iter().chain(std::iter::from_fn(|| take_counted(&mut fields))).collect();
+            self.add(if entry.value.is_some() { "XADD" } else { "XDEL" }, &words);
+        }
+        if !difference.purges.is_empty() {
+            let all = Expanded::read(&new.value, None)?;
+            // The first id follows the last one in the stream's state.
+            let first = stream_id(all.state.chunks(size_of::<u128>()).nth(1)?)?;
+            let bound: [&[u8]; 2] =
+                if all.count == 0 { [b"MAXLEN", b"0"] } else { [b"MINID", first.as_bytes()] };
+            self.add("XTRIM", &bound);
+        }
+        Some(())
+    }
+}

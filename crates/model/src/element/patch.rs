@@ -1,0 +1,207 @@
+//! Patches: the changes of a key in its stored form, which a standby repeats. They do not depend on the key's shard
+//! or on the incarnation of its collection.
+//!
+//! ```text
+//! patch = kind 1 · tag 1 · expiry time, varint (0: none) · value · entry…
+//! entry = 1 · name · value      an element is written
+//!         2 · name              an element is deleted
+//!         3 · name · value      a purge marker, which precedes the elements
+//! ```
+//!
+//! Names and values are preceded by their lengths. A name is the part of a tree key after the incarnation.
+
+use super::{ElementKey, Expanded, INCARNATION_BYTES, Incarnation, Space, put_varint, varint};
+use crate::context::{Context, damaged};
+use crate::effects::Value;
+use crate::error::{ErrorReply, Stop};
+use crate::view::{Record, TAG_STRING, expired_since};
+use bytes::Bytes;
+
+const PUT: u8 = 1;
+const DELETE: u8 = 2;
+const PURGE: u8 = 3;
+
+/// The error code for a patch whose collection does not exist, usually because it has expired.
+pub const NO_BASE: &str = "NOBASE";
+
+/// What a patch does to its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PatchKind {
+    /// Deletes the key.
+    Delete = 0,
+    /// Replaces whatever the key holds.
+    Replace = 1,
+    /// Changes some entries of the key's expanded collection.
+    Update = 2,
+}
+
+/// A decoded patch.
+#[derive(Debug, Clone, Copy)]
+pub struct Patch<'p> {
+    /// What the patch does.
+    pub kind: PatchKind,
+    /// The key's expiry time afterwards, in Unix milliseconds.
+    pub expires_at: Option<u64>,
+    tag: u8,
+    value: &'p [u8],
+    entries: &'p [u8],
+}
+
+/// Encodes a patch.
+#[derive(Debug)]
+pub struct PatchBuilder(Vec<u8>);
+
+/// Returns the incarnation that holds the elements of a key's value, or `None` if the value holds everything.
+pub fn incarnation_of_value(tag: u8, value: &[u8]) -> Option<Incarnation> {
+    Expanded::incarnation(value).filter(|_| tag != TAG_STRING)
+}
+
+/// Returns the part of the tree key of an element or a purge marker that follows the incarnation.
+pub fn entry_name(tree_key: &[u8]) -> &[u8] {
+    tree_key.get(1 + INCARNATION_BYTES..).unwrap_or_default()
+}
+
+pub(super) fn take_counted<'p>(from: &mut &'p [u8]) -> Option<&'p [u8]> {
+    let (length, rest) = varint(from)?;
+    *from = rest;
+    from.split_off(..usize::try_from(length).ok()?)
+}
+
+impl<'p> Patch<'p> {
+    /// The encoded patch that deletes its key.
+    pub const DELETE: &'static [u8] = &[PatchKind::Delete as u8, 0, 0, 0];
+
+    /// Decodes the head of a patch.
+    pub fn read(bytes: &'p [u8]) -> Option<Patch<'p>> {
+        let ([kind, tag], rest) = bytes.split_first_chunk()?;
+        let kind = *[PatchKind::Delete, PatchKind::Replace, PatchKind::Update].get(usize::from(*kind))?;
+        let (expires_at, mut entries) = varint(rest)?;
+        let value = take_counted(&mut entries)?;
+        Some(Patch { kind, expires_at: (expires_at > 0).then_some(expires_at), tag: *tag, value, entries })
+    }
+
+    /// Returns the patch that sets a string.
+    pub fn of_string(value: &'p [u8]) -> Patch<'p> {
+        Patch { kind: PatchKind::Replace, expires_at: None, tag: TAG_STRING, value, entries: &[] }
+    }
+
+    /// Returns this patch with another expiry time.
+    #[must_use]
+    pub fn expiring_at(self, expires_at: u64) -> Patch<'p> {
+        Patch { expires_at: Some(expires_at), ..self }
+    }
+
+    /// Returns the encoded patch.
+    pub fn to_bytes(self) -> Bytes {
+        self.builder().finish()
+    }
+
+    fn builder(self) -> PatchBuilder {
+        let mut builder = PatchBuilder(Vec::with_capacity(16 + self.value.len() + self.entries.len()));
+        builder.0.extend([self.kind as u8, self.tag]);
+        put_varint(&mut builder.0, self.expires_at.unwrap_or(0));
+        builder.put_counted(self.value);
+        builder.0.extend_from_slice(self.entries);
+        builder
+    }
+}
+
+impl PatchBuilder {
+    /// Begins a patch after which the key has this record.
+    pub fn new(kind: PatchKind, record: &Record) -> PatchBuilder {
+        Patch { kind, expires_at: record.expires_at, tag: record.tag, value: &record.value, entries: &[] }
+            .builder()
+    }
+
+    /// Adds the write of an element, or its deletion.
+    pub fn add_element(&mut self, name: &[u8], value: Option<&[u8]>) {
+        self.0.push(if value.is_some() { PUT } else { DELETE });
+        [name].into_iter().chain(value).for_each(|bytes| self.put_counted(bytes));
+    }
+
+    pub(super) fn add_purge(&mut self, name: &[u8], value: &[u8]) {
+        self.0.push(PURGE);
+        [name, value].into_iter().for_each(|bytes| self.put_counted(bytes));
+    }
+
+    /// Returns the encoded patch.
+    pub fn finish(self) -> Bytes {
+        self.0.into()
+    }
+
+    fn put_counted(&mut self, bytes: &[u8]) {
+        put_varint(&mut self.0, bytes.len() as u64);
+        self.0.extend_from_slice(bytes);
+    }
+}
+
+impl<'r> Context<'_, 'r> {
+    /// Applies an encoded patch to `key`.
+    pub(crate) fn apply_patch(&mut self, key: &'r [u8], patch: &'r [u8]) -> Result<(), Stop> {
+        let malformed = || damaged(key, "has a malformed patch");
+        let Patch { kind, expires_at, tag, value, mut entries } = Patch::read(patch).ok_or_else(malformed)?;
+        // Like `SET`, a string is written without a read, and leaves a former collection to the orphan sweep.
+        let is_blind = tag == TAG_STRING && kind == PatchKind::Replace;
+        if !is_blind {
+            self.replace(key)?;
+        }
+        if kind == PatchKind::Delete || expired_since(expires_at, self.expiry_ms()).is_some() {
+            self.delete(key);
+            return Ok(());
+        }
+        if incarnation_of_value(tag, value).is_none() {
+            self.put_value(key, Value::Borrowed(value), expires_at, tag);
+            return Ok(());
+        }
+        let incarnation = match (kind, self.seen(key)) {
+            (PatchKind::Update, Some((incarnation, _))) => incarnation,
+            (PatchKind::Update, None) => return Err(no_base()),
+            _ => self.new_incarnation(key)?,
+        };
+        while !entries.is_empty() {
+            self.apply_entry(key, incarnation, &mut entries).ok_or_else(malformed)?;
+        }
+        let all = Expanded::read(&Bytes::copy_from_slice(value), expires_at).ok_or_else(malformed)?;
+        self.put_expanded(key, tag, &Expanded { incarnation, ..all });
+        Ok(())
+    }
+
+    fn apply_entry(&mut self, key: &'r [u8], incarnation: Incarnation, entries: &mut &'r [u8]) -> Option<()> {
+        let kind = *entries.split_off_first()?;
+        let (space, rest) = take_counted(entries)?.split_first().filter(|(space, _)| **space < u8::MAX)?;
+        let element = ElementKey::new(key, incarnation, Space(*space), &[rest]);
+        match kind {
+            PUT => self.set_element(&element, Value::Borrowed(take_counted(entries)?)),
+            DELETE => self.delete_element(&element),
+            PURGE => {
+                let (count, end) = varint(take_counted(entries)?)?;
+                let end = end.get(INCARNATION_BYTES..)?.strip_prefix(&[*space]);
+                self.purge_range(key, incarnation, Space(*space), rest, end, count);
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Gives the value of `from` to the key `to` of the same shard, with another expiry time.
+    pub(crate) fn publish_staged(
+        &mut self,
+        from: &'r [u8],
+        to: &'r [u8],
+        expires_at: Option<u64>,
+    ) -> Result<(), Stop> {
+        let record = self.record(from)?.ok_or_else(no_base)?;
+        self.replace(to)?;
+        if let Some((incarnation, _)) = self.seen(from) {
+            self.keep_elements(from);
+            self.set_owner(to, incarnation);
+        }
+        self.put_value(to, Value::Owned(record.value), expires_at, record.tag);
+        self.delete(from);
+        Ok(())
+    }
+}
+
+fn no_base() -> Stop {
+    ErrorReply::new(format!("{NO_BASE} a collection that the source has changed does not exist")).into()
+}

@@ -1,0 +1,71 @@
+//! Checks the namespaces that have a standby or are one.
+
+use super::finding::Finding;
+use crate::admin::link_status::LinkStatus;
+use kvorum_catalog::problem::Severity;
+use std::time::Duration;
+
+const LAG_SECONDS_MAX: f64 = 10.0;
+/// A switch passes through most of these states within seconds.
+const LOG_AFTER: Duration = Duration::from_secs(5);
+
+pub(super) fn look(links: &[LinkStatus]) -> Vec<Finding> {
+    let mut found: Vec<Finding> = Vec::new();
+    for finding in links.iter().filter_map(describe) {
+        match found.iter_mut().find(|earlier| earlier.code == finding.code) {
+            Some(earlier) => earlier.text = format!("{}; {}", earlier.text, finding.text),
+            None => found.push(finding.log_after(LOG_AFTER)),
+        }
+    }
+    found
+}
+
+fn describe(link: &LinkStatus) -> Option<Finding> {
+    const CHECK: &str = "check the other cluster and the network to it, and the settings standby_user, standby_password_file and standby_tls_authority";
+    let (name, source) = (&link.namespace, link.source.as_deref().unwrap_or_default());
+    let why = link.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+    Some(match (link.role, link.lag_seconds) {
+        ("superseded", _) => {
+            let text = format!(
+                "namespace {name} refuses writes, because its standby {source} has been promoted{why}"
+            );
+            let remedy = format!(
+                "save its unreplicated changes with kvorum standby export {name} FILE, then run kvorum standby rejoin {name} --yes"
+            );
+            Finding::new("primary_superseded", Severity::Error, text, remedy)
+        }
+        ("handing-over" | "promoting", _) => {
+            let text = format!("namespace {name} accepts no writes until its switch is complete{why}");
+            let remedy = format!(
+                "reconnect the two clusters, or give up the switch with kvorum standby promote {name}"
+            );
+            Finding::new("switch_unfinished", Severity::Error, text, remedy)
+        }
+        ("copying" | "rewinding", lag) => {
+            let meanwhile = if lag.is_some() {
+                "cannot continue from its history, and serves its old state"
+            } else {
+                "serves nothing"
+            };
+            let text = format!("the standby {name} of {source} {meanwhile} until it has a new copy{why}");
+            Finding::new(
+                "standby_copying",
+                Severity::Warning,
+                text,
+                "wait; if the copy starts again and again, lengthen the source's history",
+            )
+        }
+        (_, Some(lag)) if lag > LAG_SECONDS_MAX => Finding::new(
+            "standby_behind",
+            Severity::Warning,
+            format!("the standby {name} is {lag:.0} s behind {source}{why}"),
+            CHECK,
+        ),
+        _ => Finding::new(
+            "standby_link",
+            Severity::Warning,
+            format!("namespace {name}: {}", link.error.as_ref()?),
+            CHECK,
+        ),
+    })
+}

@@ -1,0 +1,100 @@
+//! Changes the roles of namespaces, on behalf of `kvorum-standby`.
+
+use super::agreed_namespaces::agree;
+use super::namespaces::Namespaces;
+use crate::node::Node;
+use kvorum_catalog::link::Link;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
+use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Error, Result};
+use kvorum_control::Change;
+use kvorum_execute::NamespaceInfo;
+use tokio::sync::watch;
+
+fn changed_meanwhile(info: &NamespaceInfo) -> Error {
+    Error::TryAgain(format!("the role of namespace {} has changed meanwhile", info.name))
+}
+
+impl Node {
+    /// Returns whether [`Node::delays_writes`] may be true for any namespace.
+    #[inline]
+    pub fn may_delay_writes(&self) -> bool {
+        self.inner.namespaces.may_delay_writes()
+    }
+
+    /// Returns whether a new write should wait, because its namespace is being switched.
+    pub fn delays_writes(&self, namespace: NamespaceId) -> bool {
+        let known = || self.inner.namespaces.get(self.current(namespace).id());
+        self.may_delay_writes() && known().is_some_and(|known| known.access().delays_writes())
+    }
+
+    /// Returns whether the role of a namespace allows writes.
+    pub fn is_writable(&self, namespace: NamespaceId) -> bool {
+        self.inner.namespaces.check_writable(namespace).is_ok()
+    }
+
+    /// Returns whether this node runs the tasks of which a cluster needs one: it is alone, or leads the control plane.
+    pub fn runs_cluster_tasks(&self) -> bool {
+        self.cluster_status().is_none_or(|status| {
+            status.nodes.iter().any(|row| row.id == status.me && status.control.as_ref() == Some(&row.name))
+        })
+    }
+}
+
+impl Namespaces {
+    /// Returns a receiver that is notified of every change of this node's namespaces.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.node.inner.namespaces.changes.subscribe()
+    }
+
+    /// Returns a namespace with every change that any node has acknowledged.
+    pub async fn latest(&self, id: NamespaceId) -> Result<NamespaceInfo> {
+        self.refresh_for_change().await?;
+        Feature::Standby.check(self.node.inner.cluster_version())?;
+        self.by_id(self.node.current(id)).ok_or_else(|| kvorum_execute::dropped(&self.node.inner, id))
+    }
+
+    /// Replaces the link of `info` with its next revision, unless another change has come first. A namespace without a
+    /// history also gets `history_ms`. The link may have been changed even if this fails.
+    pub async fn set_link(&self, info: &NamespaceInfo, link: Link, history_ms: u64) -> Result<()> {
+        let latest = self.latest(info.id).await?;
+        if (latest.id, latest.settings.link()) != (info.id, info.settings.link()) {
+            return Err(changed_meanwhile(info));
+        }
+        let history = (latest.settings.history_ms == 0 && history_ms > 0)
+            .then_some(NamespaceChange::HistoryMs(history_ms));
+        let changes = history.into_iter().chain([NamespaceChange::Link(link.clone().into())]).collect();
+        let stored = self.set(&info.name, changes).await?.settings;
+        // A higher revision means that the new role has already taken its next step.
+        let has_lost = stored.link().revision == link.revision && *stored.link() != link;
+        if has_lost { Err(changed_meanwhile(info)) } else { Ok(()) }
+    }
+
+    /// Drops `old`, and gives its name, its settings and its clients to `new`, which gets `link`. Has no effect if the link
+    /// of either has changed.
+    pub async fn replace(&self, old: &NamespaceInfo, new: &NamespaceInfo, link: Link) -> Result<()> {
+        let revisions = [old, new].map(|info| info.settings.link().revision);
+        let link = Some(Box::new(Link { revision: revisions[0].max(revisions[1]) + 1, ..link }));
+        let NamespaceSettings { shards, groups, .. } = new.settings;
+        let settings = NamespaceSettings { shards, groups, link, ..self.latest(old.id).await?.settings };
+        let (id, by, node) = (old.id.id(), new.id.id(), self.node.clone());
+        match self.node.inner.cluster.get() {
+            Some(cluster) => {
+                agree(&cluster.control, Change::ReplaceNamespace { id, by, revisions, settings })
+                    .await
+                    .map(drop)
+            }
+            None => blocking(move || node.inner.replace_namespace(id, by, revisions, &settings)).await,
+        }
+    }
+
+    /// Returns whether the nodes that may have an older map are too few to be a majority of a namespace's replicas.
+    pub fn is_map_known_to_replicas(&self, settings: &NamespaceSettings) -> bool {
+        self.node.inner.cluster.get().is_none_or(|cluster| {
+            let behind = cluster.control.nodes_behind(cluster.control.map().version);
+            behind.len() <= settings.replication.map_or(1, |copies| usize::from(copies) / 2)
+        })
+    }
+}

@@ -1,0 +1,179 @@
+//! One reader of the feed for all consumers of this node that have caught up. It asks the groups only for the prefixes
+//! that someone waits for, and wakes only the consumers that a change concerns.
+
+use super::pages::{ChangeFields, ChangeOptions, ChangePage, FeedRequest, ReplyMemory};
+use super::points::HistoryPoint;
+use crate::node::Node;
+use bytes::Bytes;
+use kvorum_catalog::namespace::NamespaceId;
+use kvorum_history::{Change, FeedPage, Position};
+use kvorum_model::ErrorReply;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+
+/// The most changes that one shared read returns.
+const COUNT: usize = 1_000;
+/// The pause after a read that has woken nobody, so that other writes do not keep the groups busy.
+const PAUSE: Duration = Duration::from_millis(10);
+
+type TailId = (NamespaceId, ChangeFields);
+
+/// The shared readers of a node. Each is owned by its task, which ends when nobody waits.
+#[derive(Default)]
+pub(crate) struct Tails(Mutex<BTreeMap<TailId, Weak<Tail>>>);
+
+#[derive(Default)]
+struct Tail {
+    /// The consumers that the task has not taken over yet.
+    joining: Mutex<Vec<Waiter>>,
+    joined: Notify,
+}
+
+struct Waiter {
+    prefixes: Vec<Bytes>,
+    position: Arc<Mutex<Position>>,
+    sender: oneshot::Sender<SharedPage>,
+}
+
+/// The result of a shared read.
+#[derive(Clone)]
+pub struct SharedPage {
+    page: Arc<FeedPage>,
+    present: Position,
+}
+
+/// A consumer's wait for its next change.
+pub struct FeedWait {
+    position: Arc<Mutex<Position>>,
+    receiver: oneshot::Receiver<SharedPage>,
+}
+
+fn concerns(prefixes: &[Bytes], after: Position, change: &Change) -> bool {
+    change.position > after
+        && change.key.as_ref().is_none_or(|key| prefixes.iter().any(|prefix| key.starts_with(prefix)))
+}
+
+impl FeedWait {
+    /// Returns the position up to which no change has concerned the consumer.
+    pub fn position(&self) -> Position {
+        *self.position.lock()
+    }
+
+    /// Waits for a change. Returns `None` after an error, which the consumer learns by reading the feed itself.
+    pub async fn page(&mut self) -> Option<SharedPage> {
+        (&mut self.receiver).await.ok()
+    }
+}
+
+impl Node {
+    /// Begins to wait for the changes after `position`, which must be near the present.
+    pub fn wait_for_changes(&self, request: FeedRequest<'_>, position: Position) -> FeedWait {
+        let ((sender, receiver), position) = (oneshot::channel(), Arc::new(Mutex::new(position)));
+        let (id, mut tails) = ((request.namespace, request.options.fields), self.inner.tails.0.lock());
+        let tail = tails.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let tail = Arc::<Tail>::default();
+            tails.insert(id, Arc::downgrade(&tail));
+            tokio::spawn(self.clone().run_tail(id, Arc::clone(&tail)));
+            tail
+        });
+        tail.joining.lock().push(Waiter {
+            prefixes: request.prefixes.to_vec(),
+            position: Arc::clone(&position),
+            sender,
+        });
+        tail.joined.notify_one();
+        FeedWait { position, receiver }
+    }
+
+    /// Returns a consumer's part of a shared read.
+    pub async fn changes_in(
+        &self,
+        request: FeedRequest<'_>,
+        after: Position,
+        shared: SharedPage,
+        memory: &mut impl ReplyMemory,
+    ) -> Result<ChangePage, ErrorReply> {
+        let SharedPage { page, present } = shared;
+        let own = page
+            .changes
+            .iter()
+            .filter(|change| concerns(request.prefixes, after, change) && request.shows(change));
+        let own = request.cut(FeedPage { changes: own.cloned().collect(), end: page.end }, after, present);
+        self.complete(request.namespace, own, request.options, memory).await
+    }
+
+    async fn run_tail(self, id: TailId, tail: Arc<Tail>) {
+        let mut waiters = Vec::new();
+        // Returns the position of the consumer that is furthest behind.
+        let admit = |waiters: &mut Vec<Waiter>| {
+            waiters.append(&mut tail.joining.lock());
+            waiters.retain(|waiter| !waiter.sender.is_closed());
+            waiters.iter().map(|waiter| *waiter.position.lock()).min()
+        };
+        loop {
+            let from = {
+                let mut tails = self.inner.tails.0.lock();
+                let Some(from) = admit(&mut waiters) else { return drop(tails.remove(&id)) };
+                from
+            };
+            let falls_back = async {
+                while admit(&mut waiters).is_none_or(|lowest| lowest >= from) {
+                    tail.joined.notified().await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = falls_back => {}
+                _ = self.await_changes(id.0, from) => {}
+            }
+            if let Some(from) = admit(&mut waiters)
+                && self.serve_waiters(id, from, &mut waiters).await.is_err()
+            {
+                waiters.clear();
+            }
+        }
+    }
+
+    async fn serve_waiters(
+        &self,
+        (namespace, fields): TailId,
+        from: Position,
+        waiters: &mut Vec<Waiter>,
+    ) -> Result<(), ErrorReply> {
+        let mut prefixes: Vec<Bytes> = waiters.iter().flat_map(|waiter| &waiter.prefixes).cloned().collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
+        let query =
+            self.feed_query(ChangeOptions { count: COUNT, fields, transactions: false }, &prefixes)?;
+        let (_, present) = self.feed_range(namespace, HistoryPoint::Position(from)).await?;
+        let mut page = self.read_feed(namespace, from, present, &prefixes, &query).await?;
+        let is_wanted = |key: &Bytes| {
+            prefixes[..prefixes.partition_point(|prefix| prefix <= key)]
+                .last()
+                .is_some_and(|prefix| key.starts_with(prefix))
+        };
+        page.changes.retain(|change| change.key.as_ref().is_none_or(is_wanted));
+        // A commit that fills the read by itself leaves no end between two commits to advance to.
+        let (passed, page) = (Position::end_of(page.end.completed()), Arc::new(page));
+        let is_stuck = passed <= from && page.end > from;
+        let is_concerned = |waiter: &mut Waiter| {
+            let mut position = waiter.position.lock();
+            let is_concerned = is_stuck && *position < page.end
+                || page.changes.iter().any(|change| concerns(&waiter.prefixes, *position, change));
+            if !is_concerned {
+                *position = passed.max(*position);
+            }
+            is_concerned
+        };
+        for waiter in waiters.extract_if(.., is_concerned) {
+            _ = waiter.sender.send(SharedPage { page: Arc::clone(&page), present });
+        }
+        if page.changes.is_empty() && (page.end == present || page.end == from) {
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,134 @@
+//! A connection to a node of another cluster, over the Redis protocol.
+
+use bytes::Bytes;
+use kvorum_model::{ErrorReply, STRING_BYTES_MAX};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node may send nothing. It exceeds the time after which a node refuses a request by itself.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+const LINE_BYTES_MAX: u64 = 4 << 10;
+const REPLY_BYTES_MAX: usize = STRING_BYTES_MAX + (1 << 20);
+
+/// How this cluster identifies itself to another, and verifies it.
+#[derive(Default)]
+pub struct Login {
+    /// The user, or `None` for the default user.
+    pub user: Option<String>,
+    /// The password.
+    pub password: Option<String>,
+    /// The TLS settings, if they were asked for.
+    pub tls: Option<Arc<ClientConfig>>,
+}
+
+/// Reads the login, with TLS settings if its argument is true. It is called for each connection, so that a new password or
+/// certificate needs no restart, and it may block.
+#[derive(Clone)]
+pub struct Credentials(pub Arc<dyn Fn(bool) -> Result<Login, String> + Send + Sync>);
+
+impl Default for Credentials {
+    fn default() -> Credentials {
+        Credentials(Arc::new(|_| Ok(Login::default())))
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Credentials")
+    }
+}
+
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for S {}
+
+pub(crate) struct Connection(BufReader<Box<dyn Stream>>);
+
+impl Connection {
+    /// Connects, logs in, and selects a namespace.
+    pub(crate) async fn open(
+        (host, port): &(String, u16),
+        uses_tls: bool,
+        namespace: &str,
+        credentials: Credentials,
+    ) -> io::Result<Connection> {
+        let login =
+            tokio::task::spawn_blocking(move || credentials.0(uses_tls)).await?.map_err(io::Error::other)?;
+        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), *port))).await??;
+        socket.set_nodelay(true)?;
+        let stream: Box<dyn Stream> = if uses_tls {
+            let connector =
+                TlsConnector::from(login.tls.ok_or_else(|| io::Error::other("TLS is not configured"))?);
+            let name = host.clone().try_into().map_err(io::Error::other)?;
+            Box::new(timeout(SILENCE_MAX, connector.connect(name, socket)).await??)
+        } else {
+            Box::new(socket)
+        };
+        let mut connection = Connection(BufReader::new(stream));
+        if login.user.is_some() || login.password.is_some() {
+            let (user, password) =
+                (login.user.as_deref().unwrap_or("default"), login.password.unwrap_or_default());
+            // A proxy may quote the command that it has refused, so only the code is passed on.
+            let refused =
+                |error: ErrorReply| io::Error::other(format!("cannot log in as {user} ({})", error.code()));
+            connection.call(&[b"AUTH", user.as_bytes(), password.as_bytes()]).await?.map_err(refused)?;
+        }
+        if namespace != "0" {
+            connection
+                .call(&[b"SELECT", namespace.as_bytes()])
+                .await?
+                .map_err(|error| io::Error::other(error.text()))?;
+        }
+        Ok(connection)
+    }
+
+    /// Sends a command whose reply is a string or an error.
+    pub(crate) async fn call(&mut self, words: &[&[u8]]) -> io::Result<Result<Bytes, ErrorReply>> {
+        let mut command = format!("*{}\r\n", words.len()).into_bytes();
+        for word in words {
+            command.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        }
+        let mut line = Vec::new();
+        let exchange = async {
+            self.0.write_all(&command).await?;
+            self.0.flush().await?;
+            (&mut self.0).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await
+        };
+        timeout(SILENCE_MAX, exchange).await??;
+        let foreign = || io::Error::other("the reply is not from Kvorum");
+        match line.strip_suffix(b"\r\n").ok_or_else(closed)? {
+            [b'+', ..] => Ok(Ok(Bytes::new())),
+            [b'-', text @ ..] => {
+                Ok(Err(ErrorReply::new(String::from_utf8_lossy(text).replace(char::is_control, " "))))
+            }
+            [b'$', digits @ ..] => {
+                let length =
+                    kvorum_model::parse_u64(digits).filter(|length| *length <= REPLY_BYTES_MAX as u64);
+                self.read_string(length.ok_or_else(foreign)? as usize).await.map(Ok)
+            }
+            _ => Err(foreign()),
+        }
+    }
+
+    async fn read_string(&mut self, length: usize) -> io::Result<Bytes> {
+        let mut rest = (&mut self.0).take(length as u64 + 2);
+        let mut bytes = Vec::with_capacity(length + 2);
+        while rest.limit() > 0 {
+            if timeout(SILENCE_MAX, rest.read_buf(&mut bytes)).await?? == 0 {
+                return Err(closed());
+            }
+        }
+        Ok(Bytes::from(bytes).slice(..length))
+    }
+}
+
+fn closed() -> io::Error {
+    io::Error::other("the connection was closed")
+}

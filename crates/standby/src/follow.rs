@@ -1,0 +1,120 @@
+//! The task of a standby: it reads the next changes of its source while it applies the previous ones.
+
+use crate::apply::too_large;
+use crate::messages::{Change, Changes, Description, Request};
+use crate::peer::{Peer, is_gone};
+use crate::site::{Result, failure, text_of};
+use crate::source::WAIT;
+use crate::target::Target;
+use crate::task::Task;
+use kvorum_catalog::link::Role;
+use kvorum_history::{Position, Stamp};
+use kvorum_model::Cause;
+use kvorum_node::{is_mutated, reach};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+/// The least time between two requests, so that a nearby standby does not commit each transaction by itself.
+const REQUEST_EVERY: Duration = Duration::from_millis(10);
+
+impl Task<'_> {
+    pub(crate) async fn follow(&self, address: &str) -> Result<()> {
+        let (site, link) = (self.site, self.link());
+        let mut peers = [self.peer(address)?, self.peer(address)?];
+        let mut source = peers[0].describe().await?;
+        let mut target = self.claim().await?;
+        let reason = loop {
+            let known = target.position.source;
+            // The source may have come back empty or older, and the standby may be the only copy of what it had.
+            if (source.history.lineage, source.history.recoveries) != (known.lineage, known.recoveries) {
+                return Err(failure(format!(
+                    "{address} has been recreated, restored or recovered, and may lack data that this standby has: \
+                     promote the standby, or discard its data with kvorum standby follow --replace"
+                )));
+            } else if !source.history.has_history_of(known) {
+                break failure("the source has been replaced by a copy");
+            } else if target.position.recoveries != link.recoveries {
+                break failure("this cluster has been recovered from a disaster");
+            }
+            (target.position.term, target.position.history_ms) = (source.link.term, source.history_ms);
+            match self.stream(&mut target, &mut peers, &source).await {
+                Err(error) if is_gone(&error) || error.cause() == Cause::TooLarge => break error,
+                other => other?,
+            }
+            if has_all(&target, &source) {
+                reach!("standby/caught-up-for-switch");
+                return self.take_over(address, &source).await;
+            }
+            source = peers[0].describe().await?;
+        };
+        let (namespace, reason) = (&self.info.name, text_of(&reason));
+        tracing::warn!(
+            event = "standby_copies_again",
+            namespace,
+            "the standby {namespace} must copy {address} again: {reason}"
+        );
+        site.set_role(self.info, Role::Copying { source: address.to_owned(), has_state: true }).await
+    }
+
+    /// Applies changes until the source's link changes, or until the standby has all of a source that hands over.
+    async fn stream(
+        &self,
+        target: &mut Target<'_>,
+        [reader, fetcher]: &mut [Peer<'_>; 2],
+        source: &Description,
+    ) -> Result<()> {
+        let (node, (sender, mut pages)) = (&self.site.node, mpsc::channel(1));
+        let mut after = Position::end_of(Stamp(target.position.source.stamp));
+        if has_all(target, source) {
+            return Ok(());
+        }
+        let read = async move {
+            while let Ok(slot) = sender.reserve().await {
+                let (sent_ms, next) = (node.now_ms(), Instant::now() + REQUEST_EVERY);
+                let page: Changes =
+                    reader.ask(Request::changes(source.history, after, source.link.revision)).await?;
+                after = page.end;
+                let is_last = page.revision > source.link.revision
+                    || source.last_stamp.is_some_and(|last| after.completed().0 >= last);
+                let behind_ms = page.present.time_ms().saturating_sub(after.completed().time_ms());
+                slot.send(((sent_ms + page.waited_ms).saturating_sub(behind_ms), page));
+                if is_last {
+                    break;
+                }
+                tokio::time::sleep_until(next).await;
+            }
+            Ok(())
+        };
+        let write = async move {
+            let mut pending: Vec<Change> = Vec::new();
+            while let Some((current_ms, page)) = pages.recv().await {
+                pending.extend(page.changes);
+                let end = page.end.completed();
+                let unfinished = pending.split_off(pending.partition_point(|change| change.stamp <= end));
+                let is_due = current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
+                if !pending.is_empty() || is_due || source.last_stamp.is_some() {
+                    if is_mutated!("standby-splits-transactions") {
+                        let half: Vec<_> = pending.drain(..pending.len() / 2).collect();
+                        target.apply(fetcher, &half, end, current_ms).await?;
+                    }
+                    target.apply(fetcher, &pending, end, current_ms).await?;
+                }
+                pending = unfinished;
+                if pending.iter().map(Change::bytes).sum::<usize>() as u64 > node.settings().memory_bytes / 8
+                {
+                    return Err(too_large());
+                }
+                self.report(None).await;
+            }
+            Ok(())
+        };
+        // What has arrived is applied even if the source is then lost.
+        let (read, written) = tokio::join!(read, write);
+        written.and(read)
+    }
+}
+
+fn has_all(target: &Target<'_>, source: &Description) -> bool {
+    source.last_stamp.is_some_and(|last| target.position.source.stamp >= last)
+}

@@ -1,0 +1,69 @@
+//! The steps by which a standby becomes a primary.
+
+use crate::messages::Description;
+use crate::site::{Result, Site};
+use crate::task::Task;
+use kvorum_catalog::link::{Fork, Link, Role};
+use kvorum_node::{HistoryPoint, NamespaceInfo, reach};
+use std::time::Duration;
+
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+
+impl Site {
+    /// Stops following. The former source becomes a standby, which needs a history to follow.
+    pub(crate) async fn begin_promotion(
+        &self,
+        info: &NamespaceInfo,
+        source: &str,
+        term: u64,
+        history_ms: u64,
+    ) -> Result<()> {
+        let mut link = info.settings.link().next(Role::Promoting);
+        link.term = link.term.max(term);
+        link.standbys.retain(|standby| standby != source);
+        link.standbys.push(source.to_owned());
+        Ok(self.node.namespaces().set_link(info, link, history_ms.max(1)).await?)
+    }
+}
+
+impl Task<'_> {
+    /// Takes the place of a source that has stopped its writes, all of which this standby has.
+    pub(crate) async fn take_over(&self, address: &str, source: &Description) -> Result<()> {
+        if !self.peer(address)?.is_local() {
+            return self.site.begin_promotion(self.info, address, source.link.term, source.history_ms).await;
+        }
+        let namespaces = self.site.node.namespaces();
+        let is_unchanged = |old: &NamespaceInfo| *old.settings.link() == source.link;
+        let Some(old) = namespaces.get(address.as_bytes()).filter(is_unchanged) else { return Ok(()) };
+        let mut link = Link { lineage: Some(source.history.lineage), ..source.link.next(Role::Replacing) };
+        link.standbys.retain(|standby| *standby != self.info.name);
+        Ok(namespaces.replace(&old, self.info, link).await?)
+    }
+
+    pub(crate) async fn finish_promotion(&self) -> Result<()> {
+        // The claim ends all transactions of the task that followed, so the position is final.
+        let position = self.claim().await?.position;
+        reach!("standby/sealed");
+        let present = self.site.node.past_moment(self.info.id, HistoryPoint::Now).await?.stamp;
+        let (mut own, term) =
+            (self.site.point(self.info, present.0), self.link().term.max(position.term) + 1);
+        // If this cluster has been recovered since, the former source must not rely on having the same data.
+        own.recoveries = position.recoveries;
+        let fork = Some(Fork { own, other: position.source, term });
+        self.site.set_link(self.info, Link { term, fork, ..self.link().next(Role::Primary) }).await
+    }
+
+    pub(crate) async fn finish_replacement(&self) -> Result<()> {
+        self.claim().await?;
+        reach!("standby/replaced-source");
+        if self.info.settings.history_ms > 0 {
+            // This starts the history before the first write.
+            self.site.node.past_moment(self.info.id, HistoryPoint::Now).await?;
+        }
+        // Until then, a node with an older map could still read the former namespace, and miss a new write.
+        while !self.site.node.namespaces().is_map_known_to_replicas(&self.info.settings) {
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+        self.site.set_role(self.info, Role::Primary).await
+    }
+}

@@ -1,0 +1,115 @@
+//! Runs the task that the role of each namespace calls for, while this node is responsible for them.
+
+use crate::site::{Result, Site};
+use crate::task::Task;
+use kvorum_catalog::link::Role;
+use kvorum_model::Publication;
+use kvorum_node::{NamespaceId, NamespaceInfo};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+const RESPONSIBILITY_EVERY: Duration = Duration::from_millis(250);
+const STATUS_EVERY: Duration = Duration::from_secs(1);
+const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+/// How long the writes that are in flight when a switch begins get to finish.
+const DRAIN: Duration = Duration::from_millis(150);
+
+fn key_of(info: &NamespaceInfo) -> (NamespaceId, u64) {
+    (info.id, info.settings.link().revision)
+}
+
+/// Waits for a change of the namespaces, but for at most `period` if any are linked.
+async fn pause(changes: &mut watch::Receiver<()>, linked: &[NamespaceInfo], period: Duration) {
+    tokio::select! {
+        biased;
+        _ = changes.changed() => {}
+        () = sleep(period), if !linked.is_empty() => {}
+    }
+}
+
+impl Site {
+    /// Runs until it is dropped.
+    pub async fn run(self) {
+        tokio::join!(self.supervise(), self.observe());
+    }
+
+    fn linked(&self) -> Vec<NamespaceInfo> {
+        self.node.namespaces().list().into_iter().filter(|info| info.settings.link().is_active()).collect()
+    }
+
+    async fn observe(&self) {
+        let (mut changes, mut last) = (self.node.namespaces().changes(), Instant::now());
+        loop {
+            let linked = self.linked();
+            self.update_statuses(&linked, std::mem::replace(&mut last, Instant::now()).elapsed()).await;
+            pause(&mut changes, &linked, STATUS_EVERY).await;
+        }
+    }
+
+    async fn supervise(&self) {
+        let mut changes = self.node.namespaces().changes();
+        // Dropping a set aborts its task.
+        let (mut tasks, mut known) = (BTreeMap::<_, JoinSet<()>>::new(), Vec::new());
+        loop {
+            let linked = self.linked();
+            let keys: Vec<_> = linked.iter().map(key_of).collect();
+            if keys != known && self.node.pubsub().publishes_writes() {
+                // Blocked clients must learn of a new role, and caches of a new copy.
+                (self.publish)(Publication::any_written());
+            }
+            let is_responsible = !linked.is_empty() && self.node.runs_cluster_tasks();
+            tasks.retain(|key, task| is_responsible && keys.contains(key) && task.try_join_next().is_none());
+            for info in linked.iter().filter(|_| is_responsible) {
+                tasks
+                    .entry(key_of(info))
+                    .or_insert_with(|| JoinSet::from_iter([self.clone().repeat(info.clone())]));
+            }
+            known = keys;
+            pause(&mut changes, &linked, RESPONSIBILITY_EVERY).await;
+        }
+    }
+
+    async fn repeat(self, info: NamespaceInfo) {
+        let (task, mut delay) = (Task::new(&self, &info), RETRY_MIN);
+        let (namespace, role) = (&info.name, task.link().role.name());
+        tracing::info!(event = "standby_role", namespace, "namespace {namespace} has the role {role}");
+        loop {
+            let begun = Instant::now();
+            if let Err(error) = Box::pin(task.attempt()).await {
+                tracing::debug!("namespace {namespace} ({role}): {error}");
+                task.report(Some(&error)).await;
+            }
+            delay = if begun.elapsed() > RETRY_MAX { RETRY_MIN } else { RETRY_MAX.min(delay * 2) };
+            sleep(delay).await;
+        }
+    }
+}
+
+impl Task<'_> {
+    async fn attempt(&self) -> Result<()> {
+        // A node that has just started may still have an earlier role in its store.
+        if key_of(&self.site.latest(self.info.id).await?) != key_of(self.info) {
+            return Ok(());
+        }
+        match &self.link().role {
+            Role::Primary | Role::HandingOver { .. } => self.watch().await,
+            Role::Standby { source } => self.follow(source).await,
+            Role::Copying { source, .. } => self.copy(source).await,
+            Role::Copy { of } => self.drop_when_abandoned(*of).await,
+            Role::Pausing { to, successor } => {
+                sleep(DRAIN).await;
+                self.site
+                    .set_role(self.info, Role::HandingOver { to: to.clone(), successor: *successor })
+                    .await
+            }
+            Role::Promoting => self.finish_promotion().await,
+            Role::Replacing => self.finish_replacement().await,
+            Role::Superseded { by, fork } => self.rejoin_if_unchanged(by, *fork).await,
+            Role::Rewinding { source, fork } => self.rewind(source, *fork).await,
+        }
+    }
+}

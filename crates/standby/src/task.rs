@@ -1,0 +1,65 @@
+//! The work of one namespace in one role. It ends when the namespace's link changes.
+
+use crate::peer::Peer;
+use crate::site::{Result, Site, text_of};
+use crate::target::Target;
+use kvorum_catalog::link::Link;
+use kvorum_model::ErrorReply;
+use kvorum_node::NamespaceInfo;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+/// How long a task must have failed before that is reported, so that an election on either side is not.
+const REPORT_AFTER: Duration = Duration::from_secs(2);
+/// The internal key from which the other nodes learn the task's error. Its value begins with [`error_prefix`].
+pub(crate) const ERROR: &str = "error";
+
+pub(crate) fn error_prefix(link: &Link) -> String {
+    format!("{} ", link.revision)
+}
+
+pub(crate) struct Task<'t> {
+    pub(crate) site: &'t Site,
+    pub(crate) info: &'t NamespaceInfo,
+    reported: Mutex<Reported>,
+}
+
+#[derive(Default)]
+struct Reported {
+    failing_since: Option<Instant>,
+    /// The text that this task has stored, which is empty if there is no error.
+    stored: Option<String>,
+}
+
+impl<'t> Task<'t> {
+    pub(crate) fn new(site: &'t Site, info: &'t NamespaceInfo) -> Task<'t> {
+        Task { site, info, reported: Mutex::default() }
+    }
+
+    pub(crate) fn link(&self) -> &'t Link {
+        self.info.settings.link()
+    }
+
+    pub(crate) fn peer(&self, address: &str) -> Result<Peer<'t>> {
+        Peer::new(self.site, self.info.id, address)
+    }
+
+    pub(crate) async fn claim(&self) -> Result<Target<'t>> {
+        Target::claim(self.site, self.info.id, self.link().revision).await
+    }
+
+    /// Records that the task has failed, or has made progress.
+    pub(crate) async fn report(&self, error: Option<&ErrorReply>) {
+        let mut reported = self.reported.lock().await;
+        reported.failing_since = error.map(|_| reported.failing_since.unwrap_or_else(Instant::now));
+        let text = error.map(|error| error_prefix(self.link()) + text_of(error)).unwrap_or_default();
+        if reported.failing_since.is_none_or(|since| since.elapsed() >= REPORT_AFTER)
+            && reported.stored.as_ref() != Some(&text)
+        {
+            // If the namespace cannot be written, the cluster lists that problem by itself.
+            let written = self.site.write_internal(self.info.id, ERROR, text.as_bytes()).await;
+            reported.stored = written.is_ok().then_some(text);
+        }
+    }
+}

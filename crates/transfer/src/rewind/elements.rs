@@ -1,0 +1,182 @@
+//! Undoes the changed elements of hashes, sets and sorted sets, and leaves the others alone.
+//!
+//! A script compares and writes each element, so writes to other elements can neither be lost nor make it fail.
+
+use super::past::{PastKey, record_of};
+use super::restorer::{KeyOutcome, Report};
+use crate::data::batch::Batch;
+use crate::data::record::Namespace;
+use crate::data::value::{PIECE_BYTES, Value};
+use crate::error::Result;
+use crate::remote::client::Client;
+use crate::remote::fetch::Fetcher;
+use kvorum_model::rdb::Element;
+use kvorum_model::{TAG_HASH, TAG_SET, TAG_SORTED_SET, double_text, type_name};
+use std::collections::HashMap;
+use xxhash_rust::xxh3::xxh3_64;
+
+const SCRIPT: &[u8] = include_bytes!("elements.lua");
+/// A larger collection is compared in several passes, each over a part of its names.
+const COMPARED_BYTES_MAX: u64 = 8 << 20;
+const ELEMENTS_PER_SCRIPT: usize = 200;
+
+/// The value of an element as the script takes it, and its expiry time.
+type State = (Vec<u8>, Option<u64>);
+
+pub(super) struct ElementRestorer {
+    /// Reads the end of the period.
+    pub(super) until: Fetcher,
+    pub(super) writer: ElementWriter,
+}
+
+pub(super) struct ElementWriter {
+    pub(super) client: Client,
+    pub(super) namespace: Namespace,
+    /// If there are any, no other elements and no other keys are rewound.
+    pub(super) names: Vec<Vec<u8>>,
+    pub(super) overwrites: bool,
+    pub(super) expires: bool,
+    pub(super) is_dry_run: bool,
+}
+
+/// The scripts that have not been sent, and the sums of the replies for each key of a group.
+struct Scripts {
+    batch: Batch,
+    keys: Vec<usize>,
+    totals: Vec<Option<[u64; 2]>>,
+}
+
+impl ElementRestorer {
+    /// Rewinds the keys that had such a collection at both ends of the period. Returns those to rewind as a whole.
+    pub(super) fn rewind(&mut self, group: Vec<PastKey>, report: Report<'_>) -> Result<Vec<PastKey>> {
+        let keys: Vec<_> = group.iter().map(|past| past.key.as_slice()).collect();
+        let mut scripts =
+            Scripts { batch: Batch::default(), keys: Vec::new(), totals: vec![None; keys.len()] };
+        let (now_ms, writer) = (self.writer.client.time_ms()?, &mut self.writer);
+        self.until.fetch(&writer.namespace.clone(), &keys, &mut |index, item| match (
+            &group[index].record,
+            record_of(item)?,
+        ) {
+            (Some(past), Some(until))
+                if past.value.tag == until.value.tag
+                    && matches!(past.value.tag, TAG_HASH | TAG_SET | TAG_SORTED_SET) =>
+            {
+                scripts.totals[index].get_or_insert_default();
+                writer.undo(&mut scripts, (index, keys[index]), [&past.value, &until.value], now_ms)
+            }
+            _ => Ok(()),
+        })?;
+        writer.send(&mut scripts)?;
+        let mut whole = Vec::new();
+        for (past, totals) in group.into_iter().zip(scripts.totals) {
+            match totals {
+                None => whole.extend(writer.names.is_empty().then_some(past)),
+                Some([0, 0]) => report(&past.key, KeyOutcome::Unchanged),
+                Some([0, _]) if writer.overwrites && writer.names.is_empty() => whole.push(past),
+                Some([0, _]) => report(&past.key, KeyOutcome::Kept),
+                Some([_, later]) => {
+                    report(&past.key, KeyOutcome::Restored { overwrote: later > 0 && writer.overwrites });
+                    if later > 0 && !writer.overwrites {
+                        report(&past.key, KeyOutcome::Kept);
+                    }
+                }
+            }
+        }
+        Ok(whole)
+    }
+}
+
+impl ElementWriter {
+    fn undo(
+        &mut self,
+        scripts: &mut Scripts,
+        (index, key): (usize, &[u8]),
+        values: [&Value; 2],
+        now_ms: u64,
+    ) -> Result<()> {
+        let flag = |is_set: bool| if is_set { &b"1"[..] } else { b"0" };
+        let command: &[u8] = if self.is_dry_run { b"EVAL_RO" } else { b"EVAL" };
+        let head = [
+            command,
+            SCRIPT,
+            b"1",
+            key,
+            type_name(values[0].tag).as_bytes(),
+            flag(!self.is_dry_run),
+            flag(self.overwrites),
+        ];
+        let passes = (values[0].bytes() + values[1].bytes()).div_ceil(COMPARED_BYTES_MAX);
+        // Removals come last, because the last element would take the key and its time to live with it.
+        for (removes, pass) in
+            [false, true].into_iter().flat_map(|removes| (0..passes).map(move |pass| (removes, pass)))
+        {
+            let mut changes = self.changes(values, &|name| xxh3_64(name) % passes == pass, now_ms)?;
+            changes.retain(|[_, past, ..]| past.is_empty() == removes);
+            for part in changes.chunks(ELEMENTS_PER_SCRIPT) {
+                scripts.batch.push(
+                    &head.into_iter().chain(part.iter().flatten().map(Vec::as_slice)).collect::<Vec<_>>(),
+                );
+                scripts.keys.push(index);
+                if scripts.batch.bytes.len() >= PIECE_BYTES {
+                    self.send(scripts)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the script's arguments for each selected element whose value differs.
+    fn changes(
+        &self,
+        values: [&Value; 2],
+        is_in_pass: &dyn Fn(&[u8]) -> bool,
+        now_ms: u64,
+    ) -> Result<Vec<[Vec<u8>; 4]>> {
+        let mut states = HashMap::<Vec<u8>, [State; 2]>::new();
+        for (side, value) in values.into_iter().enumerate() {
+            value.for_each_piece(&mut |elements| {
+                for (name, state) in elements.iter().filter_map(state_of) {
+                    if is_in_pass(name)
+                        && (self.names.is_empty() || self.names.iter().any(|wanted| wanted == name))
+                    {
+                        states.entry(name.to_vec()).or_default()[side] = state;
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        let arguments = |(name, [mut past, until]): (Vec<u8>, [State; 2])| {
+            if past.1.is_some_and(|time| time <= now_ms) {
+                past = if self.expires || until.0.is_empty() { State::default() } else { (past.0, until.1) };
+            }
+            (past.0 != until.0).then(|| {
+                [name, past.0, until.0, past.1.map(|time| time.to_string().into_bytes()).unwrap_or_default()]
+            })
+        };
+        Ok(states.into_iter().filter_map(arguments).collect())
+    }
+
+    fn send(&mut self, scripts: &mut Scripts) -> Result<()> {
+        let batch = std::mem::take(&mut scripts.batch);
+        for (index, reply) in scripts
+            .keys
+            .drain(..)
+            .zip(self.client.retry(&self.namespace, |connection| connection.pipeline(&batch))?)
+        {
+            for (total, count) in scripts.totals[index].iter_mut().flatten().zip(reply.items()) {
+                *total += count.number().unwrap_or(0);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn state_of<'e>(element: &Element<'e>) -> Option<(&'e [u8], State)> {
+    let marked = |value: &[u8]| [b"=", value].concat();
+    match *element {
+        Element::Item(member) => Some((member, (marked(b""), None))),
+        Element::Scored(member, score) => Some((member, (marked(double_text(score).as_bytes()), None))),
+        Element::Field(field, value, time) => Some((field, (marked(value), time))),
+        Element::Entry(..) => None,
+    }
+}
