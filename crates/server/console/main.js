@@ -1,6 +1,7 @@
 // The layout of the console: header, navigation, and the page selected by the URL.
 import { Activity } from "./activity.js";
-import { get } from "./api.js";
+import { get, Refusal } from "./api.js";
+import { Feed } from "./feed.js";
 import { time } from "./format.js";
 import { Keys } from "./keys.js";
 import { useLive } from "./live.js";
@@ -22,13 +23,14 @@ import { html, render, useEffect, useRef } from "./vendor/htm/standalone.module.
 const EVERY_SECONDS = 2;
 
 /** Pages that need no status, so that users without permission to read it can still work with keys. */
-const FREE = ["keys", "activity", "prompt"];
+const FREE = ["keys", "changes", "activity", "prompt"];
 
 const PAGES = new Map([
   ["overview", { name: "Overview", Page: Overview }],
   ["nodes", { name: "Nodes", Page: Nodes }],
   ["namespaces", { name: "Namespaces", Page: Namespaces }],
   ["keys", { name: "Keys", Page: Keys }],
+  ["changes", { name: "Changes", Page: Feed }],
   ["activity", { name: "Activity", Page: Activity }],
   ["prompt", { name: "Prompt", Page: Prompt }],
 ]);
@@ -65,10 +67,12 @@ function Silence({ status, error, at }) {
 }
 
 function App() {
-  const { page, params } = useRoute();
+  const { page: wanted, params } = useRoute();
   const { state, hasBegun, reason, isUnlocked } = session.use();
   const isOpen = hasBegun;
   const live = useLive(/** @returns {Promise<Status | null>} */ async () => (isOpen ? get("v1/status?scope=cluster") : null), EVERY_SECONDS, [isOpen]);
+  const isRestricted = live.error instanceof Refusal && live.error.status === 403;
+  const page = isRestricted && !FREE.includes(wanted) ? "keys" : wanted;
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   const before = useRef(page);
   const { name, Page } = PAGES.get(page) ?? { name: "Overview", Page: Overview };
@@ -85,11 +89,11 @@ function App() {
   }, [page]);
   return html`
     <${Header} status=${status} namespace=${namespace} isStale=${live.error !== null} />
-    <nav class="pages" aria-label="Pages">${[...PAGES].map(
+    <nav class="pages" aria-label="Pages">${[...PAGES].filter(([to]) => !isRestricted || FREE.includes(to)).map(
       ([to, { name }]) => html`<a href=${link(to, { ns: namespace === "0" ? null : namespace })} aria-current=${to === page ? "page" : undefined}>${name}</a>`,
     )}</nav>
     <main ref=${main} id="main" tabindex="-1">
-      ${live.error !== null && state === "open" && html`<${Silence} status=${status} error=${live.error} at=${live.at} />`}
+      ${live.error !== null && !isRestricted && state === "open" && html`<${Silence} status=${status} error=${live.error} at=${live.at} />`}
       ${reason && !isUnlocked && state === "open" && html`<${Notice}>${reason}</${Notice}>`}
       ${canShow && html`<${Page} status=${status} params=${params} />`}
       ${!canShow && live.error === null && state !== "login" && html`<p class="dim">…</p>`}

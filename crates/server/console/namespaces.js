@@ -1,12 +1,13 @@
 // The namespaces with their settings, replica groups and shards.
 import { get, send } from "./api.js";
-import { count, rate, size } from "./format.js";
+import { count, duration, percentage, rate, size } from "./format.js";
 import { useLive } from "./live.js";
-import { lossOf } from "./losses.js";
+import { bytesOf, lossOf } from "./losses.js";
 import { Confirmation, Dialog, Form, Table, Trouble } from "./parts.js";
 import { go, link, word } from "./route.js";
 import { session } from "./session.js";
 import { Decisions, Groups, Shards } from "./shards.js";
+import { Standbys } from "./standbys.js";
 import { nodesOf, sum } from "./status.js";
 import { html, useState } from "./vendor/htm/standalone.module.js";
 
@@ -25,6 +26,7 @@ const SETTINGS = new Map(
     ["expiry", { note: "held during a migration, so that nothing expires", words: ["active", "held"] }],
     ["durability", { note: "what an acknowledged write survives", words: ["default", "synced", "written", "buffered"] }],
     ["history", { note: "how long overwritten versions are kept: 0, 90s, 15m, 36h, 10d. A shorter time discards the older ones" }],
+    ["history-size", { note: "the size beyond which the oldest history is discarded: 500MiB, 50GiB, or off" }],
     ["read", { note: "which replicas serve reads", words: ["leader", "follower", "stale"] }],
     ["events", { note: "keyspace events, as the flags of notify-keyspace-events, or off" }],
     ["max-size", { note: "the size limit of one copy of the data: 500MiB, 50GiB, or off" }],
@@ -34,7 +36,7 @@ const SETTINGS = new Map(
   ]),
 );
 
-const STRONG_DEFAULTS = { groups: "auto", pipelines: "ordered", "leader-zone": "any", eviction: "noeviction" };
+const STRONG_DEFAULTS = { groups: "auto", pipelines: "ordered", "leader-zone": "any", "history-size": "off", eviction: "noeviction" };
 
 /** Returns all namespaces. The server omits the defaults of some settings. @returns {Promise<Namespace[]>} */
 async function namespaces() {
@@ -101,6 +103,23 @@ function Setting({ namespace, name, onChange }) {
   }</dd></div>`;
 }
 
+/** The fill of a cache and the extent of a history. Counts begin with the start of each node. @param {{ namespace: Namespace, status: Status }} props */
+function Usage({ namespace, status }) {
+  const parts = nodesOf(status).flatMap(({ told }) => told.namespaces?.filter((one) => one.name === namespace.name) ?? []);
+  /** @param {"hits" | "misses" | "evicted"} name */
+  const total = (name) => sum(parts.map((one) => one[name])) ?? 0;
+  /** @param {"used_bytes" | "history_bytes" | "history_seconds"} name */
+  const most = (name) => Math.max(0, ...parts.map((one) => one[name] ?? 0));
+  const limit = String(namespace["max-size"]);
+  const facts = [
+    ["Fill", limit !== "off" && `${percentage(most("used_bytes") / bytesOf(limit))} (${size(most("used_bytes"))})`],
+    ["Hit rate", percentage(total("hits") / (total("hits") + total("misses")))],
+    ["Evicted keys", String(namespace.eviction).endsWith("lru") && count(total("evicted"))],
+    ["Kept history", (namespace.history ?? "0") !== "0" && html`<a href=${link("changes", { ns: namespace.name })}>${duration(most("history_seconds"))}, ${size(most("history_bytes"))}</a>`],
+  ];
+  return html`<dl class="facts">${facts.map(([name, value]) => value && html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+}
+
 /** @param {{ namespace: Namespace, status: Status, params: Params, onChange: () => void }} props */
 function One({ namespace, status, params, onChange }) {
   const { isUnlocked } = session.use();
@@ -112,6 +131,7 @@ function One({ namespace, status, params, onChange }) {
   return html`<section>
     <h2>${namespace.name} <small>${namespace.mode}, ${count(namespace.shards)} shards</small></h2>
     <dl class="facts">${[...SETTINGS.keys()].filter((name) => name in namespace).map((name) => html`<${Setting} key=${name} namespace=${namespace} name=${name} onChange=${onChange} />`)}</dl>
+    <${Usage} namespace=${namespace} status=${status} />
     ${overloaded.map(({ group, advice }) => html`<p key=${group} class="notice warn">The group ${group} is overloaded, but ${advice}.</p>`)}
     ${groups.length > 0 && html`<${Groups} groups=${groups} />`}
     ${shards.length > 0 && html`<${Shards} shards=${shards} chosen=${word(params, "shard")} name=${namespace.name} />`}
@@ -159,6 +179,7 @@ export function Namespaces({ status, params }) {
     <${Trouble} of=${error} />
     ${data && html`<${Table} name="Namespaces" columns=${columns((name) => useOf(status, name))} rows=${rows} id=${(/** @type {Namespace} */ row) => row.name} isChosen=${(/** @type {Namespace} */ row) => row === chosen} />`}
     ${unused.length > 0 && html`<p><button type="button" class="plain" onClick=${() => showUnused(!showsUnused)}>${showsUnused ? "hide" : "show"} empty built-in namespaces (${unused.length})</button></p>`}
+    <${Standbys} links=${status.standbys} />
     ${chosen && html`<${One} key=${chosen.name} namespace=${chosen} status=${status} params=${params} onChange=${refresh} />`}
     ${isNew && html`<${New} onClose=${() => make(false)} onChange=${refresh} />`}`;
 }

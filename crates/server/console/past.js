@@ -6,7 +6,7 @@ import { PAGE_ROWS } from "./paging.js";
 import { pairs } from "./types.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
-/** @typedef {{ cursor: string, time: number | null, event: string, type: string, version: string, expires_at: number | null }} KeyChange */
+/** @typedef {{ cursor: string, time: number | null, event: string, type: string, version: string, expires_at: number | null, key: Bytes | null, value?: Bytes | null, elements?: Bytes[][] | null, cause?: string }} KeyChange */
 /** @typedef {import("./data.js").Found & { cursor: string, deadline: number | null }} Earlier `deadline`: Unix milliseconds */
 
 const TOO_LARGE = "This value is too large to restore through the browser. Use kvorum rewind.";
@@ -22,6 +22,27 @@ function explain(error) {
   throw error instanceof Refusal && error.message.startsWith("HISTORYGONE") ? new Error(`This part of the history is no longer kept. ${error.message}`) : error;
 }
 
+/** The number of changes in a page whose strings are read, and the bytes of each. */
+const PREVIEWS = 25;
+const PREVIEW_BYTES = 256;
+
+/** Runs `HISTORY` or `CHANGES`. The details are left out until an upgrade is finalized.
+ * @param {string} namespace
+ * @param {import("./api.js").Command} command */
+export const withDetails = (namespace, command) =>
+  query(namespace, [...command, "WITHELEMENTS", "WITHCAUSE"]).catch((error) => (error.message.includes("cluster version") ? query(namespace, command) : explain(error)));
+
+/** Adds the beginnings of the first strings. `WITHVALUES` would load them whole, however large they are.
+ * @param {string} namespace
+ * @param {KeyChange[]} changes */
+export const withValues = (namespace, changes) =>
+  Promise.all(
+    changes.map(async (change, index) => {
+      if (change.type !== "string" || change.key === null || index >= PREVIEWS) return change;
+      return { ...change, value: await query(namespace, ["GETRANGE", change.key, 0, PREVIEW_BYTES - 1], change.cursor).catch(() => null) };
+    }),
+  );
+
 /** Returns a page of changes, newest first.
  * @param {string} namespace
  * @param {Bytes} key
@@ -30,9 +51,9 @@ function explain(error) {
  */
 export async function changesOf(namespace, key, before) {
   // The route for histories has the key in its path, where a browser cannot send keys such as `..`.
-  const reply = await query(namespace, ["HISTORY", key, "COUNT", PAGE_ROWS, ...(before ? ["BEFORE", before] : [])]).catch(explain);
+  const reply = await withDetails(namespace, ["HISTORY", key, "COUNT", PAGE_ROWS, ...(before ? ["BEFORE", before] : [])]);
   const changes = reply.map((/** @type {any[]} */ fields) => Object.fromEntries(pairs(fields)));
-  return { rows: changes, next: changes.length < PAGE_ROWS ? null : changes.at(-1).cursor };
+  return { rows: await withValues(namespace, changes), next: changes.length < PAGE_ROWS && !changes.at(-1)?.shortened ? null : changes.at(-1).cursor };
 }
 
 /** Reads a key as of a cursor; null if it did not exist.

@@ -49,7 +49,8 @@
  */
 /** @typedef {{ time: number, namespace: string, group: string, action: string, to: string | null, reason: string, detail: string, state: string }} Decision */
 /** @typedef {{ cluster: string, me: string, control: string | null, trouble: string | null, nodes: ClusterNode[], shards: Shard[], groups: Group[], planner: { decisions: Decision[], overloaded: { namespace: string, group: string, advice: string }[] } }} Cluster */
-/** @typedef {{ name: string, keys: Figure, bytes: Figure, reads: Figure, writes: Figure }} NamespaceUse */
+/** @typedef {{ name: string, keys: Figure, bytes: Figure, reads: Figure, writes: Figure, used_bytes: Figure, hits: Figure, misses: Figure, evicted: Figure, history_bytes: Figure, history_seconds: Figure }} NamespaceUse */
+/** @typedef {{ namespace: string, role: string, source: string | null, standbys: string[], lag_seconds: Figure, error: string | null }} Link */
 /**
  * @typedef {object} NodeStatus
  * @property {string | null} node
@@ -65,6 +66,7 @@
  * @property {Record<string, Figure>} [disk]
  * @property {Record<string, Figure>} [connections]
  * @property {NamespaceUse[]} [namespaces]
+ * @property {Link[]} [standbys]
  * @property {Problem[]} [problems]
  */
 /** @typedef {NodeStatus & { mode: string, time: number, cluster?: Cluster, nodes?: NodeStatus[] }} Status */

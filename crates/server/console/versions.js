@@ -9,6 +9,7 @@ import { Dialog, Form, Notice, Table, Trouble } from "./parts.js";
 import { changesOf, hasHistory, readEarlier, restore } from "./past.js";
 import { go, link, word } from "./route.js";
 import { session } from "./session.js";
+import { eventOf, summary } from "./summary.js";
 import { html, useState } from "./vendor/htm/standalone.module.js";
 
 /** @typedef {import("./past.js").KeyChange} KeyChange */
@@ -78,9 +79,9 @@ function Changes(props) {
   /** @type {import("./parts.js").Column<KeyChange>[]} */
   const columns = [
     { title: "Time", cell: (row) => (row.event === "write" ? html`<a href=${link("keys", { ...params, history: row.cursor })}>${when(row)}</a>` : when(row)) },
-    { title: "Event", cell: (row) => row.event },
+    { title: "Event", cell: eventOf },
     { title: "Type", cell: (row) => row.event === "write" && row.type },
-    { title: "Version", cell: (row) => row.event === "write" && row.version },
+    { title: "Change", cell: summary },
     { title: "Expires", end: true, cell: (row) => row.event === "write" && expires(row.expires_at) },
   ];
   if (cursor !== "all") return html`<${Version} key=${cursor} ...${props} cursor=${cursor} change=${pages.rows.find((row) => row.cursor === cursor)} />`;

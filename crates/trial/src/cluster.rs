@@ -13,7 +13,9 @@ use kvorum_world::{Exit, Machine, Notice, Process, World};
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 use std::pin::pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The time within which the cluster must recover once the faults allow it, and within which operations must end.
@@ -23,6 +25,8 @@ pub(crate) const BOUND: Duration = Duration::from_secs(120);
 pub(crate) const SPARE_NODES: usize = 2;
 /// The number of backups that are restored.
 pub(crate) const BACKUPS_MAX: usize = 2;
+/// The numbers of the nodes of a second cluster.
+pub(crate) const OTHER_REGION: RangeInclusive<usize> = 21..=29;
 
 /// The cluster version of the previous release.
 const PREVIOUS_VERSION: &str = "4";
@@ -39,13 +43,13 @@ pub(crate) struct Backup {
 pub(crate) struct Cluster {
     pub(crate) world: World,
     pub(crate) setup: Setup,
-    pub(crate) report: Report,
+    pub(crate) report: Rc<Report>,
     pub(crate) expectations: Expectations,
     programs: Programs,
     /// All machines, whatever their roles.
     pub(crate) nodes: Vec<Node>,
     /// The machine on which subcommands run.
-    operator: Machine,
+    operator: Rc<Machine>,
     pub(crate) backups: RefCell<Vec<Backup>>,
     /// Whether the cluster still runs at the version of the previous release.
     pub(crate) is_upgrading: Cell<bool>,
@@ -63,14 +67,41 @@ impl Cluster {
         programs: Programs,
         report: Report,
     ) -> io::Result<Cluster> {
-        let machines = setup.nodes + SPARE_NODES + BACKUPS_MAX;
+        let machines = 1..=setup.nodes + SPARE_NODES + BACKUPS_MAX;
+        let operator = Machine::new(world, "operator", Ipv4Addr::new(10, 0, 0, 100))?;
+        Cluster::on(world, setup, programs, report.into(), machines, operator.into())
+    }
+
+    /// Returns the machines of a second cluster, which has not been started.
+    pub(crate) fn other_region(&self, nodes: usize) -> io::Result<Cluster> {
+        let setup =
+            Setup { nodes, grows: false, has_zones: false, is_upgrading: false, ..self.setup.clone() };
+        let machines = *OTHER_REGION.start()..=OTHER_REGION.start() + nodes - 1;
+        Cluster::on(
+            &self.world,
+            setup,
+            self.programs.clone(),
+            Rc::clone(&self.report),
+            machines,
+            Rc::clone(&self.operator),
+        )
+    }
+
+    fn on(
+        world: &World,
+        setup: Setup,
+        programs: Programs,
+        report: Rc<Report>,
+        machines: RangeInclusive<usize>,
+        operator: Rc<Machine>,
+    ) -> io::Result<Cluster> {
         Ok(Cluster {
             world: world.clone(),
             report,
             expectations: Expectations::new(world),
             programs,
-            nodes: (1..=machines).map(|number| Node::new(world, number)).collect::<io::Result<_>>()?,
-            operator: Machine::new(world, "operator", Ipv4Addr::new(10, 0, 0, 100))?,
+            nodes: machines.map(|number| Node::new(world, number)).collect::<io::Result<_>>()?,
+            operator,
             backups: RefCell::default(),
             is_upgrading: Cell::new(setup.is_upgrading),
             running_faults: RefCell::default(),

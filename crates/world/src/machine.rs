@@ -153,6 +153,12 @@ impl Machine {
         state.network.reset(self.address, other.address, &mut state.timeline);
     }
 
+    /// Delays the packets between this machine and another, in both directions.
+    pub fn set_distance(&self, other: &Machine, delay: Duration) {
+        let pairs = [[self.address, other.address], [other.address, self.address]];
+        self.world.state().network.distances.extend(pairs.map(|pair| (pair, delay)));
+    }
+
     /// Sets the additional latency of the packets from and to this machine.
     pub fn set_delay(&self, delay: Duration) {
         self.world.state().network.delays.insert(self.address, delay);

@@ -64,6 +64,8 @@ pub(crate) struct Network {
     cuts: BTreeMap<(Ipv4Addr, Ipv4Addr), usize>,
     /// The additional latency of packets from and to a machine.
     pub(crate) delays: BTreeMap<Ipv4Addr, Duration>,
+    /// The additional latency between two machines.
+    pub(crate) distances: BTreeMap<[Ipv4Addr; 2], Duration>,
     /// The bytes that each connection from or to a machine carries in a second, if that is limited.
     pub(crate) bandwidths: BTreeMap<Ipv4Addr, u32>,
     switched_off: BTreeSet<Ipv4Addr>,
@@ -80,6 +82,7 @@ impl Network {
             listeners: BTreeMap::new(),
             cuts: BTreeMap::new(),
             delays: BTreeMap::new(),
+            distances: BTreeMap::new(),
             bandwidths: BTreeMap::new(),
             switched_off: BTreeSet::new(),
             held: BTreeMap::new(),
@@ -112,6 +115,8 @@ impl Network {
     ) {
         let Some(ends) = self.connections.get_mut(&direction.connection) else { return };
         let delay: Duration = ends.iter().filter_map(|end| self.delays.get(&end.address)).sum();
+        let delay =
+            delay + self.distances.get(&ends.each_ref().map(|end| end.address)).copied().unwrap_or_default();
         let mut arrival = at + (self.settings.latency + delay).mul_f64(0.5 + self.rng.f64());
         if self.rng.f64() < self.settings.loss {
             arrival += LOSS_DELAY;

@@ -112,6 +112,38 @@ async function deletedKeys(keys) {
 }
 
 /** @param {HistoryPage} keys */
+async function feed(keys) {
+  const { page, cli } = keys;
+  cli("HSET", "f:cart", "apples", "3", "pears", "1");
+  cli("HSET", "f:cart", "apples", MARKUP);
+  cli("SET", "f:note", "a note");
+  const before = Date.now();
+  await until("the millisecond has passed", () => Date.now() > before);
+  cli("DEL", "f:note");
+  const shows = (/** @type {string} */ title, /** @type {string[]} */ expected) =>
+    until(`the feed shows ${expected}`, async () => (await page.locator(`td[data-title="${title}"]`).allInnerTexts()).map((text) => text.trim()).join("|") === expected.join("|"));
+  await keys.go(`changes?ns=${DATABASE}&prefix=f%3A`);
+  await shows("Change", ["new: HSET apples 3 HSET pears 1", `HSET apples ${MARKUP}`, "a note", ""]);
+  await keys.inspect("feed");
+  await page.click("text=Deleted keys");
+  await shows("Key", ["f:note"]);
+  await keys.go(`changes?ns=${DATABASE}&prefix=f%3An&view=past&time=${before}`);
+  await page.click(`td a[href$="history=${before}"]`);
+  await page.waitForSelector(".key .value:has-text('a note')");
+}
+
+/** @param {HistoryPage} keys @param {Node} node */
+async function usage(keys, node) {
+  assert.deepEqual([node.cli("NAMESPACE", "SET", "10", "max-size", "1MiB"), node.cli("-n", "10", "STANDBY", "ADD", "11"), node.cli("-n", "11", "STANDBY", "FOLLOW", "10")], ["OK", "OK", "OK"]);
+  node.cli("-n", "10", "SET", "large", "x".repeat(105_000));
+  node.cli("-n", "10", "MGET", "large", "missing");
+  await keys.go("namespaces?ns=10");
+  for (const shown of ['dt:text-is("Fill") + dd:has-text("10 %")', 'dt:text-is("Hit rate") + dd:text-is("50 %")', 'td[data-title="Lag"]:has-text(" s")']) await keys.page.waitForSelector(shown);
+  await keys.inspect("standbys");
+  for (const database of ["10", "11"]) node.cli("NAMESPACE", "DROP", database);
+}
+
+/** @param {HistoryPage} keys */
 async function expired(keys) {
   const { page, cli } = keys;
   cli("SET", "brief", "v", "PX", "200");
@@ -159,7 +191,7 @@ async function hostileTexts(keys) {
 /** @param {HistoryPage} keys @param {Node} node */
 async function readers(keys, node) {
   const { page, cli } = keys;
-  assert.equal(node.cli("ACL", "SETUSER", "reader", "on", ">a long password for reading", "~*", "+@all", "-@write"), "OK");
+  assert.equal(node.cli("ACL", "SETUSER", "reader", "on", ">a long password for reading", "~*", "+@all", "-@write", "-info"), "OK");
   const { token } = await (await fetch(`http://127.0.0.1:${node.http}/v1/session`, {
     method: "POST",
     headers: { "Content-Type": "application/json" },
@@ -173,6 +205,7 @@ async function readers(keys, node) {
   await page.fill("dialog input[type=password]", "a long password for reading");
   await page.click("dialog button[type=submit]");
   await page.waitForSelector("dialog", { state: "detached" });
+  assert.equal(await page.locator("text=NOPERM").count(), 0);
   await keys.isRefused("NOPERM");
   assert.equal(cli("GET", "doc"), "after");
 }
@@ -195,6 +228,8 @@ export async function history(browser, [node, other], check, directory) {
     ["a missing history is explained, and a locked console shows but cannot restore earlier values", locked],
     ["a restore overwrites no concurrent write, and keeps the expiry", conflicts],
     ["deleted collections of every type are found, shown and restored", deletedKeys],
+    ["recent changes, deleted keys and earlier keys are listed", feed],
+    ["the fill of a namespace and the lag of its standby are shown", usage],
     ["an expired value is restored without its expiry", expired],
     ["older changes are loaded on request", olderPages],
     ["a value that is too large to restore refers to kvorum rewind", largeValues],

@@ -99,11 +99,11 @@ fn changes(
 
 fn namespace_change(name: &str, value: &str) -> Option<NamespaceChange> {
     // An available namespace lists none of these, so its mode shows that its settings are known.
-    let is_relevant = ["mode", "history", "eviction", "max-size"].contains(&name);
+    let is_relevant = ["mode", "history", "history-size", "eviction", "max-size"].contains(&name);
     NamespaceChange::parse(name, value).ok().filter(|_| is_relevant)
 }
 
-/// Translates a setting of `CONFIG`. Redis has more policies, which differ only in the order of their victims.
+/// Translates a setting of `CONFIG`.
 fn config_change(name: &str, value: &str) -> Option<NamespaceChange> {
     let value = value.to_ascii_lowercase();
     match name {
@@ -115,11 +115,7 @@ fn config_change(name: &str, value: &str) -> Option<NamespaceChange> {
             let bytes = number.parse::<u64>().ok()?.checked_mul(base.pow(power))?;
             Some(NamespaceChange::BytesMax((bytes > 0).then_some(bytes)))
         }
-        "maxmemory-policy" => Some(NamespaceChange::Eviction(match value.split('-').next()? {
-            "allkeys" => Eviction::AllKeysLru,
-            "volatile" => Eviction::VolatileLru,
-            _ => Eviction::from_name(&value)?,
-        })),
+        "maxmemory-policy" => Eviction::from_name(&value).map(NamespaceChange::Eviction),
         _ => None,
     }
 }

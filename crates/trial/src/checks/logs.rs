@@ -1,12 +1,14 @@
 //! Copies the output of all processes into the trace, and looks for errors that no fault has caused.
 
 use crate::cluster::Cluster;
+use crate::cluster::OTHER_REGION;
 use crate::node::{Node, Role};
 use futures::StreamExt;
 use kvorum_world::Notice;
 use serde_json::Value;
 
-const FREQUENT_POINTS: [&str; 5] = [
+const FREQUENT_POINTS: [&str; 6] = [
+    "standby/page-copied",
     "call/waits-for-locks",
     "available/hint-delivered",
     "transfer/piece-received",
@@ -23,7 +25,12 @@ pub(crate) async fn watch(cluster: &Cluster) {
     let mut notices = cluster.world.notices();
     while let Some((address, notice)) = notices.next().await {
         let node = cluster.node_at(address);
-        let source = node.map_or("operator", |node| &node.name);
+        let number = usize::from(address.octets()[3]);
+        let source = &if node.is_some() || OTHER_REGION.contains(&number) {
+            format!("n{number}")
+        } else {
+            "operator".to_owned()
+        };
         match notice {
             Notice::Line(line) => read_line(cluster, node, source, &line),
             Notice::Reached(point) => {

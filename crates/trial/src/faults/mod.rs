@@ -10,6 +10,8 @@ mod network;
 mod operations;
 mod processes;
 mod recovery;
+mod regions;
+mod regions_load;
 mod repairs;
 mod second_cluster;
 mod targets;
@@ -60,6 +62,7 @@ const OUTAGE: &[&str] = &[
 ];
 const STALL: &[&str] = &["disk_stalled"];
 const SECOND_CLUSTER: &[&str] = &["second_cluster"];
+const ROLES: &[&str] = &["primary_superseded", "switch_unfinished"];
 
 macro_rules! faults {
     ($($name:literal $kind:ident $errors:expr, $inject:path, $description:literal;)*) => {
@@ -120,5 +123,6 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "abandoned-backup" Exclusive [OUTAGE], backups::abandoned, "Loses the coordinator of a backup. The next backup must succeed soon.";
     "isolated-founder" Finale [OUTAGE, SECOND_CLUSTER], second_cluster::isolated_founder, "Lets an emptied node found a cluster and accept writes before the others reach it.";
     "clocks-ahead" Finale [OUTAGE], clocks::all_ahead, "Sets all clocks far ahead, and corrects them.";
+    "standby" Finale [OUTAGE, STALL, ROLES], regions::standby, "Follows, switches to and promotes a standby in a second cluster, with faults in both and between them.";
     "recover" Finale [OUTAGE], recovery::recover, "Loses a majority for good, and recovers with the survivors.";
 };

@@ -189,7 +189,7 @@ class Rig:
 
     def check_rewind(self, mark: Mark, prefix: str = "") -> None:
         """Rewinds both servers, and checks that a second rewind finds nothing to do."""
-        words = ["rewind", "0", "--to", self.argument(mark), *(["--prefix", prefix] if prefix else [])]
+        words = ["rewind", "0", "--expire", "--to", self.argument(mark), *(["--prefix", prefix] if prefix else [])]
         self.run(*words, *([] if self.mutation == "dry-rewind" else ["--yes"]))
         if self.mutation == "extra-write":
             with self.connect() as connection:

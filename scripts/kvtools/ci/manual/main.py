@@ -28,7 +28,7 @@ from kvtools.harness.network import free_ports
 from kvtools.harness.paths import ROOT
 from kvtools.harness.processes import kill_group
 
-PAGES = ["README.md", "docs/tutorial.md", "docs/clients.md", "docs/import-export.md", "docs/migrating.md", "docs/production.md"]
+PAGES = ["README.md", "docs/tutorial.md", "docs/clients.md", "docs/import-export.md", "docs/migrating.md", "docs/production.md", "docs/regions.md"]
 # The limit for one example. It only ends a hang.
 TIMEOUT_SECONDS = 180
 POLL_SECONDS = 0.2

@@ -248,6 +248,14 @@ fn refusal(local: &LocalStore, error: Error) -> Error {
 
 /// Returns the error for a request that refers to a dropped namespace.
 pub fn dropped(local: &LocalStore, namespace: NamespaceId) -> Error {
+    let successor =
+        local.namespaces.get(local.namespaces.current(namespace).id()).filter(|known| !known.is_dropped());
+    if let Some(copy) = successor.filter(|known| known.settings().link().lineage.is_some()) {
+        return Error::TryAgain(format!(
+            "namespace {} was replaced by its copy: nothing was executed",
+            copy.name()
+        ));
+    }
     let name = local.namespaces.get(namespace.id()).map(Namespace::name);
     Error::NoNamespace(name.unwrap_or_default() + " any more: it was dropped")
 }

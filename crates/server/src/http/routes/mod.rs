@@ -99,8 +99,18 @@ static ROUTES: &[Route] = &[
         &["at", "read", "durability", "ack", "from"],
         Handler::Key,
     ),
-    route("/v1/ns/{namespace}/history/{key}", &["GET"], &["limit", "before", "values"], Handler::KeyHistory),
-    route(CHANGES, &["GET"], &["cursor", "since", "prefix", "limit", "wait_ms", "values"], Handler::Changes),
+    route(
+        "/v1/ns/{namespace}/history/{key}",
+        &["GET"],
+        &["limit", "before", "values", "elements", "cause"],
+        Handler::KeyHistory,
+    ),
+    route(
+        CHANGES,
+        &["GET"],
+        &["cursor", "since", "prefix", "limit", "wait_ms", "values", "elements", "cause", "transactions"],
+        Handler::Changes,
+    ),
     route("/v1/ns/{namespace}/batch", &["POST"], &CONSISTENCY, Handler::Batch),
     route(
         "/v1/ns/{namespace}/commands",

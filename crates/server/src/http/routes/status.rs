@@ -101,7 +101,10 @@ pub(crate) fn number(value: Option<f64>) -> Value {
 
 /// Describes the namespaces in use, each with the share of its key count that is attributed to this node.
 fn namespaces(shared: &Shared, cluster: Option<&ClusterStatus>, latest: &LatestPoint) -> Vec<Value> {
+    let all = shared.node.stats().namespaces;
+    let lookups = shared.command_stats.namespaces(&all);
     let of = |one: &NamespaceStats| {
+        let lookups = lookups.iter().find(|(name, _)| *name == one.name).map(|(_, counts)| counts);
         let keys = one.census.map_or(one.keys_estimate, |census| census.keys);
         let part = cluster.map_or(1.0, |cluster| own_part(shared, cluster, one));
         let rates = latest.namespaces.get(&one.name);
@@ -111,9 +114,15 @@ fn namespaces(shared: &Shared, cluster: Option<&ClusterStatus>, latest: &LatestP
             "bytes": one.bytes,
             "reads": number(rates.map(|rates| rates[0])),
             "writes": number(rates.map(|rates| rates[1])),
+            "used_bytes": one.used_bytes,
+            "hits": lookups.map(|counts| counts.hits),
+            "misses": lookups.map(|counts| counts.misses),
+            "evicted": one.evicted,
+            "history_bytes": one.history.map(|(bytes, _)| bytes),
+            "history_seconds": one.history.map(|(_, age)| age.as_secs()),
         })
     };
-    shared.node.stats().namespaces.iter().map(of).collect()
+    all.iter().map(of).collect()
 }
 
 /// Returns the fraction of the keys stored on this node that count as its own, so that the sum over all nodes

@@ -50,6 +50,14 @@ pub(super) const ALERTS: &[Alert] = &[
         "`kvorum cluster status` shows the reason, and the progress of transfers",
     ),
     alert(
+        "standby_lag",
+        "warning",
+        "max by (job, namespace) (kvorum_standby_lag_seconds) > 10",
+        "1m",
+        "a standby has been more than 10 s behind its source for a minute",
+        "`kvorum standby status` shows the reason",
+    ),
+    alert(
         "warning",
         "warning",
         "max by (job, code) (kvorum_problem{severity=\"warning\"}) == 1",

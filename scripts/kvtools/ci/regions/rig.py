@@ -1,0 +1,46 @@
+"""What the scenarios of standbys and of the feed share."""
+
+import subprocess
+
+from kvtools.ci.history.commands import KEYS, Writes
+from kvtools.ci.history.rig import assert_equal, read_all, send
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.groups import set_groups
+from kvtools.harness.regions import Site
+from kvtools.harness.resp import Command
+
+# Changes of large collections that leave purge markers, gaps and unchanged scores.
+TRIMS = ["LTRIM l 140 -1", "LTRIM l 0 -140", "LINSERT l AFTER 150 v", "XTRIM x MAXLEN 40", "ZADD z 7 7", "ZINCRBY z 1 7", "HINCRBY t n 1", "XAUTOCLAIM x workers n 0 0"]
+
+
+def start(cluster: Cluster, count: int = 1, *flags: str) -> Site:
+    """Starts a node without a cluster, or several with four replica groups."""
+    if count == 1:
+        return Site([cluster.add(*flags, standalone=True).start()])
+    nodes = cluster.start(count, *flags)
+    set_groups(nodes, [0], 4)
+    return Site(nodes)
+
+
+def write(site: Site, writes: Writes, count: int = 150) -> None:
+    """Sends random requests, some of them in one pipeline, so that they share a commit."""
+    with site.node.connect(60) as connection:
+        for request in writes.large():
+            send(connection, *request)
+        for _ in range(count):
+            commands: list[Command] = [command for _ in range(writes.random.choice([1, 1, 8])) for command in writes.request()]
+            send(connection, *commands, *(writes.draw(TRIMS) if writes.random.random() < 0.1 else []))
+
+
+def assert_same(source: Site, standby: Site) -> None:
+    standby.catch_up()
+    with source.node.connect(60) as one, standby.node.connect(60) as other:
+        assert_equal("the standby", read_all(other), read_all(one))
+        dumps = [["DUMP", key] for key in KEYS]
+        assert send(one, *dumps) == send(other, *dumps)
+
+
+def kvorum(site: Site, *words: str, status: int = 0) -> str:
+    result = subprocess.run([site.node.program, *words, "--server", site.node.resp], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
+    assert result.returncode == status, result.stdout
+    return result.stdout
