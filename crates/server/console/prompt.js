@@ -25,6 +25,8 @@ const DANGEROUS = new Map([
   ["FLUSHDB", "deletes all keys of this namespace"],
   ["SHUTDOWN", "shuts down this node"],
   ["NAMESPACE DROP", "deletes a namespace with all its keys"],
+  ["STANDBY FOLLOW", "replaces the keys of this namespace with those of its source"],
+  ["STANDBY REJOIN", "discards the changes of this namespace that were not replicated"],
 ]);
 
 /** The settings of `CONFIG SET` that change the selected namespace, with their names there. */

@@ -24,6 +24,9 @@ pub(super) fn question(
         "NAMESPACE" if is(words, 1, "DROP") && words.len() == 3 => {
             return Some((word(words, 2), format!("deletes {} and all its data", word(words, 2))));
         }
+        "STANDBY" if is(words, 1, "REJOIN") || is(words, 1, "FOLLOW") && is(words, 3, "REPLACE") => {
+            return Some((namespace.to_owned(), format!("discards the data of {namespace} that its source lacks")));
+        }
         "NAMESPACE" if is(words, 1, "SET") => {
             let (target, changes) = (word(words, 2), changes(typed_pairs(words, 3), namespace_change)?);
             let current = ask(&["NAMESPACE", "LIST"]).and_then(|list| {
@@ -63,6 +66,11 @@ fn loss(
     match *change {
         NamespaceChange::HistoryMs(ms) if current.is_none_or(|current| ms < current.history_ms) => {
             Some("permanently discards earlier values from the history of")
+        }
+        NamespaceChange::HistoryBytesMax(Some(bytes))
+            if current.and_then(|current| current.history_bytes_max).is_none_or(|former| bytes < former) =>
+        {
+            Some("may permanently discard earlier values from the history of")
         }
         NamespaceChange::Eviction(policy)
             if !policy.is_off() && former != Some(policy) && former != Some(Eviction::AllKeysLru) =>
@@ -139,6 +147,7 @@ mod tests {
         let asked = |line| asked(line, None);
         assert_eq!(asked("flushall async").as_deref(), Some("FLUSHALL"));
         assert_eq!(asked("FLUSHDB").as_deref(), Some("users"));
+        assert_eq!(asked("STANDBY FOLLOW shop replace").as_deref(), Some("users"));
         assert_eq!(asked("NAMESPACE drop shop").as_deref(), Some("shop"));
         assert_eq!(asked("shutdown nosave").as_deref(), Some("SHUTDOWN"));
         assert_eq!([asked("SHUTDOWN ABORT"), asked("DEL a"), asked("NAMESPACE LIST")], [None, None, None]);
@@ -153,6 +162,8 @@ mod tests {
             ("read stale HISTORY 59m", kept, true),
             ("history 60m", kept, false),
             ("history 2h", None, true),
+            ("history-size 1GiB", kept, true),
+            ("history-size 2GiB", Some("name a history-size 1GiB"), false),
             ("read stale", None, false),
             ("max-size 1MiB", kept, false),
             ("max-size 1MiB", Some("name a mode available"), false),

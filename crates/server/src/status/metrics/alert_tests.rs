@@ -21,7 +21,7 @@ const EXAMPLES: &[Example] = &[
         "standby_lag",
         "namespace: shop",
         "2m",
-        &[("kvorum_standby_lag_seconds", "namespace=\"shop\"", "0+0", "30+0")],
+        &[("kvorum_standby_lag_seconds", "namespace='shop'", "0+0", "30+0")],
     ),
     ("not_ready", "instance: 'n1:8379'", "20m", &[("kvorum_ready", "", "1+0", "0+0")]),
     (

@@ -1,0 +1,67 @@
+"""Measures the lag of a standby at half of its source's highest rate of writes, and the duration of a switch.
+
+    scripts/bench/standby [--round-trip-ms 40] [--seconds 15]
+
+The highest rate is that of SET with history, before there is a standby. A probe writes the time to the source, and the lag is the
+age of the time that the standby has. Both sites run on this machine. KVORUM names the binary.
+"""
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from statistics import median
+
+from kvtools.bench.tables import heading, row
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.options import Options, argument_parser
+from kvtools.harness.regions import Site
+from kvtools.harness.usage import cpu_us
+from kvtools.loads.kvorum_bench import Bench, Summary
+
+PROBE_SECONDS = 0.01
+
+
+def write(cluster: Cluster, site: Site, depth: int, seconds: int, *flags: object) -> Summary:
+    summary = Bench(cluster, site.nodes, "--get", 0, "--keys", 1_000_000, "--pipeline", depth, "--seconds", seconds, *flags).result()
+    if summary.remarks:
+        sys.exit(summary.remarks)
+    return summary
+
+
+def measure(options: Options, size: int, depth: int) -> None:
+    with Cluster() as east, Cluster() as west, ThreadPoolExecutor(1) as pool:
+        source, standby = (Site(cluster.start(size), options.round_trip_ms / 1000) for cluster in (east, west))
+        source.call("NAMESPACE", "SET", 0, "history", "1h")
+        highest = write(east, source, depth, 5).rate
+        standby.follow(source)
+        standby.catch_up()
+        begun, lags, before = time.monotonic(), [], [cpu_us(*site.nodes) for site in (source, standby)]
+        load = pool.submit(write, east, source, depth, options.seconds, "--rate", int(highest / 2))
+        with source.node.connect() as writer, standby.node.connect() as reader:
+            while not load.done():
+                writer.call("SET", "probe", time.monotonic())
+                written = float(reader.call("GET", "probe") or begun)
+                lags.append(time.monotonic() - written)
+                time.sleep(PROBE_SECONDS)
+        standby.catch_up()
+        cpu = [(cpu_us(*site.nodes) - earlier) / load.result().operations for site, earlier in zip((source, standby), before)]
+        begun = time.monotonic()
+        source.call("STANDBY", "SWITCH")
+        rates, switch = f"{highest:,.0f} · {load.result().rate:,.0f}", time.monotonic() - begun
+        row(str(size), str(depth), rates, f"{median(lags):.2f} · {max(lags):.2f} s", f"{cpu[0]:.1f} · {cpu[1]:.1f} µs", f"{switch:.2f} s")
+
+
+def main() -> None:
+    parser = argument_parser(__doc__)
+    parser.add_argument("--round-trip-ms", type=float, default=40)
+    parser.add_argument("--seconds", type=int, default=15)
+    parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
+    parser.add_argument("--pipelines", type=int, nargs="+", default=[1, 16])
+    options = parser.parse_args()
+    heading("nodes at each site", "pipeline", "writes/s, highest · measured", "lag, median · highest", "CPU per write, source · standby", "switch")
+    for size in options.nodes:
+        for depth in options.pipelines:
+            measure(options, size, depth)
+
+
+if __name__ == "__main__":
+    main()
