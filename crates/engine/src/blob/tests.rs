@@ -236,6 +236,20 @@ fn a_blob_file_is_kept_while_a_scan_reads_it() {
     assert!(blobs(dir.path()).is_empty());
 }
 
+// Regression: they stayed until the store was opened again.
+#[test]
+fn the_blob_files_of_a_dropped_tree_are_removed() {
+    let dir = TempDir::new().unwrap();
+    let store = open(dir.path(), 1000);
+    let tree = store.tree("t", TreeSettings::newest_only()).unwrap();
+    put(&store, &tree, "k", 1, &noise(2000, 1));
+    store.flush().unwrap();
+    assert_eq!(blobs(dir.path()).len(), 1);
+    store.drop_tree("t").unwrap();
+    store.compact().unwrap();
+    assert!(blobs(dir.path()).is_empty());
+}
+
 #[test]
 fn a_blob_value_is_cached_after_the_first_read() {
     let dir = TempDir::new().unwrap();

@@ -158,5 +158,6 @@ impl Shared {
         let sources = state.sources.swap(Arc::new(Sources::default()));
         drop(voiding);
         sources.levels.tables().for_each(|table| table.remove_when_unused());
+        sources.blobs.iter().for_each(|blob| blob.remove_when_unused());
     }
 }
