@@ -78,7 +78,8 @@ impl ChangedElements {
 
     /// Returns the size of the collections that get a key in this commit, but were stored up to the version `before`.
     pub(crate) fn published_bytes(&self, before: Version) -> u64 {
-        self.older_than(before)
+        self.collections
+            .range(..=Incarnation::new(before, u16::MAX))
             .filter(|(_, collection)| collection.has_new_owner)
             .filter_map(|(_, collection)| collection.bytes)
             .sum()
@@ -86,13 +87,12 @@ impl ChangedElements {
 
     /// Returns the key and the value of each record. New collections need none, because they are read whole.
     pub(crate) fn records(&self, before: Version, op: Version) -> impl Iterator<Item = (Vec<u8>, &[u8])> {
-        let changed = self
-            .older_than(before)
-            .filter(|(_, collection)| collection.bytes.is_some() && self.bytes <= BYTES_MAX);
+        // Transactions across groups choose incarnations above all versions, so an old one need not be lower.
+        let is_new =
+            move |id| Incarnation::new(before, u16::MAX) < id && id <= Incarnation::new(op, u16::MAX);
+        let changed = self.collections.iter().filter(move |(id, collection)| {
+            !is_new(**id) && collection.bytes.is_some() && self.bytes <= BYTES_MAX
+        });
         changed.map(move |(incarnation, collection)| (key_of(op, *incarnation), &collection.names[..]))
-    }
-
-    fn older_than(&self, before: Version) -> impl Iterator<Item = (&Incarnation, &Collection)> {
-        self.collections.range(..=Incarnation::new(before, u16::MAX))
     }
 }

@@ -80,8 +80,14 @@ impl Window {
 
 impl WindowChange {
     /// Returns the change that makes `windows` match the setting `history_ms`, if one is due. `now_ms` is the
-    /// latest time that a trustworthy clock has shown, or 0.
-    pub fn due(windows: &[Option<Window>], history_ms: u64, now_ms: u64) -> Option<WindowChange> {
+    /// latest time that a trustworthy clock has shown, or 0. `fits_from_ms` is the time from which a history that
+    /// is too large fits into its size.
+    pub fn due(
+        windows: &[Option<Window>],
+        history_ms: u64,
+        fits_from_ms: Option<u64>,
+        now_ms: u64,
+    ) -> Option<WindowChange> {
         if history_ms == 0 {
             return windows.iter().any(Option::is_some).then_some(WindowChange::Stop);
         }
@@ -89,7 +95,11 @@ impl WindowChange {
         let Some(oldest) = oldest else { return Some(WindowChange::Start) };
         let wanted_ms = now_ms.saturating_sub(history_ms.max(HISTORY_MS_MIN));
         let step_ms = (history_ms / STEPS).clamp(STEP_MS_MIN, STEP_MS_MAX);
-        (wanted_ms >= oldest.time_ms() + step_ms).then_some(WindowChange::Trim(Stamp::first_of(wanted_ms)))
+        let by_age = Some(wanted_ms).filter(|ms| *ms >= oldest.time_ms() + step_ms);
+        let by_size = fits_from_ms.map(|ms| ms.min(now_ms.saturating_sub(HISTORY_MS_MIN)));
+        by_age
+            .max(by_size.filter(|ms| *ms > oldest.time_ms()))
+            .map(|ms| WindowChange::Trim(Stamp::first_of(ms)))
     }
 
     /// Returns the highest stamp in use after this change of `windows`. `clock` is the one before it.

@@ -112,7 +112,8 @@ pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, trusted_ms: u64
     change_windows(local, namespace, |windows| {
         WindowChange::due(
             windows,
-            namespace.history_ms_within_size(namespace.settings().history_ms, trusted_ms),
+            namespace.settings().history_ms,
+            namespace.history_fits_from_ms(),
             trusted_ms,
         )
     })

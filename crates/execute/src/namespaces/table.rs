@@ -162,13 +162,11 @@ impl Namespace {
         own.max(asked).unwrap_or(node)
     }
 
-    /// Returns `history_ms`, or less if the history up to `now_ms` would exceed `history-size`.
-    pub fn history_ms_within_size(&self, history_ms: u64, now_ms: u64) -> u64 {
-        let bytes_max = self.settings().history_bytes_max;
+    /// Returns the time from which the history fits into `history-size`, if it is larger.
+    pub fn history_fits_from_ms(&self) -> Option<u64> {
+        let bytes_max = self.settings().history_bytes_max?;
         // Latches may be held, so this must not wait for a measurement.
-        let oldest_ms =
-            bytes_max.and_then(|bytes_max| self.history_meter.try_lock()?.oldest_ms_within(bytes_max));
-        oldest_ms.map_or(history_ms, |oldest_ms| history_ms.min(now_ms.saturating_sub(oldest_ms).max(1)))
+        self.history_meter.try_lock()?.oldest_ms_within(bytes_max)
     }
 
     /// Returns the highest stamp that has been issued in standalone mode.

@@ -25,7 +25,10 @@ pub(super) fn question(
             return Some((word(words, 2), format!("deletes {} and all its data", word(words, 2))));
         }
         "STANDBY" if is(words, 1, "REJOIN") || is(words, 1, "FOLLOW") && is(words, 3, "REPLACE") => {
-            return Some((namespace.to_owned(), format!("discards the data of {namespace} that its source lacks")));
+            return Some((
+                namespace.to_owned(),
+                format!("discards the data of {namespace} that its source lacks"),
+            ));
         }
         "NAMESPACE" if is(words, 1, "SET") => {
             let (target, changes) = (word(words, 2), changes(typed_pairs(words, 3), namespace_change)?);

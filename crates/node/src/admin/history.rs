@@ -74,10 +74,8 @@ impl Inner {
             retention = retention.and(Retention::of(tree, &snapshot, version)?);
         }
         let history_ms = self.wanted_history_ms(first.namespace);
-        let history_ms = self
-            .namespaces
-            .get(first.namespace)
-            .map_or(history_ms, |known| known.history_ms_within_size(history_ms, trusted_ms));
+        let fits_from_ms =
+            self.namespaces.get(first.namespace).and_then(|known| known.history_fits_from_ms());
         cluster.with_replica(first, |replica, now, out| {
             if replica
                 .trees()
@@ -88,9 +86,9 @@ impl Inner {
             {
                 replica.retain_history(retention);
             }
-            let window = replica
-                .history()
-                .and_then(|history| WindowChange::due(history.windows(), history_ms, trusted_ms));
+            let window = replica.history().and_then(|history| {
+                WindowChange::due(history.windows(), history_ms, fits_from_ms, trusted_ms)
+            });
             if window.is_some() {
                 // A refused change is still due in the next round.
                 _ = replica.propose_and_store(

@@ -163,7 +163,7 @@ impl Pipeline {
                 attempt => attempt?,
             };
             let waits = attempt.is_nil()
-                || retryable_errors::is_retryable(&attempt.reply)
+                || self.may_succeed_later(request, &attempt)
                 || tries.switch_to_separate_keys(&attempt, call);
             if !waits {
                 return self.settle(request, attempt, &tries, wire).await;
@@ -383,6 +383,14 @@ impl Pipeline {
         Ok(false)
     }
 
+    /// Returns whether an attempt has failed for a passing reason. That includes a switch, but not its result.
+    fn may_succeed_later(&self, request: Request<'_>, attempt: &Attempt) -> bool {
+        let node = &self.shared().node;
+        let namespace = node.current(request.namespace);
+        retryable_errors::is_retryable(&attempt.reply)
+            && (attempt.code() != "READONLY" || node.delays_writes(namespace) || node.is_writable(namespace))
+    }
+
     /// Sends the result of an attempt at a blocking command to the client, unless the client has to keep
     /// waiting. Returns whether it replied.
     async fn settle_unless(
@@ -393,7 +401,7 @@ impl Pipeline {
         tries: &mut RetryState,
         wire: &mut ClientSocket,
     ) -> io::Result<bool> {
-        if retryable_errors::is_retryable(&attempt.reply) {
+        if self.may_succeed_later(request, &attempt) {
             tries.pause = Some(PAUSE);
             return Ok(false);
         }

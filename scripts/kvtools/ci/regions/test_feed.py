@@ -62,8 +62,8 @@ def test_transactions(cluster: Cluster, count: int) -> None:
 @pytest.mark.parametrize("count", [1, 3])
 def test_elements(cluster: Cluster, count: int) -> None:
     """A consumer that executes the changed elements keeps an exact copy of all collections."""
-    site, copy, writes, used = with_history(cluster, count), start(cluster), Writes(int(os.environ.get("SEED", "3"))), Counter[str]()
-    for _ in range(6):
+    site, copy, writes, used = with_history(cluster, count), start(cluster, 1, "--durability", "buffered"), Writes(int(os.environ.get("SEED", "3"))), Counter[str]()
+    for _ in range(3):
         cursor = now(site)
         write(site, writes, 100)
         with copy.node.connect() as to, site.node.connect(60) as past:

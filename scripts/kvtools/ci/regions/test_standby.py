@@ -80,6 +80,12 @@ def test_refusals(cluster: Cluster, count: int) -> None:
     with source.node.connect() as connection:
         assert connection.pipeline(["AUTH", "part", ""], ["STANDBY", "READ", "{}"])[1].code == "NOPERM"
     assert "follows this namespace" in source.node.attempt("STANDBY", "FOLLOW", standby.url, "REPLACE").text
+    with source.node.connect(60) as first, source.node.connect(60) as second:
+        for worker in (first, second):
+            worker.send(["BLPOP", "jobs", 0])
+        until("the workers wait", 60, lambda: "blocked_clients:2" in source.call("INFO", "clients"))
+        source.call("STANDBY", "SWITCH")
+        assert [first.read().code, second.read().code] == ["READONLY"] * 2
 
 
 @pytest.mark.parametrize("count", [1, 3])
