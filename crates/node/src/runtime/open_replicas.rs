@@ -18,7 +18,10 @@ impl Cluster {
         for group in open {
             let first = group.shards.first;
             let mapped = map.group_of(first);
-            if mapped.is_some_and(|(shards, row)| group_of(shards.first, row) != group || !is_wanted(row)) {
+            let is_dropped = map.namespaces.get(&first.namespace).is_some_and(|row| row.dropped);
+            if is_dropped
+                || mapped.is_some_and(|(shards, row)| group_of(shards.first, row) != group || !is_wanted(row))
+            {
                 self.close_replica(first);
             }
         }
