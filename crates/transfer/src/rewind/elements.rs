@@ -5,7 +5,7 @@
 use super::past::{PastKey, record_of};
 use super::restorer::{KeyOutcome, Report};
 use crate::data::batch::Batch;
-use crate::data::record::Namespace;
+use crate::data::record::{Namespace, Record};
 use crate::data::value::{PIECE_BYTES, Value};
 use crate::error::Result;
 use crate::remote::client::Client;
@@ -62,7 +62,7 @@ impl ElementRestorer {
                     && matches!(past.value.tag, TAG_HASH | TAG_SET | TAG_SORTED_SET) =>
             {
                 scripts.totals[index].get_or_insert_default();
-                writer.undo(&mut scripts, (index, keys[index]), [&past.value, &until.value], now_ms)
+                writer.undo(&mut scripts, (index, keys[index]), [past, &until], now_ms)
             }
             _ => Ok(()),
         })?;
@@ -70,9 +70,10 @@ impl ElementRestorer {
         let mut whole = Vec::new();
         for (past, totals) in group.into_iter().zip(scripts.totals) {
             match totals {
-                None => whole.extend(writer.names.is_empty().then_some(past)),
+                None => whole.extend(writer.selects_all_of(&past)?.then_some(past)),
                 Some([0, 0]) => report(&past.key, KeyOutcome::Unchanged),
-                Some([0, _]) if writer.overwrites && writer.names.is_empty() => whole.push(past),
+                // The key may have expired, which only the feed can tell from a later write.
+                Some([0, _]) if writer.names.is_empty() => whole.push(past),
                 Some([0, _]) => report(&past.key, KeyOutcome::Kept),
                 Some([_, later]) => {
                     report(&past.key, KeyOutcome::Restored { overwrote: later > 0 && writer.overwrites });
@@ -87,13 +88,35 @@ impl ElementRestorer {
 }
 
 impl ElementWriter {
+    /// Returns whether a key had only selected elements, with the last of which it may have been deleted.
+    fn selects_all_of(&self, past: &PastKey) -> Result<bool> {
+        let is_small = |record: &&Record| record.value.count() <= self.names.len() as u64;
+        let has_names = |record: &&Record| matches!(record.value.tag, TAG_HASH | TAG_SET | TAG_SORTED_SET);
+        let Some(record) = past.record.as_ref().filter(is_small).filter(has_names) else {
+            return Ok(self.names.is_empty());
+        };
+        let mut has_others = false;
+        record.value.for_each_piece(&mut |elements| {
+            has_others |= elements
+                .iter()
+                .filter_map(state_of)
+                .any(|(name, _)| self.names.iter().all(|wanted| wanted != name));
+            Ok(())
+        })?;
+        Ok(!has_others)
+    }
+
     fn undo(
         &mut self,
         scripts: &mut Scripts,
         (index, key): (usize, &[u8]),
-        values: [&Value; 2],
+        [past, until]: [&Record; 2],
         now_ms: u64,
     ) -> Result<()> {
+        let values = [&past.value, &until.value];
+        let undoes_expiry = self.names.is_empty() && past.expires_at.is_none_or(|time| time > now_ms);
+        let times =
+            [if undoes_expiry { past } else { until }, until].map(|record| time_text(record.expires_at));
         let flag = |is_set: bool| if is_set { &b"1"[..] } else { b"0" };
         let command: &[u8] = if self.is_dry_run { b"EVAL_RO" } else { b"EVAL" };
         let head = [
@@ -104,7 +127,13 @@ impl ElementWriter {
             type_name(values[0].tag).as_bytes(),
             flag(!self.is_dry_run),
             flag(self.overwrites),
+            &times[0],
+            &times[1],
         ];
+        if times[0] != times[1] {
+            scripts.batch.push(&head);
+            scripts.keys.push(index);
+        }
         let passes = (values[0].bytes() + values[1].bytes()).div_ceil(COMPARED_BYTES_MAX);
         // Removals come last, because the last element would take the key and its time to live with it.
         for (removes, pass) in
@@ -125,13 +154,13 @@ impl ElementWriter {
         Ok(())
     }
 
-    /// Returns the script's arguments for each selected element whose value differs.
+    /// Returns the script's arguments for each selected element whose state differs.
     fn changes(
         &self,
         values: [&Value; 2],
         is_in_pass: &dyn Fn(&[u8]) -> bool,
         now_ms: u64,
-    ) -> Result<Vec<[Vec<u8>; 4]>> {
+    ) -> Result<Vec<[Vec<u8>; 3]>> {
         let mut states = HashMap::<Vec<u8>, [State; 2]>::new();
         for (side, value) in values.into_iter().enumerate() {
             value.for_each_piece(&mut |elements| {
@@ -145,13 +174,17 @@ impl ElementWriter {
                 Ok(())
             })?;
         }
-        let arguments = |(name, [mut past, until]): (Vec<u8>, [State; 2])| {
+        let arguments = |(name, [mut past, mut until]): (Vec<u8>, [State; 2])| {
+            if until.1.is_some_and(|time| time <= now_ms) {
+                until = State::default();
+            }
             if past.1.is_some_and(|time| time <= now_ms) {
                 past = if self.expires || until.0.is_empty() { State::default() } else { (past.0, until.1) };
             }
-            (past.0 != until.0).then(|| {
-                [name, past.0, until.0, past.1.map(|time| time.to_string().into_bytes()).unwrap_or_default()]
-            })
+            let text = |(value, time): State| {
+                if value.is_empty() { value } else { [time_text(time), value].concat() }
+            };
+            (past != until).then(|| [name, text(past), text(until)])
         };
         Ok(states.into_iter().filter_map(arguments).collect())
     }
@@ -169,6 +202,10 @@ impl ElementWriter {
         }
         Ok(())
     }
+}
+
+fn time_text(time: Option<u64>) -> Vec<u8> {
+    time.map_or_else(|| "-1".to_owned(), |time| time.to_string()).into_bytes()
 }
 
 fn state_of<'e>(element: &Element<'e>) -> Option<(&'e [u8], State)> {

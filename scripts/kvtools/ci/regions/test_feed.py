@@ -180,3 +180,20 @@ def test_rewind_of_elements(cluster: Cluster) -> None:
     assert site.call("GET", "session") == "old" and site.call("TTL", "session") > 4000
     kvorum(site, "rewind", "0", "--to", good, "--key", "session", "--expire", "--yes")
     assert site.call("EXISTS", "session") == 0
+
+
+def test_rewind_of_expiry_times(cluster: Cluster) -> None:
+    """Regression test: a rewind of elements compared only their values, and skipped a key that had lost its last one."""
+    site = with_history(cluster)
+    for key in ("fields", "pending", "expired"):
+        site.call("HSET", key, "a", 1, "b", 2)
+    site.call("HSET", "only", "mail", "x")
+    good = now(site)
+    for line in ("HDEL only mail", "EXPIRE pending 500", "HEXPIRE fields 500 FIELDS 1 b", "HPEXPIRE fields 500 FIELDS 1 a", "PEXPIRE expired 500"):
+        site.call(*line.split())
+    period = ["rewind", "0", "--to", good, "--until", now(site), "--yes"]
+    until("the key has expired", 10, lambda: not site.call("EXISTS", "expired"))
+    kvorum(site, *period, "--field", "mail")
+    assert site.call("HGET", "only", "mail") == "x"
+    kvorum(site, *period, "--elements")
+    assert [*site.call("HTTL", "fields", "FIELDS", 2, "a", "b"), site.call("TTL", "pending"), site.call("TTL", "expired")] == [-1] * 4
