@@ -2,6 +2,7 @@
 //! promotion is one change of it, so any node can continue after a crash.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A state of a namespace in some cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,8 +13,12 @@ pub struct Point {
     pub lineage: u64,
     /// The namespace's [`Link::recoveries`] at that time.
     pub recoveries: u64,
+    /// A [`Link::revision`] that it has reached.
+    pub revision: u64,
     /// The stamp in its history.
     pub stamp: u64,
+    /// The stamp of its last change, if that is known. A namespace whose disks were rolled back lacks that change.
+    pub last_change: Option<u64>,
 }
 
 /// Two states with the same data: one of this namespace, and one of another.
@@ -36,8 +41,9 @@ pub enum Role {
     Primary,
     /// Follows `source`.
     Standby { source: String },
-    /// Waits for a copy of `source` to replace it. Meanwhile it serves reads only if it `has_state`.
-    Copying { source: String, has_state: bool },
+    /// Waits for a copy of `source` to replace it, which must descend from the state `seen`. Meanwhile it serves reads only
+    /// if it `has_state`.
+    Copying { source: String, seen: Point, has_state: bool },
     /// Is the unfinished copy for the namespace with the id `of`, and serves nothing.
     Copy { of: u16 },
     /// Is about to hand over. New writes wait, so that few are in flight when they stop.
@@ -61,16 +67,17 @@ pub struct Link {
     pub revision: u64,
     /// The current role.
     pub role: Role,
-    /// Counts the promotions. Of two primaries, the one with the lower term stops its writes.
+    /// Rises with each promotion. Of two primaries, the one with the lower term stops its writes.
     pub term: u64,
-    /// The namespaces that may be promoted in place of this one, and which it therefore watches.
-    pub standbys: Vec<String>,
+    /// The namespaces that may be promoted in place of this one, and which it therefore watches, with their lineages.
+    pub standbys: BTreeMap<String, u64>,
     /// Where this namespace last took over from its source.
     pub fork: Option<Fork>,
     /// Counts the disaster recoveries, each of which may have removed changes from the history.
     pub recoveries: u64,
-    /// The [lineage](Point::lineage) of the namespace whose name and clients this one has taken over.
-    pub lineage: Option<u64>,
+    /// The id of the first of the namespaces whose name and clients this one has taken over. It is not stored as a
+    /// [lineage](Point::lineage), because a restored backup must get another one.
+    pub first_id: Option<u16>,
 }
 
 /// What clients may do with a namespace.
@@ -150,6 +157,11 @@ impl Link {
     /// Returns whether the namespace has a standby or a source.
     pub fn is_active(&self) -> bool {
         self.role != Role::Primary || !self.standbys.is_empty()
+    }
+
+    /// Returns whether the namespace with this lineage is one of the standbys.
+    pub fn has_standby(&self, lineage: u64) -> bool {
+        self.standbys.values().any(|known| *known == lineage)
     }
 
     /// Returns the next revision, with this role.

@@ -155,6 +155,17 @@ impl System {
         Ok(epoch)
     }
 
+    /// Returns the highest epoch that has been allocated.
+    pub fn epoch(&self) -> u64 {
+        self.state.lock().epoch
+    }
+
+    /// Makes the next epoch exceed `epoch`.
+    pub fn skip_epochs_upto(&self, epoch: u64) {
+        let mut state = self.state.lock();
+        state.epoch = state.epoch.max(epoch.min(EPOCH_MAX));
+    }
+
     /// Allocates the next epoch and adds it to `batch`, which makes it durable together with its first op
     /// ids.
     pub fn next_epoch(&self, batch: &mut Batch) -> Result<u64> {

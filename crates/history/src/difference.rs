@@ -23,20 +23,21 @@ pub(crate) struct Versions {
 
 impl ShardHistory<'_> {
     /// Compares the record `new` of `key` with the state before its commit. Returns `None` if the changed entries
-    /// take more than `room` bytes, or were not recorded.
+    /// were not recorded, or take more than `room` bytes in a new collection or `update_room` in an existing one.
     pub(crate) fn difference(
         &self,
         key: &[u8],
         new: Option<Record>,
         versions: Versions,
         mut room: usize,
+        update_room: usize,
     ) -> Result<Option<Difference>> {
         let incarnation = new.as_ref().and_then(|new| incarnation_of_value(new.tag, &new.value));
         let old = versions.before.map(|before| self.old_record(key, before)).transpose()?.flatten();
         let mut difference = Difference { old, new, ..Difference::default() };
         let Some(incarnation) = incarnation else { return Ok(Some(difference)) };
         if let Some(before) = versions.before.filter(|_| difference.is_update()) {
-            return self.with_changed_entries(difference, incarnation, (before, versions.op), room);
+            return self.with_changed_entries(difference, incarnation, (before, versions.op), update_room);
         }
         let add = |name: &[u8], value| {
             difference.entries.push(EntryChange {

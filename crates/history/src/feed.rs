@@ -24,6 +24,8 @@ const CHANGE_BYTES: usize = 128;
 /// The largest change of one key that is described as elements, and as a patch.
 const ELEMENTS_BYTES_MAX: usize = 1 << 20;
 const PATCH_BYTES_MAX: usize = 4 << 20;
+/// The limit for a patch of an existing collection is higher, because reading that whole may cost far more.
+const UPDATE_BYTES_MAX: usize = 16 << 20;
 
 /// What has happened to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -224,7 +226,8 @@ impl ShardHistory<'_> {
                 }
             }
         } else if let Some((wanted, versions)) = detailed.filter(|(wanted, _)| wanted.cause || wanted.edits)
-            && let Some(difference) = self.difference(key, read()?, versions, ELEMENTS_BYTES_MAX)?
+            && let Some(difference) =
+                self.difference(key, read()?, versions, ELEMENTS_BYTES_MAX, ELEMENTS_BYTES_MAX)?
         {
             let now_ms = position.stamp.time_ms();
             change.details.is_expiry = difference.is_expiry(now_ms);
@@ -242,7 +245,7 @@ impl ShardHistory<'_> {
         let difference = match &new {
             Some(record) if record.value.len() > PATCH_BYTES_MAX => None,
             Some(record) if incarnation_of_value(record.tag, &record.value).is_some() => {
-                self.difference(key, new, versions, PATCH_BYTES_MAX)?
+                self.difference(key, new, versions, PATCH_BYTES_MAX, UPDATE_BYTES_MAX)?
             }
             _ => Some(Difference { new, ..Difference::default() }),
         };

@@ -38,7 +38,11 @@ pub(crate) fn over_http(sources: &Sources) -> Result<Settings, String> {
     if settings.server.is_some() {
         let node = crate::transfer::endpoint(&settings)?;
         let info = kvorum_transfer::call_once(&node, "0", &["INFO", "server"]);
-        let info = info.map_err(|error| format!("cannot ask the node for its HTTP port: {error}"))?.text();
+        let info = info
+            .map_err(|error| {
+                format!("cannot ask the node for its HTTP port (--http needs no such request): {error}")
+            })?
+            .text();
         let port = info.lines().find_map(|line| line.strip_prefix("http_port:")?.parse::<NonZeroU16>().ok());
         let port = port.ok_or("the node reports no HTTP port: pass --http")?;
         let host = node.address.rsplit_once(':').map_or("", |(host, _)| host);

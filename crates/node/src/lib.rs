@@ -80,6 +80,7 @@ pub use kvorum_history::{Change, ChangeKind, FeedPage, Position};
 pub use kvorum_history::{local_zone, parse_time, parse_time_in};
 pub use kvorum_model::duration_ms;
 pub use kvorum_transport::text_file;
+pub use manage::links::WriteDelay;
 pub use manage::namespaces::Namespaces;
 pub use node::{Node, NodeParts};
 pub use route::history::pages::{

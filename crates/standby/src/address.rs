@@ -15,6 +15,11 @@ pub(crate) struct Address {
     pub(crate) namespace: String,
 }
 
+/// Returns whether a valid address names a namespace of another cluster.
+pub(crate) fn is_remote(address: &str) -> bool {
+    address.contains("://")
+}
+
 fn parse_node(text: &str) -> Option<(String, u16)> {
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => rest.split_once(']')?,

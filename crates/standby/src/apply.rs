@@ -70,8 +70,10 @@ impl Target<'_> {
         end: Stamp,
         current_ms: u64,
     ) -> Result<()> {
-        let (at, (changes, is_flushed)) =
-            (Point { stamp: end.0, ..self.position.source }, remaining(changes));
+        let last_change = changes.last().map(|last| last.stamp.0).or(self.position.source.last_change);
+        let at = Point { stamp: end.0, last_change, ..self.position.source };
+        let (changes, is_flushed) = remaining(changes);
+        source.seen = at;
         let mut whole = BTreeSet::new();
         whole.extend(
             changes.iter().filter(|(_, change)| change.patch.is_none()).map(|(key, _)| Bytes::clone(key)),

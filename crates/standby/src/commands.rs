@@ -1,15 +1,16 @@
 //! The commands of an operator. Each checks its preconditions and stores a role, whose task does the rest.
 
+use crate::address::is_remote;
 use crate::messages::Description;
 use crate::peer::Peer;
 use crate::site::{Result, Site, failure};
+use crate::watch::last_fork;
 use kvorum_catalog::link::{Access, Link, Role};
 use kvorum_catalog::namespace::database_number;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_node::{NamespaceId, NamespaceInfo, NamespaceSettings};
 use std::time::Duration;
 
-const STANDBYS_MAX: usize = 8;
 /// The history that a source gets if it has none.
 const HISTORY_MS_DEFAULT: u64 = 3_600_000;
 /// The lag beyond which a switch is refused, because writes would stop for about as long.
@@ -21,10 +22,21 @@ fn wrong_role(info: &NamespaceInfo, advice: &str) -> ErrorReply {
 }
 
 fn not_registered(info: &NamespaceInfo) -> ErrorReply {
-    match &info.settings.link().standbys[..] {
+    match &Vec::from_iter(info.settings.link().standbys.keys().cloned())[..] {
         [] => failure(format!("namespace {} has no standby", info.name)),
         all => failure(format!("name one of the standbys of namespace {}: {}", info.name, all.join(" "))),
     }
+}
+
+/// Removes the standby with this address or lineage from a link. Fails if another of its kind is left, because a third
+/// namespace would not learn of a promotion between the other two.
+fn make_room(link: &mut Link, address: &str, lineage: u64) -> Result<()> {
+    link.standbys.retain(|known, its_lineage| known != address && *its_lineage != lineage);
+    link.standbys.keys().find(|known| is_remote(known) == is_remote(address)).map_or(Ok(()), |known| {
+        Err(failure(format!(
+            "a namespace can be linked with one in another cluster and one in its own: first remove {known}"
+        )))
+    })
 }
 
 impl Site {
@@ -42,13 +54,21 @@ impl Site {
     pub async fn add(&self, namespace: NamespaceId, standby: &str) -> Result<()> {
         let info = self.latest(namespace).await?;
         // If this failed only after a disaster, the namespace would not learn that it has been superseded.
-        self.describe_other(&info, standby).await?;
-        let mut link = info.settings.link().next(info.settings.link().role.clone());
-        link.standbys.retain(|known| known != standby);
-        if link.standbys.len() >= STANDBYS_MAX {
-            return Err(failure(format!("a namespace can have {STANDBYS_MAX} standbys")));
+        let other = self.describe_other(&info, standby).await?;
+        let (known, lineage) = (info.settings.link(), other.history.lineage);
+        let mut link = known.next(match known.role {
+            Role::Primary => Role::Primary,
+            Role::Superseded { fork, .. } if fork.other.lineage == lineage => {
+                Role::Superseded { by: standby.to_owned(), fork }
+            }
+            _ => return Err(wrong_role(&info, "standbys are added at a primary")),
+        });
+        if !known.has_standby(lineage) && last_fork(self.point(&info, 0), known, &other).is_none() {
+            // Its earlier promotions have nothing to do with this namespace.
+            link.term = link.term.max(other.link.term);
         }
-        link.standbys.push(standby.to_owned());
+        make_room(&mut link, standby, lineage)?;
+        link.standbys.insert(standby.to_owned(), lineage);
         Ok(self.node.namespaces().set_link(&info, link, HISTORY_MS_DEFAULT).await?)
     }
 
@@ -59,9 +79,7 @@ impl Site {
         if link.role.access().delays_writes() {
             return Err(wrong_role(&info, "wait for the end of the switch"));
         }
-        link.standbys.remove(
-            link.standbys.iter().position(|known| known == standby).ok_or_else(|| not_registered(&info))?,
-        );
+        link.standbys.remove(standby).ok_or_else(|| not_registered(&info))?;
         self.set_link(&info, link).await
     }
 
@@ -70,16 +88,16 @@ impl Site {
         let info = self.latest(namespace).await?;
         let (other, position) =
             (self.describe_other(&info, source).await?, self.position_of_standby(&info).await?);
-        if other.link.standbys.is_empty() {
-            return Err(failure(format!(
-                "{source} has no standbys: register this one there first, with STANDBY ADD"
-            )));
-        } else if other.follows.is_some_and(|(point, _)| point.lineage == self.point(&info, 0).lineage) {
+        let lineage = self.point(&info, 0).lineage;
+        if other.follows.is_some_and(|(point, _)| point.lineage == lineage) {
             return Err(failure(format!(
                 "{source} follows this namespace: exchange their roles with STANDBY SWITCH"
             )));
+        } else if !other.link.has_standby(lineage) {
+            return Err(failure(format!("register this standby at {source} first, with STANDBY ADD")));
         }
-        let copying = Role::Copying { source: source.to_owned(), has_state: position.is_some() };
+        let copying =
+            Role::Copying { source: source.to_owned(), seen: other.history, has_state: position.is_some() };
         let role = match &info.settings.link().role {
             role if role.access().delays_writes() || matches!(role, Role::Copy { .. }) => {
                 return Err(wrong_role(&info, "it cannot follow now"));
@@ -97,7 +115,7 @@ impl Site {
             }
         };
         let mut link = info.settings.link().next(role);
-        link.standbys.retain(|standby| standby != source);
+        make_room(&mut link, source, other.history.lineage)?;
         self.set_link(&info, link).await
     }
 
@@ -110,7 +128,7 @@ impl Site {
         }
         let is_chosen =
             |known: &&String| standby.map_or(link.standbys.len() == 1, |standby| standby == *known);
-        let to = link.standbys.iter().find(is_chosen).ok_or_else(|| not_registered(&info))?;
+        let to = link.standbys.keys().find(is_chosen).ok_or_else(|| not_registered(&info))?;
         let successor = self.check_successor(&info, to).await?;
         self.set_role(&info, Role::Pausing { to: to.clone(), successor }).await?;
         let after =
@@ -131,7 +149,7 @@ impl Site {
     /// Returns the origin of a standby that is ready to take over.
     async fn check_successor(&self, info: &NamespaceInfo, address: &str) -> Result<u64> {
         let other = self.describe_other(info, address).await?;
-        let is_local = Peer::new(self, info.id, address)?.is_local();
+        let is_local = !is_remote(address);
         let obstacle = match (&other.link.role, other.follows) {
             (Role::Standby { .. }, Some((point, _))) if !point.has_history_of(self.point(info, 0)) => {
                 "does not follow this namespace".to_owned()
@@ -145,6 +163,12 @@ impl Site {
             _ if database_number(address).is_some() => {
                 "is a numbered database, which cannot give up its number".to_owned()
             }
+            _ if self.node.namespace(address.as_bytes()).is_some_and(|id| id.id() < info.id.id()) => {
+                "is older than this namespace: let it copy again, with STANDBY FOLLOW and REPLACE".to_owned()
+            }
+            _ if info.settings.expiry_held_since.is_some() => {
+                "may lack the keys whose expiry is held".to_owned()
+            }
             _ if is_local && !self.node.namespaces().is_map_known_to_replicas(&info.settings) => {
                 "needs more running nodes".to_owned()
             }
@@ -156,9 +180,11 @@ impl Site {
 
     /// Completes an exchange within the cluster: `name` gets the shards that `old` had, and follows its replacement.
     async fn recreate_as_standby(&self, old: &NamespaceInfo, name: &str) -> Result<()> {
-        let link = Some(Box::new(
-            Link::default().next(Role::Copying { source: old.name.clone(), has_state: false }),
-        ));
+        let link = Some(Box::new(Link::default().next(Role::Copying {
+            source: old.name.clone(),
+            seen: self.point(old, 0),
+            has_state: false,
+        })));
         self.node
             .namespaces()
             .create(name, NamespaceSettings { link, history_ms: 0, ..old.settings.clone() })
@@ -174,13 +200,26 @@ impl Site {
             (Role::Primary, _) => return Ok(()),
             (Role::Promoting | Role::Replacing, _) => {}
             (Role::Standby { source } | Role::Copying { source, .. }, Some(position)) => {
-                self.begin_promotion(&info, source, position.term, position.history_ms).await?;
+                let local_source = self.node.namespaces().get(source.as_bytes());
+                if local_source.is_some_and(|known| known.settings.link().standbys.contains_key(&info.name)) {
+                    return Err(wrong_role(
+                        &info,
+                        "at its source, use STANDBY SWITCH, or first STANDBY REMOVE",
+                    ));
+                }
+                self.begin_promotion(&info, source, &position).await?;
             }
             // The standby may have taken the next term already.
             (Role::Pausing { .. } | Role::HandingOver { .. } | Role::Superseded { .. }, _) => {
-                self.set_link(&info, Link { term: link.term + 2, ..link.next(Role::Primary) }).await?;
+                self.set_link(&info, Link { term: self.new_term(link.term + 2), ..link.next(Role::Primary) })
+                    .await?;
             }
-            _ => return Err(wrong_role(&info, "it has no complete copy of its source")),
+            _ => {
+                return Err(wrong_role(
+                    &info,
+                    "it has no complete copy of its source. NAMESPACE DROP gives up the copy, and deletes all keys",
+                ));
+            }
         }
         self.wait_for_role(&info, |role| *role == Role::Primary).await.map(drop)
     }

@@ -2,33 +2,45 @@
 
 use crate::messages::{CopyPlace, Description, Request};
 use crate::peer::{Peer, is_gone};
-use crate::site::Result;
+use crate::site::{Result, failure, text_of};
 use crate::target::{Target, Write};
 use crate::task::Task;
 use kvorum_catalog::link::{Link, Point, Role};
 use kvorum_history::{Stamp, StoredPage};
-use kvorum_model::NO_BASE;
+use kvorum_model::{Cause, NO_BASE};
 use kvorum_node::{NamespaceInfo, NamespaceSettings, reach};
+use std::time::Duration;
+
+/// How long a copy that has met an oversized value waits before it tries a newer state.
+const TOO_LARGE_PAUSE: Duration = Duration::from_secs(20);
 
 impl Task<'_> {
-    pub(crate) async fn copy(&self, address: &str) -> Result<()> {
+    pub(crate) async fn copy(&self, address: &str, seen: Point) -> Result<()> {
         let mut peer = self.peer(address)?;
+        peer.seen = seen;
         let (source, copy) = (peer.describe().await?, self.namespace_for_copy().await?);
+        source.check_descends_from(seen, address)?;
         let mut target = Target::claim(self.site, copy.id, self.link().revision).await?;
+        target.stay_above(source.epoch).await?;
         if !target.position.source.has_history_of(source.history)
             || target.position.recoveries != self.link().recoveries
         {
             self.begin_copy(&mut target, &mut peer, &source).await?;
         }
         if let Err(error) = self.continue_copy(&mut target, &mut peer, source.shards).await {
-            if is_gone(&error) || error.code() == NO_BASE {
+            let is_too_large = error.cause() == Cause::TooLarge;
+            if is_too_large {
+                let advice = "raise the setting memory of the standby, or delete the key at the source";
+                self.report_at_once(&failure(format!("{}: {advice}", text_of(&error)))).await;
+                tokio::time::sleep(TOO_LARGE_PAUSE).await;
+            }
+            if is_too_large || is_gone(&error) || error.code() == NO_BASE {
                 self.begin_copy(&mut target, &mut peer, &source).await?;
             }
             return Err(error);
         }
         reach!("standby/copied");
-        let lineage = Some(self.site.point(self.info, 0).lineage);
-        let link = Link { lineage, ..self.link().next(Role::Standby { source: address.to_owned() }) };
+        let link = self.link().next(Role::Standby { source: address.to_owned() });
         Ok(self.site.node.namespaces().replace(self.info, &copy, link).await?)
     }
 
@@ -63,6 +75,7 @@ impl Task<'_> {
         let (at, mut writes) = (target.position.source, Vec::new());
         while let Some(from) = target.position.copy.clone() {
             let shard = from.shard;
+            let is_progress = !writes.is_empty();
             let (page, written) =
                 tokio::join!(peer.ask::<StoredPage>(Request::Copy { at, from }), target.commit(writes));
             let page = written.and(page)?;
@@ -74,7 +87,9 @@ impl Task<'_> {
                 None => (shard + 1 < shards).then(|| CopyPlace { shard: shard + 1, ..CopyPlace::default() }),
             };
             writes = page.patches.into_iter().map(|(key, patch)| Write::Patch { key, patch }).collect();
-            self.report(None).await;
+            if is_progress {
+                self.report(None).await;
+            }
         }
         target.commit(writes).await
     }

@@ -2,7 +2,7 @@
 
 use crate::apply::too_large;
 use crate::messages::{Change, Changes, Description, Request};
-use crate::peer::{Peer, is_gone};
+use crate::peer::{Peer, ROLLED_BACK, is_gone};
 use crate::site::{Result, failure, text_of};
 use crate::source::WAIT;
 use crate::target::Target;
@@ -20,31 +20,40 @@ const REQUEST_EVERY: Duration = Duration::from_millis(10);
 
 impl Task<'_> {
     pub(crate) async fn follow(&self, address: &str) -> Result<()> {
+        let result = self.follow_history(address).await;
+        if result.as_ref().is_err_and(|error| error.code() == ROLLED_BACK) {
+            // The evidence will leave the source's history, so the state is marked as one that no source has.
+            let mut target = self.claim().await?;
+            target.position.source.recoveries = u64::MAX;
+            target.commit(Vec::new()).await?;
+        }
+        result
+    }
+
+    async fn follow_history(&self, address: &str) -> Result<()> {
         let (site, link) = (self.site, self.link());
         let mut peers = [self.peer(address)?, self.peer(address)?];
+        peers[0].seen = site.position_of_standby(self.info).await?.unwrap_or_default().source;
         let mut source = peers[0].describe().await?;
         let mut target = self.claim().await?;
         let reason = loop {
             let known = target.position.source;
-            // The source may have come back empty or older, and the standby may be the only copy of what it had.
-            if (source.history.lineage, source.history.recoveries) != (known.lineage, known.recoveries) {
-                return Err(failure(format!(
-                    "{address} has been recreated, restored or recovered, and may lack data that this standby has: \
-                     promote the standby, or discard its data with kvorum standby follow --replace"
-                )));
-            } else if !source.history.has_history_of(known) {
+            source.check_descends_from(known, address)?;
+            if !source.history.has_history_of(known) {
                 break failure("the source has been replaced by a copy");
             } else if target.position.recoveries != link.recoveries {
                 break failure("this cluster has been recovered from a disaster");
             }
             (target.position.term, target.position.history_ms) = (source.link.term, source.history_ms);
+            target.position.source.revision = source.link.revision;
+            target.stay_above(source.epoch).await?;
             match self.stream(&mut target, &mut peers, &source).await {
                 Err(error) if is_gone(&error) || error.cause() == Cause::TooLarge => break error,
                 other => other?,
             }
             if has_all(&target, &source) {
                 reach!("standby/caught-up-for-switch");
-                return self.take_over(address, &source).await;
+                return self.take_over(address, &source, &target.position).await;
             }
             source = peers[0].describe().await?;
         };
@@ -54,10 +63,14 @@ impl Task<'_> {
             namespace,
             "the standby {namespace} must copy {address} again: {reason}"
         );
-        site.set_role(self.info, Role::Copying { source: address.to_owned(), has_state: true }).await
+        site.set_role(
+            self.info,
+            Role::Copying { source: address.to_owned(), seen: target.position.source, has_state: true },
+        )
+        .await
     }
 
-    /// Applies changes until the source's link changes, or until the standby has all of a source that hands over.
+    /// Applies changes until the source's link or epoch changes, or until the standby has all of a source that hands over.
     async fn stream(
         &self,
         target: &mut Target<'_>,
@@ -75,7 +88,10 @@ impl Task<'_> {
                 let page: Changes =
                     reader.ask(Request::changes(source.history, after, source.link.revision)).await?;
                 after = page.end;
-                let is_last = page.revision > source.link.revision
+                reader.seen.last_change =
+                    page.changes.last().map(|last| last.stamp.0).or(reader.seen.last_change);
+                let is_last = page.epoch > source.epoch
+                    || page.revision > source.link.revision
                     || source.last_stamp.is_some_and(|last| after.completed().0 >= last);
                 let behind_ms = page.present.time_ms().saturating_sub(after.completed().time_ms());
                 slot.send(((sent_ms + page.waited_ms).saturating_sub(behind_ms), page));
@@ -86,6 +102,9 @@ impl Task<'_> {
             }
             Ok(())
         };
+        let warning = (!source.link.has_standby(self.site.point(self.info, 0).lineage)).then(|| {
+            failure("the source would not notice a promotion: register this standby there, with STANDBY ADD")
+        });
         let write = async move {
             let mut pending: Vec<Change> = Vec::new();
             while let Some((current_ms, page)) = pages.recv().await {
@@ -105,7 +124,7 @@ impl Task<'_> {
                 {
                     return Err(too_large());
                 }
-                self.report(None).await;
+                self.report(warning.as_ref()).await;
             }
             Ok(())
         };

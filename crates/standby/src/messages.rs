@@ -1,6 +1,7 @@
 //! The requests of `STANDBY READ` and their replies. Clusters of different releases exchange them, so fields may only be
 //! added. Requests and descriptions are JSON, and pages of data are sequences of fields.
 
+use crate::site::{Result, failure};
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::link::{Link, Point};
 use kvorum_execute::{DecodeError, Field, Reader, fields};
@@ -16,6 +17,8 @@ pub(crate) const KEYS_MAX: usize = 128;
 pub(crate) enum Request {
     /// Returns a [`Description`]. `asker` is the origin of the namespace that asks.
     Describe { asker: u64 },
+    /// Returns whether the history lacks the last change of a state, although it should have it.
+    Lacks { state: Point },
     /// Returns a stamp that includes all acknowledged writes.
     Present { history: Point },
     /// Returns [`Changes`]. Waits briefly for one, unless the link has a higher revision.
@@ -47,11 +50,27 @@ pub(crate) struct Description {
     pub(crate) history: Point,
     pub(crate) link: Link,
     pub(crate) shards: u16,
+    /// The highest epoch of its versions.
+    pub(crate) epoch: u64,
     pub(crate) history_ms: u64,
     /// The state of its source that a standby has, and its lag in milliseconds.
     pub(crate) follows: Option<(Point, u64)>,
     /// The stamp after the last write, if the namespace is handing over to the one that has asked.
     pub(crate) last_stamp: Option<u64>,
+}
+
+impl Description {
+    /// Fails if the source has come back empty or older, because the standby may then be the only copy of what it had.
+    pub(crate) fn check_descends_from(&self, seen: Point, address: &str) -> Result<()> {
+        let Point { lineage, recoveries, revision, .. } = self.history;
+        if (lineage, recoveries) == (seen.lineage, seen.recoveries) && revision >= seen.revision {
+            return Ok(());
+        }
+        Err(failure(format!(
+            "{address} has been recreated, restored or recovered, and may lack data that this standby has: \
+             promote the standby, or discard its data with kvorum standby follow --replace"
+        )))
+    }
 }
 
 /// The change of one key in one transaction.
@@ -83,9 +102,11 @@ pub(crate) struct Changes {
     pub(crate) waited_ms: u64,
     /// The revision of the source's link.
     pub(crate) revision: u64,
+    /// The highest epoch of the source's versions.
+    pub(crate) epoch: u64,
 }
 
-fields!(struct Changes { changes, end, present, waited_ms, revision });
+fields!(struct Changes { changes, end, present, waited_ms, revision, epoch });
 
 impl Request {
     pub(crate) fn changes(history: Point, after: Position, revision: u64) -> Request {

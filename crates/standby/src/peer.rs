@@ -5,9 +5,13 @@ use crate::connection::Connection;
 use crate::messages::{Description, Request, to_json};
 use crate::site::{Result, Site, failure, text_of};
 use bytes::Bytes;
+use kvorum_catalog::link::Point;
 use kvorum_execute::Field;
 use kvorum_model::ErrorReply;
 use kvorum_node::NamespaceId;
+
+/// The code of the error for a namespace that has lost the state [`Peer::seen`].
+pub(crate) const ROLLED_BACK: &str = "ROLLEDBACK";
 
 /// The source or a standby of the namespace `own`.
 pub(crate) struct Peer<'s> {
@@ -16,6 +20,8 @@ pub(crate) struct Peer<'s> {
     address: Address,
     /// A connection to the first node of the address, unless a request is using it.
     connection: Option<Connection>,
+    /// A state that the other namespace has had. Each new connection first checks that it has not been rolled back since.
+    pub(crate) seen: Point,
 }
 
 /// Returns whether the error says that a position has left the history.
@@ -29,11 +35,7 @@ fn unreadable() -> ErrorReply {
 
 impl<'s> Peer<'s> {
     pub(crate) fn new(site: &'s Site, own: NamespaceId, address: &str) -> Result<Peer<'s>> {
-        Ok(Peer { site, own, address: Address::parse(address)?, connection: None })
-    }
-
-    pub(crate) fn is_local(&self) -> bool {
-        self.address.nodes.is_empty()
+        Ok(Peer { site, own, address: Address::parse(address)?, connection: None, seen: Point::default() })
     }
 
     pub(crate) async fn describe(&mut self) -> Result<Description> {
@@ -46,7 +48,7 @@ impl<'s> Peer<'s> {
     }
 
     async fn send(&mut self, request: Request) -> Result<Bytes> {
-        if self.is_local() {
+        if self.address.nodes.is_empty() {
             let name = &self.address.namespace;
             let id = self
                 .site
@@ -59,7 +61,9 @@ impl<'s> Peer<'s> {
         // An idle connection may have been closed, so its node gets a second attempt.
         for _ in 0..self.address.nodes.len() + usize::from(self.connection.is_some()) {
             let why = match self.call(&request).await {
-                Ok(Err(error)) if !is_gone(&error) => text_of(&error).to_owned(),
+                Ok(Err(error)) if !is_gone(&error) && error.code() != ROLLED_BACK => {
+                    text_of(&error).to_owned()
+                }
                 Ok(reply) => return reply,
                 Err(error) => error.to_string(),
             };
@@ -72,6 +76,7 @@ impl<'s> Peer<'s> {
 
     async fn call(&mut self, request: &[u8]) -> std::io::Result<Result<Bytes>> {
         let Address { nodes, uses_tls, namespace } = &self.address;
+        let needs_check = self.connection.is_none() && self.seen.last_change.is_some();
         // The connection is taken out, so that an abandoned request cannot leave its reply to the next.
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -80,6 +85,18 @@ impl<'s> Peer<'s> {
                     .await?
             }
         };
+        if needs_check {
+            match connection
+                .call(&[b"STANDBY", b"READ", &to_json(&Request::Lacks { state: self.seen })])
+                .await?
+            {
+                Ok(lacks) if lacks == "false" => {}
+                Ok(_) => {
+                    return Ok(Err(ErrorReply::new(format!("{ROLLED_BACK} the source has lost changes"))));
+                }
+                Err(error) => return Ok(Err(error)),
+            }
+        }
         let reply = connection.call(&[b"STANDBY", b"READ", request]).await?;
         self.connection = Some(connection);
         Ok(reply)

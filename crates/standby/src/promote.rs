@@ -1,7 +1,9 @@
 //! The steps by which a standby becomes a primary.
 
+use crate::address::is_remote;
 use crate::messages::Description;
 use crate::site::{Result, Site};
+use crate::target::StoredPosition;
 use crate::task::Task;
 use kvorum_catalog::link::{Fork, Link, Role};
 use kvorum_node::{HistoryPoint, NamespaceInfo, reach};
@@ -10,33 +12,38 @@ use std::time::Duration;
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 impl Site {
-    /// Stops following. The former source becomes a standby, which needs a history to follow.
+    /// Stops following. A former source in another cluster becomes a standby, which needs a history to follow.
     pub(crate) async fn begin_promotion(
         &self,
         info: &NamespaceInfo,
         source: &str,
-        term: u64,
-        history_ms: u64,
+        position: &StoredPosition,
     ) -> Result<()> {
         let mut link = info.settings.link().next(Role::Promoting);
-        link.term = link.term.max(term);
-        link.standbys.retain(|standby| standby != source);
-        link.standbys.push(source.to_owned());
-        Ok(self.node.namespaces().set_link(info, link, history_ms.max(1)).await?)
+        link.term = link.term.max(position.term);
+        if is_remote(source) {
+            link.standbys.insert(source.to_owned(), position.source.lineage);
+        }
+        Ok(self.node.namespaces().set_link(info, link, position.history_ms.max(1)).await?)
     }
 }
 
 impl Task<'_> {
     /// Takes the place of a source that has stopped its writes, all of which this standby has.
-    pub(crate) async fn take_over(&self, address: &str, source: &Description) -> Result<()> {
-        if !self.peer(address)?.is_local() {
-            return self.site.begin_promotion(self.info, address, source.link.term, source.history_ms).await;
+    pub(crate) async fn take_over(
+        &self,
+        address: &str,
+        source: &Description,
+        position: &StoredPosition,
+    ) -> Result<()> {
+        if is_remote(address) {
+            return self.site.begin_promotion(self.info, address, position).await;
         }
         let namespaces = self.site.node.namespaces();
         let is_unchanged = |old: &NamespaceInfo| *old.settings.link() == source.link;
         let Some(old) = namespaces.get(address.as_bytes()).filter(is_unchanged) else { return Ok(()) };
-        let mut link = Link { lineage: Some(source.history.lineage), ..source.link.next(Role::Replacing) };
-        link.standbys.retain(|standby| *standby != self.info.name);
+        let mut link = source.link.next(Role::Replacing);
+        link.standbys.remove(&self.info.name);
         Ok(namespaces.replace(&old, self.info, link).await?)
     }
 
@@ -45,8 +52,10 @@ impl Task<'_> {
         let position = self.claim().await?.position;
         reach!("standby/sealed");
         let present = self.site.node.past_moment(self.info.id, HistoryPoint::Now).await?.stamp;
-        let (mut own, term) =
-            (self.site.point(self.info, present.0), self.link().term.max(position.term) + 1);
+        let (mut own, term) = (
+            self.site.point(self.info, present.0),
+            self.site.new_term(self.link().term.max(position.term) + 1),
+        );
         // If this cluster has been recovered since, the former source must not rely on having the same data.
         own.recoveries = position.recoveries;
         let fork = Some(Fork { own, other: position.source, term });

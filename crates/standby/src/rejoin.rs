@@ -24,7 +24,9 @@ fn cannot_rewind() -> ErrorReply {
 
 impl Task<'_> {
     async fn changed_after(&self, fork: Fork) -> Result<ChangedKeys> {
-        if !fork.own.has_history_of(self.site.point(self.info, 0)) {
+        if !fork.own.has_history_of(self.site.point(self.info, 0))
+            || self.site.lacks(self.info, fork.own).await?
+        {
             return Err(cannot_rewind());
         }
         let last = self.site.node.fence(self.info.id, self.link().revision).await?;
@@ -67,7 +69,12 @@ impl Task<'_> {
         match self.undo_changes(&mut target, fork).await {
             Ok(()) => self.follow_from(target, successor, fork).await,
             Err(error) if is_gone(&error) || error.cause() == Cause::TooLarge => {
-                self.become_standby(Role::Copying { source: successor.to_owned(), has_state: false }).await
+                self.become_standby(Role::Copying {
+                    source: successor.to_owned(),
+                    seen: fork.other,
+                    has_state: false,
+                })
+                .await
             }
             Err(error) => Err(error),
         }
@@ -96,7 +103,7 @@ impl Task<'_> {
 
     async fn become_standby(&self, role: Role) -> Result<()> {
         let mut link = self.link().next(role);
-        link.standbys.retain(|standby| Some(standby.as_str()) != link.role.source());
+        link.standbys.retain(|standby, _| Some(standby.as_str()) != link.role.source());
         self.site.set_link(self.info, link).await
     }
 }

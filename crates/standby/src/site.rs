@@ -42,9 +42,21 @@ impl Site {
         self.set_link(info, info.settings.link().next(role)).await
     }
 
+    /// Returns a term of at least `least`. Of two promotions that do not know of each other, the later one usually wins.
+    pub(crate) fn new_term(&self, least: u64) -> u64 {
+        least.max(self.node.now_ms())
+    }
+
     /// Returns the state of a namespace of this cluster at a stamp.
     pub(crate) fn point(&self, info: &NamespaceInfo, stamp: u64) -> Point {
         let (origin, link) = (self.node.origin(info.id), info.settings.link());
-        Point { origin, lineage: link.lineage.unwrap_or(origin), recoveries: link.recoveries, stamp }
+        Point {
+            origin,
+            lineage: link.first_id.map_or(origin, |id| self.node.origin_of_id(id)),
+            revision: link.revision,
+            recoveries: link.recoveries,
+            stamp,
+            last_change: None,
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Answers the requests of other namespaces. None of them changes anything.
 
 use crate::messages::{Change, Changes, Description, KEYS_MAX, PAGE_BYTES, Request, encode, to_json};
+use crate::peer::is_gone;
 use crate::site::{Result, Site, failure};
 use bytes::Bytes;
 use kvorum_catalog::link::{Access, Point, Role};
@@ -46,6 +47,7 @@ impl Site {
         }
         Ok(match request {
             Request::Describe { asker } => to_json(&self.describe(namespace, asker).await?),
+            Request::Lacks { state } => to_json(&self.lacks(&self.latest(namespace).await?, state).await?),
             Request::Present { history } => {
                 check(history)?;
                 encode(&self.node.past_moment(namespace, HistoryPoint::Now).await?.stamp)
@@ -69,7 +71,15 @@ impl Site {
                     patch: change.value,
                 });
                 let revision = check(after)?.settings.link().revision;
-                encode(&Changes { changes: changes.collect(), end: page.end, present, waited_ms, revision })
+                let epoch = self.node.namespaces().highest_epoch(namespace);
+                encode(&Changes {
+                    changes: changes.collect(),
+                    end: page.end,
+                    present,
+                    waited_ms,
+                    revision,
+                    epoch,
+                })
             }
             Request::Copy { from, .. } if from.shard >= namespace.shards() => {
                 return Err(ErrorReply::syntax());
@@ -84,6 +94,29 @@ impl Site {
                 encode(&self.whole_keys(namespace, closed(at).await?, keys, entry).await?)
             }
         })
+    }
+
+    /// Returns whether a state of this namespace is known to be lost, because its disks have been rolled back.
+    pub(crate) async fn lacks(&self, info: &NamespaceInfo, state: Point) -> Result<bool> {
+        let Some(stamp) = state.last_change.map(Stamp).filter(|_| self.point(info, 0).has_history_of(state))
+        else {
+            return Ok(false);
+        };
+        if self.node.past_moment(info.id, HistoryPoint::Now).await?.stamp < stamp {
+            return Ok(true);
+        }
+        let mut after = Position::end_of(stamp.previous());
+        while after.completed() < stamp {
+            let page = match self.node.patches(info.id, after, 1).await {
+                Err(error) if is_gone(&error) => return Ok(false),
+                other => other?.0,
+            };
+            if let Some(first) = page.changes.first() {
+                return Ok(first.position.stamp != stamp);
+            }
+            after = page.end;
+        }
+        Ok(true)
     }
 
     fn check_history(&self, namespace: NamespaceId, point: Point, is_own: bool) -> Result<NamespaceInfo> {
@@ -115,6 +148,7 @@ impl Site {
             history,
             link,
             shards: info.id.shards(),
+            epoch: self.node.namespaces().highest_epoch(info.id),
             history_ms: info.settings.history_ms,
             follows,
             last_stamp,

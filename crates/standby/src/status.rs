@@ -29,8 +29,8 @@ impl Site {
             namespace: info.name.clone(),
             role: link.role.name(),
             source: link.role.source().map(str::to_owned),
-            standbys: link.standbys.clone(),
-            complete_until: until.map(time_of),
+            standbys: link.standbys.keys().cloned().collect(),
+            complete_until: until.filter(|point| point.stamp > 0).map(time_of),
             unreplicated_after: unreplicated.map(self.node.cursors_of(info.id)),
             ..LinkStatus::default()
         }

@@ -1,5 +1,6 @@
 //! Runs the task that the role of each namespace calls for, while this node is responsible for them.
 
+use crate::address::is_remote;
 use crate::site::{Result, Site};
 use crate::task::Task;
 use kvorum_catalog::link::Role;
@@ -32,9 +33,21 @@ async fn pause(changes: &mut watch::Receiver<()>, linked: &[NamespaceInfo], peri
 }
 
 impl Site {
-    /// Runs until it is dropped.
-    pub async fn run(self) {
-        tokio::join!(self.supervise(), self.observe());
+    /// Returns a future that runs until it is dropped. Call this before the node serves clients.
+    pub fn run(self) -> impl Future<Output = ()> {
+        let mut confirmations = JoinSet::new();
+        for info in self.linked().into_iter().filter(|info| info.settings.link().role == Role::Primary) {
+            if let Some(address) =
+                info.settings.link().standbys.keys().find(|address| is_remote(address)).cloned()
+            {
+                let (site, delay) = (self.clone(), self.node.delay_writes(info.id));
+                confirmations
+                    .spawn(async move { Task::new(&site, &info).confirm_role(&address, delay).await });
+            }
+        }
+        async move {
+            tokio::join!(self.supervise(), self.observe(), confirmations.join_all());
+        }
     }
 
     fn linked(&self) -> Vec<NamespaceInfo> {
@@ -98,7 +111,7 @@ impl Task<'_> {
         match &self.link().role {
             Role::Primary | Role::HandingOver { .. } => self.watch().await,
             Role::Standby { source } => self.follow(source).await,
-            Role::Copying { source, .. } => self.copy(source).await,
+            Role::Copying { source, seen, .. } => self.copy(source, *seen).await,
             Role::Copy { of } => self.drop_when_abandoned(*of).await,
             Role::Pausing { to, successor } => {
                 sleep(DRAIN).await;

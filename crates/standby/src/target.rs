@@ -19,6 +19,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 const POSITION: &str = "position";
+/// The least distance between the epochs of a standby and the last known one of its source. It covers the elections and
+/// restarts of a source that cannot be reached.
+const EPOCH_GAP: u64 = 64;
 
 /// What a standby stores together with its data.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -177,6 +180,16 @@ impl<'s> Target<'s> {
         let mut target =
             Target { site, namespace, position: StoredPosition { revision, ..position }, stored, marks };
         target.commit(Vec::new()).await.map(|()| target)
+    }
+
+    /// Makes the versions of further writes exceed all that a source in this epoch has given out.
+    pub(crate) async fn stay_above(&self, epoch: u64) -> Result<()> {
+        Ok(self
+            .site
+            .node
+            .namespaces()
+            .raise_epochs(self.namespace, epoch.saturating_add(EPOCH_GAP), EPOCH_GAP)
+            .await?)
     }
 
     /// Returns an internal key in the shard of `key`.

@@ -49,6 +49,12 @@ impl<'t> Task<'t> {
         Target::claim(self.site, self.info.id, self.link().revision).await
     }
 
+    /// Records a failure that will not pass by itself.
+    pub(crate) async fn report_at_once(&self, error: &ErrorReply) {
+        self.reported.lock().await.failing_since = Instant::now().checked_sub(REPORT_AFTER);
+        self.report(Some(error)).await;
+    }
+
     /// Records that the task has failed, or has made progress.
     pub(crate) async fn report(&self, error: Option<&ErrorReply>) {
         let mut reported = self.reported.lock().await;

@@ -3,22 +3,24 @@
 use crate::messages::Description;
 use crate::site::{Result, failure};
 use crate::task::Task;
-use kvorum_catalog::link::{Fork, Link, Role};
+use kvorum_catalog::link::{Fork, Link, Point, Role};
 use kvorum_catalog::tasks::{Boxed, first};
 use kvorum_model::ErrorReply;
-use kvorum_node::{is_mutated, reach};
+use kvorum_node::{WriteDelay, is_mutated, reach};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const ASK_IN_SWITCH_EVERY: Duration = Duration::from_millis(30);
+const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
+const STEP_DOWN_WITHIN: Duration = Duration::from_secs(30);
 
 impl Task<'_> {
     pub(crate) async fn watch(&self) -> Result<()> {
         let errors = Mutex::default();
         let mut all: Vec<Boxed<'_, _>> = Vec::new();
-        for address in &self.link().standbys {
+        for address in self.link().standbys.keys() {
             all.push(Box::pin(self.watch_one(address, &errors)));
         }
         first(all).await
@@ -36,12 +38,7 @@ impl Task<'_> {
             if let Ok(other) = &other
                 && let Some(fork) = self.fork_if_superseded(other)
             {
-                reach!("standby/superseded");
-                let role = Role::Superseded { by: address.to_owned(), fork };
-                return self
-                    .site
-                    .set_link(self.info, Link { term: other.link.term, ..self.link().next(role) })
-                    .await;
+                return self.step_down(address, other, fork).await;
             }
             let checked = other.and_then(|other| match (other.link.role, other.follows) {
                 (Role::Primary, _) => {
@@ -62,16 +59,46 @@ impl Task<'_> {
         }
     }
 
+    /// Delays the writes at a node that has just started, until it has tried to ask the standby in another cluster.
+    pub(crate) async fn confirm_role(&self, address: &str, delay: WriteDelay) -> Option<()> {
+        let other =
+            tokio::time::timeout(CONFIRM_WITHIN, self.peer(address).ok()?.describe()).await.ok()?.ok()?;
+        let fork = self.fork_if_superseded(&other)?;
+        let step_down = async {
+            while self.site.node.namespaces().by_id(self.info.id)?.settings.link() == self.link() {
+                _ = self.step_down(address, &other, fork).await;
+                tokio::time::sleep(ASK_IN_SWITCH_EVERY).await;
+            }
+            Some(())
+        };
+        let result = tokio::time::timeout(STEP_DOWN_WITHIN, step_down).await;
+        drop(delay);
+        result.ok()?
+    }
+
+    async fn step_down(&self, address: &str, other: &Description, fork: Fork) -> Result<()> {
+        reach!("standby/superseded");
+        let role = Role::Superseded { by: address.to_owned(), fork };
+        self.site.set_link(self.info, Link { term: other.link.term, ..self.link().next(role) }).await
+    }
+
     /// Returns the last state that both namespaces had, if `other` is a primary that takes precedence over this one.
     fn fork_if_superseded(&self, other: &Description) -> Option<Fork> {
-        let (own, link) = (self.site.point(self.info, 0), self.link());
-        let takes_precedence = other.link.role == Role::Primary
-            && (other.link.term, other.history.lineage) > (link.term, own.lineage);
-        let forks = link.fork.into_iter().chain(other.link.fork.map(Fork::reversed));
-        let common = forks
-            .filter(|fork| (fork.own.lineage, fork.other.lineage) == (own.lineage, other.history.lineage));
-        common
-            .max_by_key(|fork| fork.term)
+        let (own, link, term) = (self.site.point(self.info, 0), self.link(), other.link.term);
+        let takes_precedence =
+            other.link.role == Role::Primary && (term, other.history.lineage) > (link.term, own.lineage);
+        // A restored backup has no state in common with the standby of its original.
+        let unknown = Fork { own: Point::default(), other: other.history, term };
+        last_fork(own, link, other)
+            .or((term > link.term && link.has_standby(other.history.lineage)).then_some(unknown))
             .filter(|_| takes_precedence && !is_mutated!("old-primary-continues"))
     }
+}
+
+/// Returns the last promotion by which one of two namespaces has taken over from the other.
+pub(crate) fn last_fork(own: Point, link: &Link, other: &Description) -> Option<Fork> {
+    let forks = link.fork.into_iter().chain(other.link.fork.map(Fork::reversed));
+    forks
+        .filter(|fork| (fork.own.lineage, fork.other.lineage) == (own.lineage, other.history.lineage))
+        .max_by_key(|fork| fork.term)
 }

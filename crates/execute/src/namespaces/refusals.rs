@@ -16,6 +16,10 @@ impl Namespace {
         self.access.get()
     }
 
+    pub fn delays_writes(&self) -> bool {
+        self.is_delayed.load(Relaxed) || self.access().delays_writes()
+    }
+
     #[cold]
     fn refusal(&self) -> ErrorReply {
         let why = match self.settings().link().role {
@@ -48,13 +52,23 @@ impl Table {
         }
     }
 
-    /// Returns whether some namespace has recently taken a step of a switch.
+    /// Begins or ends a delay of the writes to a namespace.
+    pub fn set_delayed(&self, id: NamespaceId, is_delayed: bool) {
+        match self.get(id.id()).map(|known| (known.is_delayed.swap(is_delayed, Relaxed), is_delayed)) {
+            Some((false, true)) => _ = self.delayed.fetch_add(1, Relaxed),
+            Some((true, false)) => _ = self.delayed.fetch_sub(1, Relaxed),
+            _ => {}
+        }
+    }
+
+    /// Returns whether some namespace is delayed, or has recently taken a step of a switch.
     #[inline]
     pub fn may_delay_writes(&self) -> bool {
         let until = self.delays_until.load(Relaxed);
-        until != 0
-            && (boot_time::now().0 < until
-                || self.delays_until.compare_exchange(until, 0, Relaxed, Relaxed).is_err())
+        self.delayed.load(Relaxed) > 0
+            || until != 0
+                && (boot_time::now().0 < until
+                    || self.delays_until.compare_exchange(until, 0, Relaxed, Relaxed).is_err())
     }
 
     /// Fails unless clients may write to a namespace.

@@ -226,6 +226,14 @@ impl Writer {
         (self.epoch, self.serial, self.open) = (epoch, 0, None);
     }
 
+    /// Continues in an epoch that is already durable, unless the writer has reached it. No write may be pending.
+    pub fn skip_to_epoch(&mut self, epoch: u64) {
+        if epoch > self.epoch {
+            self.begin_epoch(epoch);
+            self.taken = (epoch, 0);
+        }
+    }
+
     /// Records that the store accepted all pending writes at `sequence`. Their op ids are permanently used.
     pub fn taken(&mut self, sequence: Sequence) {
         self.sequence = sequence;

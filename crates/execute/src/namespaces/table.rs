@@ -43,6 +43,8 @@ pub struct Table {
     pub changes: tokio::sync::watch::Sender<()>,
     /// The time of the monotonic clock until which writes wait for a switch, in microseconds, or 0.
     pub(super) delays_until: AtomicU64,
+    /// The number of namespaces with `is_delayed`.
+    pub(super) delayed: AtomicU64,
     pub last_uses: LastUses,
     /// The number of keys that this node has evicted, including those of dropped namespaces.
     pub evicted: AtomicU64,
@@ -56,6 +58,8 @@ pub struct Namespace {
     /// The id of the namespace that has replaced this one.
     successor: OnceLock<u16>,
     pub(super) access: AccessState,
+    /// Whether new writes wait, whatever the role.
+    pub(super) is_delayed: AtomicBool,
     pub history_meter: Mutex<HistoryMeter>,
     /// The size of the history in bytes and the time at which it begins, readable while the meter runs.
     pub history_extent: Mutex<Option<(u64, u64)>>,
@@ -87,6 +91,7 @@ impl Namespace {
             numbered_handle: OnceLock::new(),
             successor: OnceLock::new(),
             access: AccessState::default(),
+            is_delayed: AtomicBool::new(false),
             history_meter: Mutex::default(),
             history_extent: Mutex::default(),
             shards: (0..settings.shards).map(|_| Shard::new(epoch)).collect(),
@@ -232,6 +237,7 @@ impl Table {
             eviction_enabled: Notify::new(),
             changes: tokio::sync::watch::Sender::new(()),
             delays_until: AtomicU64::new(0),
+            delayed: AtomicU64::new(0),
             last_uses: LastUses::default(),
             evicted: AtomicU64::new(0),
         };
@@ -371,7 +377,7 @@ impl Table {
 
 /// Returns whether a namespace takes the place of an older one with the same name.
 pub fn replaces_namesake(name: &str, settings: &NamespaceSettings) -> bool {
-    database_number(name).is_some() || settings.link().lineage.is_some()
+    database_number(name).is_some() || settings.link().first_id.is_some()
 }
 
 fn places() -> SlotRow {

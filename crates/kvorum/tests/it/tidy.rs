@@ -10,7 +10,11 @@ use std::path::{Path, PathBuf};
 const ARROWS: &[(&str, &[&str])] = &[
     ("kvorum", &["kvorum-server", "kvorum-node", "kvorum-engine", "kvorum-transfer"]),
     ("kvorum-transfer", &["kvorum-model"]),
-    ("kvorum-server", &["kvorum-model", "kvorum-node"]),
+    ("kvorum-server", &["kvorum-model", "kvorum-node", "kvorum-standby"]),
+    (
+        "kvorum-standby",
+        &["kvorum-node", "kvorum-execute", "kvorum-history", "kvorum-catalog", "kvorum-model"],
+    ),
     (
         "kvorum-node",
         &[
@@ -54,7 +58,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("kvorum-control", &["kvorum-catalog", "kvorum-sync", "kvorum-engine"]),
     ("kvorum-commit", &["kvorum-sync"]),
-    ("kvorum-history", &["kvorum-catalog", "kvorum-engine"]),
+    ("kvorum-history", &["kvorum-catalog", "kvorum-engine", "kvorum-model"]),
     (
         "kvorum-replica",
         &["kvorum-catalog", "kvorum-commit", "kvorum-history", "kvorum-sync", "kvorum-engine"],

@@ -33,7 +33,7 @@ pub(super) fn checkpoint(local: &LocalStore, dir: &Path, trees: Option<&[TreeId]
     entries.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Page {
         store_id: local.store_id.iter().map(|byte| format!("{byte:02x}")).collect(),
-        epoch: local.epoch,
+        epoch: local.system.epoch(),
         sequence: made.sequence,
         taken_ms,
         program: env!("CARGO_PKG_VERSION").to_owned(),

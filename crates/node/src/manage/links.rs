@@ -17,17 +17,32 @@ fn changed_meanwhile(info: &NamespaceInfo) -> Error {
     Error::TryAgain(format!("the role of namespace {} has changed meanwhile", info.name))
 }
 
+/// Makes this node's clients wait with their writes to a namespace, until it is dropped.
+pub struct WriteDelay(Node, NamespaceId);
+
+impl Drop for WriteDelay {
+    fn drop(&mut self) {
+        self.0.inner.namespaces.set_delayed(self.1, false);
+    }
+}
+
 impl Node {
+    /// Delays the writes to a namespace whose role is in doubt.
+    pub fn delay_writes(&self, namespace: NamespaceId) -> WriteDelay {
+        self.inner.namespaces.set_delayed(namespace, true);
+        WriteDelay(self.clone(), namespace)
+    }
+
     /// Returns whether [`Node::delays_writes`] may be true for any namespace.
     #[inline]
     pub fn may_delay_writes(&self) -> bool {
         self.inner.namespaces.may_delay_writes()
     }
 
-    /// Returns whether a new write should wait, because its namespace is being switched.
+    /// Returns whether a new write should wait, because its namespace is being switched or has a [`WriteDelay`].
     pub fn delays_writes(&self, namespace: NamespaceId) -> bool {
         let known = || self.inner.namespaces.get(self.current(namespace).id());
-        self.may_delay_writes() && known().is_some_and(|known| known.access().delays_writes())
+        self.may_delay_writes() && known().is_some_and(|known| known.delays_writes())
     }
 
     /// Returns whether the role of a namespace allows writes.
@@ -76,7 +91,8 @@ impl Namespaces {
     /// of either has changed.
     pub async fn replace(&self, old: &NamespaceInfo, new: &NamespaceInfo, link: Link) -> Result<()> {
         let revisions = [old, new].map(|info| info.settings.link().revision);
-        let link = Some(Box::new(Link { revision: revisions[0].max(revisions[1]) + 1, ..link }));
+        let first_id = old.settings.link().first_id.or(Some(old.id.id()));
+        let link = Some(Box::new(Link { revision: revisions[0].max(revisions[1]) + 1, first_id, ..link }));
         let NamespaceSettings { shards, groups, .. } = new.settings;
         let settings = NamespaceSettings { shards, groups, link, ..self.latest(old.id).await?.settings };
         let (id, by, node) = (old.id.id(), new.id.id(), self.node.clone());

@@ -76,6 +76,10 @@ impl Node {
                 Box::pin(self.transact_past(moment, caller.session().rules.as_ref(), requests)).await;
             return Ok(Transaction { outcome, commit: None });
         }
+        if watched.keys.iter().any(|(namespace, ..)| self.current(*namespace) != *namespace) {
+            caller.session().request_id = None;
+            return Ok(Transaction { outcome: TransactionOutcome::Changed, commit: None });
+        }
         let done = match drive(caller, |session| self.transaction(session, requests, watched)).await? {
             Some(done) => done,
             None => {

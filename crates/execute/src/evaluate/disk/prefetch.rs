@@ -250,7 +250,7 @@ fn refusal(local: &LocalStore, error: Error) -> Error {
 pub fn dropped(local: &LocalStore, namespace: NamespaceId) -> Error {
     let successor =
         local.namespaces.get(local.namespaces.current(namespace).id()).filter(|known| !known.is_dropped());
-    if let Some(copy) = successor.filter(|known| known.settings().link().lineage.is_some()) {
+    if let Some(copy) = successor.filter(|known| known.settings().link().first_id.is_some()) {
         return Error::TryAgain(format!(
             "namespace {} was replaced by its copy: nothing was executed",
             copy.name()

@@ -89,10 +89,15 @@ impl Node {
     /// Identifies a namespace of this cluster. A node without a cluster uses the id of the one that it would found, so
     /// that its cursors stay valid when it does. A restore changes the origin.
     pub fn origin(&self, namespace: NamespaceId) -> u64 {
+        self.origin_of_id(namespace.id())
+    }
+
+    /// Like [`Node::origin`], for a namespace that may have been dropped.
+    pub fn origin_of_id(&self, id: u16) -> u64 {
         let cluster = match self.inner.cluster.get() {
             Some(cluster) => cluster.control.map().cluster,
             None => kvorum_control::cluster_of([crate::runtime::store_id(self.inner.store_id)].into_iter()),
         };
-        xxh3_64_with_seed(&cluster.0.to_le_bytes(), namespace.id().into())
+        xxh3_64_with_seed(&cluster.0.to_le_bytes(), id.into())
     }
 }
