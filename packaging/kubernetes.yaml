@@ -1,4 +1,4 @@
-# The Helm chart with its default values, written by `scripts/ci/kubernetes generate`. See docs/kubernetes.md.
+# The Helm chart with its default values, written by `scripts/ci/kubernetes generate`. See docs/operations/kubernetes.md.
 ---
 # Source: kvorum/templates/disruption-budget.yaml
 apiVersion: policy/v1

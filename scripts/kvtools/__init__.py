@@ -1,1 +1,1 @@
-"""The checks, benchmarks and release tools of Kvorum. See docs/testing.md."""
+"""The checks, benchmarks and release tools of Kvorum. See docs/internals/testing.md."""

@@ -1,4 +1,4 @@
-//! Lets a build with debug assertions talk to the simulation of whole nodes (`docs/simulation.md`).
+//! Lets a build with debug assertions talk to the simulation of whole nodes (`docs/internals/simulation.md`).
 //!
 //! The program looks up a path that exists on no real system, and the simulation answers. Other builds contain
 //! nothing of this.

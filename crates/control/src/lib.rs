@@ -1,5 +1,5 @@
 //! The control plane: decides which nodes belong to the cluster, and which of them store and lead each group.
-//! See `docs/control-plane.md`.
+//! See `docs/internals/control-plane.md`.
 //!
 //! A small Raft group (openraft, which no other crate uses) maintains the [`Map`]. All decisions are made by
 //! functions that use no clock, socket or disk: how a change affects the map (`apply`), which nodes are alive

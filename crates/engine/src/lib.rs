@@ -130,9 +130,9 @@
 //! CURRENT → MANIFEST-NNNNNN        which files the store consists of: a log of edits
 //! BALLAST                          space that is released when the disk is full, so that deletes continue
 //! CLOSED                           how far the log reached at the last clean shutdown, and a copy of the manifest
-//! wal/NNNNNNNNNNNN.wal             batches, until they are in tables; may be on a separate disk (docs/formats/log.md)
-//! tables/NNNNNNNNNNNN.sst          sorted entries (docs/formats/table.md)
-//! blobs/NNNNNNNNNNNN.blob          large values, stored separately from their keys (docs/formats/blob.md)
+//! wal/NNNNNNNNNNNN.wal             batches, until they are in tables; may be on a separate disk (docs/internals/formats/log.md)
+//! tables/NNNNNNNNNNNN.sst          sorted entries (docs/internals/formats/table.md)
+//! blobs/NNNNNNNNNNNN.blob          large values, stored separately from their keys (docs/internals/formats/blob.md)
 //! ```
 
 mod background;
@@ -200,5 +200,5 @@ pub use wal::Commit;
 
 /// Runs the examples of the manual's page about this crate as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/engine.md")]
+#[doc = include_str!("../../../docs/guide/engine.md")]
 struct ManualExamples;

@@ -2,7 +2,7 @@
 //! skewed wall clocks, writers on every node, and delayed messages.
 //!
 //! An acknowledged write is *lost* if another write of the same key, acknowledged before it began, has a
-//! higher timestamp, so that later reads return the older value. The results are in `docs/available.md`.
+//! higher timestamp, so that later reads return the older value. The results are in `docs/guide/available.md`.
 
 use super::{Placement, TRIES};
 use kvorum_catalog::clock::HybridClock;
@@ -221,7 +221,7 @@ fn table() -> Vec<String> {
 
 #[test]
 fn the_manual_matches_the_lost_writes_of_the_model() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/available.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guide/available.md");
     let page = std::fs::read_to_string(page).unwrap();
     let told: BTreeSet<&str> = page.lines().collect();
     let table = table();

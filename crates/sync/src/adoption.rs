@@ -1,7 +1,7 @@
 //! Adoption of a new epoch by a member: it fetches the committed data, buffers the recent items that the
 //! epoch starts with (the basis), and then enters the epoch with one atomic record.
 //!
-//! S is the applied index that the epoch starts from, as in `docs/strong.md`.
+//! S is the applied index that the epoch starts from, as in `docs/internals/strong.md`.
 
 use crate::item::Item;
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 //!
 //! A [`Replica`] is one member of one shard's group. It uses no clock, socket, file, thread or randomness: a
 //! driver passes it [`Input`]s and the current time, and performs the [`Effect`]s that it returns. The
-//! protocol is described in `docs/strong.md`.
+//! protocol is described in `docs/internals/strong.md`.
 //!
 //! # Requirements on the driver
 //!

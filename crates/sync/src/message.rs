@@ -211,10 +211,10 @@ pub struct Adopt {
     /// in a late member sends its own epoch instead, because its `applied` may lie above items that it
     /// skipped.
     pub basis_epoch: Epoch,
-    /// The applied index that the epoch starts from (S in `docs/strong.md`). Everything up to it is
+    /// The applied index that the epoch starts from (S in `docs/internals/strong.md`). Everything up to it is
     /// committed.
     pub applied: Applied,
-    /// The items above `applied` that the epoch starts with (T in `docs/strong.md`), sorted by op id, each
+    /// The items above `applied` that the epoch starts with (T in `docs/internals/strong.md`), sorted by op id, each
     /// with the members that had it.
     pub basis: Vec<BasisItem>,
     /// The op id of the last log item that the new epoch inherits, or the applied index that the epoch starts

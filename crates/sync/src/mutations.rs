@@ -2,7 +2,7 @@
 //! `mutations` feature, which no production build has, every rule is enabled and checking a rule costs
 //! nothing.
 
-/// A rule of `docs/strong.md` that a test can disable. Each name describes the correct behaviour.
+/// A rule of `docs/internals/strong.md` that a test can disable. Each name describes the correct behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum Rule {

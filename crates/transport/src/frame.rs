@@ -1,5 +1,5 @@
 //! Frames, the unit of data on a connection after the handshake. The format is described in
-//! `docs/formats/peer.md`.
+//! `docs/internals/formats/peer.md`.
 
 use crate::types::Channel;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

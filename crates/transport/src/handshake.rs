@@ -1,5 +1,5 @@
 //! The handshake messages that two nodes exchange before the first frame, and the rules for rejecting a
-//! connection. The format is described in `docs/formats/peer.md`.
+//! connection. The format is described in `docs/internals/formats/peer.md`.
 
 use crate::types::{Identity, Secret};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -1,7 +1,7 @@
 //! Runs clusters of the real `kvorum` program in a [simulated world](kvorum_world), under workloads and faults.
 //!
 //! A seed yields a [`Plan`]. [`run`] executes it and returns the first violation, if there is one. The same plan
-//! and program always give the same trace. `docs/simulation.md` describes what is checked.
+//! and program always give the same trace. `docs/internals/simulation.md` describes what is checked.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values. All objects are named after the release.
+# docs/operations/kubernetes.md explains these values. All objects are named after the release.
 
 image:
   repository: registry.example.com/kvorum
@@ -70,5 +70,5 @@ monitoring:
   # The labels by which Prometheus selects them.
   labels: {}
 
-# Further settings by their names in docs/configuration.md, such as `transfer_rate: 50MiB`.
+# Further settings by their names in docs/reference/configuration.md, such as `transfer_rate: 50MiB`.
 settings: {}

@@ -1,5 +1,5 @@
 //! Blob files: immutable files that store large values separately from their keys. Tables point to their
-//! records. See `docs/formats/blob.md`.
+//! records. See `docs/internals/formats/blob.md`.
 
 mod file;
 mod format;

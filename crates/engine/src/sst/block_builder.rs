@@ -1,4 +1,4 @@
-//! Writes one block of entries. The layout is described in `docs/formats/table.md`.
+//! Writes one block of entries. The layout is described in `docs/internals/formats/table.md`.
 
 use crate::codec::{common_prefix, put_varint, zigzag};
 use crate::invariant::Invariant;

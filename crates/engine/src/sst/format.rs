@@ -1,5 +1,5 @@
 //! The framing of a table file: stored blocks with their trailers, and the footer. See
-//! `docs/formats/table.md`.
+//! `docs/internals/formats/table.md`.
 
 #![warn(clippy::indexing_slicing)]
 

@@ -1,4 +1,4 @@
-//! Tables: immutable sorted files. The format is described in `docs/formats/table.md`.
+//! Tables: immutable sorted files. The format is described in `docs/internals/formats/table.md`.
 
 mod block;
 mod block_builder;

@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(read(&utf16), b"0123456789abcdef");
         let random: Vec<u8> = [0xff, 0xfe].into_iter().chain(100..130).collect();
         assert_eq!(read(&random), random);
-        // `docs/upgrading.md` relies on a mark after an empty line being kept.
+        // `docs/operations/upgrading.md` relies on a mark after an empty line being kept.
         assert_eq!(read(format!("\n{marked}").as_bytes()), marked.trim_ascii().as_bytes());
     }
 }

@@ -197,7 +197,7 @@ const PAGE_HEAD: &str = "# Configuration
 A setting can be given in a TOML file (`--config FILE` or `KVORUM_CONFIG`), in the environment and as a flag. A flag takes precedence over the
 environment, and that over the file. For `max_clients` they are `max_clients = 500`, `KVORUM_MAX_CLIENTS=500` and `--max-clients 500`.
 
-`kvorum config --print` shows the settings in force, as a file. `SIGHUP` lets a node [read them again](operations.md#settings-signals-log).
+`kvorum config --print` shows the settings in force, as a file. `SIGHUP` lets a node [read them again](../operations/administration.md#settings-signals-log).
 
 ## Values
 
@@ -223,7 +223,7 @@ Kvorum does not run with a `redis.conf`, but `kvorum --config redis.conf` prints
 | --- | --- | --- | --- |
 ";
 
-/// Generates `docs/configuration.md`.
+/// Generates `docs/reference/configuration.md`.
 fn page() -> String {
     let cell = |text: &str| text.replace('\n', " ").replace('|', "\\|");
     let code = |text: &str| if text.is_empty() { String::new() } else { format!("`{}`", cell(text)) };
@@ -236,11 +236,14 @@ fn page() -> String {
 
 #[test]
 fn the_page_of_settings_is_current() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let wanted = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&file, &wanted).unwrap();
     }
     let found = std::fs::read_to_string(&file).unwrap_or_default();
-    assert!(found == wanted, "docs/configuration.md is stale: UPDATE_DOCS=1 cargo test -p kvorum --bins");
+    assert!(
+        found == wanted,
+        "docs/reference/configuration.md is stale: UPDATE_DOCS=1 cargo test -p kvorum --bins"
+    );
 }

@@ -1,4 +1,4 @@
-//! Keeps knowledge about individual commands in the command table (see `docs/adding-a-command.md`), by
+//! Keeps knowledge about individual commands in the command table (see `docs/internals/adding-a-command.md`), by
 //! rejecting comparisons of command names in `node` and `server`.
 
 use crate::tidy::{root, sources};

@@ -189,7 +189,7 @@ fn the_page_about_the_log_explains_each_event_and_no_others() {
             assert!(call.trim_start().starts_with("event"), "{}: an error without an event", file.display());
         }
     }
-    let page = std::fs::read_to_string(root().join("docs/log.md")).expect("docs/log.md");
+    let page = std::fs::read_to_string(root().join("docs/reference/log.md")).expect("docs/reference/log.md");
     let (_, events) = page.split_once("## Events").expect("a section about events");
     let rows = events.lines().filter(|line| line.starts_with("| `"));
     let first = rows.filter_map(|line| line.split('|').nth(1));

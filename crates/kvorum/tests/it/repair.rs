@@ -264,7 +264,7 @@ fn the_commands_of_the_disaster_recovery_page_work() {
     let status = kvorum(&nodes[0], "cluster status").expect("a status");
     assert!(status.contains("control plane has no leader") && !status.contains("remove --force"), "{status}");
 
-    let page = include_str!("../../../../docs/disaster-recovery.md");
+    let page = include_str!("../../../../docs/operations/disaster-recovery.md");
     let mut lines = page.lines().peekable();
     let mut commands = 0;
     while let Some(line) = lines.next() {

@@ -5,7 +5,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The allowed dependencies, as drawn in `docs/architecture.md`: each crate with the workspace crates that it
+/// The allowed dependencies, as drawn in `docs/internals/architecture.md`: each crate with the workspace crates that it
 /// may depend on.
 const ARROWS: &[(&str, &[&str])] = &[
     ("kvorum", &["kvorum-server", "kvorum-node", "kvorum-engine", "kvorum-transfer"]),
@@ -97,7 +97,7 @@ const LICENCES: &[&str] = &[
 
 const LINES_PER_FILE_MAX: usize = 600;
 
-/// Retired words, each with its standard replacement (`docs/glossary.md`). They are refused in identifiers,
+/// Retired words, each with its standard replacement (`docs/reference/glossary.md`). They are refused in identifiers,
 /// comments and strings alike.
 const RETIRED: &[(&str, &str)] = &[
     ("reign", "epoch"),
@@ -329,10 +329,11 @@ fn the_console_never_turns_text_into_markup() {
     assert!(files > 10, "only {files} files");
 }
 
-/// Every test that `docs/consistency.md` cites as proof exists: crate, file and function.
+/// Every test that `docs/reference/consistency.md` cites as proof exists: crate, file and function.
 #[test]
 fn the_guarantees_name_tests_that_exist() {
-    let page = std::fs::read_to_string(root().join("docs/consistency.md")).expect("docs/consistency.md");
+    let page = std::fs::read_to_string(root().join("docs/reference/consistency.md"))
+        .expect("docs/reference/consistency.md");
     let mut named = 0;
     for (file, test) in page.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::")) {
         named += 1;
@@ -343,7 +344,7 @@ fn the_guarantees_name_tests_that_exist() {
         assert!(text.contains(&format!("fn {test}(")), "{file} has no test {test}");
     }
     assert!(named > 30, "only {named} tests are named");
-    // In `docs/consistency.md`, each row of a table with the heading "operation" must name a test. Other
+    // In `docs/reference/consistency.md`, each row of a table with the heading "operation" must name a test. Other
     // tables need not.
     let mut is_of_operations = false;
     for line in page.lines() {

@@ -7,7 +7,7 @@ use crate::spec::{Available, CommandSpec};
 use crate::table::table;
 use std::fmt::Write;
 
-/// Returns the page `docs/coming-from-redis.md`.
+/// Returns the page `docs/guide/coming-from-redis.md`.
 pub fn coming_from_redis() -> String {
     let mut page = concat!(include_str!("coming-from-redis.txt"), "\n").to_owned();
     let all = table().iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
@@ -19,7 +19,7 @@ pub fn coming_from_redis() -> String {
     page
 }
 
-/// Returns the page `docs/commands.md`.
+/// Returns the page `docs/reference/commands.md`.
 pub fn command_reference() -> String {
     let mut page = include_str!("commands.txt").to_owned();
     for (group, title) in [

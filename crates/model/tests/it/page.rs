@@ -13,10 +13,10 @@ fn assert_current(name: &str, wanted: &str) {
 
 #[test]
 fn coming_from_redis_is_current() {
-    assert_current("coming-from-redis.md", &kvorum_model::coming_from_redis());
+    assert_current("guide/coming-from-redis.md", &kvorum_model::coming_from_redis());
 }
 
 #[test]
 fn the_command_reference_is_current() {
-    assert_current("commands.md", &kvorum_model::command_reference());
+    assert_current("reference/commands.md", &kvorum_model::command_reference());
 }

@@ -1,5 +1,5 @@
 //! Brings this node's map and namespaces up to date, for results that must not depend on the age of its copy.
-//! `docs/control-plane.md` lists the readers of the map, and which of them need this.
+//! `docs/internals/control-plane.md` lists the readers of the map, and which of them need this.
 
 use super::Cluster;
 use kvorum_catalog::{Error, Result};

@@ -76,18 +76,18 @@ fn keys_that_expire_and_connections_are_counted() {
 fn every_name_is_documented_and_former_ones_can_be_left_out() {
     let server = start();
     server.connect().call("SET a 1");
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/metrics.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");
     let page = std::fs::read_to_string(page).unwrap();
     let plain = scrape(&server, "GET /metrics", "Accept: text/plain\r\n");
     let names: Vec<&str> =
         plain.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "a name comes twice");
     for name in &names {
-        // `docs/metrics.md` lists deprecated counters without the suffix `_total`.
+        // `docs/reference/metrics.md` lists deprecated counters without the suffix `_total`.
         let known = [*name, name.trim_end_matches("_total")];
         assert!(
             known.iter().any(|name| page.contains(&format!("| `{name}` |"))),
-            "{name} is not in docs/metrics.md"
+            "{name} is not in docs/reference/metrics.md"
         );
     }
     let new = scrape(&server, "GET /metrics?former=no", "Accept: text/plain\r\n");

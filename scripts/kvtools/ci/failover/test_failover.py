@@ -243,7 +243,7 @@ def test_haproxy(rig: Rig) -> None:
     """A node behind HAProxy is killed. It has a client, and leads the group that all clients write to."""
     rig.cluster.start(3)
     (port,) = free_ports(1)
-    (settings,) = re.findall(r"^```haproxy\n(.*?)^```", Path(ROOT, "docs", "failover.md").read_text(), re.MULTILINE | re.DOTALL)
+    (settings,) = re.findall(r"^```haproxy\n(.*?)^```", Path(ROOT, "docs/operations/failover.md").read_text(), re.MULTILINE | re.DOTALL)
     settings = settings.replace("10.0.0.10:6379", f"127.0.0.1:{port}")
     for number, node in enumerate(rig.cluster.nodes, 1):
         settings = settings.replace(f"10.0.0.{number}:6379 check port 8379", f"{node.resp} check port {node.http_port}")

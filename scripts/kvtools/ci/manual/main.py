@@ -28,7 +28,7 @@ from kvtools.harness.network import free_ports
 from kvtools.harness.paths import ROOT
 from kvtools.harness.processes import kill_group
 
-PAGES = ["README.md", "docs/tutorial.md", "docs/clients.md", "docs/import-export.md", "docs/migrating.md", "docs/production.md", "docs/regions.md"]
+PAGES = ["README.md", "docs/guide/tutorial.md", "docs/guide/clients.md", "docs/guide/import-export.md", "docs/guide/migrating.md", "docs/operations/production.md", "docs/operations/regions.md"]
 # The limit for one example. It only ends a hang.
 TIMEOUT_SECONDS = 180
 POLL_SECONDS = 0.2
@@ -135,19 +135,19 @@ class Sandbox:
 
 def examples_of(page: str) -> Iterator[Example]:
     """Yields the examples of a page, with the setup that it refers to. Steps that are not on the page have line 0."""
-    if page == "docs/clients.md":
+    if page == "docs/guide/clients.md":
         cluster = (ROOT / "README.md").read_text().split("\n## A cluster of three\n")[1].split("To add a fourth node")[0]
         for example in examples(cluster):
             yield replace(example, line=0)
             if example.code.startswith("kvorum --name n1 "):
                 yield Example(0, "shell", "n1=$!", "")
-    if page == "docs/production.md":
+    if page == "docs/operations/production.md":
         storage = Proxy(None)
         storage.rule = Imitation(f"/{BUCKET}")
         yield Example(0, "shell", f"export AWS_ENDPOINT_URL={storage.url} AWS_ACCESS_KEY_ID={KEY} AWS_SECRET_ACCESS_KEY={SECRET}", "")
         yield Example(0, "shell", f"cp {shlex.quote(str(ROOT))}/ops/alerts.yml .", "")
     yield from examples((ROOT / page).read_text())
-    if page == "docs/clients.md":
+    if page == "docs/guide/clients.md":
         # The recipes must keep their promise when the node that executed a write is lost.
         yield Example(0, "shell", "kvorum cluster may-stop n1 --wait 120 --http 127.0.0.1:8371 && kill -9 $n1", None)
         yield Example(0, "pycon", 'execute("INCRBY", "balance", 100, request_id=payment)', "100")

@@ -68,7 +68,7 @@ fn thirty_nodes_converge() {
 }
 
 #[test]
-#[ignore = "takes minutes; docs/control-plane.md has the command and the results"]
+#[ignore = "takes minutes; docs/internals/control-plane.md has the command and the results"]
 fn three_hundred_nodes_with_ten_thousand_groups_converge() {
     simulate(10, 1000);
 }

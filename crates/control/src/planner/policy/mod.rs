@@ -1,5 +1,5 @@
 //! Decides from the measured load which groups are split or merged, and which leaders move. The rest of the
-//! planner carries the decisions out. See `docs/replica-groups.md` for the rules.
+//! planner carries the decisions out. See `docs/operations/replica-groups.md` for the rules.
 
 mod clients;
 mod costs;

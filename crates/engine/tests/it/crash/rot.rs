@@ -19,7 +19,7 @@ impl World {
     /// Runs the store on a copy of the device with one flipped bit. Every result must be correct or an error.
     /// The original device is unchanged.
     ///
-    /// `docs/formats/log.md` allows one exception: a group that no later group proves durable may be taken
+    /// `docs/internals/formats/log.md` allows one exception: a group that no later group proves durable may be taken
     /// for a torn tail.
     pub(super) fn live_on_damage(&mut self) {
         let mut dice = Dice::new(self.dice.next_u64());

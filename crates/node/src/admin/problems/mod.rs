@@ -3,7 +3,7 @@
 //!
 //! Problems are recomputed from the current state whenever the list is requested; only their start times are
 //! remembered. To add one, write a function that returns a [`Finding`], call it from [`of_node`] or
-//! [`cluster::look`], and add a row to `docs/problems.md`.
+//! [`cluster::look`], and add a row to `docs/reference/problems.md`.
 
 mod available;
 mod certificates;

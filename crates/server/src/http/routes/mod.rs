@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn the_security_page_lists_every_route() {
-        let page = include_str!("../../../../../docs/security.md");
+        let page = include_str!("../../../../../docs/operations/security.md");
         let table = page.split("## ").find(|section| section.starts_with("HTTP\n")).unwrap();
         for route in ROUTES {
             assert!(table.contains(&format!("`{}`", route.path)), "{} is missing", route.path);

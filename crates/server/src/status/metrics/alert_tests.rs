@@ -151,7 +151,7 @@ pub(super) fn tests() -> String {
 
 /// Generates a test for each severity of each problem in the manual, which some alert must report.
 fn tests_of_problems() -> String {
-    let rows = include_str!("../../../../../docs/problems.md")
+    let rows = include_str!("../../../../../docs/reference/problems.md")
         .lines()
         .skip_while(|line| !line.starts_with("| code |"));
     let mut text = String::new();

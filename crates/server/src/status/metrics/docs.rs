@@ -1,4 +1,4 @@
-//! Generates `docs/metrics.md`, `ops/alerts.yml` and `ops/grafana.json` from the tables. A test keeps them
+//! Generates `docs/reference/metrics.md`, `ops/alerts.yml` and `ops/grafana.json` from the tables. A test keeps them
 //! current.
 
 use super::alert_tests;
@@ -69,7 +69,7 @@ fn page() -> String {
 fn generated_files_are_up_to_date() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let files = [
-        ("docs/metrics.md", page()),
+        ("docs/reference/metrics.md", page()),
         ("ops/alerts.yml", alerts::rules()),
         ("ops/alerts_test.yml", alert_tests::tests()),
         ("ops/grafana.json", dashboard::json()),

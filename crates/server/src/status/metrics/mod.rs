@@ -1,5 +1,5 @@
 //! `/metrics`: metrics for Prometheus and compatible scrapers. They are defined in one table, from which
-//! `docs/metrics.md` is generated.
+//! `docs/reference/metrics.md` is generated.
 
 #[cfg(test)]
 mod alert_tests;
@@ -24,7 +24,7 @@ use crate::shared::Shared;
 use table::{Metric, Samples, Sources};
 use text::Text;
 
-/// The groups of metrics, each with its heading in `docs/metrics.md`.
+/// The groups of metrics, each with its heading in `docs/reference/metrics.md`.
 const GROUPS: &[(&str, &[Metric])] = &[
     ("Clients and commands", clients::METRICS),
     ("Namespaces", clients::OF_NAMESPACES),

@@ -13,7 +13,7 @@ use base64::Engine as _;
 use kvorum_model::{Categories, CommandSpec, Flags, Group, Run, find};
 use serde_json::json;
 
-/// What is meant to reveal or change more, with the words that say so in `docs/security.md`. These are not sent.
+/// What is meant to reveal or change more, with the words that say so in `docs/operations/security.md`. These are not sent.
 const EXCEPTIONS: &[(&[&str], &str)] = &[
     (
         &[
@@ -406,7 +406,7 @@ fn a_limited_user_can_neither_read_change_nor_infer_anything_else() {
 
 #[test]
 fn the_manual_lists_each_exception() {
-    let page = include_str!("../../../../../docs/security.md");
+    let page = include_str!("../../../../../docs/operations/security.md");
     for (names, words) in EXCEPTIONS.iter().chain(EXCEPTIONS_FOR_KEYS) {
         let row = page.lines().find(|line| line.contains(words)).unwrap_or_else(|| panic!("{words}"));
         for name in *names {

@@ -1,4 +1,4 @@
-//! The intended differences between paths. The manual lists them in `docs/consistency.md`.
+//! The intended differences between paths. The manual lists them in `docs/reference/consistency.md`.
 
 use super::cases::{Case, has_fast_path, is_divisible};
 use super::outcomes::Outcome;

@@ -1,4 +1,4 @@
-//! Exhaustive searches with all rules enabled. The state counts are listed in `docs/strong.md`; if a count
+//! Exhaustive searches with all rules enabled. The state counts are listed in `docs/internals/strong.md`; if a count
 //! changes, the model has changed.
 
 use super::rules::{Bounds, Rules};
