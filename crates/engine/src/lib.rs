@@ -198,7 +198,7 @@ pub use types::{Durability, KEY_BYTES_MAX, Kind, Sequence, TreeId, Version};
 pub use view::{Cached, Direction, Found, FoundKind, FoundVersion, View};
 pub use wal::Commit;
 
-/// Runs the examples of the manual's page about this crate as doctests.
+/// Runs the examples of the README as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/guide/engine.md")]
+#[doc = include_str!("../README.md")]
 struct ManualExamples;

@@ -295,11 +295,12 @@ fn flags_of(names: &[&str]) -> Vec<Arg> {
         id == "config" || names.contains(&id) || connects && id == "server"
     };
     let for_client = |flag: Arg| {
-        match flag.get_id().as_str() {
- "resp" => flag.help("Address of the node's Redis protocol, instead of --server [default: 127.0.0.1:6379] [env: KVORUM_RESP]"),
- "http" => flag.help("Address of the node's HTTP interface, instead of --server [default: 127.0.0.1:8379] [env: KVORUM_HTTP]"),
- _ => flag,
-}
+        let (interface, port, variable) = match flag.get_id().as_str() {
+            "resp" => ("Redis protocol", 6379, "KVORUM_RESP"),
+            "http" => ("HTTP interface", 8379, "KVORUM_HTTP"),
+            _ => return flag,
+        };
+        flag.help(format!("Address of the node's {interface}, instead of --server [default: 127.0.0.1:{port}] [env: {variable}]"))
     };
     flags().into_iter().filter(wanted).map(for_client).collect()
 }
@@ -314,7 +315,8 @@ fn flags() -> Vec<Arg> {
         let help =
             format!("{} [default: {default}] [env: {}]", setting.help.replace('\n', " "), setting.variable());
         let flag = Arg::new(setting.name).long(clap::builder::Str::from(setting.flag()));
-        let flag = flag.value_name(setting.value).help(help);
+        let flag =
+            flag.value_name(setting.value).help(help).hide(setting.help.starts_with("For tests only."));
         // A flag without a value means yes.
         if setting.value == "yes|no" { flag.num_args(0..=1).default_missing_value("yes") } else { flag }
     });
@@ -338,5 +340,14 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         super::program().debug_assert();
+    }
+
+    #[test]
+    fn flags_for_tests_are_accepted_but_not_listed() {
+        let help = super::program().render_long_help().to_string();
+        for flag in ["--stress", "--eager-planner"] {
+            assert!(!help.contains(flag), "{flag}");
+            super::program().try_get_matches_from(["kvorum", flag]).unwrap();
+        }
     }
 }

@@ -55,7 +55,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[Argument::word("schedule", "SCHEDULE").since("3.2.2").optional()])
         .differs(
             "Flushes the memtables and creates a checkpoint in the `checkpoints` subdirectory of the data \
-             directory. Only the latest one is kept. See [Operations](operations.md).",
+             directory. Only the latest one is kept. See [Operations](../operations/administration.md).",
         )
         .docs("1.0.0", "Creates a checkpoint of all data in the background."),
     session("save", 1, SessionCommand::Save)

@@ -14,7 +14,7 @@ const HEAD: &str = "# Metrics
 
 Every node exports its metrics at `GET /metrics` in the OpenMetrics text format, or in the older Prometheus
 format if the request has `Accept: text/plain`. If a password is set, send it as `Authorization: Bearer`.
-[`ops/alerts.yml`](../ops/alerts.yml) contains alert rules and [`ops/grafana.json`](../ops/grafana.json) a
+[`ops/alerts.yml`](../../ops/alerts.yml) contains alert rules and [`ops/grafana.json`](../../ops/grafana.json) a
 dashboard. Both expect one job that scrapes all nodes.
 
 ```yaml
