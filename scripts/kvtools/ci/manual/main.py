@@ -136,11 +136,9 @@ class Sandbox:
 def examples_of(page: str) -> Iterator[Example]:
     """Yields the examples of a page, with the setup that it refers to. Steps that are not on the page have line 0."""
     if page == "docs/guide/clients.md":
-        cluster = (ROOT / "README.md").read_text().split("\n## A cluster of three\n")[1].split("To add a fourth node")[0]
+        cluster = (ROOT / "README.md").read_text().split("\n## A cluster of three\n")[1].split("**Kill a node.**")[0]
         for example in examples(cluster):
             yield replace(example, line=0)
-            if example.code.startswith("kvorum --name n1 "):
-                yield Example(0, "shell", "n1=$!", "")
     if page == "docs/operations/production.md":
         storage = Proxy(None)
         storage.rule = Imitation(f"/{BUCKET}")
