@@ -106,8 +106,8 @@ const CONFIG: &[CommandSpec] = &[
         .flags(ADMIN)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .differs(
-            "Writes the settings that both `CONFIG SET` and the file support: `durability`, `max_clients`, \
-             `protected_mode`, `requirepass`, `timeout`, `tls-cert-file`, `tls-key-file`.",
+            "Writes the settings that both `CONFIG SET` and the file support: `durability`, `log`, \
+             `max_clients`, `protected_mode`, `requirepass`, `timeout`, `tls-cert-file`, `tls-key-file`.",
         )
         .docs("2.8.0", "Writes changed settings into the configuration file."),
     CommandSpec::new("config|help", 2, Group::Server, Run::Answer(config_help))

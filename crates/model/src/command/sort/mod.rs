@@ -43,9 +43,8 @@ const fn spec(name: &'static str, run: DataFn) -> CommandSpec {
         .available(Available::No)
         .costs("O(N*log(N)) where N is the number of elements; O(N) if they are not sorted.")
         .differs(
-            "In a cluster, the keys that `BY` and `GET` patterns produce must be in the slot of the sorted \
-             key, as in `SORT {x} BY {x}:weight:*`, unless the namespace is a single group. A command reads \
-             at most 10,000 such keys. `ALPHA` compares bytes and ignores the locale.",
+            "The `BY` and `GET` patterns of a command read at most 10,000 keys. `ALPHA` compares bytes and \
+             ignores the locale.",
         )
 }
 
