@@ -34,7 +34,7 @@ TIMEOUT_SECONDS = 180
 POLL_SECONDS = 0.2
 PORT = re.compile(r"\b(?:[678]37\d|9090)\b")
 # The shell's report of a killed background job, which the pages leave out.
-JOB_NOTICE = re.compile(r"^bash: line \d+: +\d+ Killed .*\n", re.MULTILINE)
+JOB_NOTICE = re.compile(r"^\w+: line \d+: +\d+ Killed .*\n", re.MULTILINE)
 # The output of a subcommand that runs before the nodes have formed their cluster.
 TOO_EARLY = re.compile(r"^kvorum: .*Connection refused|^  start the other nodes", re.MULTILINE)
 
