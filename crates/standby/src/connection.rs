@@ -61,13 +61,23 @@ impl Connection {
     ) -> io::Result<Connection> {
         let login =
             tokio::task::spawn_blocking(move || credentials.0(uses_tls)).await?.map_err(io::Error::other)?;
-        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect((host.as_str(), *port))).await??;
+        timeout(CONNECT_TIMEOUT, Connection::log_in(host, *port, uses_tls, namespace, login)).await?
+    }
+
+    async fn log_in(
+        host: &str,
+        port: u16,
+        uses_tls: bool,
+        namespace: &str,
+        login: Login,
+    ) -> io::Result<Connection> {
+        let socket = TcpStream::connect((host, port)).await?;
         socket.set_nodelay(true)?;
         let stream: Box<dyn Stream> = if uses_tls {
             let connector =
                 TlsConnector::from(login.tls.ok_or_else(|| io::Error::other("TLS is not configured"))?);
-            let name = host.clone().try_into().map_err(io::Error::other)?;
-            Box::new(timeout(SILENCE_MAX, connector.connect(name, socket)).await??)
+            let name = host.to_owned().try_into().map_err(io::Error::other)?;
+            Box::new(connector.connect(name, socket).await?)
         } else {
             Box::new(socket)
         };
@@ -80,12 +90,11 @@ impl Connection {
                 |error: ErrorReply| io::Error::other(format!("cannot log in as {user} ({})", error.code()));
             connection.call(&[b"AUTH", user.as_bytes(), password.as_bytes()]).await?.map_err(refused)?;
         }
-        if namespace != "0" {
-            connection
-                .call(&[b"SELECT", namespace.as_bytes()])
-                .await?
-                .map_err(|error| io::Error::other(error.text()))?;
-        }
+        // Even for database 0, the reply shows that the node is not frozen.
+        connection
+            .call(&[b"SELECT", namespace.as_bytes()])
+            .await?
+            .map_err(|error| io::Error::other(error.text()))?;
         Ok(connection)
     }
 

@@ -19,7 +19,7 @@ impl Task<'_> {
         let mut peer = self.peer(address)?;
         peer.seen = seen;
         let (source, copy) = (peer.describe().await?, self.namespace_for_copy().await?);
-        source.check_descends_from(seen, address)?;
+        self.check_source(address, &source, seen)?;
         let mut target = Target::claim(self.site, copy.id, self.link().revision).await?;
         target.stay_above(source.epoch).await?;
         if !target.position.source.has_history_of(source.history)

@@ -38,7 +38,7 @@ impl Task<'_> {
         let mut target = self.claim().await?;
         let reason = loop {
             let known = target.position.source;
-            source.check_descends_from(known, address)?;
+            self.check_source(address, &source, known)?;
             if !source.history.has_history_of(known) {
                 break failure("the source has been replaced by a copy");
             } else if target.position.recoveries != link.recoveries {
@@ -102,9 +102,6 @@ impl Task<'_> {
             }
             Ok(())
         };
-        let warning = (!source.link.has_standby(self.site.point(self.info, 0).lineage)).then(|| {
-            failure("the source would not notice a promotion: register this standby there, with STANDBY ADD")
-        });
         let write = async move {
             let mut pending: Vec<Change> = Vec::new();
             while let Some((current_ms, page)) = pages.recv().await {
@@ -124,7 +121,7 @@ impl Task<'_> {
                 {
                     return Err(too_large());
                 }
-                self.report(warning.as_ref()).await;
+                self.report(None).await;
             }
             Ok(())
         };

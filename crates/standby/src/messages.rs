@@ -1,7 +1,6 @@
 //! The requests of `STANDBY READ` and their replies. Clusters of different releases exchange them, so fields may only be
 //! added. Requests and descriptions are JSON, and pages of data are sequences of fields.
 
-use crate::site::{Result, failure};
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::link::{Link, Point};
 use kvorum_execute::{DecodeError, Field, Reader, fields};
@@ -57,20 +56,6 @@ pub(crate) struct Description {
     pub(crate) follows: Option<(Point, u64)>,
     /// The stamp after the last write, if the namespace is handing over to the one that has asked.
     pub(crate) last_stamp: Option<u64>,
-}
-
-impl Description {
-    /// Fails if the source has come back empty or older, because the standby may then be the only copy of what it had.
-    pub(crate) fn check_descends_from(&self, seen: Point, address: &str) -> Result<()> {
-        let Point { lineage, recoveries, revision, .. } = self.history;
-        if (lineage, recoveries) == (seen.lineage, seen.recoveries) && revision >= seen.revision {
-            return Ok(());
-        }
-        Err(failure(format!(
-            "{address} has been recreated, restored or recovered, and may lack data that this standby has: \
-             promote the standby, or discard its data with kvorum standby follow --replace"
-        )))
-    }
 }
 
 /// The change of one key in one transaction.

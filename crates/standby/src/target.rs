@@ -76,11 +76,9 @@ fn internal_key(name: &str) -> Bytes {
     [INTERNAL_PREFIX, name.as_bytes()].concat().into()
 }
 
-fn decode(stored: &[u8]) -> Result<StoredPosition> {
-    if stored.is_empty() {
-        return Ok(StoredPosition::default());
-    }
-    serde_json::from_slice(stored).map_err(|_| failure("the stored position of the standby is malformed"))
+/// A client of a primary may have overwritten the key. The default matches no source, so nothing is applied on top of it.
+fn decode(stored: &[u8]) -> StoredPosition {
+    serde_json::from_slice(stored).unwrap_or_default()
 }
 
 impl Site {
@@ -144,7 +142,7 @@ impl Site {
     pub(crate) async fn position_of_standby(&self, info: &NamespaceInfo) -> Result<Option<StoredPosition>> {
         match info.settings.link().role {
             Role::Standby { .. } | Role::Copying { has_state: true, .. } => {
-                decode(&self.read_internal(info.id, POSITION).await?).map(Some)
+                Ok(Some(decode(&self.read_internal(info.id, POSITION).await?)))
             }
             _ => Ok(None),
         }
@@ -166,7 +164,7 @@ impl<'s> Target<'s> {
     /// Claims a namespace for the task of a link with this revision.
     pub(crate) async fn claim(site: &'s Site, namespace: NamespaceId, revision: u64) -> Result<Target<'s>> {
         let stored = site.read_internal(namespace, POSITION).await?;
-        let position = decode(&stored)?;
+        let position = decode(&stored);
         if position.revision > revision {
             return Err(ErrorReply::new("TRYAGAIN the role of the namespace has changed"));
         }

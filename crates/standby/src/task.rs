@@ -1,9 +1,10 @@
 //! The work of one namespace in one role. It ends when the namespace's link changes.
 
+use crate::messages::Description;
 use crate::peer::Peer;
-use crate::site::{Result, Site, text_of};
+use crate::site::{Result, Site, failure, text_of};
 use crate::target::Target;
-use kvorum_catalog::link::Link;
+use kvorum_catalog::link::{Link, Point};
 use kvorum_model::ErrorReply;
 use kvorum_node::NamespaceInfo;
 use std::time::Duration;
@@ -47,6 +48,25 @@ impl<'t> Task<'t> {
 
     pub(crate) async fn claim(&self) -> Result<Target<'t>> {
         Target::claim(self.site, self.info.id, self.link().revision).await
+    }
+
+    /// Fails unless this namespace may take data from `source`, of which it has seen a state.
+    pub(crate) fn check_source(&self, address: &str, source: &Description, seen: Point) -> Result<()> {
+        let Point { lineage, recoveries, revision, .. } = source.history;
+        // If the source has come back empty or older, the standby may be the only copy of what it had.
+        if (lineage, recoveries) != (seen.lineage, seen.recoveries) || revision < seen.revision {
+            return Err(failure(format!(
+                "{address} has been recreated, restored or recovered, and may lack data that this standby has: \
+                 promote the standby, or discard its data with kvorum standby follow --replace"
+            )));
+        }
+        // This also keeps a restored backup of a standby at the state that it was restored to.
+        if !source.link.has_standby(self.site.point(self.info, 0).lineage) {
+            return Err(failure(format!(
+                "{address} does not know this standby: add it there, or promote it"
+            )));
+        }
+        Ok(())
     }
 
     /// Records a failure that will not pass by itself.

@@ -63,6 +63,17 @@ def test_restored_source(cluster: Cluster, role: str) -> None:
     assert standby.call("KEYS", "*") == ["newer"]
 
 
+def test_restored_standby(cluster: Cluster) -> None:
+    """A restored backup of a standby followed the source again, and so repeated the mistake that it was to undo."""
+    source, standby = start(cluster), start(cluster)
+    source.call("SET", "a", 1)
+    standby.follow(source)
+    kvorum(standby, "backup", backup := str(cluster.directory / "backup"))
+    source.call("DEL", "a")
+    await_error(restored := start(cluster, 1, "--restore-from", backup), "does not know this standby")
+    assert restored.call("GET", "a") == "1"
+
+
 def test_second_primary(cluster: Cluster) -> None:
     """A third namespace, a restarted source and a restored one all accepted writes beside a promoted standby."""
     source, standby, third = start(cluster), Site(start(cluster).nodes, 0.2), start(cluster)

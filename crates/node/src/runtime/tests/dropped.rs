@@ -1,0 +1,26 @@
+//! What remains of a dropped namespace.
+
+use super::available::until;
+use super::*;
+use kvorum_catalog::Mode;
+use kvorum_catalog::settings::NamespaceSettings;
+
+// Regression: only replicas whose shards were still in the map were closed.
+#[test]
+fn the_replicas_of_a_dropped_namespace_are_closed() {
+    run(async {
+        let world = World::new(3);
+        world.wait_for_leaders().await;
+        let namespaces = world.node(0).namespaces();
+        let id = namespaces.create("short", NamespaceSettings::new(Mode::Strong)).await.unwrap().id;
+        world.node(0).serve(&mut Session::new(), &requests(id, &words(["SET a 1"]))).await;
+        let is_open = |node: &Node| node.inner.namespaces.read_replica(shard_of(id, b"a"), |_| ()).is_some();
+        for node in world.running() {
+            until("the replica is open", node, || is_open(node)).await;
+        }
+        namespaces.drop("short").await.unwrap();
+        for node in world.running() {
+            until("the replica is closed", node, || !is_open(node)).await;
+        }
+    });
+}
