@@ -20,6 +20,15 @@ groups:
         annotations:
           summary: "a node has not been ready for 15 min"
           remedy: "`kvorum cluster status` shows the reason, and the progress of transfers"
+      - alert: KvorumStandbyLag
+        expr: "max by (job, namespace) (kvorum_standby_lag_seconds) > 10"
+        for: 1m
+        labels:
+          severity: warning
+          problem: standby_lag
+        annotations:
+          summary: "a standby has been more than 10 s behind its source for a minute"
+          remedy: "`kvorum standby status` shows the reason"
       - alert: KvorumWarning
         expr: "max by (job, code) (kvorum_problem{severity=\"warning\"}) == 1"
         for: 1h

@@ -44,6 +44,26 @@ tests:
               remedy: "`kvorum cluster status` shows the reason, and the progress of transfers"
   - interval: 15s
     input_series:
+      - series: 'kvorum_standby_lag_seconds{job="kvorum",instance="n1:8379",namespace="shop"}'
+        values: '0+0x500'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: KvorumStandbyLag
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_standby_lag_seconds{job="kvorum",instance="n1:8379",namespace="shop"}'
+        values: '30+0x500'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: KvorumStandbyLag
+        exp_alerts:
+          - exp_labels: {severity: warning, problem: standby_lag, job: kvorum, namespace: shop}
+            exp_annotations:
+              summary: "a standby has been more than 10 s behind its source for a minute"
+              remedy: "`kvorum standby status` shows the reason"
+  - interval: 15s
+    input_series:
       - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="link_broken",severity="warning"}'
         values: '0+0x500'
     alert_rule_test:
@@ -589,6 +609,36 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'kvorum_problem{code="backup_old",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="primary_superseded",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="switch_unfinished",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="standby_behind",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="standby_copying",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="standby_link",severity="warning"}', values: 1x70}
       - {series: kvorum_ready, values: 1x70}
     promql_expr_test:
       - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}

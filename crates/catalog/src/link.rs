@@ -46,7 +46,7 @@ pub enum Role {
     Copying { source: String, seen: Point, has_state: bool },
     /// Is the unfinished copy for the namespace with the id `of`, and serves nothing.
     Copy { of: u16 },
-    /// Is about to hand over. New writes wait, so that few are in flight when they stop.
+    /// Has begun a switch. New writes wait, so that few are in flight when they stop.
     Pausing { to: String, successor: u64 },
     /// Has stopped its writes, so that the standby `to`, whose origin is `successor`, can take over.
     HandingOver { to: String, successor: u64 },

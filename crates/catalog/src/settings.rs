@@ -569,8 +569,8 @@ mod tests {
             ("pipelines=fast", "pipelines must be ordered or unordered, not \"fast\""),
             ("mode=available pipelines=unordered", "only strong namespaces have the setting pipelines"),
             (
-                "eviction=allkeys-lfu",
-                "eviction must be noeviction, allkeys-lru or volatile-lru, not \"allkeys-lfu\"",
+                "eviction=allkeys-mru",
+                "eviction must be noeviction, allkeys-lru or volatile-lru, not \"allkeys-mru\"",
             ),
             ("mode=available eviction=allkeys-lru", "only strong namespaces have the setting eviction"),
             (

@@ -82,7 +82,7 @@ mod tests {
         assert_eq!(parse("1798293600123"), Some(now_ms + 123));
         assert_eq!(parse("-10m"), Some(now_ms - 600_000));
         assert_eq!(parse("-99999d"), Some(0));
-        for bad in ["", "-", "-10", "10m", "+5", "14:00", "2026-12-26T14:00:00", "99999999999999999999"] {
+        for bad in ["", "-", "-10", "10m", "+5", "25:00", "2026-12-26", "99999999999999999999"] {
             assert_eq!(parse(bad), None, "{bad}");
         }
     }

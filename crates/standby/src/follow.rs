@@ -70,7 +70,7 @@ impl Task<'_> {
         .await
     }
 
-    /// Applies changes until the source's link or epoch changes, or until the standby has all of a source that hands over.
+    /// Applies changes until the source's link or epoch changes, or until the standby has all of a source that switches.
     async fn stream(
         &self,
         target: &mut Target<'_>,

@@ -134,13 +134,13 @@ async function feed(keys) {
 
 /** @param {HistoryPage} keys @param {Node} node */
 async function usage(keys, node) {
-  assert.deepEqual([node.cli("NAMESPACE", "SET", "10", "max-size", "1MiB"), node.cli("-n", "10", "STANDBY", "ADD", "11"), node.cli("-n", "11", "STANDBY", "FOLLOW", "10")], ["OK", "OK", "OK"]);
+  assert.deepEqual([node.cli("NAMESPACE", "SET", "10", "max-size", "1MiB", "eviction", "allkeys-lru"), node.cli("-n", "12", "STANDBY", "ADD", "11"), node.cli("-n", "11", "STANDBY", "FOLLOW", "12")], ["OK", "OK", "OK"]);
   node.cli("-n", "10", "SET", "large", "x".repeat(105_000));
   node.cli("-n", "10", "MGET", "large", "missing");
   await keys.go("namespaces?ns=10");
   for (const shown of ['dt:text-is("Fill") + dd:has-text("10 %")', 'dt:text-is("Hit rate") + dd:text-is("50 %")', 'td[data-title="Lag"]:has-text(" s")']) await keys.page.waitForSelector(shown);
   await keys.inspect("standbys");
-  for (const database of ["10", "11"]) node.cli("NAMESPACE", "DROP", database);
+  for (const database of ["10", "11", "12"]) node.cli("NAMESPACE", "DROP", database);
 }
 
 /** @param {HistoryPage} keys */

@@ -175,8 +175,8 @@ fn redis_settings_are_translated() {
         requirepass hunter2\nmasterauth hunter2\nuser a on >hunter2\naclfile \"/a b\"\nloglevel notice\n";
     let text = problem(Some(conf), &[], &[]);
     assert!(text.contains("# requirepass: ") && !text.contains("hunter2"), "{text}");
-    let flags =
-        [("resp", "127.0.0.1:6380"), ("memory", "2GiB"), ("durability", "written"), ("users_file", "/a b")];
+    assert!(text.contains("CONFIG SET maxmemory"), "{text}");
+    let flags = [("resp", "127.0.0.1:6380"), ("durability", "written"), ("users_file", "/a b")];
     assert_eq!(loaded(text.split_once("\n\n").unwrap().1, &[]), loaded("", &flags));
     assert!(problem(Some("port = 1"), &[], &[]).contains("use resp "));
     assert!(problem(None, &[("KVORUM_DIR", "x")], &[]).contains("use KVORUM_DATA "));

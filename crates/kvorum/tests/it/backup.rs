@@ -217,7 +217,7 @@ fn ambiguous_backup_options_are_refused() {
         (&["backup", "-", "--keep", "14"][..], "with a unit"),
         (&["backup", "-", "--keep", "14d"], "need s3://"),
         (&["restore", "-", "--at", "2026-12-20"], "needs s3://"),
-        (&["check", "-", "--at", "2026-12-20T14:00"], "with its offset"),
+        (&["check", "-", "--at", "20.12.2026"], "expected a day"),
         (&["config", "--print", "--backup-to", "s3://bucket/a/../b"], "a URL such as"),
         (&["config", "--print", "--backup-to", "s3://key:hidden@bucket"], "the value is not"),
     ] {

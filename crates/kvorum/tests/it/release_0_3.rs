@@ -116,13 +116,34 @@ fn drop_new_fields(reply: &mut Reply, recorded: &str) {
     items.iter_mut().for_each(|item| drop_new_fields(item, recorded));
 }
 
+/// Replaces each cursor in `found` with the recorded one, after checking that the same changes follow both.
+fn with_recorded_cursors(client: &mut Client, mut found: String, recorded: &str) -> String {
+    let cursors = |text: &str| {
+        Vec::from_iter(text.split([' ', '[', ']']).filter(|word| word.starts_with("cAa")).map(str::to_owned))
+    };
+    for (new, old) in cursors(&found).into_iter().zip(cursors(recorded)) {
+        let [after_new, after_old] =
+            [&new, &old].map(|cursor| match call(client, &format!("CHANGES {cursor}")) {
+                Reply::Array(mut page) => page.pop(),
+                other => panic!("{cursor}: {other:?}"),
+            });
+        assert_eq!(after_new, after_old);
+        found = found.replace(&new, &old);
+    }
+    found
+}
+
 fn assert_replies(client: &mut Client, list: &str) {
+    assert_adapted_replies(client, list, |_, found, _| found);
+}
+
+fn assert_adapted_replies(client: &mut Client, list: &str, adapt: fn(&mut Client, String, &str) -> String) {
     let mut previous = "";
     for line in std::fs::read_to_string(fixture(list)).expect("a list").lines() {
         let (command, recorded) = line.split_once('\t').expect("two columns");
         let mut reply = call(client, command);
         drop_new_fields(&mut reply, recorded);
-        assert_eq!(text(&reply), recorded, "{command}, after {previous}");
+        assert_eq!(adapt(client, text(&reply), recorded), recorded, "{command}, after {previous}");
         previous = command;
     }
 }
@@ -155,7 +176,8 @@ fn a_standalone_node_opens_before_and_after_finalizing() {
     running.finalize();
     drop(running);
     let running = Running::start(dir.path(), &clock, None);
-    assert_replies(&mut Client::connect(running.resp), "node.tsv");
+    // From now on, cursors have the form that stays valid if the node founds a cluster.
+    assert_adapted_replies(&mut Client::connect(running.resp), "node.tsv", with_recorded_cursors);
     assert_writes_work(&mut Client::connect(running.resp));
 }
 

@@ -250,7 +250,7 @@ fn keys_whose_time_to_live_has_ended_stay_gone() {
     };
     let deadline = rig.now_ms() + 200;
     while rig.now_ms() <= deadline {}
-    rig.rewind(&format!("--to {to} --yes"), 0, "restored 1 key and deleted 1; 1 has expired since");
+    rig.rewind(&format!("--to {to} --expire --yes"), 0, "restored 1 key and deleted 1; 1 has expired since");
     assert_eq!((rig.run("KEYS *"), rig.run("HKEYS hash")), ("hash".to_owned(), "long".to_owned()));
 }
 
@@ -264,7 +264,7 @@ fn bad_arguments_name_their_cause_and_change_nothing() {
         ("2 --to -2d".to_owned(), 1, "HISTORYGONE"),
         ("2 --to 2999-01-01T00:00:00Z".to_owned(), 1, "future"),
         ("2 --to yesterday".to_owned(), 1, "cursor"),
-        ("2 --to 10m".to_owned(), 2, "-10m"),
+        ("2 --to 10m".to_owned(), 2, "-1h30m"),
         ("3 --to -1ms".to_owned(), 1, "history"),
         ("missing --to -1ms".to_owned(), 1, "cannot select namespace missing"),
         (format!("5 --to {cursor}"), 1, "HISTORYGONE"),

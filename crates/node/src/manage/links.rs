@@ -27,7 +27,7 @@ impl Drop for WriteDelay {
 }
 
 impl Node {
-    /// Delays the writes to a namespace whose role is in doubt.
+    /// Delays the writes to a namespace whose role may be stale.
     pub fn delay_writes(&self, namespace: NamespaceId) -> WriteDelay {
         self.inner.namespaces.set_delayed(namespace, true);
         WriteDelay(self.clone(), namespace)

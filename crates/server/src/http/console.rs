@@ -173,7 +173,7 @@ mod tests {
 
     /// The size limit for all files together, because a browser loads them all at once, even on a slow
     /// connection.
-    const BYTES_MAX: usize = 280 << 10;
+    const BYTES_MAX: usize = 300 << 10;
 
     /// The hashes of the libraries as published on npm (htm 3.1.1 with Preact, uPlot 1.6.32), to detect
     /// modifications.

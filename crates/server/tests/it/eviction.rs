@@ -261,7 +261,7 @@ fn maxmemory_and_its_policy_belong_to_the_selected_namespace() {
     assert!(status == 200 && body.contains(r#""eviction":"allkeys-lru""#), "{status} {body}");
     refused(
         &mut client,
-        "CONFIG SET maxmemory 0 maxmemory-policy allkeys-lfu",
+        "CONFIG SET maxmemory 0 maxmemory-policy allkeys-mru",
         "allkeys-lru or volatile-lru",
     );
     refused(&mut client, "CONFIG SET maxmemory 0 timeout never", "timeout");

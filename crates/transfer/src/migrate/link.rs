@@ -214,6 +214,6 @@ mod tests {
         socket.shutdown(std::net::Shutdown::Write).unwrap();
         let mut received = BufReader::new(socket);
         let last = std::iter::from_fn(|| Reply::read(&mut received).ok()).last().unwrap();
-        assert_eq!(last.at(2).text(), request.len().to_string());
+        assert_eq!(last.at(2).text(), (request.len() - 1).to_string(), "all but the last byte");
     }
 }

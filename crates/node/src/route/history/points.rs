@@ -1,6 +1,7 @@
 //! Translates the times and cursors of clients into positions.
 
 use crate::node::Node;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId};
 use kvorum_execute::{Extent, ReplicationMode, gone};
 use kvorum_history::{CursorError, Position, Stamp, parse_time, time_text};
@@ -43,14 +44,21 @@ fn foreign_cursor() -> ErrorReply {
 impl Node {
     /// Returns a function that encodes positions of a namespace as cursors.
     pub fn cursors_of(&self, namespace: NamespaceId) -> impl Fn(Position) -> String + Send + Sync + use<> {
-        let origin = self.origin(namespace) as u32;
+        // Until the upgrade is finalized, the cursors must stay valid under the previous release.
+        let is_former =
+            self.inner.cluster.get().is_none() && !Feature::FeedDetails.is_in(self.inner.cluster_version());
+        let origin = if is_former { self.former_origin(namespace) } else { self.origin(namespace) as u32 };
         move |position| position.to_cursor(origin)
+    }
+
+    /// Release 0.3.0 derives the cursors of a node without a cluster from the id of its store.
+    fn former_origin(&self, namespace: NamespaceId) -> u32 {
+        xxh3_64_with_seed(&self.inner.store_id, namespace.id().into()) as u32
     }
 
     /// Decodes a cursor of a namespace.
     pub fn parse_cursor(&self, namespace: NamespaceId, cursor: &[u8]) -> Result<Position, ErrorReply> {
-        // Release 0.3.0 derived the cursors of a node without a cluster from the id of its store.
-        let former_origin = xxh3_64_with_seed(&self.inner.store_id, namespace.id().into()) as u32;
+        let former_origin = self.former_origin(namespace);
         let position = Position::from_cursor(cursor, self.origin(namespace) as u32);
         position.or_else(|_| Position::from_cursor(cursor, former_origin)).map_err(|error| match error {
             CursorError::Malformed => ErrorReply::new("ERR invalid cursor"),

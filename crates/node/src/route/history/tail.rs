@@ -16,12 +16,12 @@ use tokio::sync::{Notify, oneshot};
 
 /// The most changes that one shared read returns.
 const COUNT: usize = 1_000;
-/// The pause after a read that has woken nobody, so that other writes do not keep the groups busy.
+/// The pause after a read that has woken no consumer, so that other writes do not keep the groups busy.
 const PAUSE: Duration = Duration::from_millis(10);
 
 type TailId = (NamespaceId, ChangeFields);
 
-/// The shared readers of a node. Each is owned by its task, which ends when nobody waits.
+/// The shared readers of a node. Each is owned by its task, which ends when no consumer waits.
 #[derive(Default)]
 pub(crate) struct Tails(Mutex<BTreeMap<TailId, Weak<Tail>>>);
 

@@ -33,7 +33,7 @@ impl LeaderExecutor<'_> {
                 return self.await_commit_after(request.stamp).await.map(|()| HistoryReply::Done);
             }
             HistoryWork::Stop => return self.stop_history(request.shards).await.map(|()| HistoryReply::Done),
-            HistoryWork::Fence { revision } => self.check_fenced(revision)?,
+            HistoryWork::Fence { revision } => self.check_writes_stopped(revision)?,
             _ => {}
         }
         let until = now().after_micros(LOCKS_WAIT_MICROS);
@@ -72,7 +72,7 @@ impl LeaderExecutor<'_> {
     }
 
     /// Fails unless neither this leader nor a later one can propose another write of a client.
-    fn check_fenced(&self, revision: u64) -> Result<(), NotExecuted> {
+    fn check_writes_stopped(&self, revision: u64) -> Result<(), NotExecuted> {
         let map = self.cluster.control.map();
         let link = map.namespaces.get(&self.shard.namespace).map(|row| row.settings.link());
         let link = link.filter(|link| link.revision == revision).ok_or(NotExecuted::Capacity)?;

@@ -24,7 +24,7 @@ pub(super) enum Place {
 
 /// Publishes all events. This switches the fast paths off.
 pub(super) const EVENTS: &str = "events KAnm";
-pub(super) const HISTORY: &str = "history 1h events KAnm";
+pub(super) const HISTORY: &str = "history 1h history-size 10GiB events KAnm";
 pub(super) const AVAILABLE: &str = "mode available";
 /// The settings of strong namespaces. No limit is reached.
 pub(super) const SETTINGS: [&str; 5] = [
