@@ -67,7 +67,7 @@ pub use regroup::MappedGroup;
 pub use replica::ShardReplica;
 pub use status::{ReplicaRole, ReplicaStatus};
 pub use transactions::Transactions;
-pub use transfer::TransferProgress;
+pub use transfer::{TransferProgress, clean_up_dropped};
 pub use wire::ShardMessage;
 pub use write_set::{WriteSet, key_hash};
 

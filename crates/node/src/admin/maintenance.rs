@@ -98,6 +98,7 @@ impl Inner {
     pub(crate) fn upkeep(&self) -> Result<()> {
         let now = self.time.now();
         self.release_abandoned_backup();
+        self.remove_dropped_transfers();
         self.open_reads.forget(self.clock.monotonic());
         self.key_counts.forget_unused();
         if matches!(self.store.admission(), Err(kvorum_engine::Error::DiskFull { .. })) {
@@ -113,6 +114,16 @@ impl Inner {
         self.measure_namespaces()?;
         self.persist_clock_history()?;
         self.system.forget_history()
+    }
+
+    /// Runs in every round, because the job of a transfer can still create files after its replica was closed.
+    fn remove_dropped_transfers(&self) {
+        let Some(map) = self.cluster.get().map(|cluster| cluster.control.map()) else { return };
+        let is_dropped = |id| map.namespaces.get(&id).is_some_and(|row| row.dropped);
+        if map.namespaces.values().any(|row| row.dropped) {
+            kvorum_replica::clean_up_dropped(&*self.fs, self.store.path(), is_dropped)
+                .unwrap_or_else(|error| tracing::debug!("cannot remove the files of a transfer: {error}"));
+        }
     }
 
     /// Raises the GC watermarks of a namespace. `passed` is a time that has certainly passed, in Unix

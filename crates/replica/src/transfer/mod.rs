@@ -69,12 +69,23 @@ fn write(store: &Store, batch: &Batch, durability: Durability) -> kvorum_engine:
 
 /// Removes the files that earlier runs left from the transfers of these shards. Blocks.
 pub(super) fn clean_up(fs: &dyn Fs, store: &Path, shards: ShardRange) -> Result<()> {
+    // The dash keeps shard 1 from matching the directories of shard 10.
+    remove_matching(fs, store, |name| {
+        shards.iter().any(|shard| name.starts_with(&format!("{}-", stem(shard))))
+    })
+}
+
+/// Removes the files of the transfers of dropped namespaces, which have no replica to do that. Blocks.
+pub fn clean_up_dropped(fs: &dyn Fs, store: &Path, is_dropped: impl Fn(u16) -> bool) -> Result<()> {
+    remove_matching(fs, store, |name| {
+        name.split_once('-').is_some_and(|(id, _)| id.parse().is_ok_and(&is_dropped))
+    })
+}
+
+fn remove_matching(fs: &dyn Fs, store: &Path, matches: impl Fn(&str) -> bool) -> Result<()> {
     let root = store.join(FOLDER);
-    let is_own = |name: &str| shards.iter().any(|shard| name.starts_with(&format!("{}-", stem(shard))));
     for entry in disk::list(fs, &root)? {
-        // `is_own` matches a shard's directory name up to a dash, so that shard 1 does not match the
-        // directories of shard 10.
-        if entry.is_dir && is_own(&entry.name) {
+        if entry.is_dir && matches(&entry.name) {
             remove_folder(fs, &root.join(&entry.name))?;
         }
     }

@@ -5,7 +5,7 @@ use super::*;
 use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 
-// Regression: only replicas whose shards were still in the map were closed.
+// Regression: only replicas whose shards were still in the map were closed, and had their transfers removed.
 #[test]
 fn the_replicas_of_a_dropped_namespace_are_closed() {
     run(async {
@@ -18,9 +18,13 @@ fn the_replicas_of_a_dropped_namespace_are_closed() {
         for node in world.running() {
             until("the replica is open", node, || is_open(node)).await;
         }
+        let transfer = world.node(0).inner.store.path().join(format!("transfers/{}-0-out-1-1", id.id()));
+        std::fs::create_dir_all(&transfer).unwrap();
         namespaces.drop("short").await.unwrap();
         for node in world.running() {
             until("the replica is closed", node, || !is_open(node)).await;
         }
+        world.node(0).inner.upkeep().unwrap();
+        assert!(!transfer.exists());
     });
 }
