@@ -203,7 +203,7 @@ impl<'s> Target<'s> {
             match write {
                 Write::Flush => shards.extend(0..self.namespace.shards()),
                 Write::Patch { key, .. } | Write::Publish { key, .. } => {
-                    _ = shards.insert(self.namespace.index_of(key))
+                    _ = shards.insert(self.namespace.index_of(key));
                 }
             }
         }

@@ -69,9 +69,9 @@ pub(crate) struct Sources {
 }
 
 impl Settings {
-    /// The defaults.
-    pub(crate) fn defaults() -> Settings {
-        let mut settings = Settings {
+    /// Returns placeholders, which the table's defaults replace.
+    fn unset() -> Settings {
+        Settings {
             data: PathBuf::new(),
             wal_dir: None,
             resp: String::new(),
@@ -137,7 +137,12 @@ impl Settings {
             backup: backup::BackupSettings::default(),
             log: LogLevel::default(),
             log_format: LogFormat::Text,
-        };
+        }
+    }
+
+    /// The defaults.
+    pub(crate) fn defaults() -> Settings {
+        let mut settings = Settings::unset();
         for setting in TABLE {
             let taken = (setting.set)(&mut settings, setting.default);
             debug_assert!(taken.is_ok(), "the default of {} is refused: {taken:?}", setting.name);

@@ -108,7 +108,7 @@ impl Edits {
             let (name, time) = entry.named()?;
             match entry.value {
                 Some(_) => {
-                    self.add("HPEXPIREAT", &[number(time)?.to_string().as_bytes(), b"FIELDS", b"1", name])
+                    self.add("HPEXPIREAT", &[number(time)?.to_string().as_bytes(), b"FIELDS", b"1", name]);
                 }
                 None => self.add("HPERSIST", &[b"FIELDS", b"1", name]),
             }

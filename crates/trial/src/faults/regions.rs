@@ -127,7 +127,7 @@ impl<'c> Regions<'c> {
                 self.await_role(standby, &["standby"], None).await;
             }
             Step::Switch => {
-                self.await_role(standby, &["primary"], Some((primary, words!["STANDBY", "SWITCH"]))).await
+                self.await_role(standby, &["primary"], Some((primary, words!["STANDBY", "SWITCH"]))).await;
             }
             Step::Disaster => {
                 let cut = self.cut();
