@@ -88,7 +88,7 @@ fn ask(
             .and_then(|known| LeaderExecutor::shared(node, known.id(), shard, TIMEOUT_MS));
         return leader.ok_or(QueryError::Interrupted)?.query_blocking(grant, &query).map_err(
             |not| match not {
-                NotExecuted::Refused(text) => QueryError::Failed(ErrorReply::new(text)),
+                NotExecuted::Refused(text) => QueryError::Failed(ErrorReply::from_wire(&text)),
                 NotExecuted::NotLeader(_) | NotExecuted::Capacity | NotExecuted::LaterEpoch(_) => {
                     QueryError::Interrupted
                 }

@@ -142,7 +142,7 @@ impl LeaderExecutor<'_> {
         };
         // If the read has found damage, this fails, and the batch runs again under the next leader.
         self.locked_state(grant)?;
-        result.map_err(|error| NotExecuted::Refused(error.resp()))
+        result.map_err(|error| NotExecuted::Refused(error.error_reply().to_wire()))
     }
 
     /// Answers [`Query::Members`]. After any failure, a read of the tree finds the result or the error. Blocks.
@@ -172,7 +172,7 @@ impl LeaderExecutor<'_> {
 
     /// Replicates a piece of a new collection, and returns its version. The lock keeps the orphan sweep away.
     fn stage(&self, grant: GrantId, owner: &Bytes, elements: &[ElementWrite]) -> Result<u64, NotExecuted> {
-        let refused = |error: Error| NotExecuted::Refused(error.resp());
+        let refused = |error: Error| NotExecuted::Refused(error.error_reply().to_wire());
         let (mut changes, mut writer) =
             (ElementChanges::default(), ReplicatedWriter::new(self, grant.epoch()));
         add_elements(&mut changes, self.shard.index, owner, elements);

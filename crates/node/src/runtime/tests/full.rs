@@ -1,7 +1,12 @@
 //! Full disks. Replicas store the same data, so their disks usually fill up at the same time.
 
+use super::available::until;
+use super::one_group::exec;
 use super::two_nodes::{serve, set};
 use super::*;
+use crate::TransactionOutcome;
+use kvorum_catalog::Mode;
+use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_model::Reply;
 
 /// Retries a command until its outcome is known. It can fail temporarily during a leadership transfer.
@@ -57,5 +62,48 @@ fn a_cluster_with_full_disks_serves_reads_and_deletes_and_recovers() {
         let writes =
             async { while retry_until_definite(world.node(0), &[b"SET", b"k", b"v"]).await != Reply::Ok {} };
         within("writes are taken again", world.node(0), writes).await;
+    });
+}
+
+/// Regression: the error of a staged piece lost its cause on the way to the coordinator, so the transaction went on
+/// and deleted the only copy.
+#[test]
+fn a_transaction_across_groups_ends_if_a_full_disk_refuses_a_large_result() {
+    run(async {
+        let disks: BTreeMap<usize, SimFs> = (0..3).map(|at| (at, SimFs::new(at as u64 + 1))).collect();
+        let world = World::with_disks(3, disks.clone());
+        world.wait_for_leaders().await;
+        let settings = NamespaceSettings { groups: Some(2), ..NamespaceSettings::new(Mode::Strong) };
+        let id = world.node(0).namespaces().create("two", settings).await.unwrap().id;
+        let definite = async |node: &Node, lines: &str| {
+            let attempts = async {
+                loop {
+                    match exec(node, id, lines).await {
+                        TransactionOutcome::Error(error)
+                            if ["TRYAGAIN", "UNKNOWN"].contains(&error.code()) => {}
+                        outcome => break outcome,
+                    }
+                }
+            };
+            within("a transaction is answered", node, Box::pin(attempts)).await
+        };
+        for part in 0..10 {
+            let members = String::from_iter((0..2_000).map(|member| format!(" {part}:{member}")));
+            definite(world.node(0), &format!("SADD a{members}")).await;
+        }
+        for disk in disks.values() {
+            disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum::<u64>() + (20 << 20));
+        }
+        for node in world.running() {
+            until("the disk is full", node, || node.inner.store.admission().is_err()).await;
+        }
+        // One of the nodes leads the group of the result, and the others reach it over the network.
+        for node in world.running() {
+            let outcome = definite(node, "SUNIONSTORE b a · DEL a").await;
+            assert!(
+                matches!(&outcome, TransactionOutcome::Error(error) if error.text().contains("disk full")),
+                "{outcome:?}"
+            );
+        }
     });
 }

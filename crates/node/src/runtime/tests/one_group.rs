@@ -8,7 +8,7 @@ use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_execute::Watched;
 use kvorum_model::Reply;
 
-async fn exec(node: &Node, namespace: NamespaceId, lines: &str) -> TransactionOutcome {
+pub(super) async fn exec(node: &Node, namespace: NamespaceId, lines: &str) -> TransactionOutcome {
     let words = words(lines.split(" · "));
     let requests = requests(namespace, &words);
     node.serve_transaction(&mut Session::new(), &requests, &Watched::new()).await
