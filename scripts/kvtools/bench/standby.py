@@ -1,8 +1,8 @@
 """Measures the lag of a standby at half of its source's highest rate of writes, and the duration of a switch.
 
-    scripts/bench/standby [--round-trip-ms 40] [--seconds 15]
+    scripts/bench/standby [--round-trip-ms 40] [--seconds 15] [--memory 2GiB]
 
-The highest rate is that of SET with history, before there is a standby. A probe writes the time to the source, and the lag is the
+The highest rate is that of SET with history over the same time, before there is a standby. A probe writes the time to the source, and the lag is the
 age of the time that the standby has. Both sites run on this machine. KVORUM names the binary.
 """
 import sys
@@ -29,9 +29,9 @@ def write(cluster: Cluster, site: Site, depth: int, seconds: int, *flags: object
 
 def measure(options: Options, size: int, depth: int) -> None:
     with Cluster() as east, Cluster() as west, ThreadPoolExecutor(1) as pool:
-        source, standby = (Site(cluster.start(size), options.round_trip_ms / 1000) for cluster in (east, west))
+        source, standby = (Site(cluster.start(size, "--memory", options.memory), options.round_trip_ms / 1000) for cluster in (east, west))
         source.call("NAMESPACE", "SET", 0, "history", "1h")
-        highest = write(east, source, depth, 5).rate
+        highest = write(east, source, depth, options.seconds).rate
         standby.follow(source)
         standby.catch_up()
         begun, lags, before = time.monotonic(), [], [cpu_us(*site.nodes) for site in (source, standby)]
@@ -54,6 +54,7 @@ def main() -> None:
     parser = argument_parser(__doc__)
     parser.add_argument("--round-trip-ms", type=float, default=40)
     parser.add_argument("--seconds", type=int, default=15)
+    parser.add_argument("--memory", default="2GiB")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--pipelines", type=int, nargs="+", default=[1, 16])
     options = parser.parse_args()
