@@ -8,7 +8,6 @@ use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
 use kvorum_catalog::NamespaceId;
-use kvorum_model::Cause;
 use kvorum_model::{
     DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, StagedView, Stop, View,
     commands_of_block,
@@ -103,7 +102,7 @@ impl CommandEnv<'_> {
                     effects.extend(std::mem::take(&mut own));
                     reply
                 }
-                Err(Stop::Error(error)) if error.cause() != Cause::NotWritable => Reply::Error(error),
+                Err(Stop::Error(error)) if !error.is_store_failure() => Reply::Error(error),
                 Err(stop) => return Err(stop),
             };
             reply_bytes += reply.value_bytes();
