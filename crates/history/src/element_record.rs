@@ -87,7 +87,7 @@ impl ChangedElements {
 
     /// Returns the key and the value of each record. New collections need none, because they are read whole.
     pub(crate) fn records(&self, before: Version, op: Version) -> impl Iterator<Item = (Vec<u8>, &[u8])> {
-        // Transactions across groups choose incarnations above all versions, so an old one need not be lower.
+        // A collection that was created across groups has an id above all versions, so both bounds are needed.
         let is_new =
             move |id| Incarnation::new(before, u16::MAX) < id && id <= Incarnation::new(op, u16::MAX);
         let changed = self.collections.iter().filter(move |(id, collection)| {

@@ -17,7 +17,7 @@ const PERIOD_MS_MIN: u64 = 250;
 pub struct HistoryMeter {
     /// The stamp up to which the records of each tree have been counted.
     counted: Vec<(TreeId, Stamp)>,
-    /// The bytes of each period, by the Unix millisecond after its end.
+    /// The bytes written in each period. The key is its exclusive end, in Unix milliseconds.
     periods: BTreeMap<u64, u64>,
     horizon: Option<Stamp>,
 }

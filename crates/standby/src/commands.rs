@@ -178,7 +178,7 @@ impl Site {
         Err(failure(format!("nothing was switched, because {address} {obstacle}")))
     }
 
-    /// Completes an exchange within the cluster: `name` gets the shards that `old` had, and follows its replacement.
+    /// After a switch within the cluster, creates the standby `name` with the settings of `old`, to allow switching back.
     async fn recreate_as_standby(&self, old: &NamespaceInfo, name: &str) -> Result<()> {
         let link = Some(Box::new(Link::default().next(Role::Copying {
             source: old.name.clone(),
