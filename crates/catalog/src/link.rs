@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 pub struct Point {
     /// Identifies the cluster and the namespace.
     pub origin: u64,
-    /// The origin of the first of the namespaces that have replaced each other under this name.
+    /// The origin of the first namespace with this name. It is kept when a copy replaces the namespace.
     pub lineage: u64,
     /// The namespace's [`Link::recoveries`] at that time.
     pub recoveries: u64,
-    /// A [`Link::revision`] that it has reached.
+    /// A lower bound of the namespace's [`Link::revision`].
     pub revision: u64,
     /// The stamp in its history.
     pub stamp: u64,
@@ -28,7 +28,7 @@ pub struct Fork {
     pub own: Point,
     /// The state of the other namespace.
     pub other: Point,
-    /// The term of the promotion with which their histories parted.
+    /// The term of the promotion at which their histories diverged.
     pub term: u64,
 }
 

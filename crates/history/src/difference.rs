@@ -37,7 +37,7 @@ impl ShardHistory<'_> {
         let mut difference = Difference { old, new, ..Difference::default() };
         let Some(incarnation) = incarnation else { return Ok(Some(difference)) };
         if let Some(before) = versions.before.filter(|_| difference.is_update()) {
-            return self.with_changed_entries(difference, incarnation, (before, versions.op), update_room);
+            return self.with_changed_entries(difference, incarnation, before, versions.op, update_room);
         }
         let add = |name: &[u8], value| {
             difference.entries.push(EntryChange {
@@ -68,7 +68,8 @@ impl ShardHistory<'_> {
         &self,
         mut difference: Difference,
         incarnation: Incarnation,
-        (before, op): (Version, Version),
+        before: Version,
+        op: Version,
         mut room: usize,
     ) -> Result<Option<Difference>> {
         let Some(record) = self.value_at(&element_record::key_of(op, incarnation), op)? else {

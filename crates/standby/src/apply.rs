@@ -42,6 +42,12 @@ fn remaining(changes: &[Change]) -> (Vec<(&Bytes, &Change)>, bool) {
     (kept, changes.iter().any(|change| change.key.is_none()))
 }
 
+/// Returns the index nearest to the middle at which one transaction ends and another begins.
+fn middle_boundary(changes: &[Change]) -> Option<usize> {
+    let boundaries = (1..changes.len()).filter(|at| changes[at - 1].stamp != changes[*at].stamp);
+    boundaries.min_by_key(|at| at.abs_diff(changes.len() / 2))
+}
+
 impl Target<'_> {
     /// Advances to the stamp `end`, up to which `changes` are complete. Uses several transactions if one is too large.
     pub(crate) async fn apply(
@@ -54,10 +60,16 @@ impl Target<'_> {
         let mut parts = vec![(changes, end)];
         while let Some((part, upto)) = parts.pop() {
             let current_ms = current_ms.saturating_sub(end.time_ms() - upto.time_ms());
-            let Err(error) = self.apply_at_once(source, part, upto, current_ms).await else { continue };
-            let boundaries = (1..part.len()).filter(|at| part[at - 1].stamp != part[*at].stamp);
-            let middle = boundaries.min_by_key(|at| at.abs_diff(part.len() / 2));
-            let middle = middle.filter(|_| error.cause() == Cause::TooLarge).ok_or(error)?;
+            let is_long = part.iter().map(Change::bytes).sum::<usize>() > PAGE_BYTES as usize;
+            let middle = match middle_boundary(part) {
+                Some(middle) if is_long => middle,
+                middle => {
+                    let Err(error) = self.apply_at_once(source, part, upto, current_ms).await else {
+                        continue;
+                    };
+                    middle.filter(|_| error.cause() == Cause::TooLarge).ok_or(error)?
+                }
+            };
             parts.extend([(&part[middle..], upto), (&part[..middle], part[middle - 1].stamp)]);
         }
         Ok(())

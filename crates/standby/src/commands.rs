@@ -28,8 +28,8 @@ fn not_registered(info: &NamespaceInfo) -> ErrorReply {
     }
 }
 
-/// Removes the standby with this address or lineage from a link. Fails if another of its kind is left, because a third
-/// namespace would not learn of a promotion between the other two.
+/// Removes the standby with this address or lineage from a link. Fails if the link would get a second remote or a second
+/// local standby, because that one would not learn of a promotion between the other two.
 fn make_room(link: &mut Link, address: &str, lineage: u64) -> Result<()> {
     link.standbys.retain(|known, its_lineage| known != address && *its_lineage != lineage);
     link.standbys.keys().find(|known| is_remote(known) == is_remote(address)).map_or(Ok(()), |known| {
@@ -53,7 +53,7 @@ impl Site {
     /// Executes `STANDBY ADD`.
     pub async fn add(&self, namespace: NamespaceId, standby: &str) -> Result<()> {
         let info = self.latest(namespace).await?;
-        // If this failed only after a disaster, the namespace would not learn that it has been superseded.
+        // Test the connection now: after a disaster, this namespace needs it to learn that it has been superseded.
         let other = self.describe_other(&info, standby).await?;
         let (known, lineage) = (info.settings.link(), other.history.lineage);
         let mut link = known.next(match known.role {
@@ -64,7 +64,7 @@ impl Site {
             _ => return Err(wrong_role(&info, "standbys are added at a primary")),
         });
         if !known.has_standby(lineage) && last_fork(self.point(&info, 0), known, &other).is_none() {
-            // Its earlier promotions have nothing to do with this namespace.
+            // Adopt the standby's term, so that its earlier promotions do not supersede this namespace.
             link.term = link.term.max(other.link.term);
         }
         make_room(&mut link, standby, lineage)?;
@@ -237,7 +237,7 @@ impl Site {
         self.set_role(&info, Role::Rewinding { source: by.clone(), fork: *fork }).await
     }
 
-    /// Waits until the namespace, or its replacement, has a later link with such a role.
+    /// Waits until the namespace, or its replacement, has a later link whose role satisfies the predicate.
     async fn wait_for_role(
         &self,
         before: &NamespaceInfo,

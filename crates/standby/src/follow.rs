@@ -1,7 +1,8 @@
 //! The task of a standby: it reads the next changes of its source while it applies the previous ones.
 
 use crate::apply::too_large;
-use crate::messages::{Change, Changes, Description, Request};
+use crate::messages::{Change, Changes, Description, PAGE_BYTES, Request};
+use crate::page_size;
 use crate::peer::{Peer, ROLLED_BACK, is_gone};
 use crate::site::{Result, failure, text_of};
 use crate::source::WAIT;
@@ -22,7 +23,8 @@ impl Task<'_> {
     pub(crate) async fn follow(&self, address: &str) -> Result<()> {
         let result = self.follow_history(address).await;
         if result.as_ref().is_err_and(|error| error.code() == ROLLED_BACK) {
-            // The evidence will leave the source's history, so the state is marked as one that no source has.
+            // The rollback can be detected only while the source's history covers it. Store a position that matches no
+            // source, so that the standby keeps refusing this one afterwards.
             let mut target = self.claim().await?;
             target.position.source.recoveries = u64::MAX;
             target.commit(Vec::new()).await?;
@@ -70,7 +72,7 @@ impl Task<'_> {
         .await
     }
 
-    /// Applies changes until the source's link or epoch changes, or until the standby has all of a source that switches.
+    /// Applies changes until the source's link or epoch changes, or until the last write before a switch is applied.
     async fn stream(
         &self,
         target: &mut Target<'_>,
@@ -78,30 +80,11 @@ impl Task<'_> {
         source: &Description,
     ) -> Result<()> {
         let (node, (sender, mut pages)) = (&self.site.node, mpsc::channel(1));
-        let mut after = Position::end_of(Stamp(target.position.source.stamp));
+        let after = Position::end_of(Stamp(target.position.source.stamp));
         if has_all(target, source) {
             return Ok(());
         }
-        let read = async move {
-            while let Ok(slot) = sender.reserve().await {
-                let (sent_ms, next) = (node.now_ms(), Instant::now() + REQUEST_EVERY);
-                let page: Changes =
-                    reader.ask(Request::changes(source.history, after, source.link.revision)).await?;
-                after = page.end;
-                reader.seen.last_change =
-                    page.changes.last().map(|last| last.stamp.0).or(reader.seen.last_change);
-                let is_last = page.epoch > source.epoch
-                    || page.revision > source.link.revision
-                    || source.last_stamp.is_some_and(|last| after.completed().0 >= last);
-                let behind_ms = page.present.time_ms().saturating_sub(after.completed().time_ms());
-                slot.send(((sent_ms + page.waited_ms).saturating_sub(behind_ms), page));
-                if is_last {
-                    break;
-                }
-                tokio::time::sleep_until(next).await;
-            }
-            Ok(())
-        };
+        let read = self.read_pages(reader, source, after, sender);
         let write = async move {
             let mut pending: Vec<Change> = Vec::new();
             while let Some((current_ms, page)) = pages.recv().await {
@@ -128,6 +111,38 @@ impl Task<'_> {
         // What has arrived is applied even if the source is then lost.
         let (read, written) = tokio::join!(read, write);
         written.and(read)
+    }
+
+    /// Sends the pages after a position, each with the time of this cluster up to which it is complete.
+    async fn read_pages(
+        &self,
+        reader: &mut Peer<'_>,
+        source: &Description,
+        mut after: Position,
+        sender: mpsc::Sender<(u64, Changes)>,
+    ) -> Result<()> {
+        let node = &self.site.node;
+        let mut bytes = PAGE_BYTES;
+        while let Ok(slot) = sender.reserve().await {
+            let (sent_ms, sent) = (node.now_ms(), Instant::now());
+            let page: Changes =
+                reader.ask(Request::changes(source.history, after, source.link.revision, bytes)).await?;
+            after = page.end;
+            let is_behind = after.completed() < page.present;
+            bytes = page_size::next(bytes, is_behind, sent.elapsed(), node.settings().memory_bytes);
+            reader.seen.last_change =
+                page.changes.last().map(|last| last.stamp.0).or(reader.seen.last_change);
+            let is_last = page.epoch > source.epoch
+                || page.revision > source.link.revision
+                || source.last_stamp.is_some_and(|last| after.completed().0 >= last);
+            let behind_ms = page.present.time_ms().saturating_sub(after.completed().time_ms());
+            slot.send(((sent_ms + page.waited_ms).saturating_sub(behind_ms), page));
+            if is_last {
+                break;
+            }
+            tokio::time::sleep_until(sent + REQUEST_EVERY).await;
+        }
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ mod connection;
 mod copy;
 mod follow;
 mod messages;
+mod page_size;
 mod peer;
 mod promote;
 mod rejoin;

@@ -20,8 +20,15 @@ pub(crate) enum Request {
     Lacks { state: Point },
     /// Returns a stamp that includes all acknowledged writes.
     Present { history: Point },
-    /// Returns [`Changes`]. Waits briefly for one, unless the link has a higher revision.
-    Changes { after: Point, shard: u16, index: u32, revision: u64 },
+    /// Returns about `bytes` of [`Changes`]. Waits briefly for a change, unless the link has a higher revision.
+    Changes {
+        after: Point,
+        shard: u16,
+        index: u32,
+        revision: u64,
+        #[serde(default)]
+        bytes: u32,
+    },
     /// Returns a page of the keys of a shard.
     Copy { at: Point, from: CopyPlace },
     /// Returns a page for each of the first keys. The first continues at `entry`, and only the last can be incomplete.
@@ -54,7 +61,7 @@ pub(crate) struct Description {
     pub(crate) history_ms: u64,
     /// The state of its source that a standby has, and its lag in milliseconds.
     pub(crate) follows: Option<(Point, u64)>,
-    /// The stamp after the last write, if the namespace is handing over to the one that has asked.
+    /// The stamp after the last write, if the namespace has stopped its writes for a switch to the caller.
     pub(crate) last_stamp: Option<u64>,
 }
 
@@ -94,12 +101,13 @@ pub(crate) struct Changes {
 fields!(struct Changes { changes, end, present, waited_ms, revision, epoch });
 
 impl Request {
-    pub(crate) fn changes(history: Point, after: Position, revision: u64) -> Request {
+    pub(crate) fn changes(history: Point, after: Position, revision: u64, bytes: u32) -> Request {
         Request::Changes {
             after: Point { stamp: after.stamp.0, ..history },
             shard: after.shard,
             index: after.index,
             revision,
+            bytes,
         }
     }
 }

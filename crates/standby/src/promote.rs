@@ -48,7 +48,7 @@ impl Task<'_> {
     }
 
     pub(crate) async fn finish_promotion(&self) -> Result<()> {
-        // The claim ends all transactions of the task that followed, so the position is final.
+        // After the claim, no transaction of the previous task can commit, so the position is final.
         let position = self.claim().await?.position;
         reach!("standby/sealed");
         let present = self.site.node.past_moment(self.info.id, HistoryPoint::Now).await?.stamp;
@@ -69,7 +69,7 @@ impl Task<'_> {
             // This starts the history before the first write.
             self.site.node.past_moment(self.info.id, HistoryPoint::Now).await?;
         }
-        // Until then, a node with an older map could still read the former namespace, and miss a new write.
+        // Writes must wait, because a replica with an older map could serve the former namespace and miss them.
         while !self.site.node.namespaces().is_map_known_to_replicas(&self.info.settings) {
             tokio::time::sleep(CHECK_EVERY).await;
         }

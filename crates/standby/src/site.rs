@@ -1,4 +1,4 @@
-//! What the tasks of this crate need from their node and its server.
+//! The interface between the standby tasks and their node.
 
 use crate::connection::Credentials;
 use kvorum_catalog::link::{Link, Point, Role};
@@ -13,7 +13,7 @@ pub(crate) type Result<T> = std::result::Result<T, ErrorReply>;
 pub struct Site {
     /// The node.
     pub node: Node,
-    /// The means to log in to other clusters.
+    /// The credentials for other clusters.
     pub credentials: Credentials,
     /// Delivers a notification to the node's clients.
     pub publish: Arc<dyn Fn(Publication) + Send + Sync>,

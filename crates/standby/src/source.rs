@@ -1,6 +1,7 @@
 //! Answers the requests of other namespaces. None of them changes anything.
 
 use crate::messages::{Change, Changes, Description, KEYS_MAX, PAGE_BYTES, Request, encode, to_json};
+use crate::page_size;
 use crate::peer::is_gone;
 use crate::site::{Result, Site, failure};
 use bytes::Bytes;
@@ -36,7 +37,7 @@ impl Site {
         memory: &mut impl ReplyMemory,
     ) -> Result<Bytes> {
         let check = |point| self.check_history(namespace, point, is_own);
-        // The groups would advance to a stamp that they have not used, so it must be checked first.
+        // Reading at a future stamp would advance the clocks of the groups, so the standby's stamp is validated first.
         let closed = async |point: Point| {
             check(point)?;
             let position = HistoryPoint::Position(Position::end_of(Stamp(point.stamp)));
@@ -52,7 +53,7 @@ impl Site {
                 check(history)?;
                 encode(&self.node.past_moment(namespace, HistoryPoint::Now).await?.stamp)
             }
-            Request::Changes { after, shard, index, revision } => {
+            Request::Changes { after, shard, index, revision, bytes } => {
                 let (begun, mut namespaces) = (Instant::now(), self.node.namespaces().changes());
                 let position = Position { stamp: Stamp(after.stamp), shard, index };
                 if check(after)?.settings.link().revision <= revision {
@@ -62,9 +63,10 @@ impl Site {
                         _ = namespaces.changed() => {}
                     }
                 }
-                memory.reserve(PAGE_BYTES as usize).await;
+                let bytes = page_size::allowed(bytes, self.node.settings().memory_bytes);
+                memory.reserve(bytes as usize).await;
                 let waited_ms = begun.elapsed().as_millis() as u64;
-                let (page, present) = self.node.patches(namespace, position, PAGE_BYTES).await?;
+                let (page, present) = self.node.patches(namespace, position, bytes).await?;
                 let changes = page.changes.into_iter().map(|change| Change {
                     stamp: change.position.stamp,
                     key: change.key,

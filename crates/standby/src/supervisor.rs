@@ -16,7 +16,7 @@ const RESPONSIBILITY_EVERY: Duration = Duration::from_millis(250);
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// How long the writes that are in flight when a switch begins get to finish.
+/// How long a switch waits for writes that are in flight.
 const DRAIN: Duration = Duration::from_millis(150);
 
 fn key_of(info: &NamespaceInfo) -> (NamespaceId, u64) {

@@ -50,7 +50,7 @@ impl<'t> Task<'t> {
         Target::claim(self.site, self.info.id, self.link().revision).await
     }
 
-    /// Fails unless this namespace may take data from `source`, of which it has seen a state.
+    /// Fails unless this namespace may take data from `source`. `seen` is the last known state of that source.
     pub(crate) fn check_source(&self, address: &str, source: &Description, seen: Point) -> Result<()> {
         let Point { lineage, recoveries, revision, .. } = source.history;
         // If the source has come back empty or older, the standby may be the only copy of what it had.
@@ -69,7 +69,7 @@ impl<'t> Task<'t> {
         Ok(())
     }
 
-    /// Records a failure that will not pass by itself.
+    /// Records a permanent failure without the usual delay.
     pub(crate) async fn report_at_once(&self, error: &ErrorReply) {
         self.reported.lock().await.failing_since = Instant::now().checked_sub(REPORT_AFTER);
         self.report(Some(error)).await;

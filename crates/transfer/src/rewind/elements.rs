@@ -62,7 +62,7 @@ impl ElementRestorer {
                     && matches!(past.value.tag, TAG_HASH | TAG_SET | TAG_SORTED_SET) =>
             {
                 scripts.totals[index].get_or_insert_default();
-                writer.undo(&mut scripts, (index, keys[index]), [past, &until], now_ms)
+                writer.undo(&mut scripts, index, keys[index], past, &until, now_ms)
             }
             _ => Ok(()),
         })?;
@@ -109,8 +109,10 @@ impl ElementWriter {
     fn undo(
         &mut self,
         scripts: &mut Scripts,
-        (index, key): (usize, &[u8]),
-        [past, until]: [&Record; 2],
+        index: usize,
+        key: &[u8],
+        past: &Record,
+        until: &Record,
         now_ms: u64,
     ) -> Result<()> {
         let values = [&past.value, &until.value];

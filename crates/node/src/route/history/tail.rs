@@ -156,7 +156,7 @@ impl Node {
                 .is_some_and(|prefix| key.starts_with(prefix))
         };
         page.changes.retain(|change| change.key.as_ref().is_none_or(is_wanted));
-        // A commit that fills the read by itself leaves no end between two commits to advance to.
+        // Idle consumers advance only to the end of a commit, which a read within one large commit does not reach.
         let (passed, page) = (Position::end_of(page.end.completed()), Arc::new(page));
         let is_stuck = passed <= from && page.end > from;
         let is_concerned = |waiter: &mut Waiter| {
