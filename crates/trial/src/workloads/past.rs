@@ -118,7 +118,8 @@ impl Workload for Past {
 }
 
 /// The databases that get a history during the faults.
-const DATABASES: [&str; 5] = ["5", "6", "7", "8", "9"];
+/// Database 9 belongs to the fault `standby`, which drops it.
+const DATABASES: [&str; 4] = ["5", "6", "7", "8"];
 /// Longer than any pause, so that a request to a paused node is answered when it resumes.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
