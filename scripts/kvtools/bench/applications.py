@@ -49,7 +49,7 @@ def measure(program: Path, load: str, seconds: float) -> list[float]:
         rates = [rate(program, load, redis, seconds)]
     for size in (1, 3):
         with Cluster() as cluster:
-            wait_healthy(cluster.start(size))
+            wait_healthy(cluster.start(size, "--memory", "auto"))
             rates.append(rate(program, load, leader_first(cluster.nodes)[-1], seconds))
     return rates
 

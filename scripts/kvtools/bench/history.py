@@ -44,7 +44,7 @@ Variant = tuple[list[Node], Callable[[], int]]
 @contextmanager
 def running(size: int, has_history: bool, program: str | None = None) -> Iterator[list[Node]]:
     with Cluster(program) as cluster:
-        nodes = cluster.start(size)
+        nodes = cluster.start(size, "--memory", "auto")
         if size > 1:
             set_groups(nodes, [0], 1)
         if has_history:

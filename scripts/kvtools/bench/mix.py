@@ -89,7 +89,7 @@ def measure(row: str, program: str, options: Options) -> None:
 
 
 def main() -> None:
-    parser = argument_parser(__doc__, seconds=3.0, rounds=3, threads=0, memory="4GiB")
+    parser = argument_parser(__doc__, seconds=3.0, rounds=3, threads=0, memory="auto")
     parser.add_argument("rows", nargs="*", default=ROWS, metavar="ROW")
     parser.add_argument("--synced", action="store_true", help="compare `synced` with `appendfsync always`")
     parser.add_argument("--three", action="store_true", help="use three nodes; CPU time is that of the busiest")

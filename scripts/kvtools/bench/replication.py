@@ -61,9 +61,9 @@ class Build:
 
 def start(stack: ExitStack, path: str) -> Build:
     cluster = stack.enter_context(Cluster(path))
-    three = cluster.start(3)
+    three = cluster.start(3, "--memory", "auto")
     set_groups(three, [0], 1)
-    return Build(cluster, cluster.start(1), leader_first(three))
+    return Build(cluster, cluster.start(1, "--memory", "auto"), leader_first(three))
 
 
 def benchmark(nodes: Sequence[Node], command: str, depth: int, count: int) -> tuple[int, float]:

@@ -52,7 +52,7 @@ def spread_keys(prefix: str, groups: int) -> list[str]:
 @contextmanager
 def running(groups: int, program: str | None = None) -> Iterator[list[Node]]:
     with Cluster(program) as cluster:
-        nodes = cluster.start(3)
+        nodes = cluster.start(3, "--memory", "auto")
         set_groups(nodes, [0], groups)
         wait_spread(nodes, groups)
         yield nodes
