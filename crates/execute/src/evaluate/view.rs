@@ -19,9 +19,9 @@ use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Error, Mode, NamespaceId};
 use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
-    Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record,
-    Reply, ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, ViewSettings, Visit, WholeRead,
-    Window, expired_since,
+    Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply,
+    ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, ViewSettings, Visit, WholeRead, Window,
+    expired_since,
 };
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -305,7 +305,7 @@ impl<S: Site> BufferView<'_, '_, S> {
 }
 
 pub(super) fn stop(error: kvorum_engine::Error) -> Stop {
-    Stop::Error(ErrorReply::new(Error::from(error).resp()))
+    Stop::Error(Error::from(error).error_reply())
 }
 
 impl<S: Site> View for BufferView<'_, '_, S> {

@@ -1,7 +1,7 @@
 //! Data on disk that does not fit in the cache.
 
-use crate::support::{Client, World, try_open};
-use kvorum_engine::fs::sim::SimFs;
+use crate::support::{Client, World, parse, try_open};
+use kvorum_engine::fs::sim::{Fault, Operation, SimFs};
 use kvorum_model::Reply;
 use kvorum_node::Node;
 use std::sync::Arc;
@@ -143,4 +143,27 @@ fn keys_that_reach_the_page_cache_in_time_need_no_blocking_thread() {
         assert!(node.execute(&mut client.session, &request, &mut replies).blocked.is_none());
         assert_eq!(replies, [Reply::bulk(value(i, 500))]);
     }
+}
+
+/// Regression test: the error of a failed read lost its cause, so the transaction went on as after `WRONGTYPE`.
+#[test]
+fn a_transaction_does_not_delete_a_value_that_it_has_failed_to_copy() {
+    let (world, stored) = (World::new(), SimFs::new(1));
+    let node = try_open(&world.settings, &world.clock, Arc::new(stored.clone())).unwrap();
+    let members: Vec<_> = (0..2000).map(|number| format!("member:{number}")).collect();
+    Client::new(&node).run(&format!("SADD source {}", members.join(" ")));
+    node.flush().unwrap();
+    node.shutdown().unwrap();
+    let mut failures = 0;
+    for (skip, times) in (0..8).flat_map(|skip| [1, 2, 3].map(|times| (skip, times))) {
+        let fs = stored.after_kill();
+        let node = try_open(&world.settings, &world.clock, Arc::new(fs.clone())).unwrap();
+        let mut client = Client::new(&node);
+        fs.inject(Fault { skip, times, ..Fault::once(Operation::Read, ".sst") });
+        let reply = format!("{:?}", client.try_exec(&parse("SUNIONSTORE copy source; DEL source")));
+        fs.heal();
+        failures += usize::from(reply.contains("storage"));
+        assert_eq!(client.text("EXISTS source copy"), "1", "{times} failed reads after {skip}: {reply}");
+    }
+    assert!(failures > 0, "no read has failed");
 }
