@@ -66,8 +66,8 @@ fn open(
     maps: watch::Sender<Arc<Map>>,
 ) -> io::Result<LoadedState> {
     let log_tree = Arc::new(LogTree::open(store)?);
-    let log = LogStore::open(log_tree.clone())?;
     let machine = StateMachine::open(log_tree.clone(), maps)?;
+    let log = LogStore::open(log_tree.clone(), machine.snapshots())?;
     let map = machine.map_after(log.entries());
     let mut lives = Lives::read(&log_tree, store.path(), boot)?;
     lives.registered = map.nodes.get(&me).map(|row| row.info.epoch).unwrap_or_default();

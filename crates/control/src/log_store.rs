@@ -14,6 +14,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// The maximum number of entries returned by one limited read.
 const READ_ENTRIES_MAX: u64 = 64;
@@ -27,6 +28,8 @@ const READ_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct LogStore {
     log_tree: Arc<LogTree>,
     log: Arc<Mutex<Log>>,
+    /// The last entry that the snapshot on disk covers.
+    snapshots: watch::Receiver<Option<LogId>>,
 }
 
 #[derive(Default)]
@@ -55,7 +58,10 @@ pub(crate) struct EntryId {
 
 impl LogStore {
     /// Loads the log. May block on disk I/O.
-    pub(crate) fn open(log_tree: Arc<LogTree>) -> io::Result<LogStore> {
+    pub(crate) fn open(
+        log_tree: Arc<LogTree>,
+        snapshots: watch::Receiver<Option<LogId>>,
+    ) -> io::Result<LogStore> {
         let purged: Option<LogId> = log_tree.get_json(PURGED)?;
         let mut expected = None;
         let mut entries = BTreeMap::new();
@@ -71,7 +77,7 @@ impl LogStore {
         }
         let log =
             Log { entries, purged, vote: log_tree.get_json(VOTE)?, committed: log_tree.get_json(COMMITTED)? };
-        Ok(LogStore { log_tree, log: Arc::new(Mutex::new(log)) })
+        Ok(LogStore { log_tree, log: Arc::new(Mutex::new(log)), snapshots })
     }
 
     /// Returns all entries that have not been purged.
@@ -242,6 +248,12 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let failed = failed(ErrorSubject::Log(log_id), ErrorVerb::Delete);
+        // openraft purges the log while another task still installs the leader's snapshot. A crash between the two
+        // would lose the entries after the previous snapshot.
+        let covered = self.snapshots.wait_for(|last| *last >= Some(log_id)).await.map(drop);
+        covered.map_err(|_| {
+            failed(io::Error::other("the state machine has stopped before storing its snapshot"))
+        })?;
         let mut batch = Batch::new();
         self.log_tree.put_json(&mut batch, PURGED, &log_id).map_err(&failed)?;
         {

@@ -22,11 +22,12 @@ pub(crate) struct StateMachine {
     membership: StoredMembership,
     maps: watch::Sender<Arc<Map>>,
     stored: Stored,
+    snapshots: watch::Receiver<Option<LogId>>,
 }
 
 /// The last entry that the snapshot on disk covers. The lock is held while a snapshot is written, so that an
 /// older one built in the background cannot replace one from the leader, up to which the log has been purged.
-type Stored = Arc<tokio::sync::Mutex<Option<LogId>>>;
+type Stored = Arc<tokio::sync::Mutex<watch::Sender<Option<LogId>>>>;
 
 /// A snapshot: what it covers, and the state as JSON.
 struct StoredSnapshot {
@@ -40,8 +41,8 @@ impl StoredSnapshot {
     }
 
     async fn store(&self, log_tree: &LogTree, stored: &Stored) -> io::Result<()> {
-        let mut stored = stored.lock().await;
-        if *stored > self.meta.last_log_id {
+        let stored = stored.lock().await;
+        if *stored.borrow() > self.meta.last_log_id {
             return Ok(());
         }
         let head = serde_json::to_vec(&self.meta)?;
@@ -49,7 +50,7 @@ impl StoredSnapshot {
         let mut batch = Batch::new();
         log_tree.put(&mut batch, SNAPSHOT, &[&length.to_le_bytes()[..], &head, &self.state].concat());
         log_tree.write_synced(&batch).await?;
-        *stored = self.meta.last_log_id;
+        stored.send_replace(self.meta.last_log_id);
         Ok(())
     }
 
@@ -70,7 +71,7 @@ impl StateMachine {
     /// Restores the state from the last snapshot. May block on disk I/O.
     pub(crate) fn open(log_tree: Arc<LogTree>, maps: watch::Sender<Arc<Map>>) -> io::Result<StateMachine> {
         let saved = StoredSnapshot::load(&log_tree)?;
-        let stored = saved.as_ref().and_then(|saved| saved.meta.last_log_id);
+        let (stored, snapshots) = watch::channel(saved.as_ref().and_then(|saved| saved.meta.last_log_id));
         let mut machine = StateMachine {
             log_tree,
             state: State::default(),
@@ -78,12 +79,18 @@ impl StateMachine {
             membership: StoredMembership::default(),
             maps,
             stored: Arc::new(tokio::sync::Mutex::new(stored)),
+            snapshots,
         };
         if let Some(saved) = saved {
             let state = machine.read(&saved.state)?;
             machine.restore_snapshot(&saved.meta, state);
         }
         Ok(machine)
+    }
+
+    /// Watches the last entry that the snapshot on disk covers. The channel closes when the state machine stops.
+    pub(crate) fn snapshots(&self) -> watch::Receiver<Option<LogId>> {
+        self.snapshots.clone()
     }
 
     /// Returns the map as it would be after these entries. The last ones may be uncommitted, which is good

@@ -31,7 +31,9 @@ fn open(path: &Path) -> (Store, Arc<LogTree>, LogStore, StateMachine, watch::Rec
     let log_tree = Arc::new(LogTree::open(&store).unwrap());
     let (maps, watched) = watch::channel(Arc::new(Map::default()));
     let machine = StateMachine::open(log_tree.clone(), maps).unwrap();
-    (store, log_tree.clone(), LogStore::open(log_tree).unwrap(), machine, watched)
+    // openraft's tests purge entries that no snapshot covers.
+    let (_, snapshots) = watch::channel(Some(log_id(u64::MAX, 0, u64::MAX)));
+    (store, log_tree.clone(), LogStore::open(log_tree, snapshots).unwrap(), machine, watched)
 }
 
 impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
@@ -135,9 +137,9 @@ async fn an_older_snapshot_built_concurrently_does_not_replace_a_received_one() 
 #[tokio::test]
 async fn a_gap_in_the_log_is_an_error_that_names_the_entry() {
     let dir = tempfile::tempdir().unwrap();
-    let (_store, log_tree, mut log, _, _) = open(dir.path());
+    let (_store, log_tree, mut log, machine, _) = open(dir.path());
     log.blocking_append([blank_ent::<Types>(1, 0, 0), blank_ent::<Types>(1, 0, 2)]).await.unwrap();
-    let error = LogStore::open(log_tree).map(|_| ()).unwrap_err().to_string();
+    let error = LogStore::open(log_tree, machine.snapshots()).map(|_| ()).unwrap_err().to_string();
     assert!(error.contains("log/") && error.contains("follows the one before"), "{error}");
 }
 
@@ -156,4 +158,24 @@ async fn the_uncommitted_entries_of_a_deposed_leader_contradict_nothing() {
     };
     assert!(!contradicts(1, 2, 3) && contradicts(1, 3, 3));
     assert!(contradicts(3, 2, 3) && !contradicts(3, 2, 4));
+}
+
+/// Regression test: after a crash during the installation of a snapshot, a node had neither the snapshot nor its log.
+#[tokio::test]
+async fn the_log_is_not_purged_before_a_snapshot_is_durable() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_store, log_tree, _, mut machine, _maps) = open(dir.path());
+    let mut log = LogStore::open(log_tree.clone(), machine.snapshots()).unwrap();
+    log.blocking_append((0..3).map(|index| blank_ent::<Types>(1, 0, index))).await.unwrap();
+    let snapshots = machine.snapshots();
+    let stored_entries = || LogStore::open(log_tree.clone(), snapshots.clone()).unwrap().entries().len();
+    let store_snapshot = async {
+        assert_eq!(stored_entries(), 3);
+        machine.apply([proposal(1, vec![found()])]).await.unwrap();
+        machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    };
+    tokio::join!(log.purge(log_id(1, 0, 1)), store_snapshot).0.unwrap();
+    assert_eq!(stored_entries(), 1);
+    drop(machine);
+    log.purge(log_id(1, 0, 2)).await.unwrap_err();
 }
