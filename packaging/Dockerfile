@@ -1,5 +1,5 @@
 # docker build -f packaging/Dockerfile -t kvorum .
-FROM rust:1-bookworm AS build
+FROM rust:1.95-bookworm AS build
 WORKDIR /kvorum
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/kvorum/target \

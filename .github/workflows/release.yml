@@ -15,6 +15,7 @@ jobs:
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml && grep -xF "## ${GITHUB_REF_NAME#v}" CHANGELOG.md
       - uses: ./.github/actions/tools
       - run: scripts/release/package
+        env: { DEBEMAIL: "${{ vars.DEBEMAIL }}" }
       - run: scripts/book && tar -C target/book -czf "target/package/kvorum-${GITHUB_REF_NAME#v}-manual.tar.gz" html
       - uses: actions/upload-artifact@v4
         with:
@@ -42,5 +43,6 @@ jobs:
           docker run --rm "kvorum:$version" --version
           docker save "kvorum:$version" | gzip > "files/kvorum-$version-image.tar.gz"
           (cd files && sha256sum kvorum* > SHA256SUMS)
-          awk -v version="$version" '/^## / { wanted = $2 == version; next } wanted' CHANGELOG.md > notes.md
+          awk -v version="$version" '/^## / { wanted = $2 == version; next } wanted' CHANGELOG.md |
+            sed "s|](docs/|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/|g" > notes.md
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Kvorum $version" --notes-file notes.md files/*

@@ -51,7 +51,7 @@ pub struct Settings {
     pub wal_dir: Option<PathBuf>,
     /// Whether log segments are freed once their content is in tables.
     pub wal_retention: WalRetention,
-    /// Size of one log segment. Default 64 MiB.
+    /// Size of one log segment. Default 64 MiB. It is raised to hold the largest batch.
     pub wal_segment_bytes: u64,
     /// The target size of the log. When the log reaches half of it, the trees that pin the oldest segment are
     /// flushed. Default 512 MiB.

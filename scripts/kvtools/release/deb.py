@@ -12,7 +12,7 @@ from kvtools.harness.paths import ROOT
 
 PACKAGING = Path(ROOT, "packaging")
 # The project has no public address. Distributors set DEBEMAIL.
-MAINTAINER = f"The Kvorum developers <{os.environ.get('DEBEMAIL', 'maintainers@kvorum.example.org')}>"
+MAINTAINER = f"The Kvorum developers <{os.environ.get('DEBEMAIL') or 'maintainers@kvorum.example.org'}>"
 SETTINGS = "etc/kvorum/kvorum.toml"
 SCRIPTS = ("postinst", "prerm", "postrm")
 

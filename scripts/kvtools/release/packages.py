@@ -195,7 +195,8 @@ class Packages:
         shutil.copytree(self.made, os.path.join(staged, "share"))
         shutil.copytree(PACKAGING, os.path.join(staged, "packaging"))
         shutil.copy(self.program, staged)
-        for file in ("LICENSE-APACHE", "LICENSE-MIT", "README.md"):
+        shutil.copytree(os.path.join(ROOT, "docs"), os.path.join(staged, "docs"))
+        for file in ("LICENSE-APACHE", "LICENSE-MIT", "README.md", "CHANGELOG.md", "SECURITY.md"):
             shutil.copy(os.path.join(ROOT, file), staged)
         tarball = os.path.join(self.folder, f"{name}.tar.gz")
         run("tar", "-C", self.work, "-czf", tarball, name)

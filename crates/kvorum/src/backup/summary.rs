@@ -35,7 +35,7 @@ pub(crate) fn about(page: &Page) -> String {
             let nodes = parts.nodes.len();
             let noun = if nodes == 1 { "node" } else { "nodes" };
             let partial = if parts.missing.is_empty() { "" } else { ", partial" };
-            format!("{files} files, {size}, cluster {id}, of {nodes} {noun}{partial}")
+            format!("{files} files, {size}, cluster {id}, from the replicas of {nodes} {noun}{partial}")
         }
         None => format!("{files} files, {size}, store {id}, sequence {}", page.sequence),
     }

@@ -305,7 +305,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "debug_commands",
         value: "yes|no",
         default: "no",
-        help: "Enable the DEBUG command, for tests.",
+        help: "For tests only. Enable the DEBUG command.",
         set: |settings, text| yes_no(text).map(|flag| settings.debug_commands = flag),
         get: |settings| show_yes_no(settings.debug_commands),
         quoted: true,

@@ -30,7 +30,7 @@ pub fn request_switch(directory: &Path, pause_seconds: u16) -> Result<(String, b
             Err(_) if began.elapsed() < STARTS_WITHIN => clock::pause(Duration::from_millis(50)),
             result => {
                 break result.context(format_args!(
-                    "no migration is running in {} (see --work-dir)",
+                    "no migration is running in {} (see its output, or --work-dir)",
                     directory.display()
                 ))?;
             }

@@ -46,7 +46,7 @@ await_ready() { curl -fs --retry 120 --retry-delay 1 --retry-all-errors "http://
 export KVORUM_RESP=127.0.0.1:6379 KVORUM_HTTP=127.0.0.1:8379 KVORUM_MEMORY=256MiB
 """
 # The program is already built, and other stages run the tests.
-SUBSTITUTES = {"cargo run --release": "kvorum & await_ready 8379", "cargo test --workspace": "true"}
+SUBSTITUTES = {"cargo run --release": "kvorum & disown; await_ready 8379", "cargo test --workspace": "true"}
 
 
 class Timeout(BaseException):
