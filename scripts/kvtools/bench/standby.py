@@ -1,10 +1,12 @@
 """Measures the lag of a standby at half of its source's highest rate of writes, and the duration of a switch.
 
-    scripts/bench/standby [--round-trip-ms 40] [--seconds 15] [--memory 2GiB]
+    scripts/bench/standby [--round-trip-ms 40] [--seconds 15] [--memory 2GiB] [--shared-cores]
 
 The highest rate is that of SET with history over the same time, before there is a standby. A probe writes the time to the source, and the lag is the
-age of the time that the standby has. Both sites run on this machine. KVORUM names the binary.
+age of the time that the standby has. Both sites run on this machine, each on half of its cores, because a real standby takes no CPU
+time from its source. The clients run with the source. KVORUM names the binary.
 """
+import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +20,13 @@ from kvtools.harness.usage import cpu_us
 from kvtools.loads.kvorum_bench import Bench, Summary
 
 PROBE_SECONDS = 0.01
+CORES = sorted(os.sched_getaffinity(0))
+
+
+def start_site(cluster: Cluster, size: int, options: Options, cores: list[int]) -> Site:
+    """Starts a site on `cores`, on which the caller's later threads and processes also run."""
+    os.sched_setaffinity(0, CORES if options.shared_cores else cores)
+    return Site(cluster.start(size, "--memory", options.memory), options.round_trip_ms / 1000)
 
 
 def write(cluster: Cluster, site: Site, depth: int, seconds: int, *flags: object) -> Summary:
@@ -29,7 +38,8 @@ def write(cluster: Cluster, site: Site, depth: int, seconds: int, *flags: object
 
 def measure(options: Options, size: int, depth: int) -> None:
     with Cluster() as east, Cluster() as west, ThreadPoolExecutor(1) as pool:
-        source, standby = (Site(cluster.start(size, "--memory", options.memory), options.round_trip_ms / 1000) for cluster in (east, west))
+        standby = start_site(west, size, options, CORES[len(CORES) // 2:])
+        source = start_site(east, size, options, CORES[:(len(CORES) + 1) // 2])
         source.call("NAMESPACE", "SET", 0, "history", "1h")
         highest = write(east, source, depth, options.seconds).rate
         standby.follow(source)
@@ -55,6 +65,7 @@ def main() -> None:
     parser.add_argument("--round-trip-ms", type=float, default=40)
     parser.add_argument("--seconds", type=int, default=15)
     parser.add_argument("--memory", default="2GiB")
+    parser.add_argument("--shared-cores", action="store_true", help="let both sites use all cores")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--pipelines", type=int, nargs="+", default=[1, 16])
     options = parser.parse_args()
