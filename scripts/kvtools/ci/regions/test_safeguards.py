@@ -124,3 +124,23 @@ def test_oversized_value(cluster: Cluster) -> None:
     source.call("SET", "large", "small")
     standby.catch_up()
     assert standby.call("GET", "large") == "small"
+
+
+def test_backlog(cluster: Cluster) -> None:
+    """The pages of a backlog grow, and are applied in parts that must end between transactions."""
+    source, standby = (start(cluster, 1, "--memory", "1GiB") for _ in range(2))
+    standby.follow(source)
+    source.cut()
+    value, transactions, width = os.urandom(16 << 10), 400, 7
+    with source.node.connect() as writer:
+        for number in range(transactions):
+            writer.call("MSET", *(word for part in range(width) for word in (f"{number}:{part}", value)))
+    source.cut(False)
+    keys = [f"{number}:{part}" for number in range(transactions) for part in range(width)]
+
+    def has_all() -> bool:
+        count: int = standby.call("EXISTS", *keys)
+        assert count % width == 0
+        return count == len(keys)
+
+    until("the standby has the backlog", 120, has_all, explain=standby.status)
