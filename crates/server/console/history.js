@@ -9,6 +9,18 @@ import { useRef } from "./vendor/htm/standalone.module.js";
 const STEP_MS = 5000;
 const MINUTES = 60;
 const LENGTH = (MINUTES * 60_000) / STEP_MS;
+/** Nodes take their samples at different times. A larger difference than this, in steps, comes from a wrong clock. */
+const SPREAD = 2;
+
+/** Returns the newest step that all nodes with a correct clock have sampled. A later sum would lack some of them.
+ * @param {number[]} ends the step of each node's newest sample
+ */
+function commonEnd(ends) {
+  // A node that has just started has no history, and reports 0 as its end.
+  const sorted = ends.filter((end) => end > 0).sort((one, other) => one - other);
+  const median = sorted[sorted.length >> 1] ?? 0;
+  return sorted.find((end) => median - end <= SPREAD) ?? Math.round(Date.now() / STEP_MS);
+}
 
 /** Returns one hour of values up to `end`, preferring new values to old ones.
  * @param {Past | undefined} old
@@ -44,11 +56,11 @@ export function useHistory(names) {
       /** @type {Map<string, Past>} */
       const all = new Map();
       const told = nodes.filter((/** @type {any} */ node) => node.series);
-      // A node that has just started has no history, and reports 0 as its end.
-      const end = Math.max(0, ...told.map((/** @type {any} */ node) => Math.round(node.end / STEP_MS))) || Math.round(Date.now() / STEP_MS);
+      const end = commonEnd(told.map((/** @type {any} */ node) => Math.round(node.end / STEP_MS)));
       for (const node of told) {
         const name = node.node ?? "";
-        const fresh = { end: Math.round(node.end / STEP_MS), series: node.series };
+        const ownEnd = Math.round(node.end / STEP_MS);
+        const fresh = { end: Math.abs(ownEnd - end) <= SPREAD ? ownEnd : end, series: node.series };
         const series = Object.fromEntries(names.map((one) => [one, merged(known.current.get(name), fresh, end, one)]));
         all.set(name, { end, series });
       }

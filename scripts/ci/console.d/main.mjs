@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 import { barriers, foreign, launch, show, tab, timed } from "./browser.mjs";
+import { charts } from "./charts.mjs";
 import { collections } from "./collections.mjs";
 import { history } from "./history.mjs";
 import { HOSTILE, spread, walk } from "./hostile.mjs";
@@ -474,7 +475,7 @@ const BENCHMARKS = ["cost", "load"];
 const isWanted = (group) => groups.includes(group) || (groups.length === 0 && !BENCHMARKS.includes(group));
 
 /** The groups that need a cluster. */
-const TOGETHER = { cost, looks, injection, editing, collections, history, summaries, prompt, groups: replicaGroups, faults };
+const TOGETHER = { cost, looks, charts, injection, editing, collections, history, summaries, prompt, groups: replicaGroups, faults };
 const ALONE = { login, version, many, load };
 
 let browser;
