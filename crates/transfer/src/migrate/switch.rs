@@ -160,8 +160,9 @@ fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
 
 fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String> {
     let (keys, differences) = (migration.findings.keys, migration.findings.differences);
+    let noun = if keys == 1 { "key" } else { "keys" };
     let mut text =
-        format!("compared {keys} keys, and corrected {differences}\n{}", describe_unsupported(migration)?);
+        format!("compared {keys} {noun}, and corrected {differences}\n{}", describe_unsupported(migration)?);
     if !uncompared.is_empty() {
         text += &format!(
             "too large and busy to compare: {}\n",
