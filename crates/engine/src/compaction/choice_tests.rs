@@ -1,7 +1,7 @@
 //! Tests of the compaction strategy without files: its choices, and that it converges to a tree that needs no
 //! compaction.
 
-use super::garbage::GcLimits;
+use super::garbage::{Baseline, GcLimits};
 use super::purge::Purges;
 use super::rules::MemorySpan;
 use super::strategy::{Choice, LEVELS, Shape, Sizes, choose};
@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 const SIZES: Sizes = Sizes { level_0_bytes: 1000, table_bytes: 400, idle: false, is_disk_full: false };
 
 static NO_PURGES: LazyLock<Purges> = LazyLock::new(Purges::default);
-static NO_BASELINE: LazyLock<HashMap<u64, u64>> = LazyLock::new(HashMap::new);
+static NO_BASELINE: LazyLock<HashMap<u64, Baseline>> = LazyLock::new(HashMap::new);
 
 fn keep_all() -> GcLimits<'static> {
     GcLimits {
@@ -132,7 +132,7 @@ fn garbage_is_rewritten_though_no_level_is_too_large() {
     assert_eq!(chosen(&tree, &may), Some(Choice::Merge { inputs: vec![1], to: 6 }));
     let looked_at = GcLimits { oldest_view: 0, ..may };
     assert_eq!(chosen(&tree, &looked_at), None, "a snapshot may still need it");
-    let tried = HashMap::from([(1, 30)]);
+    let tried = HashMap::from([(1, may.baseline_of(&tree[6][0].properties))]);
     assert_eq!(chosen(&tree, &GcLimits { baseline: &tried, ..may }), None, "it was tried");
     let shadowed = levels(vec![(6, with(table(1, 0, 9, 500), |p| p.shadowed = 40))]);
     assert_eq!(chosen(&shadowed, &may), Some(Choice::Merge { inputs: vec![1], to: 6 }));

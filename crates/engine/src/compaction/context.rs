@@ -1,6 +1,6 @@
 //! Captures the state of a tree that determines what its compactions and flushes may drop.
 
-use super::garbage::{GcLimits, spans};
+use super::garbage::{Baseline, GcLimits, spans};
 use super::purge::{PurgeCollector, Purges};
 use super::rules::{MemorySpan, Rules, Span};
 use super::state::ChoiceInputs;
@@ -105,7 +105,7 @@ impl CompactionContext {
         &self,
         sizes: &Sizes,
         tombstone_floor: Version,
-        baseline: &HashMap<u64, u64>,
+        baseline: &HashMap<u64, Baseline>,
     ) -> Option<Choice> {
         let gc_limits = self.rules.gc_limits(tombstone_floor, baseline);
         choose(&self.shape(), sizes, &gc_limits, &self.victims())
@@ -118,7 +118,7 @@ impl CompactionContext {
     }
 
     /// Returns an upper bound on the versions of the deletions that the compaction `choice` would drop.
-    pub(super) fn collects(&self, choice: &Choice, baseline: &HashMap<u64, u64>) -> Version {
+    pub(super) fn collects(&self, choice: &Choice, baseline: &HashMap<u64, Baseline>) -> Version {
         let inputs = match choice {
             Choice::Drop { collects, .. } => return *collects,
             Choice::Move { .. } => return 0,

@@ -33,7 +33,15 @@ pub(crate) struct GcLimits<'a> {
     pub(crate) memory: MemorySpan,
     /// The estimated number of garbage entries in each table right after it was written, by table id. These
     /// entries were either misestimated or cannot be dropped, so they do not justify a rewrite.
-    pub(crate) baseline: &'a HashMap<u64, u64>,
+    pub(crate) baseline: &'a HashMap<u64, Baseline>,
+}
+
+/// The estimated garbage of a table right after a compaction has written it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Baseline {
+    pub(crate) entries: u64,
+    /// The number of limits that had passed the whole table.
+    passed_limits: usize,
 }
 
 /// Tables that can be dropped unread.
@@ -50,6 +58,30 @@ impl GcLimits<'_> {
     /// at most the oldest readable version.
     fn forget_upto(&self) -> Version {
         self.floor.map_or(self.tombstone_floor, |floor| floor.min(self.tombstone_floor))
+    }
+
+    /// Returns the baseline of a table that was written under these limits.
+    pub(crate) fn baseline_of(&self, p: &Properties) -> Baseline {
+        Baseline { entries: self.estimate(p, true) + self.purged(p), passed_limits: self.passed_limits(p) }
+    }
+
+    /// Returns how much of a table's estimated garbage does not justify a rewrite.
+    ///
+    /// While a limit lies within a table's range, a gap in that range can make the estimate count nearly all future
+    /// garbage already. The baseline therefore ends when another limit has passed the whole table.
+    fn excused(&self, table: &TableMeta) -> u64 {
+        let holds = |baseline: &&Baseline| baseline.passed_limits >= self.passed_limits(&table.properties);
+        self.baseline.get(&table.id).filter(holds).map_or(0, |baseline| baseline.entries)
+    }
+
+    fn passed_limits(&self, p: &Properties) -> usize {
+        let passed = [
+            p.shadowed == 0 || self.floor.is_none_or(|floor| floor >= p.largest_version),
+            p.largest_tombstone.is_none_or(|largest| self.forget_upto() >= largest),
+            p.note_versions.is_none_or(|(_, largest)| self.notes_floor > largest),
+            p.expiry.is_none_or(|(_, latest)| self.expiry_floor >= latest),
+        ];
+        passed.into_iter().filter(|has_passed| *has_passed).count()
     }
 
     /// Returns all tables that contain only garbage.
@@ -127,7 +159,7 @@ impl GcLimits<'_> {
             let deep = level > 0 && most >= all / GARBAGE_PART && bottom();
             let found = if deep { most } else { self.estimate(p, false) };
             let found = found + self.idle_clears(shape, table) + self.purged(p);
-            let found = found.saturating_sub(self.baseline.get(&table.id).copied().unwrap_or(0));
+            let found = found.saturating_sub(self.excused(table));
             (found.saturating_mul(1000) / all, level, table)
         };
         let tables = shape
@@ -164,7 +196,7 @@ impl GcLimits<'_> {
     /// GARBAGE_PART` of a table's entries. That justifies rewriting the table on its own, without merging it
     /// with others.
     pub(crate) fn is_purged(&self, table: &TableMeta) -> bool {
-        let baseline = self.baseline.get(&table.id).copied().unwrap_or(0);
+        let baseline = self.excused(table);
         let purged = self.purged(&table.properties).saturating_sub(baseline);
         purged > 0 && purged >= table.properties.entries / GARBAGE_PART
     }
@@ -248,7 +280,7 @@ impl Rules {
     pub(crate) fn gc_limits<'a>(
         &'a self,
         tombstone_floor: Version,
-        baseline: &'a HashMap<u64, u64>,
+        baseline: &'a HashMap<u64, Baseline>,
     ) -> GcLimits<'a> {
         GcLimits {
             floor: self.floor,

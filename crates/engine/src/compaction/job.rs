@@ -427,9 +427,9 @@ fn remember(state: &mut State, context: &CompactionContext, tables: &[TableMeta]
     let none = HashMap::new();
     let gc_limits = context.rules.gc_limits(context.tombstone_floor, &none);
     for table in tables {
-        let seeming = gc_limits.estimate(&table.properties, true) + gc_limits.purged(&table.properties);
-        if seeming > 0 {
-            state.baseline.insert(table.id, seeming);
+        let baseline = gc_limits.baseline_of(&table.properties);
+        if baseline.entries > 0 {
+            state.baseline.insert(table.id, baseline);
         }
     }
 }

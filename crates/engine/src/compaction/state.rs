@@ -1,5 +1,6 @@
 //! The state that persists between compactions, and their statistics.
 
+use super::garbage::Baseline;
 use super::rules::MemorySpan;
 use crate::types::{Sequence, TreeId};
 use crate::version::FloorKind;
@@ -25,7 +26,7 @@ pub(super) struct State {
     pub(super) turn: usize,
     /// The estimated number of garbage entries in each table right after it was written, by table id. That
     /// garbage does not justify another rewrite.
-    pub(super) baseline: HashMap<u64, u64>,
+    pub(super) baseline: HashMap<u64, Baseline>,
     /// The trees that needed no compaction at their last check, each with its state at that check. A tree is
     /// not checked again until its state changes.
     pub(super) in_order: HashMap<TreeId, ChoiceInputs>,

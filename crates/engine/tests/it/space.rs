@@ -93,6 +93,22 @@ fn the_space_of_deleted_values_is_reclaimed_while_the_store_is_idle() {
     assert_eq!(store.stats().blob_bytes, 0);
 }
 
+/// Regression test: versions jump when the leader changes. With the watermark just below the deletions, the estimate
+/// took the values for garbage that a compaction had failed to drop, and never chose their table again.
+#[test]
+fn deleted_values_are_reclaimed_in_spite_of_a_gap_in_the_versions() {
+    const GAP: u64 = 1 << 40;
+    let fs = SimFs::new(1);
+    let store = open(&fs, settings()).expect("a new store");
+    let tree = store.tree("t", TreeSettings::with_history()).expect("a tree");
+    (0..100).for_each(|number| put(&store, &tree, number, number + 1).expect("written"));
+    (0..100).for_each(|number| delete(&store, &tree, number, GAP + number + 1).expect("deleted"));
+    rest(&fs, &store, &tree, GAP, || false);
+    assert!(store.stats().blob_bytes > 0);
+    rest(&fs, &store, &tree, GAP + 100, || false);
+    assert_eq!(store.stats().blob_bytes, 0);
+}
+
 /// Writes to a store on a small device until it reports that the disk is full.
 fn full_store(fs: &SimFs, kept: TreeSettings) -> (Store, Tree, u64) {
     let store = open(fs, settings()).expect("a new store");
