@@ -88,7 +88,7 @@ pub(super) async fn cancelled_removal(cluster: &Cluster, mut rng: Rng) {
 }
 
 /// Repeats the request until it is accepted, since it is refused while other faults keep nodes down.
-async fn request_removal(cluster: &Cluster, rng: &mut Rng, node: &Node, suffix: &str) {
+pub(super) async fn request_removal(cluster: &Cluster, rng: &mut Rng, node: &Node, suffix: &str) {
     let path = format!("/v1/cluster/nodes/{}{suffix}", node.name);
     cluster.report.note(&format!("DELETE {path}"));
     let attempt = async || {

@@ -1,6 +1,6 @@
 //! The permanent loss of a majority, and `kvorum cluster recover`.
 
-use super::membership::start_newcomer;
+use super::membership::{request_removal, start_newcomer};
 use super::processes::switch_off;
 use super::targets::{Reservation, view};
 use super::traps::await_notice;
@@ -8,7 +8,7 @@ use crate::checks::health::{await_clean, await_whole};
 use crate::clients::{Client, words};
 use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
-use crate::node::{Node, names};
+use crate::node::{Node, Role, names};
 use fastrand::Rng;
 use futures::future::join;
 use kvorum_world::Notice;
@@ -36,7 +36,8 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
     let delay_max = rng.pick(&[0.02, 0.5]);
     cluster.world.sleep(rng.seconds(0.0, delay_max)).await;
     let _impaired = cluster.expectations.impair(&nodes);
-    if rng.chance(0.4) {
+    let removes = rng.chance(0.4);
+    if removes {
         let path = format!("/v1/cluster/nodes/{}", survivors[0].name);
         cluster.report.note(&format!("DELETE {path}: {}", survivors[0].request("DELETE", &path).await));
     }
@@ -51,7 +52,13 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
         node.machine.switch_on();
     }
     for _ in lost {
-        start_newcomer(cluster, survivors[0]);
+        start_newcomer(cluster, survivors[survivors.len() - 1]);
+    }
+    // Before an upgrade is finalized, a recovery cancels only the removal of its last survivor. The request is
+    // repeated because it may have been lost.
+    if removes && cluster.is_upgrading.get() && survivors.len() > 1 {
+        survivors[0].role.set(Role::Leaving);
+        request_removal(cluster, &mut rng, survivors[0], "").await;
     }
     await_whole(cluster).await;
     let reads: Vec<_> = (0..KEYS).map(|key| words!["GET", format!("recover:{key}")]).collect();
