@@ -55,6 +55,11 @@ impl ShardReplica {
         self.pause.keeps = Some((from, until));
     }
 
+    /// Releases the history of a backup that has ended without reading it.
+    pub fn forget_backup(&mut self) {
+        self.pause.keeps = None;
+    }
+
     /// Releases the history retained by `keep_history`. Returns whether the group was still readable as of
     /// `from`.
     pub fn release_history(&mut self, from: OpId) -> bool {

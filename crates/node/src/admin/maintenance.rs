@@ -208,6 +208,10 @@ impl Inner {
                     out,
                 );
             }
+            // Checked under the latch, so that no backup can mark the replica in between.
+            if self.part.try_lock().is_some_and(|part| part.is_none()) {
+                replica.forget_backup();
+            }
             replica.upkeep(now, micros, passed, out)
         });
         if let Some(Err(error)) = kept {

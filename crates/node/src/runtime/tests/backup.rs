@@ -203,3 +203,26 @@ fn a_node_takes_part_in_one_backup_at_a_time() {
         assert!(backup(1).await.unwrap().is_some(), "a finished backup has released all nodes");
     });
 }
+
+/// Regression: if a backup ended between its marks and its checkpoints, deleted data kept its space for ten minutes.
+#[test]
+fn a_mark_retains_no_history_once_its_backup_has_ended() {
+    run(async {
+        let world = World::new(3);
+        let shard = shard_of(NamespaceId::ZERO, b"k");
+        let (node, mark) = loop {
+            world.put(b"k", b"old").await;
+            let Some(node) = world.leader(b"k").map(|at| world.node(at)) else { continue };
+            let cluster = node.inner.cluster.get().unwrap();
+            cluster.pause_shards().await;
+            let marks = BTreeMap::from_iter(cluster.mark_shards(node.now_ms()).await);
+            if let Some(mark) = marks.get(&shard).copied().flatten() {
+                break (node, mark);
+            }
+        };
+        world.put(b"k", b"new").await;
+        let tree = node.inner.tree(shard).unwrap();
+        let is_released = || tree.get(&user_key(b"k"), &View::at(mark.version())).is_err();
+        until("the history is released", node, is_released).await;
+    });
+}
