@@ -13,7 +13,7 @@ use crate::outbox::{Done, Outbox, ReplicaInput};
 use crate::pause::Pause;
 use crate::pending_records::Records;
 use crate::seal::Seal;
-use crate::transfer::{OutgoingTransfers, Receiver, check_piece};
+use crate::transfer::{OutgoingTransfers, Receiver, check_piece, may_use_reserve};
 use crate::wire::ShardMessage;
 use crate::write_set::Payload;
 use bytes::Bytes;
@@ -138,12 +138,7 @@ impl ShardReplica {
             Message::Write { item, .. } => {
                 let only_frees = match self.store.admission() {
                     Ok(()) => false,
-                    // An item that the leader has accepted needs a majority, and disks tend to fill up at the
-                    // same time. So such items may use half of the disk space that the store keeps in
-                    // reserve.
-                    Err(Error::DiskFull { available_bytes, needed_bytes, .. }) => {
-                        available_bytes < needed_bytes / 2
-                    }
+                    Err(error @ Error::DiskFull { .. }) => !may_use_reserve(&error),
                     // The store accepts no writes now, so drop this one without acknowledging it. The leader
                     // will resend it.
                     Err(_) => return,

@@ -3,6 +3,7 @@
 use kvorum_engine::Store;
 use kvorum_engine::fs::Fs;
 use kvorum_sync::StepDown;
+use std::time::Duration;
 
 /// The reason why the store refuses writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,4 +46,32 @@ fn short_of_space(store: &Store, fs: &dyn Fs) -> Option<Halt> {
     let free = fs.free_bytes(path).ok().filter(|free| *free < reserve)?;
     let path = path.display();
     Some(Halt::DiskFull(format!("{path} has {free} bytes left, less than the reserve of {reserve}")))
+}
+
+/// Decides when halted replicas are opened again.
+///
+/// That also happens while the disk stays full: after keys have been deleted, a replica may be able to catch up, which
+/// frees its space. The attempts become rarer, because each one makes another node prepare a transfer.
+#[derive(Default)]
+pub(super) struct Reopening {
+    /// When the disk became full, and when the next attempt is due.
+    times: Option<(Duration, Duration)>,
+}
+
+impl Reopening {
+    const PAUSE_MIN: Duration = Duration::from_secs(15);
+    const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+    pub(super) fn is_due(&mut self, halt: Option<&Halt>, now: Duration) -> bool {
+        if !matches!(halt, Some(Halt::DiskFull(_))) {
+            self.times = None;
+            return halt.is_none();
+        }
+        let (since, due) = self.times.get_or_insert((now, now + Self::PAUSE_MIN));
+        if now < *due {
+            return false;
+        }
+        *due = now + (now - *since).min(Self::PAUSE_MAX);
+        true
+    }
 }

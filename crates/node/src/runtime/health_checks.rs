@@ -139,14 +139,14 @@ impl Cluster {
 
     fn check_store(self: &Arc<Self>) {
         let found = Halt::of(&self.store, &*self.fs);
-        let takes_writes = found.is_none();
+        let reopens = self.replicas.reopening.lock().is_due(found.as_ref(), self.clock.monotonic());
         self.set_halt(found);
         self.step_down();
         let halted_shards: Vec<ShardId> = self.replicas.halted.lock().iter().copied().collect();
         if halted_shards.is_empty() {
             return;
         }
-        if takes_writes {
+        if reopens {
             // Reopen the replicas from their durable state, as after a crash.
             for shard in halted_shards {
                 self.close_replica(shard);

@@ -134,6 +134,7 @@ pub(crate) struct LocalReplicas {
     open: Mutex<BTreeMap<ShardId, Group>>,
     /// Groups whose replicas are halted, because the store refused their records.
     halted: Mutex<BTreeSet<ShardId>>,
+    reopening: Mutex<halt::Reopening>,
     /// The disk jobs of closed replicas that may still be running.
     closed_jobs: Mutex<Vec<(ShardRange, RunningJobs)>>,
     /// For shards without an open replica, the op id after which their trees have every tombstone. Without it,

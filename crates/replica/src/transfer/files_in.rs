@@ -26,6 +26,8 @@ pub(crate) struct IncomingFiles {
     /// The new trees into which the files are ingested.
     pub(crate) trees: Trees,
     files: Vec<Incoming>,
+    /// Set if the disk is too full for the files, so that another source would not help.
+    pub(super) lacks_space: Option<Error>,
 }
 
 struct Incoming {
@@ -62,13 +64,22 @@ impl IncomingFiles {
             ceiling,
             trees,
             files: Vec::new(),
+            lacks_space: None,
         })
     }
 
     /// Writes the file chunks in one message of the transfer to their files. Blocks.
-    pub(super) fn take(&mut self, piece: FilesPiece) -> Result<()> {
+    pub(super) fn take(&mut self, store: &Store, piece: FilesPiece) -> Result<()> {
         let FilesPiece { list, chunks } = piece;
         if let Some(list) = list.filter(|_| self.files.is_empty()) {
+            let bytes = list.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
+            // A small copy is accepted on a full disk, because it may replace a large one.
+            if let Some(error @ Error::DiskFull { available_bytes, .. }) = store.out_of_space()
+                && bytes > available_bytes / 2
+            {
+                self.lacks_space = Some(error.clone());
+                return Err(error.into());
+            }
             let incoming = |ListedFile { shard, name, bytes }| Incoming {
                 shard,
                 path: folder_of_tree(&self.dir, shard).join(name),

@@ -123,6 +123,9 @@ impl ShardReplica {
                     self.receiver.add(Work::Discard(files));
                     return;
                 }
+                if let Some(error) = files.lacks_space {
+                    return self.halt(error, out);
+                }
                 let ceiling = files.ceiling;
                 match result {
                     Err(why) => {

@@ -169,7 +169,7 @@ fn take_files(
     own: &Trees,
     tail: &[OpId],
 ) -> Result<(), String> {
-    let taken = files.take(chunk::files(payload)?);
+    let taken = files.take(store, chunk::files(payload)?);
     let done = taken.and_then(|()| if is_last(payload) { files.finish(store, own, tail) } else { Ok(()) });
     done.map_err(|error| error.to_string())
 }

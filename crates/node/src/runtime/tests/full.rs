@@ -107,3 +107,54 @@ fn a_transaction_across_groups_ends_if_a_full_disk_refuses_a_large_result() {
         }
     });
 }
+
+/// Returns a cluster, and a node that has missed a change of leader and a large value of `k`, and returns with little space.
+async fn behind_with_free_bytes(free_bytes: u64) -> (World, usize) {
+    let disks: BTreeMap<usize, SimFs> = (0..3).map(|at| (at, SimFs::new(at as u64 + 1))).collect();
+    let mut world = World::with_disks(3, disks.clone());
+    world.wait_for_leaders().await;
+    world.put(b"k", b"old").await;
+    let behind = world.leader(b"k").unwrap();
+    drop(world.nodes[behind].take());
+    world.put(b"k", &vec![7; 100_000]).await;
+    let disk = &disks[&behind];
+    disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum::<u64>() + free_bytes);
+    // The others pause until the node has noticed its full disk.
+    world.nodes.iter_mut().for_each(|node| *node = None);
+    world.open(behind);
+    let node = world.node(behind);
+    until("the disk is full", node, || node.inner.store.admission().is_err()).await;
+    (0..3).filter(|at| *at != behind).for_each(|at| world.open(at));
+    (world, behind)
+}
+
+/// Regression: log items could use the reserve of a full disk, but a transfer halted the replica.
+#[test]
+fn a_replica_catches_up_within_the_reserve_of_its_disk() {
+    run(async {
+        let (world, _) = behind_with_free_bytes(56 << 20).await;
+        world.wait_until_applied(b"k", &vec![7; 100_000]).await;
+    });
+}
+
+/// Regression: a halted replica waited for free space, and so never received the deletes that would have freed it.
+#[test]
+fn a_replica_that_a_full_disk_has_halted_receives_later_deletes() {
+    run(async {
+        let (world, behind) = behind_with_free_bytes(24 << 20).await;
+        let node = world.node(behind);
+        let cluster = node.inner.cluster.get().unwrap();
+        until("the replica halts", node, || !cluster.replicas.halted.lock().is_empty()).await;
+        let others = [1, 2].map(|step| world.node((behind + step) % 3));
+        retry_until_definite(others[0], &[b"DEL", b"k"]).await;
+        let has_deleted = || {
+            for other in others {
+                other.flush().unwrap();
+                other.inner.store.compact().unwrap();
+            }
+            let tree = node.inner.tree(shard_of(NamespaceId::ZERO, b"k"));
+            tree.is_some_and(|tree| matches!(tree.get(&user_key(b"k"), &View::newest()), Ok(None)))
+        };
+        until("the delete arrives", node, has_deleted).await;
+    });
+}
