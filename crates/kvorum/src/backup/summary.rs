@@ -22,7 +22,7 @@ pub(super) fn restore_warnings(restored: &Restored) -> String {
                 names.join(", ")
             );
         }
-        unchanged += "WARNING: a namespace that was dropped after that moment is missing: restore it from an earlier backup with --namespace\n";
+        unchanged += "if a namespace was dropped after that moment, it is missing: restore it from an earlier backup with --namespace\n";
     }
     missing_data(&restored.page) + &unchanged + if restored.is_part { part } else { "" }
 }
