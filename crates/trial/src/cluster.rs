@@ -158,6 +158,7 @@ impl Cluster {
             return;
         }
         node.refuses_to_start.set(false);
+        node.started_at.set(self.world.now());
         let setup = &self.setup;
         let mut line = format!(
             "serve --data {} --resp {} --http {} --protected-mode no --log-format json",

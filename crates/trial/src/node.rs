@@ -34,6 +34,8 @@ pub(crate) struct Node {
     pub(crate) bootstrap: RefCell<Vec<String>>,
     /// The supervised process. A fault takes it away before it ends it.
     pub(crate) process: RefCell<Option<Process>>,
+    /// When its latest process was started.
+    pub(crate) started_at: Cell<std::time::Duration>,
     /// Whether a fault has stopped or paused the process, so that other faults leave it alone.
     pub(crate) is_reserved: Cell<bool>,
     pub(crate) is_paused: Cell<bool>,
@@ -68,6 +70,7 @@ impl Node {
             world: world.clone(),
             role: Cell::new(Role::Spare),
             bootstrap: RefCell::default(),
+            started_at: Cell::default(),
             process: RefCell::default(),
             is_reserved: Cell::default(),
             is_paused: Cell::default(),

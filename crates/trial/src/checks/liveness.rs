@@ -80,6 +80,8 @@ async fn probe_node(cluster: &Cluster, node: &Node) {
         if has_served || !is_member || node.has_narrow_link.get() || !lists_no_error(cluster, node).await {
             since.concealed = client.now();
         }
+        // A request for the status can outlast a reboot, and then says nothing about the time before it.
+        since.concealed = since.concealed.max(node.started_at.get());
         let is_due = start > since.denied + SILENCE_MAX / 4;
         if !has_served || !impaired.is_empty() || is_due && is_ready_or_receiving(node).await {
             since.denied = client.now();
