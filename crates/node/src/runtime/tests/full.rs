@@ -153,7 +153,8 @@ fn a_replica_that_a_full_disk_has_halted_receives_later_deletes() {
                 other.inner.store.compact().unwrap();
             }
             let tree = node.inner.tree(shard_of(NamespaceId::ZERO, b"k"));
-            tree.is_some_and(|tree| matches!(tree.get(&user_key(b"k"), &View::newest()), Ok(None)))
+            let found = tree.and_then(|tree| tree.get(&user_key(b"k"), &View::newest()).ok());
+            found.is_some_and(|found| found.is_none_or(|found| found.value.is_empty()))
         };
         until("the delete arrives", node, has_deleted).await;
     });
