@@ -6,6 +6,7 @@ use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
 use kvorum_execute::{NamespaceInfo, info, used_database};
 use kvorum_sync::{Members, StoreId};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The timeout for this node to apply a change that the control plane has committed.
@@ -98,22 +99,49 @@ impl Namespaces {
         let row = map.namespaces.get(&id).ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
         // Validate locally first, so that errors have the node's texts rather than the control plane's.
         row.settings.with(&changes)?;
-        agree(control, Change::SetNamespace { id, changes: changes.clone() }).await?;
+        let (id, _) = self
+            .agree_by_name(control, name, |id| Change::SetNamespace { id, changes: changes.clone() })
+            .await?;
         let is_set = |map: &Map| {
             let row = map.namespaces.get(&id);
             row.is_none_or(|row| row.settings.with(&changes).ok().as_ref() == Some(&row.settings))
         };
         self.follow(control, id, is_set).await?;
         let known = self.node.inner.namespaces.get(id);
-        known.map(info).ok_or_else(|| Error::NoNamespace(name.to_owned()))
+        known
+            .map(info)
+            .or_else(|| self.get(name.as_bytes()))
+            .ok_or_else(|| Error::NoNamespace(name.to_owned()))
     }
 
     pub(super) async fn agree_on_drop(&self, control: &Control, name: &str) -> Result<()> {
-        let (id, before) = (find(control, name)?, control.map());
-        agree(control, Change::DropNamespace { id }).await?;
+        let (id, before) = self.agree_by_name(control, name, |id| Change::DropNamespace { id }).await?;
         let behind =
             self.follow(control, id, |map| map.namespaces.get(&id).is_none_or(|row| row.dropped)).await?;
         check_stopped(&before, name, &behind)
+    }
+
+    /// Agrees on a change to the namespace `name`, even if that name gets another id meanwhile. Returns the id that was
+    /// changed, and a map from before the change.
+    async fn agree_by_name(
+        &self,
+        control: &Control,
+        name: &str,
+        change: impl Fn(u16) -> Change,
+    ) -> Result<(u16, Arc<Map>)> {
+        loop {
+            let before = control.map();
+            let id = before.namespace(name).ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
+            match agree(control, change(id)).await {
+                Err(refusal @ Error::Invalid(_)) => {
+                    self.refresh_for_change().await?;
+                    if find(control, name)? == id {
+                        return Err(refusal);
+                    }
+                }
+                outcome => return outcome.map(|_| (id, before)),
+            }
+        }
     }
 
     /// Waits until this node's map satisfies `is_so` and its namespace table matches the map, and then
