@@ -55,7 +55,7 @@ impl ShardReplica {
         self.pause.keeps = Some((from, until));
     }
 
-    /// Releases the history of a backup that has ended without reading it.
+    /// Stops retaining old versions for a backup that has ended before its checkpoint.
     pub fn forget_backup(&mut self) {
         self.pause.keeps = None;
     }

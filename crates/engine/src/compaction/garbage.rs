@@ -40,7 +40,7 @@ pub(crate) struct GcLimits<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Baseline {
     pub(crate) entries: u64,
-    /// The number of limits that had passed the whole table.
+    /// How many GC watermarks were above all entries of the table when it was written.
     passed_limits: usize,
 }
 
@@ -67,8 +67,9 @@ impl GcLimits<'_> {
 
     /// Returns how much of a table's estimated garbage does not justify a rewrite.
     ///
-    /// While a limit lies within a table's range, a gap in that range can make the estimate count nearly all future
-    /// garbage already. The baseline therefore ends when another limit has passed the whole table.
+    /// The estimate assumes evenly distributed versions. If a GC watermark lies within a table whose versions have a
+    /// gap, the baseline can include entries that become garbage only later. It is therefore ignored once another
+    /// watermark is above all entries of the table.
     fn excused(&self, table: &TableMeta) -> u64 {
         let holds = |baseline: &&Baseline| baseline.passed_limits >= self.passed_limits(&table.properties);
         self.baseline.get(&table.id).filter(holds).map_or(0, |baseline| baseline.entries)

@@ -108,7 +108,7 @@ fn a_transaction_across_groups_ends_if_a_full_disk_refuses_a_large_result() {
     });
 }
 
-/// Returns a cluster, and a node that has missed a change of leader and a large value of `k`, and returns with little space.
+/// Returns a cluster and the index of a node that missed a large write of `k`, and was restarted with a full disk.
 async fn behind_with_free_bytes(free_bytes: u64) -> (World, usize) {
     let disks: BTreeMap<usize, SimFs> = (0..3).map(|at| (at, SimFs::new(at as u64 + 1))).collect();
     let mut world = World::with_disks(3, disks.clone());
