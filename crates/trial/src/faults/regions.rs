@@ -219,8 +219,12 @@ impl<'c> Regions<'c> {
         if self.load.namespace == name && name.parse::<u16>().is_ok() {
             self.insist(side, "0", words!["NAMESPACE", "DROP", name]).await;
         }
-        let command =
+        let mut command =
             words!["NAMESPACE", "CREATE", name, "shards", rng.usize(3..7), "groups", rng.usize(1..=3)];
+        // The model allows no loss, but a single node with the default of `written` loses writes in a power failure.
+        if self.load.sides[side].nodes.len() == 1 {
+            command.extend(words!["durability", "synced"]);
+        }
         self.insist_unless(side, "0", command, "already").await;
     }
 
