@@ -12,7 +12,12 @@ const RETRYABLE_CODES: [&str; 7] =
 
 /// Whether a reply says that nothing was executed, and that the client may try again.
 pub(crate) fn is_retryable(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(error) if RETRYABLE_CODES.contains(&error.code()))
+    reply.error().is_some_and(is_retryable_error)
+}
+
+/// Like [`is_retryable`], for an error.
+pub(crate) fn is_retryable_error(error: &ErrorReply) -> bool {
+    RETRYABLE_CODES.contains(&error.code())
 }
 
 /// If a pipeline contains executed writes, replaces the codes of errors that would make a client repeat it.

@@ -51,6 +51,15 @@ pub(crate) fn needs_connection(command: SessionCommand) -> bool {
     is_about_replies || is_subscribing(command) || waits_for_replicas(command)
 }
 
+/// Whether a command determines where, how often or under which condition the following writes take effect.
+pub(super) fn governs_writes(command: SessionCommand) -> bool {
+    use SessionCommand as C;
+    matches!(
+        command,
+        C::Select | C::Multi | C::Exec | C::Discard | C::Watch | C::Consistency | C::ClientRequestId
+    )
+}
+
 /// Whether a command changes its connection for the commands that follow.
 pub(crate) fn changes_connection(command: SessionCommand) -> bool {
     use SessionCommand as C;

@@ -1,9 +1,19 @@
-//! Decides which commands of a session are refused after an interrupted write, or because of their request id.
+//! Decides which commands of a session are refused after a temporary error, or because of their request id.
 
+use super::kinds::governs_writes;
 use super::{Admitted, Session};
-use kvorum_model::{ErrorReply, Reply, Run, SessionCommand};
+use crate::execute::retryable_errors::is_retryable_error;
+use kvorum_model::{CommandSpec, ErrorReply, Reply, Run, SessionCommand};
 
 impl Session {
+    /// Ends the session if a command such as `SELECT` or `MULTI` has failed with a temporary error. The client may have
+    /// sent further writes already. Once the cause has passed, they would run in the wrong namespace, outside their
+    /// transaction or without their request id.
+    pub(super) fn close_after_temporary_error(&mut self, spec: &CommandSpec, error: &ErrorReply) {
+        self.closing |=
+            is_retryable_error(error) && matches!(spec.run, Run::Session(command) if governs_writes(command));
+    }
+
     /// Returns the error for the rest of the pipeline if `reply` says that a transaction had no leader or got no reply.
     pub(crate) fn interruption_by(&self, reply: &Reply) -> Option<ErrorReply> {
         self.shared.node.interruption_by(&self.node, self.namespace, reply.error()?)

@@ -19,6 +19,15 @@ pub(crate) fn may_wait(command: SessionCommand, args: Args<'_>) -> bool {
 impl Session {
     /// Does what a command needs from other nodes or the disk, if it is otherwise executed without waiting.
     pub(crate) async fn prepare(&mut self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
+        self.load_namespaces(spec, args)
+            .await
+            .inspect_err(|error| self.close_after_temporary_error(spec, error))?;
+        info::prepare(&self.shared, spec, args).await;
+        scripts_of_nodes::repeat(&self.shared, spec, args).await;
+        Ok(())
+    }
+
+    async fn load_namespaces(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
         let node = &self.shared.node;
         let needs_namespaces = match spec.run {
             Run::Session(SessionCommand::Select) => node.namespace(args.at(1)).is_none(),
@@ -31,8 +40,6 @@ impl Session {
         if needs_namespaces && matches!(spec.run, Run::Session(SessionCommand::Select)) {
             Box::pin(crate::execute::databases::create_early(&self.shared, args.at(1))).await?;
         }
-        info::prepare(&self.shared, spec, args).await;
-        scripts_of_nodes::repeat(&self.shared, spec, args).await;
         Ok(())
     }
 
