@@ -117,6 +117,14 @@ async fn behind_with_free_bytes(free_bytes: u64) -> (World, usize) {
     let behind = world.leader(b"k").unwrap();
     drop(world.nodes[behind].take());
     world.put(b"k", &vec![7; 100_000]).await;
+    // An idle replica has stored its applied index. Otherwise the write would count as undecided after the restart, and
+    // arrive with the next election instead of in a transfer.
+    world.wait_until_applied(b"k", &vec![7; 100_000]).await;
+    let shard = shard_of(NamespaceId::ZERO, b"k");
+    for node in world.running() {
+        let is_idle = || node.inner.namespaces.read_replica(shard, |replica| replica.is_idle()) == Some(true);
+        until("the replica is idle", node, is_idle).await;
+    }
     let disk = &disks[&behind];
     disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum::<u64>() + free_bytes);
     // The others pause until the node has noticed its full disk.
