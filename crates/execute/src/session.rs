@@ -202,6 +202,8 @@ pub enum TransactionOutcome {
 #[derive(Default)]
 pub struct Watched {
     pub keys: Vec<(NamespaceId, Bytes, Watch)>,
+    /// The temporary error of a `WATCH`. The next transaction fails with it, instead of running without its condition.
+    pub refusal: Option<kvorum_model::ErrorReply>,
 }
 
 impl Watched {
@@ -221,6 +223,7 @@ impl Watched {
     /// Unwatches all keys (`UNWATCH`, and after `EXEC` and `DISCARD`).
     pub fn clear(&mut self) {
         self.keys.clear();
+        self.refusal = None;
     }
 
     /// Makes the transaction conditional on the key having this version, where 0 means absent. If the key is
@@ -241,8 +244,8 @@ impl Watched {
         self.keys.len()
     }
 
-    /// Whether no key is watched.
+    /// Whether the next transaction has no condition.
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty()
+        self.keys.is_empty() && self.refusal.is_none()
     }
 }

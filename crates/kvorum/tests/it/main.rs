@@ -44,6 +44,7 @@ mod tidy;
 mod tls;
 mod transfer;
 mod unix_socket;
+mod unready;
 mod upgrade;
 mod user_limits;
 mod users;

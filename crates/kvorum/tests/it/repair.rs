@@ -435,32 +435,6 @@ fn a_pop_that_was_held_back_takes_nothing_for_a_client_that_has_left() {
     assert_eq!(call_with_retry(&mut first.connect(), &["LLEN", "queue"]), Reply::Integer(1));
 }
 
-/// Regression: a joining node refused `CLIENT REQUESTID`, became ready, and executed the next write without its id.
-#[test]
-fn no_write_follows_a_temporarily_refused_select_multi_or_request_id() {
-    let cluster = Cluster::new(2);
-    let first = cluster.start_with(0, &[]);
-    until("a write", || first.connect().call(&["INCR", "count"]) == Reply::Integer(1));
-    first.signal("STOP");
-    let second = cluster.join(1, 0);
-    let mut clients = [&["SELECT", "1"][..], &["MULTI"], &["CLIENT", "REQUESTID", "one"]].map(|command| {
-        let mut client = second.connect();
-        client.send(&encode(command)).expect("a connection");
-        client
-    });
-    for client in &mut clients {
-        let reply = client.read().expect("a reply");
-        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("LOADING")), "{reply:?}");
-    }
-    first.signal("CONT");
-    call_with_retry(&mut second.connect(), &["GET", "count"]);
-    for client in &mut clients {
-        let reply = client.send(&encode(&["INCR", "count"])).and_then(|()| client.read());
-        assert!(reply.is_err(), "{reply:?}");
-    }
-    assert_eq!(call_with_retry(&mut first.connect(), &["INCRBY", "count", "0"]), Reply::Integer(1));
-}
-
 /// Regression test: a recovery looked up the lost nodes by name at each step. It removed their replacements,
 /// which joined as soon as the control plane worked again.
 #[test]

@@ -180,7 +180,7 @@ impl Pipeline {
                 }
                 other => {
                     self.execute(&mut pending, wire).await?;
-                    self.step(other, wire).await?;
+                    self.step(other, args, wire).await?;
                     self.session.client.watched.store(self.session.watched.len(), Relaxed);
                 }
             }
@@ -346,9 +346,14 @@ impl Pipeline {
     }
 
     /// Executes a command that is not a data command, such as `EXEC` or one about the connection.
-    async fn step(&mut self, admitted: Admitted<'_>, wire: &mut ClientSocket) -> io::Result<()> {
+    async fn step(
+        &mut self,
+        admitted: Admitted<'_>,
+        args: Args<'_>,
+        wire: &mut ClientSocket,
+    ) -> io::Result<()> {
         let begun = time::now();
-        let refusal = self.session.refusal_of(&admitted, self.refusal.as_ref());
+        let refusal = self.session.refusal_of(&admitted, args, self.refusal.as_ref());
         let admitted = refusal.map_or(admitted, Admitted::Refused);
         let own = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
         let admitted = match own {

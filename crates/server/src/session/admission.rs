@@ -55,7 +55,6 @@ impl Session {
         if !self.is_allowed_by_fast_path(spec, args)
             && let Err(error) = self.permit(spec, args)
         {
-            self.close_after_temporary_error(spec, &error);
             return self.reject(args, error);
         }
         if self.login.rights.limits.is_set()

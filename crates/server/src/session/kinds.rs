@@ -1,7 +1,7 @@
 //! Predicates for commands that need special handling.
 
 use super::commands::pubsub::is_subscribing;
-use kvorum_model::SessionCommand;
+use kvorum_model::{Run, SessionCommand};
 
 /// Returns whether a command, such as `SAVE`, may have to wait for the disk or for other nodes, and is
 /// therefore executed asynchronously by [`wait_for`](super::Session::wait_for).
@@ -51,13 +51,16 @@ pub(crate) fn needs_connection(command: SessionCommand) -> bool {
     is_about_replies || is_subscribing(command) || waits_for_replicas(command)
 }
 
-/// Whether a command determines where, how often or under which condition the following writes take effect.
-pub(super) fn governs_writes(command: SessionCommand) -> bool {
+/// Whether a command only says how the next writes are to be executed. It is never refused temporarily, because those
+/// writes may have been sent already, and would run outside their transaction or without their request id.
+pub(super) fn frames_writes(run: Run) -> bool {
     use SessionCommand as C;
-    matches!(
-        command,
-        C::Select | C::Multi | C::Exec | C::Discard | C::Watch | C::Consistency | C::ClientRequestId
-    )
+    matches!(run, Run::Session(C::Multi | C::Discard | C::ClientRequestId))
+}
+
+/// Whether a command sets the namespace or the durability of all later writes of its connection.
+pub(super) fn routes_writes(run: Run) -> bool {
+    matches!(run, Run::Session(SessionCommand::Select | SessionCommand::Consistency))
 }
 
 /// Whether a command changes its connection for the commands that follow.

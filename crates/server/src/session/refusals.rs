@@ -1,17 +1,27 @@
 //! Decides which commands of a session are refused after a temporary error, or because of their request id.
 
-use super::kinds::governs_writes;
+use super::kinds::routes_writes;
 use super::{Admitted, Session};
 use crate::execute::retryable_errors::is_retryable_error;
-use kvorum_model::{CommandSpec, ErrorReply, Reply, Run, SessionCommand};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, resolve};
 
 impl Session {
-    /// Ends the session if a command such as `SELECT` or `MULTI` has failed with a temporary error. The client may have
-    /// sent further writes already. Once the cause has passed, they would run in the wrong namespace, outside their
-    /// transaction or without their request id.
-    pub(super) fn close_after_temporary_error(&mut self, spec: &CommandSpec, error: &ErrorReply) {
-        self.closing |=
-            is_retryable_error(error) && matches!(spec.run, Run::Session(command) if governs_writes(command));
+    /// Protects the commands behind one that has failed with a temporary error. The client may have sent them already,
+    /// and the cause may have passed when they arrive.
+    pub(super) fn note_refusal(&mut self, spec: &CommandSpec, error: &ErrorReply) {
+        if !is_retryable_error(error) && !matches!(error.code(), "LIMIT" | "UNKNOWN") {
+            return;
+        }
+        // The id must not pass to an unrelated write.
+        if spec.is_write() || self.queue.is_some() {
+            self.node.request_id = None;
+        }
+        match spec.run {
+            Run::Session(SessionCommand::Exec) => _ = self.discard(),
+            Run::Session(SessionCommand::Watch) => self.watched.refusal = Some(error.clone()),
+            // Libraries select their database again when they reconnect.
+            run => self.closing |= routes_writes(run) && self.queue.is_none(),
+        }
     }
 
     /// Returns the error for the rest of the pipeline if `reply` says that a transaction had no leader or got no reply.
@@ -25,9 +35,14 @@ impl Session {
     pub(crate) fn refusal_of(
         &mut self,
         admitted: &Admitted<'_>,
+        args: Args<'_>,
         interruption: Option<&ErrorReply>,
     ) -> Option<ErrorReply> {
         match admitted {
+            Admitted::Refused(error) => {
+                self.note_refusal(resolve(args).ok()?, error);
+                None
+            }
             Admitted::Exec => {
                 let refusal = interruption?;
                 self.discard().ok()?;

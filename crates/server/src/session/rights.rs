@@ -1,6 +1,7 @@
 //! Authentication and permission checks for a connection.
 
 use super::Session;
+use super::kinds::{frames_writes, routes_writes};
 use crate::acl::audit;
 use crate::acl::limits::Seat;
 use crate::acl::trust::NO_USERS;
@@ -277,13 +278,15 @@ impl Session {
         if spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
         }
-        if self.shared.acl.is_awaited() || self.login.is_early && !is_health_check(spec) {
+        let lacks_users = self.shared.acl.is_awaited() || self.login.is_early && !is_health_check(spec);
+        if lacks_users && !(frames_writes(spec.run) && self.is_authenticated()) {
             return Err(ErrorReply::new(NO_USERS));
         }
         if !self.is_authenticated() {
             return Err(ErrorReply::new("NOAUTH Authentication required."));
         }
-        if self.shared.acl.is_stale(self.login.rights.user()) && !is_health_check(spec) {
+        let uses_no_data = is_health_check(spec) || frames_writes(spec.run) || routes_writes(spec.run);
+        if self.shared.acl.is_stale(self.login.rights.user()) && !uses_no_data {
             return Err(ErrorReply::new(crate::acl::STALE_USERS));
         }
         let namespace = self.namespace_of_next_command();

@@ -19,9 +19,7 @@ pub(crate) fn may_wait(command: SessionCommand, args: Args<'_>) -> bool {
 impl Session {
     /// Does what a command needs from other nodes or the disk, if it is otherwise executed without waiting.
     pub(crate) async fn prepare(&mut self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
-        self.load_namespaces(spec, args)
-            .await
-            .inspect_err(|error| self.close_after_temporary_error(spec, error))?;
+        self.load_namespaces(spec, args).await.inspect_err(|error| self.note_refusal(spec, error))?;
         info::prepare(&self.shared, spec, args).await;
         scripts_of_nodes::repeat(&self.shared, spec, args).await;
         Ok(())
@@ -39,6 +37,11 @@ impl Session {
         }
         if needs_namespaces && matches!(spec.run, Run::Session(SessionCommand::Select)) {
             Box::pin(crate::execute::databases::create_early(&self.shared, args.at(1))).await?;
+            if node.namespace(args.at(1)).is_none() && !node.reaches_majority() {
+                return Err(ErrorReply::new(
+                    "CLUSTERDOWN this node cannot reach a majority of its cluster, so it does not know whether this namespace exists",
+                ));
+            }
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 use super::batch::OPERATIONS_MAX;
 use crate::execute::caller::{Execution, publish_messages};
+use crate::execute::retryable_errors::is_retryable;
 use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
 use crate::http::consistency::consistency;
@@ -170,7 +171,11 @@ impl Running<'_> {
                 Admitted::Request(_) => pending.push(words),
                 admitted => {
                     self.execute(namespace, &mut pending).await?;
-                    let refusal = self.execution.session.refusal_of(&admitted, self.interruption.as_ref());
+                    let refusal = self.execution.session.refusal_of(
+                        &admitted,
+                        Args::new(words),
+                        self.interruption.as_ref(),
+                    );
                     let step = Step::of(refusal.map_or(admitted, Admitted::Refused));
                     let reply = self.step(step, Args::new(words)).await?;
                     self.add(reply);
@@ -181,7 +186,10 @@ impl Running<'_> {
             }
         }
         self.execute(self.execution.session.namespace, &mut pending).await?;
-        let text = if self.execution.session.closing {
+        let has_ended = self.execution.session.closing;
+        let text = if has_ended && self.replies.last().is_some_and(is_retryable) {
+            "UNAVAILABLE not executed: the session has ended"
+        } else if has_ended {
             "ERR not executed: the session has ended"
         } else {
             "ERR not executed: the preceding replies exceed the size limit"

@@ -104,6 +104,11 @@ impl Session {
         let Some(mut queue) = self.leave_multi() else {
             return Err(ErrorReply::new("ERR EXEC without MULTI"));
         };
+        if let Some(refusal) = self.watched.refusal.take() {
+            self.watched.clear();
+            self.node.request_id = None;
+            return Err(refusal);
+        }
         if queue.is_aborted {
             self.watched.clear();
             return Err(ErrorReply::new("EXECABORT Transaction discarded because of previous errors."));
