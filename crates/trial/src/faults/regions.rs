@@ -221,7 +221,7 @@ impl<'c> Regions<'c> {
         }
         let mut command =
             words!["NAMESPACE", "CREATE", name, "shards", rng.usize(3..7), "groups", rng.usize(1..=3)];
-        // The model allows no loss, but a single node with the default of `written` loses writes in a power failure.
+        // The model allows no loss, but a single node with `--durability written` loses writes in a power failure.
         if self.load.sides[side].nodes.len() == 1 {
             command.extend(words!["durability", "synced"]);
         }
