@@ -54,6 +54,8 @@ pub enum Feature {
     HistorySize,
     /// The roles of namespaces, and the commands that apply patches.
     Standby,
+    /// Changes of the cluster map that require a namespace to be unchanged.
+    ConditionalChanges,
 }
 
 impl Feature {
@@ -79,6 +81,7 @@ impl Feature {
             Feature::FeedDetails => (5, "reading the elements or the cause of a change"),
             Feature::HistorySize => (5, "the setting history-size"),
             Feature::Standby => (5, "a standby"),
+            Feature::ConditionalChanges => (5, "a conditional change of a namespace"),
         }
     }
 

@@ -52,6 +52,9 @@ impl Map {
             Change::ReplaceNamespace { id, by, revisions, settings } => {
                 self.replace_namespace(*id, *by, *revisions, settings)
             }
+            Change::IfUnchanged { id, name, settings, change } => {
+                self.if_unchanged(*id, name, settings, change)
+            }
             Change::NewDatabase { name, settings, also_used } => {
                 self.new_database(name, settings, *also_used)
             }
@@ -301,6 +304,13 @@ impl Map {
         self.namespaces
             .insert(id, NamespaceRow { name: name.to_owned(), settings, active: false, dropped: false });
         Ok(Applied::Namespace(id))
+    }
+
+    fn if_unchanged(&mut self, id: u16, name: &str, settings: &NamespaceSettings, change: &Change) -> Answer {
+        if !self.living_mut(id).is_ok_and(|row| row.name == name && row.settings == *settings) {
+            return Ok(Applied::Outdated);
+        }
+        self.apply(change).map(|applied| if applied == Applied::Outdated { Applied::Done } else { applied })
     }
 
     fn set_namespace(&mut self, id: u16, changes: &[NamespaceChange]) -> Answer {

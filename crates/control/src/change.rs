@@ -46,6 +46,9 @@ pub enum Change {
     /// Drops the namespace `id`, and gives its name to the namespace `by`, with these settings. `revisions` are those
     /// that their links must still have.
     ReplaceNamespace { id: u16, by: u16, revisions: [u64; 2], settings: NamespaceSettings },
+    /// Applies `change` if the namespace `id` still has this name and these settings. The result is
+    /// [`Applied::Outdated`] only if it does not.
+    IfUnchanged { id: u16, name: String, settings: NamespaceSettings, change: Box<Change> },
 
     /// Assigns members to the groups of a namespace at its first use.
     Activate { id: u16 },
@@ -101,6 +104,7 @@ impl Change {
             }
             Change::SetNamespace { changes, .. } => changes.iter().filter_map(NamespaceChange::feature).max(),
             Change::ReplaceNamespace { .. } => Some(Feature::Standby),
+            Change::IfUnchanged { change, .. } => change.feature().max(Some(Feature::ConditionalChanges)),
             Change::Decide(step) => Some(step.feature()),
             Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } => {
                 Some(Feature::ReplicaGroups)

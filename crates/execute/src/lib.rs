@@ -94,8 +94,8 @@ pub use namespaces::pending_reads::PendingReads;
 pub use namespaces::shard::{Shard, Writer};
 pub use namespaces::standalone::{ReplicationMode, StandaloneMode};
 pub use namespaces::{
-    Databases, LocalShare, Namespace, NamespaceInfo, SPACE_WAIT_MAX, Table, active_eviction, info,
-    replaces_namesake, used_database,
+    Databases, LocalShare, Namespace, NamespaceInfo, SPACE_WAIT_MAX, Table, active_eviction,
+    check_not_replaced, info, replaces_namesake, used_database,
 };
 pub use pubsub::wire::is_list;
 pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic, wire};

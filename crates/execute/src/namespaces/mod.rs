@@ -54,39 +54,43 @@ impl LocalStore {
         self.install(id, name, settings).map(info)
     }
 
-    pub fn create_database(
-        &self,
-        name: &str,
-        settings: &NamespaceSettings,
-        also_used: bool,
-    ) -> Result<NamespaceInfo> {
+    /// Replaces a numbered database with an empty one. New `settings` require that it has not been used.
+    pub fn create_database(&self, name: &str, settings: Option<NamespaceSettings>) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         let before = self.find_namespace(name)?;
         // Trees are created under the same lock, so this check cannot race with the first write.
-        if !also_used && before.has_trees() {
+        if settings.is_some() && before.has_trees() {
             return Err(Error::NotNow(used_database(name)));
         }
+        let settings = &settings.unwrap_or_else(|| NamespaceSettings { link: None, ..before.settings() });
         self.namespaces.check_capacity(settings.shards)?;
         self.check_version(settings)?;
         let id = self.system.next_namespace()?;
         self.replace(before.id().id(), id, name, settings).map(info)
     }
 
-    pub fn change_namespace(&self, name: &str, changes: &[NamespaceChange]) -> Result<NamespaceInfo> {
+    pub fn change_namespace(
+        &self,
+        name: &str,
+        expected_id: Option<u16>,
+        changes: &[NamespaceChange],
+    ) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         let namespace = self.find_namespace(name)?;
+        check_not_replaced(name, namespace.id().id(), expected_id)?;
         let settings = namespace.settings().with(changes)?;
         self.check_version(&settings)?;
         self.install(namespace.id().id(), name, &settings).map(info)
     }
 
     /// Drops the namespace `id` and gives its name to `by`, if their links still have these revisions.
+    /// `inherit` derives the new settings from those of `id`.
     pub fn replace_namespace(
         &self,
         id: u16,
         by: u16,
         revisions: [u64; 2],
-        settings: &NamespaceSettings,
+        inherit: impl Fn(&NamespaceSettings) -> NamespaceSettings,
     ) -> Result<()> {
         let _one = self.changing_namespaces.lock();
         let found = [id, by].map(|id| self.namespaces.get(id).filter(|known| !known.is_dropped()));
@@ -94,7 +98,7 @@ impl LocalStore {
             by > id && found.map(|known| Some(known?.settings().link().revision)) == revisions.map(Some);
         found[0]
             .filter(|_| is_current)
-            .map_or(Ok(()), |old| self.replace(id, by, &old.name(), settings).map(drop))
+            .map_or(Ok(()), |old| self.replace(id, by, &old.name(), &inherit(&old.settings())).map(drop))
     }
 
     pub fn drop_namespace(&self, name: &str) -> Result<()> {
@@ -167,6 +171,14 @@ impl LocalStore {
         self.pubsub.forget(id);
         table::drop_trees(&self.store, id)
     }
+}
+
+/// Fails if a change is meant for the namespace `expected_id`, but its name now belongs to another `id`.
+pub fn check_not_replaced(name: &str, id: u16, expected_id: Option<u16>) -> Result<()> {
+    if expected_id.is_some_and(|expected| expected != id) {
+        return Err(Error::TryAgain(format!("namespace {name} has been replaced meanwhile")));
+    }
+    Ok(())
 }
 
 /// Returns the error text for an attempt to recreate a database that has been used.

@@ -2,9 +2,10 @@
 
 use super::namespaces::Namespaces;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
-use kvorum_execute::{NamespaceInfo, info, used_database};
+use kvorum_execute::{NamespaceInfo, check_not_replaced, info, used_database};
 use kvorum_sync::{Members, StoreId};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,14 +62,14 @@ impl Namespaces {
             .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
     }
 
-    /// Recreates a numbered database in the whole cluster.
+    /// Does [`Namespaces::recreate_database`] in the whole cluster.
     pub(super) async fn agree_on_database(
         &self,
         control: &Control,
         name: &str,
-        settings: NamespaceSettings,
-        also_used: bool,
+        settings: Option<NamespaceSettings>,
     ) -> Result<NamespaceInfo> {
+        let also_used = settings.is_none();
         let is_used = |map: &Map| {
             let id = map.namespace(name);
             id.and_then(|id| map.namespaces.get(&id)).is_some_and(|row| row.active)
@@ -76,9 +77,12 @@ impl Namespaces {
         if !also_used && is_used(&control.map()) {
             return Err(Error::NotNow(used_database(name)));
         }
-        let before = control.map();
-        let change = Change::NewDatabase { name: name.to_owned(), settings, also_used };
-        let Applied::Namespace(id) = agree(control, change).await? else {
+        let change = |_, old: &NamespaceSettings| {
+            let settings =
+                settings.clone().unwrap_or_else(|| NamespaceSettings { link: None, ..old.clone() });
+            Ok(Change::NewDatabase { name: name.to_owned(), settings, also_used })
+        };
+        let (_, before, Applied::Namespace(id)) = self.agree_by_name(control, name, change).await? else {
             return Err(Error::Unknown(format!("the control plane returned no result for {name}")));
         };
         let behind = self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
@@ -92,16 +96,16 @@ impl Namespaces {
         &self,
         control: &Control,
         name: &str,
+        expected_id: Option<u16>,
         changes: Vec<NamespaceChange>,
     ) -> Result<NamespaceInfo> {
-        let id = find(control, name)?;
-        let map = control.map();
-        let row = map.namespaces.get(&id).ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
-        // Validate locally first, so that errors have the node's texts rather than the control plane's.
-        row.settings.with(&changes)?;
-        let (id, _) = self
-            .agree_by_name(control, name, |id| Change::SetNamespace { id, changes: changes.clone() })
-            .await?;
+        let change = |id, old: &NamespaceSettings| {
+            check_not_replaced(name, id, expected_id)?;
+            // Validate locally first, so that errors have the node's texts rather than the control plane's.
+            old.with(&changes)?;
+            Ok(Change::SetNamespace { id, changes: changes.clone() })
+        };
+        let (id, ..) = self.agree_by_name(control, name, change).await?;
         let is_set = |map: &Map| {
             let row = map.namespaces.get(&id);
             row.is_none_or(|row| row.settings.with(&changes).ok().as_ref() == Some(&row.settings))
@@ -115,31 +119,42 @@ impl Namespaces {
     }
 
     pub(super) async fn agree_on_drop(&self, control: &Control, name: &str) -> Result<()> {
-        let (id, before) = self.agree_by_name(control, name, |id| Change::DropNamespace { id }).await?;
+        let (id, before, _) =
+            self.agree_by_name(control, name, |id, _| Ok(Change::DropNamespace { id })).await?;
         let behind =
             self.follow(control, id, |map| map.namespaces.get(&id).is_none_or(|row| row.dropped)).await?;
         check_stopped(&before, name, &behind)
     }
 
-    /// Agrees on a change to the namespace `name`, even if that name gets another id meanwhile. Returns the id that was
-    /// changed, and a map from before the change.
-    async fn agree_by_name(
+    /// Agrees on a change that is derived from the id and the settings of the namespace `name`, and derives it again if
+    /// another change comes first. Returns that id, a map from before the change, and the result.
+    pub(super) async fn agree_by_name(
         &self,
         control: &Control,
         name: &str,
-        change: impl Fn(u16) -> Change,
-    ) -> Result<(u16, Arc<Map>)> {
+        derive: impl Fn(u16, &NamespaceSettings) -> Result<Change>,
+    ) -> Result<(u16, Arc<Map>, Applied)> {
         loop {
             let before = control.map();
-            let id = before.namespace(name).ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
-            match agree(control, change(id)).await {
-                Err(refusal @ Error::Invalid(_)) => {
+            let found = before
+                .namespace(name)
+                .and_then(|id| Some((id, before.namespaces.get(&id)?.settings.clone())));
+            let (id, settings) = found.ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
+            let mut change = derive(id, &settings)?;
+            let is_conditional = Feature::ConditionalChanges.is_in(before.cluster_version());
+            if is_conditional {
+                change =
+                    Change::IfUnchanged { id, name: name.to_owned(), settings, change: Box::new(change) };
+            }
+            match agree(control, change).await {
+                Ok(Applied::Outdated) if is_conditional => self.refresh_for_change().await?,
+                Err(refusal @ Error::Invalid(_)) if !is_conditional => {
                     self.refresh_for_change().await?;
                     if find(control, name)? == id {
                         return Err(refusal);
                     }
                 }
-                outcome => return outcome.map(|_| (id, before)),
+                outcome => return outcome.map(|applied| (id, before, applied)),
             }
         }
     }

@@ -1,6 +1,5 @@
 //! Changes the roles of namespaces, on behalf of `kvorum-standby`.
 
-use super::agreed_namespaces::agree;
 use super::namespaces::Namespaces;
 use crate::node::Node;
 use kvorum_catalog::link::Link;
@@ -81,7 +80,7 @@ impl Namespaces {
         let history = (latest.settings.history_ms == 0 && history_ms > 0)
             .then_some(NamespaceChange::HistoryMs(history_ms));
         let changes = history.into_iter().chain([NamespaceChange::Link(link.clone().into())]).collect();
-        let stored = self.set(&info.name, changes).await?.settings;
+        let stored = self.set_unless_replaced(&info.name, Some(info.id.id()), changes).await?.settings;
         // A higher revision means that the new role has already taken its next step.
         let has_lost = stored.link().revision == link.revision && *stored.link() != link;
         if has_lost { Err(changed_meanwhile(info)) } else { Ok(()) }
@@ -94,15 +93,22 @@ impl Namespaces {
         let first_id = old.settings.link().first_id.or(Some(old.id.id()));
         let link = Some(Box::new(Link { revision: revisions[0].max(revisions[1]) + 1, first_id, ..link }));
         let NamespaceSettings { shards, groups, .. } = new.settings;
-        let settings = NamespaceSettings { shards, groups, link, ..self.latest(old.id).await?.settings };
+        let inherit = move |old: &NamespaceSettings| NamespaceSettings {
+            shards,
+            groups,
+            link: link.clone(),
+            ..old.clone()
+        };
+        let name = self.latest(old.id).await?.name;
         let (id, by, node) = (old.id.id(), new.id.id(), self.node.clone());
         match self.node.inner.cluster.get() {
             Some(cluster) => {
-                agree(&cluster.control, Change::ReplaceNamespace { id, by, revisions, settings })
-                    .await
-                    .map(drop)
+                let change = |_, old: &NamespaceSettings| {
+                    Ok(Change::ReplaceNamespace { id, by, revisions, settings: inherit(old) })
+                };
+                self.agree_by_name(&cluster.control, &name, change).await.map(drop)
             }
-            None => blocking(move || node.inner.replace_namespace(id, by, revisions, &settings)).await,
+            None => blocking(move || node.inner.replace_namespace(id, by, revisions, inherit)).await,
         }
     }
 

@@ -100,7 +100,7 @@ impl Namespaces {
         settings.expiry_held_since = settings.expiry_held_since.map(|_| self.node.now_ms());
         settings.check()?;
         if name.bytes().all(|byte| byte.is_ascii_digit()) && !name.is_empty() {
-            return self.create_database(name, settings, false).await;
+            return self.create_database(name, settings).await;
         }
         check_name(name)?;
         self.add(name, settings).await
@@ -120,24 +120,39 @@ impl Namespaces {
     /// # Errors
     /// [`Error::NoNamespace`]; [`Error::Invalid`] if the settings are invalid.
     pub async fn set(&self, name: &str, changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
+        self.set_unless_replaced(name, None, changes).await
+    }
+
+    /// Like [`Namespaces::set`], but fails if the name no longer belongs to `expected_id`.
+    pub(super) async fn set_unless_replaced(
+        &self,
+        name: &str,
+        expected_id: Option<u16>,
+        changes: Vec<NamespaceChange>,
+    ) -> Result<NamespaceInfo> {
         self.refresh_for_change().await?;
         let sets_history = changes.iter().any(|change| matches!(change, NamespaceChange::HistoryMs(_)));
         let had_history = self.get(name.as_bytes()).is_some_and(|info| info.settings.history_ms > 0);
-        let info = self.store_changes(name, changes).await?;
+        let info = self.store_changes(name, expected_id, changes).await?;
         if sets_history { self.follow_history(info, had_history).await } else { Ok(info) }
     }
 
-    async fn store_changes(&self, name: &str, mut changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
+    async fn store_changes(
+        &self,
+        name: &str,
+        expected_id: Option<u16>,
+        mut changes: Vec<NamespaceChange>,
+    ) -> Result<NamespaceInfo> {
         for change in &mut changes {
             if let NamespaceChange::ExpiryHeldSince(Some(since)) = change {
                 *since = self.node.now_ms();
             }
         }
         if let Some(cluster) = self.node.inner.cluster.get() {
-            return self.agree_on_settings(&cluster.control, name, changes).await;
+            return self.agree_on_settings(&cluster.control, name, expected_id, changes).await;
         }
         let (node, name) = (self.node.clone(), name.to_owned());
-        blocking(move || node.inner.change_namespace(&name, &changes)).await
+        blocking(move || node.inner.change_namespace(&name, expected_id, &changes)).await
     }
 
     /// Creates the databases with these numbers, unless they exist. They get the shard count of the node's settings.
@@ -167,14 +182,8 @@ impl Namespaces {
         self.node.inner.namespaces.databases().all().collect()
     }
 
-    /// Creates or recreates a numbered database. With `also_used`, a database that has been used is recreated too, which
-    /// deletes its keys.
-    async fn create_database(
-        &self,
-        name: &str,
-        settings: NamespaceSettings,
-        also_used: bool,
-    ) -> Result<NamespaceInfo> {
+    /// Creates a numbered database, or gives an unused one other settings.
+    async fn create_database(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
         if database_number(name).is_none() {
             let last = DATABASES_MAX - 1;
             return Err(Error::Invalid(format!(
@@ -188,14 +197,24 @@ impl Namespaces {
             Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
             return self.add(name, settings).await;
         }
-        if !also_used && self.get(name.as_bytes()).is_some_and(|info| info.settings == settings) {
+        if self.get(name.as_bytes()).is_some_and(|info| info.settings == settings) {
             return Err(Error::Exists(name.to_owned()));
         }
+        self.recreate_database(name, Some(settings)).await
+    }
+
+    /// Replaces a numbered database with an empty one. New `settings` require that it has not been used. Without them,
+    /// it keeps its own, except for its role as a primary or standby.
+    async fn recreate_database(
+        &self,
+        name: &str,
+        settings: Option<NamespaceSettings>,
+    ) -> Result<NamespaceInfo> {
         if let Some(cluster) = self.node.inner.cluster.get() {
-            return self.agree_on_database(&cluster.control, name, settings, also_used).await;
+            return self.agree_on_database(&cluster.control, name, settings).await;
         }
         let (node, name) = (self.node.clone(), name.to_owned());
-        blocking(move || node.inner.create_database(&name, &settings, also_used)).await
+        blocking(move || node.inner.create_database(&name, settings)).await
     }
 
     /// Durably drops a namespace and all its data. The name can be reused, and connections that have selected
@@ -206,10 +225,8 @@ impl Namespaces {
     /// [`Error::NoNamespace`]; [`Error::Invalid`] for the built-in available namespace.
     pub async fn drop(&self, name: &str) -> Result<()> {
         self.refresh_for_change().await?;
-        if let Some(database) = self.get(name.as_bytes()).filter(|info| info.id.number().is_some()) {
-            let emptied = self
-                .create_database(name, NamespaceSettings { link: None, ..database.settings }, true)
-                .await?;
+        if self.get(name.as_bytes()).is_some_and(|info| info.id.number().is_some()) {
+            let emptied = self.recreate_database(name, None).await?;
             return self.follow_history(emptied, false).await.map(drop);
         }
         if let Some(cluster) = self.node.inner.cluster.get() {
