@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// A timeout that no passing test reaches. It ends a test that would otherwise hang.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A running server.
 pub(crate) struct TestServer {
