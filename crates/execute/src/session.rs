@@ -244,7 +244,7 @@ impl Watched {
         self.keys.len()
     }
 
-    /// Whether the next transaction has no condition.
+    /// Whether no key is watched and no `WATCH` has been refused.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.refusal.is_none()
     }

@@ -54,7 +54,8 @@ impl LocalStore {
         self.install(id, name, settings).map(info)
     }
 
-    /// Replaces a numbered database with an empty one. New `settings` require that it has not been used.
+    /// Replaces a numbered database with an empty one. If `settings` are given, this fails for a database that
+    /// has been used.
     pub fn create_database(&self, name: &str, settings: Option<NamespaceSettings>) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         let before = self.find_namespace(name)?;

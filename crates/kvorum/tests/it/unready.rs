@@ -1,4 +1,5 @@
-//! Commands that change a connection, on a node that becomes ready only before the commands that follow them.
+//! Sends `SELECT`, `MULTI` and similar commands to a node that is not ready, and checks the writes that follow
+//! once it has recovered.
 
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::{Client, Node, Reply, encode};

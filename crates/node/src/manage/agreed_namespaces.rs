@@ -62,7 +62,7 @@ impl Namespaces {
             .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
     }
 
-    /// Does [`Namespaces::recreate_database`] in the whole cluster.
+    /// Replaces a numbered database with an empty one on all nodes. See [`Namespaces::recreate_database`].
     pub(super) async fn agree_on_database(
         &self,
         control: &Control,

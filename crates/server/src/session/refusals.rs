@@ -12,14 +12,15 @@ impl Session {
         if !is_retryable_error(error) && !matches!(error.code(), "LIMIT" | "UNKNOWN") {
             return;
         }
-        // The id must not pass to an unrelated write.
+        // The refused write consumes its request id, which would otherwise apply to the next, unrelated write.
         if spec.is_write() || self.queue.is_some() {
             self.node.request_id = None;
         }
         match spec.run {
             Run::Session(SessionCommand::Exec) => _ = self.discard(),
             Run::Session(SessionCommand::Watch) => self.watched.refusal = Some(error.clone()),
-            // Libraries select their database again when they reconnect.
+            // Close the connection, so that no later write uses the previous namespace or durability. Client
+            // libraries repeat `SELECT` when they reconnect.
             run => self.closing |= routes_writes(run) && self.queue.is_none(),
         }
     }
