@@ -114,7 +114,8 @@ impl Error {
     pub fn error_reply(&self) -> ErrorReply {
         let cause = match self {
             Error::TooLarge(_) => Cause::TooLarge,
-            Error::DiskFull(_) | Error::NamespaceFull(_) => Cause::DiskFull,
+            Error::DiskFull(_) => Cause::DiskFull,
+            Error::NamespaceFull(_) => Cause::NamespaceFull,
             Error::Storage(_) | Error::Unusable(_) => Cause::Storage,
             Error::Busy { .. } | Error::ReadOnly(_) => Cause::NotWritable,
             _ => Cause::Coded,

@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 pub const OLDEST: u16 = 3;
 
 /// The newest cluster version that this build can run. The cluster version decides what a node may store.
-pub const NEWEST: u16 = 5;
+pub const NEWEST: u16 = 6;
 
 /// Something that is stored in a form that earlier releases cannot read. Features are ordered by their version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +56,8 @@ pub enum Feature {
     Standby,
     /// Changes of the cluster map that require a namespace to be unchanged.
     ConditionalChanges,
+    /// Errors in messages and records that carry their origin and outcome, and the reasons for retries.
+    TypedErrors,
 }
 
 impl Feature {
@@ -82,6 +84,7 @@ impl Feature {
             Feature::HistorySize => (5, "the setting history-size"),
             Feature::Standby => (5, "a standby"),
             Feature::ConditionalChanges => (5, "a conditional change of a namespace"),
+            Feature::TypedErrors => (6, "the type of an error between nodes"),
         }
     }
 

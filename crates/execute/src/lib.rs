@@ -24,7 +24,7 @@ mod test_store;
 
 pub use base::codec;
 pub use base::codec::{
-    DecodeError, Field, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes,
+    DecodeError, ErrorFormat, Field, Reader, Result, put_bytes, put_count, put_maybe, reply, reply_bytes,
 };
 pub use base::commit_records::{
     DecisionContent, ElementWrite, KeyChange, PrepareContent, ShardChanges, decision_key, lowest_prepared,
@@ -76,10 +76,10 @@ pub use evaluate::standalone::strings::BufferSink;
 pub use evaluate::standalone::transaction::transaction_as_sole_replica;
 pub use evaluate::standalone::{STRINGS_BYTES, direct_reads, early_loads, transaction};
 pub use evaluate::{
-    CALL_KEYS, IdempotencyRecord, Needs, OWN_AGE_MS_MAX, OWN_KEYS, OWN_MS, REUSED_ID, RestrictedRequests,
-    RunningCode, ScriptGuard, Seeds, StringEncoding, StringsRead, TransactionResult, across, add_effect,
-    add_element, commit, execute, find_script, idempotency_record_key, kept_records, leader, read_strings,
-    recorded_reply, seed_of, with_record_namespace,
+    CALL_KEYS, IdempotencyRecord, Needs, OWN_AGE_MS_MAX, OWN_KEYS, OWN_MS, RestrictedRequests, RunningCode,
+    ScriptGuard, Seeds, StringEncoding, StringsRead, TransactionResult, across, add_effect, add_element,
+    commit, execute, find_script, idempotency_record_key, kept_records, leader, read_strings, recorded_reply,
+    seed_of, with_record_namespace,
 };
 pub use functions::SentTo;
 pub use history::answer::{ClosedShards, gone, no_history};

@@ -2,6 +2,7 @@
 //! scripts. A [`LocalStore`] is independent of other nodes, so modules that need only this can be read
 //! without the cluster code.
 
+use crate::base::codec::ErrorFormat;
 use crate::base::consistency::default_copies;
 use crate::base::known_users::UserCache;
 use crate::base::limits::{Limits, SCRIPTS_BYTES_MAX};
@@ -188,6 +189,11 @@ impl LocalStore {
     /// Returns whether the cluster version allows a feature.
     pub(crate) fn has(&self, feature: Feature) -> bool {
         feature.is_in(self.version())
+    }
+
+    /// Returns the form of errors that every node of the cluster can read.
+    pub fn error_format(&self) -> ErrorFormat {
+        if self.has(Feature::TypedErrors) { ErrorFormat::Typed } else { ErrorFormat::Untyped }
     }
 
     /// Returns whether the data directory's format supports storing each element of a collection as an entry.

@@ -1,13 +1,47 @@
 //! Errors as clients see them.
 
+use crate::error_code::{Code, Retry};
 use std::borrow::Cow;
 use std::fmt;
 
-/// An error reply: a code in capitals, a space, a sentence; without the leading `-`. The texts are those of Redis 7.2, which clients match on.
+/// An error reply: a code in capitals, a space, a sentence; without the leading `-`. The texts are those of Redis 7.2,
+/// which clients match on.
+///
+/// The text is only for clients. A script can choose any text, so every decision uses the other fields.
 #[derive(Debug, Clone)]
-pub struct ErrorReply(Cow<'static, str>, Cause);
+pub struct ErrorReply {
+    text: Cow<'static, str>,
+    code: Code,
+    cause: Cause,
+    origin: Origin,
+    outcome: Outcome,
+}
 
-/// The cause of an error whose code does not identify it: Redis uses the code `ERR` for all of these causes.
+/// The part of the server that an error comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// The command itself, because of its arguments, its user or the data. It would fail in Redis too.
+    Command,
+    /// A script has returned or raised the error.
+    Script,
+    /// The node that has the data has refused a valid command, because of its state or one of its limits.
+    Store,
+    /// The request has not reached the data, or its reply has not come back.
+    Routing,
+}
+
+/// What has become of a request that got an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The request has had no effect, and will have none.
+    NotExecuted,
+    /// The request may have been executed, or may still be.
+    Unknown,
+    /// The request has run, and its writes are kept.
+    Executed,
+}
+
+/// The cause of an error, where its code does not identify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Cause {
     /// The error's code, such as `WRONGTYPE`, already describes the cause. With the code `ERR`, the command
@@ -22,12 +56,26 @@ pub enum Cause {
     Storage,
     /// The store accepts no writes at present.
     NotWritable,
+    /// The namespace has reached its `max-size`.
+    NamespaceFull,
+    /// The role of the namespace allows no writes.
+    Role,
+    /// Kvorum cannot execute the command in this place, for example in a script.
+    Unsupported,
+    /// The server has ended a script, and discarded its writes.
+    ScriptAborted,
+    /// Like `ScriptAborted`, at the request of a client.
+    ScriptKilled,
+    /// The request id has a record of another command.
+    ReusedId,
+    /// The number of arguments is wrong.
+    Arity,
 }
 
-/// Compares only the text, because clients and other nodes see nothing else.
+/// Compares only the text, because clients see nothing else.
 impl PartialEq for ErrorReply {
     fn eq(&self, other: &ErrorReply) -> bool {
-        self.0 == other.0
+        self.text == other.text
     }
 }
 
@@ -37,64 +85,134 @@ impl ErrorReply {
     /// The limit for a reply in a cluster, however much memory the nodes have.
     pub const FORWARDED_BYTES_MAX: u64 = 62 << 20;
 
-    /// An error with this text. Line ends become spaces, because they would break the protocol.
+    /// Creates an error from a text that a server has written. Its code determines the origin and the outcome.
+    /// Line ends become spaces, because they would break the protocol.
     pub fn new(text: impl Into<Cow<'static, str>>) -> ErrorReply {
-        let text = text.into();
+        let mut text = text.into();
         if text.contains(['\r', '\n']) {
-            return ErrorReply(Cow::Owned(text.replace(['\r', '\n'], " ")), Cause::Coded);
+            text = Cow::Owned(text.replace(['\r', '\n'], " "));
         }
-        ErrorReply(text, Cause::Coded)
+
+        let code = Code::of_text(&text);
+        let origin = if code.retry() == Retry::Never { Origin::Command } else { Origin::Routing };
+        let outcome = if code == Code::Unknown { Outcome::Unknown } else { Outcome::NotExecuted };
+        ErrorReply { text, code, cause: Cause::Coded, origin, outcome }
     }
 
-    /// Sets the error's cause, such as a full disk, which its code `ERR` does not reveal.
+    /// Creates an error that a script has returned or raised. Its text means nothing to the server.
+    pub fn of_script(text: String) -> ErrorReply {
+        ErrorReply::new(text).with_origin(Origin::Script).with_outcome(Outcome::Executed)
+    }
+
+    /// Creates the error for a valid command that Kvorum cannot execute in this place.
+    pub fn unsupported(text: impl Into<Cow<'static, str>>) -> ErrorReply {
+        ErrorReply::new(text).because_of(Cause::Unsupported)
+    }
+
+    /// Sets the error's cause, and the origin that follows from it.
     pub fn because_of(self, cause: Cause) -> ErrorReply {
-        ErrorReply(self.0, cause)
-    }
-
-    /// Returns the error's cause, such as a full disk.
-    pub fn cause(&self) -> Cause {
-        self.1
-    }
-
-    /// Returns whether the command has failed because of the node's store, and not because of the data or a setting.
-    pub fn is_store_failure(&self) -> bool {
-        matches!(self.1, Cause::DiskFull | Cause::Storage | Cause::NotWritable) && self.code() != "OOM"
-    }
-
-    /// Encodes the error for other nodes. The cause is encoded as trailing newlines, since no error text
-    /// contains any; a release without this encoding shows them as spaces.
-    pub fn to_wire(&self) -> String {
-        let line_ends = match self.1 {
-            Cause::Coded => "",
-            Cause::TooLarge => "\n",
-            Cause::DiskFull => "\n\n",
-            Cause::Storage => "\n\n\n",
-            Cause::NotWritable => "\n\n\n\n",
+        let origin = match cause {
+            Cause::Coded | Cause::ReusedId | Cause::Arity => self.origin,
+            Cause::TooLarge
+            | Cause::DiskFull
+            | Cause::Storage
+            | Cause::NotWritable
+            | Cause::NamespaceFull
+            | Cause::Role
+            | Cause::Unsupported
+            | Cause::ScriptAborted
+            | Cause::ScriptKilled => Origin::Store,
         };
-        format!("{}{line_ends}", self.0)
+        ErrorReply { cause, origin, ..self }
     }
 
-    /// Decodes an error from another node.
-    pub fn from_wire(to_wire: &str) -> ErrorReply {
-        let text = to_wire.trim_end_matches('\n');
-        let cause = match to_wire.len() - text.len() {
-            1 => Cause::TooLarge,
-            2 => Cause::DiskFull,
-            3 => Cause::Storage,
-            4 => Cause::NotWritable,
-            _ => Cause::Coded,
-        };
-        ErrorReply::new(text.to_owned()).because_of(cause)
+    /// Sets the origin. The error of a script has no [`Code`] that the server knows.
+    pub fn with_origin(self, origin: Origin) -> ErrorReply {
+        let code = if origin == Origin::Script { Code::Other } else { self.code };
+        ErrorReply { code, origin, ..self }
+    }
+
+    /// Sets the outcome.
+    pub fn with_outcome(self, outcome: Outcome) -> ErrorReply {
+        ErrorReply { outcome, ..self }
+    }
+
+    /// Returns an error with another text and its code, and with the same cause, origin and outcome.
+    pub fn reworded(&self, text: String) -> ErrorReply {
+        ErrorReply::new(text).because_of(self.cause).with_origin(self.origin).with_outcome(self.outcome)
     }
 
     /// The whole text, code first.
     pub fn text(&self) -> &str {
-        &self.0
+        &self.text
     }
 
-    /// The code: the first word.
-    pub fn code(&self) -> &str {
-        self.0.split(' ').next().unwrap_or_default()
+    /// The first word of the text, which clients take for the code.
+    pub fn first_word(&self) -> &str {
+        self.text.split(' ').next().unwrap_or_default()
+    }
+
+    /// The text after its first word.
+    pub fn message(&self) -> &str {
+        self.text.split_once(' ').map_or("", |(_, message)| message)
+    }
+
+    /// Returns the code.
+    pub fn code(&self) -> Code {
+        self.code
+    }
+
+    /// Returns the error's cause, such as a full disk.
+    pub fn cause(&self) -> Cause {
+        self.cause
+    }
+
+    /// Returns where the error comes from.
+    pub fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// Returns what has become of the request.
+    pub fn outcome(&self) -> Outcome {
+        self.outcome
+    }
+
+    /// Returns whether the request may or may not have been executed.
+    pub fn is_unknown(&self) -> bool {
+        self.outcome == Outcome::Unknown
+    }
+
+    /// Returns whether the server is responsible for the error, and not the command or script.
+    pub fn is_from_server(&self) -> bool {
+        match self.origin {
+            Origin::Store | Origin::Routing => true,
+            Origin::Command | Origin::Script => false,
+        }
+    }
+
+    /// Returns whether the cause of the error may pass at any moment. The outcome may be unknown.
+    pub fn is_temporary(&self) -> bool {
+        self.is_from_server() && self.code.retry() != Retry::Never
+    }
+
+    /// Returns whether the error is temporary, and the request was certainly not executed.
+    pub fn is_temporary_refusal(&self) -> bool {
+        self.is_temporary() && self.outcome == Outcome::NotExecuted
+    }
+
+    /// Returns whether the error is a temporary refusal after which client libraries repeat the request.
+    pub fn is_retryable(&self) -> bool {
+        self.is_temporary_refusal() && self.code.retry() == Retry::ByLibrary
+    }
+
+    /// Returns whether the command has failed because of the state of the node, and not because of a limit.
+    pub fn is_store_failure(&self) -> bool {
+        self.is_temporary() || matches!(self.cause, Cause::DiskFull | Cause::Storage | Cause::NotWritable)
+    }
+
+    /// The request id has a record of another command.
+    pub fn reused_id() -> ErrorReply {
+        ErrorReply::new("ERR the request id was used for another command").because_of(Cause::ReusedId)
     }
 
     /// Unknown or conflicting options.
@@ -130,18 +248,19 @@ impl ErrorReply {
             _ => "a quarter of memory",
         };
         let text = format!("ERR the reply is over the limit of {bytes_max} bytes ({limit})");
-        ErrorReply(Cow::Owned(text), Cause::TooLarge)
+        ErrorReply::new(text).because_of(Cause::TooLarge)
     }
 
     /// Wrong number of arguments; `name` as in the table (`get`, `client|setname`).
     pub fn wrong_arity(name: &str) -> ErrorReply {
         ErrorReply::new(format!("ERR wrong number of arguments for '{name}' command"))
+            .because_of(Cause::Arity)
     }
 }
 
 impl fmt::Display for ErrorReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 

@@ -18,6 +18,7 @@ mod duration;
 mod effects;
 mod element;
 mod error;
+mod error_code;
 mod event;
 mod float;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -59,14 +60,15 @@ pub use duration::duration_ms;
 pub use effects::{Effect, Effects, Value};
 pub use element::difference::{Difference, EntryChange, field_time_key};
 pub use element::edits::Edit;
-pub use element::patch::{NO_BASE, Patch, PatchBuilder, PatchKind, entry_name, incarnation_of_value};
+pub use element::patch::{Patch, PatchBuilder, PatchKind, entry_name, incarnation_of_value};
 pub use element::{
     ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
     LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
     incarnation_in, incarnation_of, is_by_score, is_named_by_key, key_expiry, merge_changes, rest_of,
     string_bytes,
 };
-pub use error::{Cause, ErrorReply, Stop};
+pub use error::{Cause, ErrorReply, Origin, Outcome, Stop};
+pub use error_code::Code;
 pub use event::EventClasses;
 pub use float::{decimal_text, double_text};
 pub use glob::{Case, glob_match, literal_prefix};

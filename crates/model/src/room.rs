@@ -44,6 +44,6 @@ impl ReplyBudget {
             return Err(error);
         }
         let text = format!("{error}, counting {ITEM_BYTES} bytes for each item in addition to its contents");
-        Err(ErrorReply::new(text).because_of(error.cause()))
+        Err(error.reworded(text))
     }
 }

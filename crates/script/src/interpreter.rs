@@ -139,7 +139,7 @@ impl Interpreter {
         match result {
             Ok(reply) => Ok(reply),
             Err(error) if !is_out_of_memory(&error) => {
-                Ok(Reply::Error(ErrorReply::new(format!("ERR {error}"))))
+                Ok(Reply::Error(ErrorReply::of_script(format!("ERR {error}"))))
             }
             Err(_) if host.has_more_memory() => Err(Ended::OverBudget),
             Err(_) => Ok(Reply::Error(no_memory(self.limits))),
@@ -270,7 +270,7 @@ fn failure(sandbox: &Sandbox, name: &str, raised: Value) -> mlua::Result<ErrorRe
         },
         other => format!("ERR {}", plain_text(other).unwrap_or_else(|| type_name(other).to_owned())),
     };
-    Ok(ErrorReply::new(match sandbox.meter.failed_at.take() {
+    Ok(ErrorReply::of_script(match sandbox.meter.failed_at.take() {
         Some(place) => format!("{text} script: {name}, on {place}."),
         None => text,
     }))

@@ -186,7 +186,7 @@ impl<'m> Converter<'m> {
         let stack = self.stack;
         let in_one_line = |text: String| text.replace(['\r', '\n'], " ");
         if let Some(text) = self.text(table, "err")? {
-            return Ok(Some(Reply::Error(ErrorReply::new(text))));
+            return Ok(Some(Reply::Error(ErrorReply::of_script(text))));
         }
         if let Some(text) = self.text(table, "ok")?.map(in_one_line) {
             return Ok(Some(if text == "OK" { Reply::Ok } else { Reply::Simple(text.into()) }));

@@ -7,7 +7,7 @@ use crate::target::{Target, Write};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
 use kvorum_history::{Stamp, StoredPage};
-use kvorum_model::{Cause, ErrorReply, NO_BASE, Patch, PatchKind, Reply};
+use kvorum_model::{Cause, Code, ErrorReply, Patch, PatchKind, Reply};
 use kvorum_node::reach;
 use std::collections::{BTreeSet, HashSet};
 
@@ -103,7 +103,7 @@ impl Target<'_> {
             let Err(error) = self.commit(writes).await else { return Ok(()) };
             self.position = before;
             let known = whole.len();
-            if error.code() == NO_BASE {
+            if error.code() == Code::NoBase {
                 reach!("standby/collection-missing");
                 whole.extend(self.expired_collections(&changes).await?);
             }

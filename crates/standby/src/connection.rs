@@ -86,8 +86,9 @@ impl Connection {
             let (user, password) =
                 (login.user.as_deref().unwrap_or("default"), login.password.unwrap_or_default());
             // A proxy may quote the command that it has refused, so only the code is passed on.
-            let refused =
-                |error: ErrorReply| io::Error::other(format!("cannot log in as {user} ({})", error.code()));
+            let refused = |error: ErrorReply| {
+                io::Error::other(format!("cannot log in as {user} ({})", error.first_word()))
+            };
             connection.call(&[b"AUTH", user.as_bytes(), password.as_bytes()]).await?.map_err(refused)?;
         }
         // Even for database 0, the reply shows that the node is not frozen.

@@ -7,7 +7,7 @@ use crate::target::{Target, Write};
 use crate::task::Task;
 use kvorum_catalog::link::{Link, Point, Role};
 use kvorum_history::{Stamp, StoredPage};
-use kvorum_model::{Cause, NO_BASE};
+use kvorum_model::{Cause, Code};
 use kvorum_node::{NamespaceInfo, NamespaceSettings, reach};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Task<'_> {
                 self.report_at_once(&failure(format!("{}: {advice}", text_of(&error)))).await;
                 tokio::time::sleep(TOO_LARGE_PAUSE).await;
             }
-            if is_too_large || is_gone(&error) || error.code() == NO_BASE {
+            if is_too_large || is_gone(&error) || error.code() == Code::NoBase {
                 self.begin_copy(&mut target, &mut peer, &source).await?;
             }
             return Err(error);

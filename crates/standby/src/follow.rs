@@ -3,14 +3,14 @@
 use crate::apply::too_large;
 use crate::messages::{Change, Changes, Description, PAGE_BYTES, Request};
 use crate::page_size;
-use crate::peer::{Peer, ROLLED_BACK, is_gone};
+use crate::peer::{Peer, is_gone};
 use crate::site::{Result, failure, text_of};
 use crate::source::WAIT;
 use crate::target::Target;
 use crate::task::Task;
 use kvorum_catalog::link::Role;
 use kvorum_history::{Position, Stamp};
-use kvorum_model::Cause;
+use kvorum_model::{Cause, Code};
 use kvorum_node::{is_mutated, reach};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -22,7 +22,7 @@ const REQUEST_EVERY: Duration = Duration::from_millis(10);
 impl Task<'_> {
     pub(crate) async fn follow(&self, address: &str) -> Result<()> {
         let result = self.follow_history(address).await;
-        if result.as_ref().is_err_and(|error| error.code() == ROLLED_BACK) {
+        if result.as_ref().is_err_and(|error| error.code() == Code::RolledBack) {
             // The rollback can be detected only while the source's history covers it. Store a position that matches no
             // source, so that the standby keeps refusing this one afterwards.
             let mut target = self.claim().await?;

@@ -7,11 +7,8 @@ use crate::site::{Result, Site, failure, text_of};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
 use kvorum_execute::Field;
-use kvorum_model::ErrorReply;
+use kvorum_model::{Code, ErrorReply};
 use kvorum_node::NamespaceId;
-
-/// The code of the error for a namespace that has lost the state [`Peer::seen`].
-pub(crate) const ROLLED_BACK: &str = "ROLLEDBACK";
 
 /// The source or a standby of the namespace `own`.
 pub(crate) struct Peer<'s> {
@@ -26,7 +23,7 @@ pub(crate) struct Peer<'s> {
 
 /// Returns whether the error says that a position has left the history.
 pub(crate) fn is_gone(error: &ErrorReply) -> bool {
-    error.code() == "HISTORYGONE"
+    error.code() == Code::HistoryGone
 }
 
 fn unreadable() -> ErrorReply {
@@ -61,7 +58,7 @@ impl<'s> Peer<'s> {
         // An idle connection may have been closed, so its node gets a second attempt.
         for _ in 0..self.address.nodes.len() + usize::from(self.connection.is_some()) {
             let why = match self.call(&request).await {
-                Ok(Err(error)) if !is_gone(&error) && error.code() != ROLLED_BACK => {
+                Ok(Err(error)) if !is_gone(&error) && error.code() != Code::RolledBack => {
                     text_of(&error).to_owned()
                 }
                 Ok(reply) => return reply,
@@ -92,7 +89,7 @@ impl<'s> Peer<'s> {
             {
                 Ok(lacks) if lacks == "false" => {}
                 Ok(_) => {
-                    return Ok(Err(ErrorReply::new(format!("{ROLLED_BACK} the source has lost changes"))));
+                    return Ok(Err(ErrorReply::new("ROLLEDBACK the source has lost changes")));
                 }
                 Err(error) => return Ok(Err(error)),
             }

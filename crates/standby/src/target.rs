@@ -104,7 +104,7 @@ impl Site {
                 replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
                 session.lost_answer() || requests.iter().any(|request| request.spec.name == FLUSH)
             }
-            other => matches!(other, TransactionOutcome::Error(error) if error.code() == "UNKNOWN"),
+            other => matches!(other, TransactionOutcome::Error(error) if error.is_unknown()),
         };
         messages.extend(
             (has_unnamed_writes && self.node.pubsub().publishes_writes()).then(Publication::any_written),

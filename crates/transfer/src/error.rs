@@ -1,5 +1,6 @@
 //! Errors, classified by whether another attempt can succeed.
 
+use kvorum_model::{Code, ErrorReply};
 use std::fmt::Display;
 
 /// The reason why a transfer has stopped.
@@ -33,14 +34,16 @@ impl Error {
         let mut text = printable(text);
         // A server repeats the arguments of a command that it does not know, and they may be a password.
         text.truncate(text.find(", with args beginning with").unwrap_or(text.len()));
-        match text.split(' ').next().unwrap_or_default() {
-            "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" | "LOADING" | "UNAVAILABLE" | "UNKNOWN" => {
-                Error::Transient(text)
-            }
-            "OOM" => Error::Full(text),
-            "MOVED" | "ASK" => Error::Moved(text),
-            "MISCONF" | "NOAUTH" | "READONLY" | "HISTORYGONE" => Error::Failed(text),
-            _ if text.starts_with("ERR disk full") => Error::Failed(text),
+
+        let error = ErrorReply::new(text.clone());
+        match error.code() {
+            // A read-only server stays so until an operator changes its role.
+            Code::ReadOnly | Code::Misconf | Code::NoAuth | Code::HistoryGone => Error::Failed(text),
+            Code::Oom => Error::Full(text),
+            Code::Moved | Code::Ask => Error::Moved(text),
+            // The Redis protocol has no field for the cause.
+            Code::Err if error.message().starts_with("disk full") => Error::Failed(text),
+            _ if error.is_temporary() => Error::Transient(text),
             _ => Error::Refused(text),
         }
     }

@@ -43,7 +43,7 @@ impl<'n> AbortRule<'n> {
     pub(super) fn check(&mut self, request: &Request<'_>, reply: &Reply) -> Result<(), ErrorReply> {
         let aborts = |error: &&ErrorReply| error.is_store_failure() || self.is_on && request.spec.is_write();
         if self.refusal.is_none() {
-            self.refusal = reply.error().filter(|error| error.cause() == Cause::DiskFull).cloned();
+            self.refusal = reply.error().filter(|error| error.cause() == Cause::NamespaceFull).cloned();
         }
         let earlier = self.refusal.as_ref().filter(|_| self.has_changed_since_refusal);
         reply.error().filter(aborts).or(earlier).cloned().map_or(Ok(()), Err)

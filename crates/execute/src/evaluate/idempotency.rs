@@ -7,7 +7,7 @@ use super::evaluation::{CommitSite, Evaluation};
 use super::site::Read;
 use super::transaction::WatchedKey;
 use super::view::stop;
-use crate::base::codec::{Reader, reply, reply_bytes};
+use crate::base::codec::{ErrorFormat, Reader, reply, reply_bytes};
 use crate::base::request::is_composite;
 use crate::namespaces::Databases;
 use crate::session::Request;
@@ -33,9 +33,6 @@ pub const OWN_AGE_MS_MAX: u64 = 15_000;
 /// the timeout of a long command, which is an hour.
 pub(super) const CANCELLED_MS: u64 = 2 * 3_600_000;
 
-/// The error of a request whose idempotency key has a record of other commands.
-pub const REUSED_ID: &str = "ERR the request id was used for another command";
-
 /// The prefix of the idempotency keys that the server generates.
 pub const OWN_KEYS: &[u8] = b"kvorum:";
 
@@ -53,9 +50,19 @@ pub struct IdempotencyRecord {
 
 impl IdempotencyRecord {
     /// Returns the record, with the tree key `key`, of requests that are executed at `now_ms`.
-    pub(super) fn new(key: &[u8], requests: &[Request<'_>], reply: &Reply, now_ms: u64) -> IdempotencyRecord {
+    pub(super) fn new(
+        key: &[u8],
+        requests: &[Request<'_>],
+        reply: &Reply,
+        format: ErrorFormat,
+        now_ms: u64,
+    ) -> IdempotencyRecord {
         let expires_at = now_ms.saturating_add(if is_own(key) { OWN_MS } else { IDEMPOTENCY_MS });
-        IdempotencyRecord { key: key.to_vec(), value: encode(fingerprint(requests), reply), expires_at }
+        IdempotencyRecord {
+            key: key.to_vec(),
+            value: encode(fingerprint(requests), reply, format),
+            expires_at,
+        }
     }
 }
 
@@ -77,7 +84,7 @@ pub fn with_record_namespace<'r>(databases: &Databases, request: &Request<'r>) -
 
 /// Returns the error for a request whose idempotency key has a record of other commands.
 pub(super) fn reused_id() -> Stop {
-    ErrorReply::new(REUSED_ID).into()
+    ErrorReply::reused_id().into()
 }
 
 /// Returns the tree key of the record for the idempotency key `id`.
@@ -153,7 +160,9 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     ) -> Option<(ShardId, IdempotencyRecord)> {
         let (_, key) = self.idempotency_key?;
         let (namespace, first) = self.place(requests, watched)?;
-        Some((shard_of(namespace, first), IdempotencyRecord::new(key, requests, reply, self.view.now_ms)))
+        let record =
+            IdempotencyRecord::new(key, requests, reply, self.view.local.error_format(), self.view.now_ms);
+        Some((shard_of(namespace, first), record))
     }
 
     /// Returns the key whose shard stores the record: the requests' first key. The empty key stands in for a
@@ -201,15 +210,15 @@ fn fingerprint(requests: &[Request<'_>]) -> u128 {
 
 /// Encodes a record. Pub/sub messages are stripped from the reply, so that a retry does not publish them
 /// again.
-fn encode(fingerprint: u128, answer: &Reply) -> Vec<u8> {
+fn encode(fingerprint: u128, answer: &Reply, format: ErrorFormat) -> Vec<u8> {
     let mut to = BytesMut::with_capacity(size_of::<u128>() + reply_bytes(answer) as usize);
     to.put_u128_le(fingerprint);
     if answer.is_publishing() {
         let mut bare = answer.clone();
         bare.take_messages(&mut Vec::new());
-        reply::put(&bare, &mut to);
+        reply::put(&bare, format, &mut to);
     } else {
-        reply::put(answer, &mut to);
+        reply::put(answer, format, &mut to);
     }
     to.into()
 }
@@ -237,7 +246,7 @@ mod tests {
         assert_eq!(incr, of(&[b"incr", b"k"]));
         assert_ne!(incr, of(&[b"INCR", b"K"]));
         assert_ne!(of(&[b"SET", b"ab", b"c"]), of(&[b"SET", b"a", b"bc"]));
-        let record = Bytes::from(encode(incr, &Reply::Integer(7)));
+        let record = Bytes::from(encode(incr, &Reply::Integer(7), ErrorFormat::Typed));
         assert_eq!(decode(&record, incr), Some(Reply::Integer(7)));
         assert_eq!(decode(&record, incr + 1), None);
         assert_eq!(decode(&record.slice(..record.len() - 1), incr), None);

@@ -33,8 +33,8 @@ pub(crate) use collections::window_scan::WindowScan;
 pub use disk::cache_miss::Needs;
 pub(crate) use disk::cache_miss::Source;
 pub use idempotency::{
-    CALL_KEYS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_KEYS, OWN_MS, REUSED_ID, idempotency_record_key,
-    recorded_reply, with_record_namespace,
+    CALL_KEYS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_KEYS, OWN_MS, idempotency_record_key, recorded_reply,
+    with_record_namespace,
 };
 pub use restricted::RestrictedRequests;
 pub(crate) use script::code::CodeRegistry;

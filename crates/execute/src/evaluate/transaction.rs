@@ -19,9 +19,7 @@ pub enum TransactionResult {
     Done(Vec<Reply>),
     /// Not executed: a watched key has changed.
     Changed,
-    /// The transaction was refused with this error and certainly not executed.
-    Refused(Error),
-    /// Not executed: one of its writes has failed with this error, and the transaction is all or nothing.
+    /// Not executed: the transaction or one of its commands was refused with this error.
     Aborted(ErrorReply),
     /// Not executed yet: the request at this index must first wait for what `Needs` describes, such as a disk
     /// read or a latch.
@@ -47,7 +45,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         let mut steps = Steps { evaluation: self, requests, watched, mode };
         let outcome = match run_transaction(&mut steps, requests, watched, mode, limits, namespaces) {
             Ok(Conclusion::Executed(replies)) => return TransactionResult::Done(replies),
-            Ok(Conclusion::Refused(error)) => return TransactionResult::Refused(error),
+            Ok(Conclusion::Refused(error)) => return TransactionResult::Aborted(error.into()),
             Err(stopped) => return stopped,
             Ok(Conclusion::Recalled(replies)) => TransactionResult::Done(replies),
             Ok(Conclusion::Changed) => TransactionResult::Changed,
@@ -72,7 +70,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             Some(retry_after) => {
                 TransactionResult::Blocked(0, Needs::Capacity(Capacity { from: 0, retry_after }))
             }
-            None => TransactionResult::Refused(error),
+            None => TransactionResult::Aborted(error.into()),
         }
     }
 
@@ -126,7 +124,7 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
 
     fn recall(&mut self) -> Result<Option<Reply>, TransactionResult> {
         self.evaluation.remembered(self.requests, self.watched).map_err(|stop| match stop {
-            Stop::Error(error) => TransactionResult::Refused(Error::Invalid(without_code(&error))),
+            Stop::Error(error) => TransactionResult::Aborted(error),
             Stop::WouldRead | Stop::TooLong => {
                 TransactionResult::Blocked(self.requests.len(), self.evaluation.view.take_needs(None))
             }
@@ -135,7 +133,7 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
 
     fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, TransactionResult> {
         self.evaluation.presence(namespace, key).map_err(|stop| match stop {
-            Stop::Error(error) => TransactionResult::Refused(Error::Storage(without_code(&error))),
+            Stop::Error(error) => TransactionResult::Aborted(error),
             Stop::WouldRead | Stop::TooLong => {
                 let keys =
                     self.watched.iter().map(|(namespace, key, _)| (*namespace, key.to_vec())).collect();

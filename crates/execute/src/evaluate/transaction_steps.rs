@@ -62,11 +62,7 @@ pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     match steps.recall()? {
         None => {}
         Some(Reply::Array(replies)) => return Ok(Conclusion::Recalled(replies)),
-        Some(_) => {
-            return Ok(Conclusion::Refused(Error::Invalid(
-                "the request id was used for another command".into(),
-            )));
-        }
+        Some(_) => return Ok(Conclusion::Aborted(ErrorReply::reused_id())),
     }
     for (namespace, key, watch) in watched {
         if !watch.holds(steps.presence(*namespace, key.as_ref())?) {

@@ -3,7 +3,7 @@
 use crate::base::request::Request;
 use kvorum_catalog::NamespaceId;
 use kvorum_history::{Position, Stamp};
-use kvorum_model::{ErrorReply, Run};
+use kvorum_model::{ErrorReply, Origin, Run};
 
 /// A past state of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +28,7 @@ impl PastMoment {
     /// Returns the error for a command that cannot run in the past.
     pub fn read_only() -> ErrorReply {
         ErrorReply::new("READONLY the past cannot be changed: return to the present with ASOF NOW")
+            .with_origin(Origin::Command)
     }
 }
 

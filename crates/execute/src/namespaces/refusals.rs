@@ -34,12 +34,11 @@ impl Namespace {
                 "has no complete copy of its source yet"
             }
         };
-        // The cause makes a transaction or script fail as a whole if the role changes in its middle.
         ErrorReply::new(format!(
             "READONLY You can't write against a read only replica. Namespace {} {why}.",
             self.name()
         ))
-        .because_of(Cause::NotWritable)
+        .because_of(Cause::Role)
     }
 }
 

@@ -21,9 +21,6 @@ const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const PURGE: u8 = 3;
 
-/// The error code for a patch whose collection does not exist, usually because it has expired.
-pub const NO_BASE: &str = "NOBASE";
-
 /// What a patch does to its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PatchKind {
@@ -203,5 +200,5 @@ impl<'r> Context<'_, 'r> {
 }
 
 fn no_base() -> Stop {
-    ErrorReply::new(format!("{NO_BASE} a collection that the source has changed does not exist")).into()
+    ErrorReply::new("NOBASE a collection that the source has changed does not exist").into()
 }

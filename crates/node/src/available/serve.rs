@@ -10,7 +10,7 @@ use kvorum_engine::Durability;
 use kvorum_execute::{Consistency, ExecutionPath, Quorum, ReplySizeCounter, Request};
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
-    DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, TAG_STRING,
+    Code, DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, TAG_STRING,
     expired_since,
 };
 use std::cell::LazyCell;
@@ -123,7 +123,9 @@ impl<'n> QuorumRequest<'n> {
         let mut has_written = false;
         let done = self.try_execute(run, request, &mut has_written).await;
         // A conflict is a definite outcome: the write lost against a newer version.
-        done.map_err(|error| if has_written && error.code() != "CONFLICT" { unknown(&error) } else { error })
+        done.map_err(
+            |error| if has_written && error.code() != Code::Conflict { unknown(&error) } else { error },
+        )
     }
 
     async fn try_execute(
@@ -297,7 +299,7 @@ impl<'n> QuorumRequest<'n> {
 
 /// Converts the error of a command that may have written something to `UNKNOWN`.
 fn unknown(error: &ErrorReply) -> ErrorReply {
-    let why = error.text().strip_prefix(error.code()).unwrap_or_default().trim_start();
+    let why = error.message();
     ErrorReply::new(format!("UNKNOWN the write may have reached some replicas and take effect later: {why}"))
 }
 

@@ -170,7 +170,7 @@ fn a_restored_store_keeps_its_history_but_refuses_old_cursors() {
 
     let restored = try_open(&settings("/new"), &clock, Arc::new(fs)).unwrap();
     let refusal = restored.parse_cursor(NamespaceId::ZERO, cursor.as_bytes()).unwrap_err();
-    assert_eq!(refusal.code(), "HISTORYGONE");
+    assert_eq!(refusal.first_word(), "HISTORYGONE");
     assert_eq!(feed(&restored, HistoryPoint::Oldest).unwrap().changes, changes);
     Client::new(&restored).run("SET k new");
     assert_eq!(feed(&restored, HistoryPoint::Oldest).unwrap().changes.len(), changes.len() + 1);

@@ -49,8 +49,8 @@ async fn shift(mut client: Client, stop: Arc<AtomicBool>) -> (i64, i64) {
                 assert_eq!(replies.len(), 2);
                 shifted += 1;
             }
-            TransactionOutcome::Error(error) if error.code() == "UNKNOWN" => unknown += 1,
-            TransactionOutcome::Error(error) => assert_eq!(error.code(), "TRYAGAIN"),
+            TransactionOutcome::Error(error) if error.first_word() == "UNKNOWN" => unknown += 1,
+            TransactionOutcome::Error(error) => assert_eq!(error.first_word(), "TRYAGAIN"),
             TransactionOutcome::Changed => panic!("nothing is watched"),
         }
     }
@@ -321,6 +321,6 @@ fn a_node_that_is_joining_does_not_condemn_a_cursor() {
         let listener = PeerListener::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let joining = world.open_with(1, listener, Bootstrap::Join(silent.local_addr().unwrap().to_string()));
         let refusal = joining.parse_cursor(NamespaceId::ZERO, cursor.as_bytes()).unwrap_err();
-        assert_eq!(refusal.code(), "TRYAGAIN");
+        assert_eq!(refusal.first_word(), "TRYAGAIN");
     });
 }

@@ -460,7 +460,7 @@ fn a_retry_finds_the_first_outcome_at_any_leader() {
                 let mut reply = once(&world, at, round).await;
                 // Retry until there is a leader again. A request that may have been executed is retried with
                 // the same idempotency key.
-                while matches!(&reply, Reply::Error(error) if ["UNKNOWN", "TRYAGAIN"].contains(&error.code()))
+                while matches!(&reply, Reply::Error(error) if ["UNKNOWN", "TRYAGAIN"].contains(&error.first_word()))
                 {
                     reply = once(&world, at, round).await;
                 }
@@ -478,7 +478,7 @@ async fn count_up(mut client: Client, writer: usize, stop: Arc<AtomicBool>, done
             client.session.request_id = Some(format!("{writer}:{round}").into());
             let reply = client.call(&format!("INCR count:{writer}")).await;
             // Nothing was executed, because there was no leader for a long time.
-            if !matches!(&reply, Reply::Error(error) if error.code() == "TRYAGAIN") {
+            if !matches!(&reply, Reply::Error(error) if error.first_word() == "TRYAGAIN") {
                 break reply;
             }
         };

@@ -34,7 +34,7 @@ pub(crate) fn feed(node: &Node, from: HistoryPoint) -> Result<ChangePage, ErrorR
 pub(crate) fn read_at(node: &Node, point: HistoryPoint, commands: &str) -> String {
     let moment = match wait(node.past_moment(NAMESPACE, point)) {
         Ok(moment) => moment,
-        Err(error) => return error.code().to_owned(),
+        Err(error) => return error.first_word().to_owned(),
     };
     let read = |words: &Vec<Vec<u8>>| {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -91,7 +91,7 @@ fn old_states_survive_compaction_and_restarts_until_they_leave_the_history() {
     assert_eq!(read_at(&node, HistoryPoint::Time(NOW + 500), "GET k"), "old");
     pass(&world, &node, 700);
     assert_eq!(read_at(&node, HistoryPoint::Time(NOW + 500), commands), "HISTORYGONE");
-    assert_eq!(feed(&node, cursor).unwrap_err().code(), "HISTORYGONE");
+    assert_eq!(feed(&node, cursor).unwrap_err().first_word(), "HISTORYGONE");
     assert_eq!(read_at(&node, HistoryPoint::Oldest, commands), "99 -2 nil 1");
     assert!(entries(&node) <= 3, "{} versions are left", entries(&node));
 }
@@ -123,7 +123,7 @@ fn a_history_that_was_discarded_does_not_return() {
     world.clock.add(1);
     set_history(&node, "1h");
     client.run("SET other 1");
-    assert_eq!(feed(&node, cursor).unwrap_err().code(), "HISTORYGONE");
+    assert_eq!(feed(&node, cursor).unwrap_err().first_word(), "HISTORYGONE");
     assert_eq!(changes(&node, HistoryPoint::Oldest), "other=1");
     assert_eq!(read_at(&node, HistoryPoint::Oldest, "MGET k other"), "[unrecorded nil]");
 }

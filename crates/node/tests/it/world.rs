@@ -112,7 +112,7 @@ impl Client {
 
 pub(crate) fn code(reply: &Reply) -> String {
     match reply {
-        Reply::Error(error) => error.code().to_owned(),
+        Reply::Error(error) => error.first_word().to_owned(),
         reply => panic!("not an error: {reply:?}"),
     }
 }

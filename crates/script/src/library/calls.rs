@@ -8,7 +8,7 @@ use crate::number::shortest;
 use crate::raise::Raised;
 use crate::reply::{error_text, lua_bytes, push_named, push_reply};
 use crate::stack::{Item, Stack, StackFunction, create_function};
-use kvorum_model::{Args, CommandSpec, Flags, Reply, Stop, resolve};
+use kvorum_model::{Args, Cause, CommandSpec, Flags, Reply, Stop, resolve};
 use mlua::{Lua, LuaString, MultiValue, Value};
 use scoped_tls_hkt::scoped_thread_local;
 use smallvec::SmallVec;
@@ -124,8 +124,7 @@ fn execute(meter: &Meter, words: Args<'_>) -> mlua::Result<Result<Reply, String>
 
 fn admitted(words: Args<'_>, is_read_only: bool) -> Result<&'static CommandSpec, &'static str> {
     let command = resolve(words).map_err(|error| {
-        let is_arity = error.text().starts_with("ERR wrong number of arguments");
-        if is_arity {
+        if error.cause() == Cause::Arity {
             "Wrong number of args calling Redis command from script"
         } else {
             "Unknown Redis command called from script"

@@ -84,7 +84,7 @@ fn warn_of_loss(reason: &str) {
 
 /// Whether `reply` leaves open whether the command was executed.
 pub(crate) fn is_unknown(reply: &Reply) -> bool {
-    reply.error().is_some_and(|error| error.code() == "UNKNOWN")
+    reply.error().is_some_and(|error| error.is_unknown())
 }
 
 impl Pop {

@@ -22,10 +22,5 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 pub(crate) async fn create_early(shared: &Shared, name: &[u8]) -> Result<(), ErrorReply> {
     let number = parse_i64(name).and_then(|number| u16::try_from(number).ok());
     let Some(number) = number.filter(|number| *number < shared.settings().databases) else { return Ok(()) };
-    shared
-        .node
-        .namespaces()
-        .add_databases(number..number + 1)
-        .await
-        .map_err(|error| ErrorReply::new(error.resp()))
+    shared.node.namespaces().add_databases(number..number + 1).await.map_err(ErrorReply::from)
 }

@@ -15,8 +15,7 @@ pub(crate) async fn run_internal(shared: &Shared, namespace: NamespaceId, words:
     let mut replies = shared.node.serve(&mut session, &[request]).await;
     publish_messages(shared, &mut session, &mut replies);
     let reply = replies.pop()?;
-    if reply.error().is_some_and(|error| error.code() == "UNKNOWN") && shared.node.pubsub().publishes_writes()
-    {
+    if reply.error().is_some_and(|error| error.is_unknown()) && shared.node.pubsub().publishes_writes() {
         shared.publish(Publication::any_written(), None);
     }
     Some(reply).filter(|reply| !reply.is_error())

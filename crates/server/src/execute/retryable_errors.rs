@@ -7,17 +7,9 @@
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_node::Request;
 
-const RETRYABLE_CODES: [&str; 7] =
-    ["TRYAGAIN", "CLUSTERDOWN", "NOREPLICAS", "BUSY", "LOADING", "MASTERDOWN", "READONLY"];
-
 /// Whether a reply says that nothing was executed, and that the client may try again.
 pub(crate) fn is_retryable(reply: &Reply) -> bool {
-    reply.error().is_some_and(is_retryable_error)
-}
-
-/// Like [`is_retryable`], for an error.
-pub(crate) fn is_retryable_error(error: &ErrorReply) -> bool {
-    RETRYABLE_CODES.contains(&error.code())
+    reply.error().is_some_and(ErrorReply::is_retryable)
 }
 
 /// If a pipeline contains executed writes, replaces the codes of errors that would make a client repeat it.
@@ -36,8 +28,7 @@ pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Rep
     }
     for reply in replies.iter_mut().filter(|reply| is_retryable(reply)) {
         if let Reply::Error(error) = reply {
-            let why = error.text().strip_prefix(error.code()).unwrap_or_default().trim_start();
-            *error = ErrorReply::new(format!("UNAVAILABLE {why}")).because_of(error.cause());
+            *error = error.reworded(format!("UNAVAILABLE {}", error.message()));
         }
     }
 }

@@ -23,7 +23,7 @@ const UNAVAILABLE: &str = ": the namespace is unavailable\n\n";
 
 /// Returns whether an error passes by itself. An `EventSource` would give up for good after the status of one.
 pub(super) fn is_outage(error: &ErrorReply) -> bool {
-    matches!(error.code(), "TRYAGAIN" | "CLUSTERDOWN" | "BUSY" | "LOADING")
+    error.is_temporary_refusal()
 }
 
 /// The body of a response with server-sent events.

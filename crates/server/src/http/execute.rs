@@ -11,7 +11,7 @@ use crate::shared::Shared;
 use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{HeaderMap, HeaderValue, RETRY_AFTER};
-use kvorum_model::{Args, Cause, ErrorReply, Publication, Reply, resolve};
+use kvorum_model::{Args, Cause, Code, ErrorReply, Publication, Reply, resolve};
 use kvorum_node::{
     Commit, Consistency, NamespaceId, PastMoment, Request, Session, TransactionMode, TransactionOutcome,
     Watched,
@@ -202,7 +202,7 @@ pub(super) fn error_response(reply: &Reply) -> ShortResponse {
         Reply::Error(error) => {
             let status = status_of(error);
             let mut answer = ShortResponse::text(status, error.text());
-            if matches!(error.code(), "BUSY" | "TRYAGAIN" | "CLUSTERDOWN") {
+            if status == StatusCode::SERVICE_UNAVAILABLE && error.is_temporary() {
                 answer.header = Some((RETRY_AFTER, HeaderValue::from_static("1")));
             }
             answer
@@ -226,7 +226,7 @@ pub(super) async fn error_response_for_key(
     key: &[u8],
     reply: &Reply,
 ) -> ShortResponse {
-    if !matches!(reply, Reply::Error(error) if error.code() == "WRONGTYPE") {
+    if !matches!(reply, Reply::Error(error) if error.code() == Code::WrongType) {
         return error_response(reply);
     }
     match run_one(shared, job, &[b"TYPE", key]).await {
@@ -252,18 +252,40 @@ pub(super) fn version_in(reply: &Reply) -> Result<String, ShortResponse> {
 
 /// The status for an error, by its cause and its code.
 fn status_of(error: &ErrorReply) -> StatusCode {
-    match (error.cause(), error.code()) {
-        (Cause::TooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
-        (Cause::DiskFull, _) => StatusCode::INSUFFICIENT_STORAGE,
-        (Cause::Storage, _) => StatusCode::INTERNAL_SERVER_ERROR,
-        (Cause::Coded, "ERR" | "CROSSSLOT" | "READONLY") => StatusCode::BAD_REQUEST,
-        (Cause::Coded, "NOPERM") => StatusCode::FORBIDDEN,
-        (Cause::Coded, "HISTORYGONE") => StatusCode::GONE,
-        (Cause::Coded, "CONFLICT" | "WRONGTYPE") => StatusCode::CONFLICT,
-        (Cause::Coded, "UNKNOWN" | "NOREPLICAS") => StatusCode::GATEWAY_TIMEOUT,
-        (Cause::NotWritable, "READONLY") => StatusCode::CONFLICT,
-        (_, "LOADING" | "BUSY" | "MISCONF" | "TRYAGAIN" | "CLUSTERDOWN") => StatusCode::SERVICE_UNAVAILABLE,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    match error.cause() {
+        Cause::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        Cause::DiskFull | Cause::NamespaceFull => StatusCode::INSUFFICIENT_STORAGE,
+        Cause::Storage => StatusCode::INTERNAL_SERVER_ERROR,
+        Cause::NotWritable => StatusCode::SERVICE_UNAVAILABLE,
+        Cause::Role => StatusCode::CONFLICT,
+        Cause::Unsupported | Cause::ScriptAborted | Cause::ScriptKilled | Cause::ReusedId | Cause::Arity => {
+            StatusCode::BAD_REQUEST
+        }
+        Cause::Coded => status_of_code(error.code()),
+    }
+}
+
+fn status_of_code(code: Code) -> StatusCode {
+    match code {
+        Code::Err | Code::CrossSlot | Code::ReadOnly | Code::NoGroup => StatusCode::BAD_REQUEST,
+        Code::NoAuth | Code::WrongPass => StatusCode::UNAUTHORIZED,
+        Code::NoPerm => StatusCode::FORBIDDEN,
+        Code::Conflict | Code::WrongType => StatusCode::CONFLICT,
+        Code::HistoryGone => StatusCode::GONE,
+        Code::Limit => StatusCode::TOO_MANY_REQUESTS,
+        Code::Oom => StatusCode::INSUFFICIENT_STORAGE,
+        Code::Unknown | Code::NoReplicas => StatusCode::GATEWAY_TIMEOUT,
+        Code::Loading
+        | Code::Busy
+        | Code::Misconf
+        | Code::TryAgain
+        | Code::Unavailable
+        | Code::ClusterDown
+        | Code::MasterDown
+        | Code::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
+        Code::Moved | Code::Ask | Code::NoBase | Code::RolledBack | Code::Other => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
     }
 }
 
@@ -272,6 +294,15 @@ mod tests {
     use super::*;
     use kvorum_node::Error;
     use std::time::Duration;
+
+    // Regression: a list of codes lacked `UNAVAILABLE`, which was therefore reported as an internal error.
+    #[test]
+    fn a_temporary_refusal_asks_for_a_retry() {
+        for text in ["UNAVAILABLE replaced", "LOADING copy", "TRYAGAIN no leader"] {
+            let response = refusal(ErrorReply::new(text));
+            assert_eq!((response.status.as_u16(), response.header.is_some()), (503, true), "{text}");
+        }
+    }
 
     // Regression: most errors begin with `ERR`, whatever the cause, so a full disk was reported as
     // a mistake of the client.

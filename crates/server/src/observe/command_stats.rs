@@ -374,7 +374,7 @@ fn found_of(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
 fn printable_code(error: &ErrorReply) -> String {
     const CODE_BYTES_MAX: usize = 64;
     let mut code = String::new();
-    for byte in error.code().bytes().take(CODE_BYTES_MAX) {
+    for byte in error.first_word().bytes().take(CODE_BYTES_MAX) {
         if byte.is_ascii_graphic() && !b":#\\".contains(&byte) {
             code.push(char::from(byte));
         } else {

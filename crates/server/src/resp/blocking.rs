@@ -17,7 +17,7 @@ use crate::clients::blocked::Unblock;
 use crate::execute::retryable_errors;
 use crate::memory::overhead::{BLOCKED_BYTES, Overhead};
 use bytes::Bytes;
-use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, TAG_LIST, TAG_SORTED_SET, lookup};
+use kvorum_model::{Args, BlockingCall, Code, ErrorReply, Reply, TAG_LIST, TAG_SORTED_SET, lookup};
 use kvorum_node::{Commit, NamespaceId, Request, Waited};
 use std::io;
 use std::sync::Arc;
@@ -108,8 +108,8 @@ impl Attempt {
         matches!(self.reply, Reply::Nil | Reply::NilArray)
     }
 
-    fn code(&self) -> &str {
-        self.reply.error().map_or("", ErrorReply::code)
+    fn code(&self) -> Code {
+        self.reply.error().map_or(Code::Other, ErrorReply::code)
     }
 }
 
@@ -355,7 +355,7 @@ impl Pipeline {
         let is_first = std::mem::replace(&mut tries.is_first, false);
         if !tries.tries_keys_separately && turns.iter().all(|is_turn| *is_turn) {
             let attempt = self.attempt(request, tries, wire).await?;
-            let is_wrong = attempt.code() == "WRONGTYPE" && !is_first && call.reader.is_none();
+            let is_wrong = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
             if !(tries.switch_to_separate_keys(&attempt, call) || is_wrong && call.keys.len() > 1) {
                 // The client stays blocked if its key has changed to another type. Only a command with a
                 // destination needs a second read to tell which of its keys caused the error.
@@ -371,7 +371,7 @@ impl Pipeline {
                 let words = call.only(key);
                 let request = Request { args: Args::new(&words), ..request };
                 let attempt = self.attempt(request, tries, wire).await?;
-                let is_ignored = attempt.code() == "WRONGTYPE" && !is_first && call.reader.is_none();
+                let is_ignored = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
                 if self.settle_unless(is_ignored, request, attempt, tries, wire).await? {
                     return Ok(true);
                 }
@@ -388,7 +388,9 @@ impl Pipeline {
         let node = &self.shared().node;
         let namespace = node.current(request.namespace);
         retryable_errors::is_retryable(&attempt.reply)
-            && (attempt.code() != "READONLY" || node.delays_writes(namespace) || node.is_writable(namespace))
+            && (attempt.code() != Code::ReadOnly
+                || node.delays_writes(namespace)
+                || node.is_writable(namespace))
     }
 
     /// Sends the result of an attempt at a blocking command to the client, unless the client has to keep
@@ -431,7 +433,7 @@ impl Pipeline {
         let words = [name, key];
         let request = Request { spec, args: Args::new(&words), ..request };
         let attempt = self.run_one(request, wire).await?;
-        Ok((attempt.code() == "WRONGTYPE").then_some(attempt.reply))
+        Ok((attempt.code() == Code::WrongType).then_some(attempt.reply))
     }
 
     /// Executes the command once. Fails with [`CLIENT_GONE`] if the client has disconnected.
@@ -567,7 +569,7 @@ impl RetryState {
     /// the client's retry could pop a different key.
     fn switch_to_separate_keys(&mut self, attempt: &Attempt, call: &BlockingCall<'_>) -> bool {
         self.tries_keys_separately |=
-            attempt.code() == "CROSSSLOT" && call.keys.len() > 1 && !self.has_client_request_id;
+            attempt.code() == Code::CrossSlot && call.keys.len() > 1 && !self.has_client_request_id;
         self.tries_keys_separately
     }
 }

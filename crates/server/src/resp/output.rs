@@ -7,7 +7,7 @@ use crate::base::protocol::Protocol;
 use crate::net::local::WorkerState;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{Audience, ErrorReply, Invariant, Publication, Reply};
+use kvorum_model::{Audience, Invariant, Publication, Reply};
 use kvorum_node::{Commit, Error};
 use std::io;
 use std::sync::Arc;
@@ -378,7 +378,7 @@ impl Output {
         // Drop the messages of the writes whose commit failed, except for invalidations of client-side
         // caches: the writes may have taken effect all the same.
         self.publishing.retain(|(at, message)| !rests(*at) || message.audience == Audience::Caches);
-        let text = Reply::Error(ErrorReply::new(error.resp()));
+        let text = Reply::Error(error.error_reply());
         self.cut();
         let former = self.pieces.concat();
         self.pieces.clear();

@@ -15,7 +15,7 @@ use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
 use kvorum_model::{
-    Args, Audience, BlockingCall, CommandSpec, ErrorReply, Invariant, Reply, Run, SessionCommand,
+    Args, Audience, BlockingCall, Code, CommandSpec, ErrorReply, Invariant, Reply, Run, SessionCommand,
 };
 use kvorum_node::{Commit, Request, Waited};
 use std::io;
@@ -407,7 +407,7 @@ impl Pipeline {
             // execution.
             Admitted::Request(_) => return Ok(()),
         };
-        if reply.error().is_some_and(|error| error.code() == "WRONGPASS") {
+        if reply.error().is_some_and(|error| error.code() == Code::WrongPass) {
             // Slow down password guessing. A lockout would let attackers lock out other users.
             tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
         }

@@ -3,7 +3,7 @@
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
 use bytes::Bytes;
-use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, lookup};
+use kvorum_model::{Args, BlockingCall, Code, ErrorReply, Reply, lookup};
 use kvorum_node::Request;
 use std::io;
 use std::time::Duration;
@@ -83,11 +83,11 @@ impl Pipeline {
             let attempt = self.run_one(request, wire).await?;
             self.append(&[], attempt.commit);
             match attempt.reply.error() {
-                Some(error) if error.code() == "NOGROUP" => {
+                Some(error) if error.code() == Code::NoGroup => {
                     let text = format!("{} in XREADGROUP with GROUP option", error.text());
                     return Ok(Some(Reply::Error(ErrorReply::new(text))));
                 }
-                Some(error) if error.code() == "WRONGTYPE" => return Ok(Some(attempt.reply)),
+                Some(error) if error.code() == Code::WrongType => return Ok(Some(attempt.reply)),
                 _ => {}
             }
         }

@@ -10,9 +10,6 @@ use std::fmt::Write as _;
 /// value.
 const DOWN_AFTER_MS: &str = "1000";
 
-/// The error code with which a node reports that it does not know the current primaries.
-pub(super) const NO_QUORUM: &str = "NOQUORUM";
-
 const HELP: [&str; 8] = [
     "SENTINEL <subcommand> [<arg> ...]. Subcommands are:",
     "CKQUORUM <name>: check that a failover is possible.",
@@ -56,7 +53,7 @@ impl Directory {
             "help" => Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into())),
             "myid" => Ok(Reply::bulk(self.own_id())),
             _ if !self.state.is_current => {
-                Err(ErrorReply::new(format!("{NO_QUORUM} this node cannot reach a majority of its cluster")))
+                Err(ErrorReply::new("NOQUORUM this node cannot reach a majority of its cluster"))
             }
             "masters" => Ok(Reply::Array(self.services.iter().map(|service| self.master(service)).collect())),
             subcommand => self.about_service(subcommand, args.at(2)),

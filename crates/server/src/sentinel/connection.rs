@@ -1,6 +1,6 @@
 //! A connection to the Sentinel listener.
 
-use super::commands::{Directory, NO_QUORUM};
+use super::commands::Directory;
 use super::events::Event;
 use super::services;
 use super::subscriptions::{Push, Subscriptions};
@@ -13,7 +13,7 @@ use crate::resp::parser::{Batch, Limits, Parser};
 use crate::resp::writer;
 use crate::session::{FAILED_LOGIN_PAUSE, Session, is_http};
 use crate::shared::Shared;
-use kvorum_model::{Args, ErrorReply, Invariant, Reply, Run, SessionCommand, resolve};
+use kvorum_model::{Args, Code, ErrorReply, Invariant, Reply, Run, SessionCommand, resolve};
 use kvorum_node::Primaries;
 use std::io;
 use std::net::SocketAddr;
@@ -124,12 +124,12 @@ impl Connection {
         }
         self.session.settings();
         if let Err(error) = self.dispatch(args).await {
-            if error.code() == "WRONGPASS" {
+            if error.code() == Code::WrongPass {
                 tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
             }
             // Many clients fail at an error reply, but all ask the next sentinel if the connection breaks.
             let asks_for_quorum = args.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"ckquorum"));
-            if matches!(error.code(), NO_QUORUM | "LOADING") && !asks_for_quorum {
+            if matches!(error.code(), Code::NoQuorum | Code::Loading) && !asks_for_quorum {
                 self.session.closing = true;
                 return Ok(());
             }

@@ -2,14 +2,13 @@
 
 use super::kinds::routes_writes;
 use super::{Admitted, Session};
-use crate::execute::retryable_errors::is_retryable_error;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, resolve};
 
 impl Session {
     /// Protects the commands behind one that has failed with a temporary error. The client may have sent them already,
     /// and the cause may have passed when they arrive.
     pub(super) fn note_refusal(&mut self, spec: &CommandSpec, error: &ErrorReply) {
-        if !is_retryable_error(error) && !matches!(error.code(), "LIMIT" | "UNKNOWN") {
+        if !error.is_temporary() {
             return;
         }
         // The refused write consumes its request id, which would otherwise apply to the next, unrelated write.

@@ -3,7 +3,7 @@
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::{
-    CommandSpec, ErrorReply, Flags, Invariant, Publication, Reply, Run, SessionCommand, parse_i64,
+    Code, CommandSpec, ErrorReply, Flags, Invariant, Publication, Reply, Run, SessionCommand, parse_i64,
 };
 use kvorum_node::Request;
 use std::sync::Arc;
@@ -155,7 +155,8 @@ pub(crate) fn invalidations(
         |spec: &CommandSpec| spec.is_write() || matches!(spec.run, Run::Session(SessionCommand::Exec));
     let mut invalidations = Vec::new();
     for (request, reply) in requests.iter().zip(replies).filter(|(request, _)| may_write(request.spec)) {
-        let is_unknown = reply.error().is_some_and(|error| matches!(error.code(), "UNKNOWN" | "UNAVAILABLE"));
+        let is_unknown =
+            reply.error().is_some_and(|error| matches!(error.code(), Code::Unknown | Code::Unavailable));
         let is_flush = request.spec.flags.has(Flags::FLUSHES) && !reply.is_error();
         if is_unknown || is_flush {
             return vec![Publication::any_written()];

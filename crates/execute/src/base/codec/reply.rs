@@ -4,7 +4,7 @@
 //! reply      := kind (1 byte) · body
 //! simple     := length (4) · bytes      also bulk and verbatim
 //! integer    := 8 bytes                 also double and decimal (their bits)
-//! error      := like simple; trailing newlines give the cause: 1 limit exceeded, 2 disk full, 3 read failed
+//! error      := see error.rs
 //! array      := count (4) · replies     also set
 //! map        := count of pairs (4) · keys and values alternating      also pairs and by key
 //! publishing := reply · count (4) · messages
@@ -14,8 +14,9 @@
 //! Numbers are little endian.
 
 use super::bytes::{DecodeError, Reader, Result, put_bytes, put_count};
+use super::error::{self, ErrorFormat};
 use bytes::{BufMut, BytesMut};
-use kvorum_model::{Audience, Container, ErrorReply, Publication, Reply, Strings};
+use kvorum_model::{Audience, Container, Publication, Reply, Strings};
 
 /// The maximum nesting depth of a reply. Commands nest two or three levels deep, scripts up to 128.
 const DEPTH_MAX: u32 = 136;
@@ -39,7 +40,7 @@ const PUBLISHING: u8 = 16;
 const BY_KEY: u8 = 17;
 
 /// Appends an encoded reply.
-pub fn put(reply: &Reply, to: &mut BytesMut) {
+pub fn put(reply: &Reply, format: ErrorFormat, to: &mut BytesMut) {
     let mut text = |kind: u8, bytes: &[u8]| {
         to.put_u8(kind);
         put_bytes(bytes, to);
@@ -47,7 +48,10 @@ pub fn put(reply: &Reply, to: &mut BytesMut) {
     match reply {
         Reply::Ok => to.put_u8(OK),
         Reply::Simple(words) => text(SIMPLE, words.as_bytes()),
-        Reply::Error(error) => text(ERROR, error.to_wire().as_bytes()),
+        Reply::Error(error) => {
+            to.put_u8(ERROR);
+            error::put(error, format, to);
+        }
         Reply::Bulk(bytes) => text(BULK, bytes),
         Reply::Verbatim(words) => text(VERBATIM, words.as_bytes()),
         Reply::Nil => to.put_u8(NIL),
@@ -59,15 +63,15 @@ pub fn put(reply: &Reply, to: &mut BytesMut) {
         Reply::Double(number) => put_double(DOUBLE, *number, to),
         Reply::Decimal(number) => put_double(DECIMAL, *number, to),
         Reply::Boolean(truth) => to.put_slice(&[BOOLEAN, u8::from(*truth)]),
-        Reply::Array(all) => put_all(ARRAY, all, to),
-        Reply::Set(all) => put_all(SET, all, to),
-        Reply::Map(pairs) => put_pairs(MAP, pairs, to),
+        Reply::Array(all) => put_all(ARRAY, all, format, to),
+        Reply::Set(all) => put_all(SET, all, format, to),
+        Reply::Map(pairs) => put_pairs(MAP, pairs, format, to),
         Reply::Strings(strings) => put_strings(strings, to),
-        Reply::Pairs(pairs) => put_pairs(PAIRS, pairs, to),
-        Reply::ByKey(pairs) => put_pairs(BY_KEY, pairs, to),
+        Reply::Pairs(pairs) => put_pairs(PAIRS, pairs, format, to),
+        Reply::ByKey(pairs) => put_pairs(BY_KEY, pairs, format, to),
         Reply::Publishing(publishing) => {
             to.put_u8(PUBLISHING);
-            put(&publishing.reply, to);
+            put(&publishing.reply, format, to);
             put_count(publishing.messages.len(), to);
             for Publication { audience, channel, message } in &publishing.messages {
                 to.put_u8(*audience as u8);
@@ -92,7 +96,7 @@ pub fn reply_bytes(reply: &Reply) -> u64 {
         Reply::Boolean(_) => 2,
         Reply::Integer(_) | Reply::Double(_) | Reply::Decimal(_) => 9,
         Reply::Simple(words) => text(words.as_bytes()),
-        Reply::Error(error) => text(error.text().as_bytes()),
+        Reply::Error(error) => 1 + error::OVERHEAD_BYTES + error.text().len() as u64,
         Reply::Bulk(content) => text(content),
         Reply::Verbatim(words) => text(words.as_bytes()),
         Reply::Array(replies) | Reply::Set(replies) => 5 + all(replies),
@@ -107,18 +111,18 @@ pub fn reply_bytes(reply: &Reply) -> u64 {
     }
 }
 
-fn put_all(kind: u8, all: &[Reply], to: &mut BytesMut) {
+fn put_all(kind: u8, all: &[Reply], format: ErrorFormat, to: &mut BytesMut) {
     to.put_u8(kind);
     put_count(all.len(), to);
-    all.iter().for_each(|each| put(each, to));
+    all.iter().for_each(|each| put(each, format, to));
 }
 
-fn put_pairs(kind: u8, pairs: &[(Reply, Reply)], to: &mut BytesMut) {
+fn put_pairs(kind: u8, pairs: &[(Reply, Reply)], format: ErrorFormat, to: &mut BytesMut) {
     to.put_u8(kind);
     put_count(pairs.len(), to);
     for (first, second) in pairs {
-        put(first, to);
-        put(second, to);
+        put(first, format, to);
+        put(second, format, to);
     }
 }
 
@@ -148,7 +152,7 @@ fn get_nested(from: &mut Reader, depth: u32) -> Result<Reply> {
     Ok(match from.byte()? {
         OK => Reply::Ok,
         SIMPLE => Reply::Simple(from.text()?.into()),
-        ERROR => Reply::Error(ErrorReply::from_wire(&from.text()?)),
+        ERROR => Reply::Error(error::get_reply(from)?),
         INTEGER => Reply::Integer(from.number()?.cast_signed()),
         BULK => Reply::Bulk(from.bytes()?),
         NIL => Reply::Nil,
@@ -189,8 +193,6 @@ fn get_pairs(from: &mut Reader, depth: u32) -> Result<Vec<(Reply, Reply)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvorum_catalog::Error;
-    use kvorum_model::Cause;
 
     #[test]
     fn publications_are_encoded_with_their_reply() {
@@ -202,30 +204,8 @@ mod tests {
         let publishing = Reply::Integer(1).publishing(vec![message("a"), message("")]);
         let reply = Reply::Array(vec![Reply::Ok, publishing]);
         let mut body = BytesMut::new();
-        put(&reply, &mut body);
+        put(&reply, ErrorFormat::Typed, &mut body);
         assert!(body.len() as u64 <= reply_bytes(&reply));
         assert_eq!(get(&mut Reader::new(body.freeze())), Ok(reply));
-    }
-
-    /// Regression test: HTTP reported another node's full disk as a client error, because only the `ERR` text
-    /// was transmitted.
-    #[test]
-    fn the_cause_of_an_error_is_encoded_with_it() {
-        for error in [
-            Error::DiskFull("the disk is full".into()),
-            Error::TooLarge("too long".into()),
-            Error::Storage("a bad block".into()),
-            Error::Invalid("two\nlines\n".into()),
-        ] {
-            let mut body = BytesMut::new();
-            let reply = error.reply();
-            put(&reply, &mut body);
-            let from_wire = get(&mut Reader::new(body.freeze())).ok().unwrap();
-            let cause = |reply: &Reply| match reply {
-                Reply::Error(error) => error.cause(),
-                _ => Cause::Coded,
-            };
-            assert_eq!((&from_wire, cause(&from_wire)), (&reply, cause(&reply)));
-        }
     }
 }

@@ -262,9 +262,11 @@ impl Evaluation<'_> {
         reply: impl FnOnce() -> Reply,
     ) -> Result<(), Stop> {
         self.groups.end_dry_run()?;
+        let format = self.groups.local.error_format();
         let record = record.filter(|_| !own.is_empty());
-        let record = record
-            .map(|key| (key, IdempotencyRecord::new(&key.tree_key, requests, &reply(), self.groups.now_ms)));
+        let record = record.map(|key| {
+            (key, IdempotencyRecord::new(&key.tree_key, requests, &reply(), format, self.groups.now_ms))
+        });
         let record_bytes = record.as_ref().map_or(0, |(_, record)| record.value.len() as u64);
         for effects in own.values() {
             // A merge can bring all prepare records of a namespace into one group, which resolves them in one item.

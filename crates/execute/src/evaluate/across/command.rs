@@ -9,7 +9,7 @@ use crate::base::request::Request;
 use crate::evaluate::long::call::{Call, LongHost};
 use crate::evaluate::script::{self, ScriptEnv};
 use kvorum_model::{
-    Args, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, StagedView, Stop, View, evaluate_at,
+    Args, Cause, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, StagedView, Stop, View, evaluate_at,
 };
 use std::cell::Cell;
 
@@ -105,7 +105,7 @@ impl CommandState<'_> {
     fn final_abort(&self) -> Option<ErrorReply> {
         let aborts = self.task.aborts.lock();
         let (count, (_, last)) = (1..).zip(aborts.iter().filter(|(seed, _)| *seed == self.seed)).last()?;
-        (count >= ABORTED_DRY_RUNS_MAX || last.text() == script::KILLED).then(|| last.clone())
+        (count >= ABORTED_DRY_RUNS_MAX || last.cause() == Cause::ScriptKilled).then(|| last.clone())
     }
 
     /// Refuses to show a script the version of a write of its batch, which is not assigned until the batch commits.

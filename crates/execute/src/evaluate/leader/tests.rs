@@ -359,7 +359,7 @@ fn a_request_with_an_id_is_executed_once() {
     assert_eq!(unnamed.done[0].reply, Reply::Integer(2));
     let (transacted, item, _) =
         transaction(&world.context(), &text.list(), &[], Some(&key), TransactionMode::Multi);
-    assert!(matches!(transacted, TransactionResult::Refused(_)) && item.is_none(), "it was no transaction");
+    assert!(matches!(transacted, TransactionResult::Aborted(_)) && item.is_none(), "it was no transaction");
 }
 
 /// If deletes were refused too, space could never be freed once the disks of all replicas are full.
@@ -377,7 +377,7 @@ fn on_a_full_disk_only_deletes_create_items() {
         let text = lines(text);
         let (transacted, item, _) =
             transaction(&world.context(), &text.list(), &[], None, TransactionMode::Multi);
-        let is_refused = matches!(transacted, TransactionResult::Refused(_));
+        let is_refused = matches!(transacted, TransactionResult::Aborted(_));
         assert_eq!((item.is_some(), is_refused), (is_taken, !is_taken), "all of it or nothing");
     }
 }
@@ -431,7 +431,7 @@ fn a_command_too_large_to_forward_is_refused_before_anything_is_done() {
     assert!(evaluated_batch.done[1].reply.is_error() && !evaluated_batch.done[0].reply.is_error());
     let text = lines("INCR n · GET k");
     let whole = transaction(&world.context(), &text.list(), &[], None, TransactionMode::Multi);
-    assert!(matches!(whole, (TransactionResult::Refused(_), None, _)), "its replies are too long");
+    assert!(matches!(whole, (TransactionResult::Aborted(_), None, _)), "its replies are too long");
     // The limits of a leader with a large memory budget.
     world.local.limits = Limits {
         short_elements_max: usize::MAX,
@@ -449,7 +449,7 @@ fn a_command_too_large_to_forward_is_refused_before_anything_is_done() {
     let refused = commands(&context, std::iter::once(command), None);
     assert!(refused.done[0].reply.is_error() && refused.items.is_empty());
     let refused = transaction(&context, &[command], &[], None, TransactionMode::Multi);
-    assert!(matches!(refused, (TransactionResult::Refused(_), None, _)));
+    assert!(matches!(refused, (TransactionResult::Aborted(_), None, _)));
 }
 
 #[test]

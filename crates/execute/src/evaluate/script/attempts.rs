@@ -7,14 +7,14 @@
 //! 5. Under the latches, without the budget. This cannot lose, but readers wait too, as they do in Redis.
 
 use super::speculation::{LongScript, SpeculationResult};
-use super::{KILLED, ScriptEnv, run_briefly, run_to_end};
+use super::{ScriptEnv, run_briefly, run_to_end};
 use crate::evaluate::disk::cache_miss::Needs;
 use crate::evaluate::long::holds::KeySet;
 use crate::evaluate::overlay::OverlayLookup;
 use crate::evaluate::site::{Isolation, Site};
 use crate::evaluate::view::BufferView;
 use kvorum_catalog::reach;
-use kvorum_model::{Effect, Effects, ErrorReply, Reply, ScriptCall, Stop, View};
+use kvorum_model::{Cause, Effect, Effects, ErrorReply, Reply, ScriptCall, Stop, View};
 use std::sync::Arc;
 
 /// The number of lost speculative runs from which a script holds all keys, and from which it runs under the latches.
@@ -127,7 +127,9 @@ impl<S: Site> BufferView<'_, '_, S> {
         effects: &mut Effects<'_>,
     ) -> Result<Result<Reply, Loss>, Stop> {
         let reply = match &result.reply {
-            Err(Stop::Error(error)) if error.text() == KILLED => return Err(error.clone().into()),
+            Err(Stop::Error(error)) if error.cause() == Cause::ScriptKilled => {
+                return Err(error.clone().into());
+            }
             _ if result.needs_latches => return Ok(Err(Loss::NeedsLatches)),
             Err(Stop::WouldRead) => return (env.reaches_all)().map(|()| Err(Loss::Written)),
             reply => reply.as_ref().map_err(Clone::clone)?,

@@ -45,7 +45,7 @@ const LATCHED_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 /// limit, because it holds locks meanwhile.
 const WAITING_FACTOR: u32 = 4;
 
-pub(super) const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL.";
+const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL.";
 
 /// The environment that a script runs in.
 pub(crate) struct ScriptEnv<'s> {
@@ -368,7 +368,7 @@ impl Host for Running<'_, '_, '_> {
 
     fn interrupted(&self) -> Option<Ended> {
         if (self.bounds.is_killed)() {
-            return Some(Ended::Interrupted(ErrorReply::new(KILLED)));
+            return Some(Ended::Interrupted(ErrorReply::new(KILLED).because_of(Cause::ScriptKilled)));
         }
         if let Some(micros) = self.env.query_micros
             && let limit_ms = self.env.local.long_scripts.time_max_ms.saturating_mul(WAITING_FACTOR.into())

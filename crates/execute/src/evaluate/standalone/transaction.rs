@@ -86,7 +86,6 @@ fn execute(
     let transacted = match evaluation.transaction(requests, &watched, session.transaction_mode) {
         TransactionResult::Done(replies) => Ok(TransactionOutcome::Done(replies)),
         TransactionResult::Changed => Ok(TransactionOutcome::Changed),
-        TransactionResult::Refused(error) => Ok(refused(error)),
         TransactionResult::Aborted(error) => Ok(TransactionOutcome::Error(error)),
         TransactionResult::Blocked(at, needs) => {
             Err(evaluation.work(needs, requests.get(at..).expect_or_default()))

@@ -65,7 +65,7 @@ impl Router<'_> {
         };
         match reply {
             Ok(ForwardReply::Commit(reply)) => Ok(*reply),
-            Ok(ForwardReply::Refused(text)) => Err(CallFailure::Refused(ErrorReply::from_wire(&text))),
+            Ok(ForwardReply::Refused(error)) => Err(CallFailure::Refused(error)),
             Err(RetryReason::Lost) => Err(CallFailure::Lost),
             _ => Err(CallFailure::NotExecuted),
         }

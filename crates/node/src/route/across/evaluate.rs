@@ -11,7 +11,6 @@ use kvorum_commit::GrantId;
 use kvorum_execute::{
     Entries, EvaluatedTasks, Groups, LockedGroup, Query, QueryError, QueryResult, Task, batch,
 };
-use kvorum_model::ErrorReply;
 use kvorum_replica::{ReplicaRole, ShardReplica};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
@@ -88,8 +87,8 @@ fn ask(
             .and_then(|known| LeaderExecutor::shared(node, known.id(), shard, TIMEOUT_MS));
         return leader.ok_or(QueryError::Interrupted)?.query_blocking(grant, &query).map_err(
             |not| match not {
-                NotExecuted::Refused(text) => QueryError::Failed(ErrorReply::from_wire(&text)),
-                NotExecuted::NotLeader(_) | NotExecuted::Capacity | NotExecuted::LaterEpoch(_) => {
+                NotExecuted::Refused(error) => QueryError::Failed(error),
+                NotExecuted::NotLeader(_) | NotExecuted::Retry(_) | NotExecuted::LaterEpoch(_) => {
                     QueryError::Interrupted
                 }
             },

@@ -12,8 +12,8 @@ use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
 use kvorum_catalog::{ShardRange, is_mutated};
 use kvorum_execute::{ATOMIC_KEYS_MAX, Request, Session, request_bytes};
-use kvorum_model::ErrorReply;
 use kvorum_model::Reply;
+use kvorum_model::{Code, ErrorReply};
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Router<'_> {
@@ -66,7 +66,7 @@ impl Router<'_> {
                         replies.extend(self.step(method, &layout, next, options.skip(before), session).await);
                     }
                     if let Some(error) = replies[before..].last().and_then(Reply::error)
-                        && error.code() == "TRYAGAIN"
+                        && error.code() == Code::TryAgain
                         && method != Method::AtLeaders(None)
                         && millis() >= begun_ms + TIMEOUT_MS
                     {

@@ -124,7 +124,12 @@ impl World {
             });
         }
         let mut items: Vec<Item<'_>> = entries.iter().map(|_| Item::default()).collect();
-        let settings = RecordSettings { shard: shard(home), expires_at: 0, batch_bytes_max: 1 << 20 };
+        let settings = RecordSettings {
+            shard: shard(home),
+            expires_at: 0,
+            batch_bytes_max: 1 << 20,
+            error_format: kvorum_execute::ErrorFormat::Typed,
+        };
         let position = |at: usize| {
             (at < left).then(|| CallPosition { call: &sent.call, index: (sent.done + at) as u32 })
         };

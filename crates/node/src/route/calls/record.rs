@@ -15,7 +15,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_execute::{
-    CALL_KEYS, DecodeError, Evaluated, ITEM_BYTES_MAX, IdempotencyRecord, Item, Reader, reply, reply_bytes,
+    CALL_KEYS, DecodeError, ErrorFormat, Evaluated, ITEM_BYTES_MAX, IdempotencyRecord, Item, Reader, reply,
+    reply_bytes,
 };
 use kvorum_model::{ErrorReply, Reply};
 
@@ -44,6 +45,7 @@ pub(crate) struct RecordSettings {
     pub(crate) expires_at: u64,
     /// The size limit for the writes of one item.
     pub(crate) batch_bytes_max: u64,
+    pub(crate) error_format: ErrorFormat,
 }
 
 /// Builds the records of consecutive commands. Between two rounds it keeps the replies that no item has stored yet.
@@ -91,7 +93,12 @@ impl CallRecorder {
             // With a history, an item stores each key three times.
             let used = item.as_ref().map_or(0, |item| 3 * item.bytes as u64);
             let room = settings.batch_bytes_max.min(ITEM_BYTES_MAX).saturating_sub(used);
-            self.add(call, evaluated, (!is_read(at)).then_some(room.max(READ_BYTES_MAX)));
+            self.add(
+                call,
+                evaluated,
+                settings.error_format,
+                (!is_read(at)).then_some(room.max(READ_BYTES_MAX)),
+            );
             let next_item = done.get(next_write).filter(|_| !is_last).and_then(|next| next.item);
             if let Some(item) = item.filter(|_| next_item != evaluated.item) {
                 let (key, value) = (record_key(call, self.first), self.value.to_vec());
@@ -111,7 +118,7 @@ impl CallRecorder {
     }
 
     /// Adds an entry, with the reply if it fits. For a write, `bytes_max` is the size that the record may reach.
-    fn add(&mut self, call: &Call, evaluated: &Evaluated, bytes_max: Option<u64>) {
+    fn add(&mut self, call: &Call, evaluated: &Evaluated, format: ErrorFormat, bytes_max: Option<u64>) {
         if self.value.is_empty() {
             self.value.put_u64_le(call.number);
         }
@@ -120,7 +127,7 @@ impl CallRecorder {
         if bytes_max.map_or(self.read_bytes + bytes <= READ_BYTES_MAX, fits) {
             let before = self.value.len();
             self.value.put_u8(REPLY);
-            reply::put(&evaluated.reply, &mut self.value);
+            reply::put(&evaluated.reply, format, &mut self.value);
             self.read_bytes += if bytes_max.is_none() { (self.value.len() - before) as u64 } else { 0 };
         } else {
             self.value.put_u8(if evaluated.item.is_some() { EXECUTED } else { NO_EFFECT });

@@ -4,17 +4,14 @@
 //! about the first attempt, which may still be on its way or waiting for a lock. A cancellation is a transaction that
 //! stores a record under the request's idempotency key. Whichever of the two comes second is refused.
 
-use super::interruption::is_unknown;
 use super::router::{ReadOptions, Router};
 use super::split::{unknown, unknown_transaction};
 use crate::node::Node;
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::reach;
 use kvorum_catalog::tasks::Boxed;
-use kvorum_execute::{
-    OWN_KEYS, REUSED_ID, Request, Session, TransactionMode, TransactionOutcome, Watched, codec,
-};
-use kvorum_model::{Args, ErrorReply, Reply, resolve};
+use kvorum_execute::{OWN_KEYS, Request, Session, TransactionMode, TransactionOutcome, Watched, codec};
+use kvorum_model::{Args, Cause, ErrorReply, Reply, resolve};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The result of [`Node::cancel`].
@@ -61,7 +58,9 @@ impl Node {
             let done = self.run_transaction(&mut session, &probe, &nothing).await;
             let done = done.map_err(|error| error.error_reply())?;
             match done.durable().await.map_err(|error| error.error_reply())? {
-                TransactionOutcome::Error(error) if error.text() == REUSED_ID => Ok(Cancellation::TooLate),
+                TransactionOutcome::Error(error) if error.cause() == Cause::ReusedId => {
+                    Ok(Cancellation::TooLate)
+                }
                 TransactionOutcome::Error(error) => Err(error),
                 TransactionOutcome::Done(_) | TransactionOutcome::Changed => Ok(Cancellation::Cancelled),
             }
@@ -100,7 +99,7 @@ fn is_recorded(reply: &Reply, recorded: &Reply) -> bool {
     let encode = |reply: &Reply| {
         let (mut bare, mut bytes) = (reply.clone(), BytesMut::new());
         bare.take_messages(&mut Vec::new());
-        codec::reply::put(&bare, &mut bytes);
+        codec::reply::put(&bare, codec::ErrorFormat::Untyped, &mut bytes);
         bytes
     };
     encode(reply) == encode(recorded)
@@ -116,7 +115,7 @@ impl Router<'_> {
         reply: &mut Reply,
     ) {
         let requests = std::slice::from_ref(request);
-        if reply.error().is_some_and(is_unknown) {
+        if reply.error().is_some_and(ErrorReply::is_unknown) {
             return;
         }
         let recorded = match self.node.cancel(requests, id).await {
@@ -129,7 +128,8 @@ impl Router<'_> {
         };
         match recorded {
             Some(recorded) if is_recorded(reply, &recorded) => {}
-            Some(recorded) if !recorded.is_error() => *reply = recorded,
+            // A script that has written may have ended with an error.
+            Some(recorded) if !recorded.error().is_some_and(ErrorReply::is_from_server) => *reply = recorded,
             _ => *reply = Reply::Error(unknown(request.spec)),
         }
     }
@@ -143,7 +143,7 @@ impl Router<'_> {
         id: &[u8],
         outcome: TransactionOutcome,
     ) -> TransactionOutcome {
-        if matches!(&outcome, TransactionOutcome::Error(error) if is_unknown(error)) {
+        if matches!(&outcome, TransactionOutcome::Error(error) if error.is_unknown()) {
             return outcome;
         }
         match self.node.cancel(requests, id).await {

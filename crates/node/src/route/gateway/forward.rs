@@ -7,6 +7,7 @@ use crate::route::wire::forward_codec::{ForwardReply, Sender, Work, decode_reply
 use crate::runtime::{Exchange, now};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, ShardId, offload};
+use kvorum_model::ErrorReply;
 use kvorum_sync::{Moment, StoreId};
 use kvorum_transport::{CallError, FRAME_BYTES_MAX};
 use std::time::Duration;
@@ -51,7 +52,7 @@ impl Router<'_> {
                 "request of {} bytes is over the limit of {FRAME_BYTES_MAX} for a message between nodes",
                 body.len()
             );
-            return Ok(ForwardReply::Refused(Error::TooLarge(text).resp()));
+            return Ok(ForwardReply::Refused(Error::TooLarge(text).error_reply()));
         }
         // Allow extra time for the reply to a request that times out on the other node.
         let within = left + Duration::from_millis(250);
@@ -76,7 +77,7 @@ impl Router<'_> {
                 let text = format!(
                     "ERR the node {name} runs an earlier release, which does not support this request: update it"
                 );
-                Ok(ForwardReply::Refused(text))
+                Ok(ForwardReply::Refused(ErrorReply::new(text)))
             }
             // A refusal means the command was not executed.
             Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),

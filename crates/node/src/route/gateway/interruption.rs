@@ -6,20 +6,15 @@
 use crate::node::Node;
 use kvorum_catalog::{Mode, NamespaceId, is_mutated, reach};
 use kvorum_execute::{Request, Session};
-use kvorum_model::{ErrorReply, Invariant, Reply};
-
-/// Returns whether an error leaves open whether the request was executed.
-pub(crate) fn is_unknown(error: &ErrorReply) -> bool {
-    error.code() == "UNKNOWN"
-}
+use kvorum_model::{Code, ErrorReply, Invariant, Reply};
 
 /// Returns the error for the commands that follow a write which has failed with `error`, unless that is an error of
 /// the write itself.
 pub(crate) fn refusal_after(error: &ErrorReply) -> Option<ErrorReply> {
     // After `TRYAGAIN`, some clients repeat the whole pipeline.
     let code = match error.code() {
-        "UNKNOWN" => "UNAVAILABLE",
-        code @ ("TRYAGAIN" | "UNAVAILABLE") => code,
+        Code::Unknown | Code::Unavailable => "UNAVAILABLE",
+        Code::TryAgain => "TRYAGAIN",
         _ => return None,
     };
     Some(ErrorReply::new(format!(
@@ -29,13 +24,7 @@ pub(crate) fn refusal_after(error: &ErrorReply) -> Option<ErrorReply> {
 
 /// Like [`refusal_after`], for any request and its reply.
 pub(crate) fn refusal_after_reply(request: &Request<'_>, reply: &Reply) -> Option<ErrorReply> {
-    // A script can return any code, so only the router's own wording counts.
-    let is_routing = |error: &&ErrorReply| {
-        !request.spec.runs_scripts()
-            || error.text().starts_with("UNKNOWN the outcome of ")
-            || error.text().ends_with(": nothing was executed")
-    };
-    reply.error().filter(|_| request.spec.is_write()).filter(is_routing).and_then(refusal_after)
+    reply.error().filter(|_| request.spec.is_write()).and_then(refusal_after)
 }
 
 impl Node {

@@ -76,7 +76,7 @@ mod tests {
         fail_after_unknown(&split.parts[0], &mut left, &mut outcomes);
         assert!(left.is_empty());
         assert!(
-            matches!(&outcomes[2], CommandOutcome::Reply(Reply::Error(error)) if error.code() == "UNAVAILABLE")
+            matches!(&outcomes[2], CommandOutcome::Reply(Reply::Error(error)) if error.first_word() == "UNAVAILABLE")
         );
     }
 }

@@ -9,7 +9,7 @@ use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_execute::{Command, Request, Session};
-use kvorum_model::Reply;
+use kvorum_model::{ErrorReply, Reply};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 impl Router<'_> {
@@ -126,5 +126,5 @@ impl Router<'_> {
 /// Returns whether `reply` is a routing error, so that this attempt was not executed. That says nothing about
 /// an earlier attempt.
 fn was_not_executed(reply: &Reply) -> bool {
-    reply.error().is_some_and(|error| error.code() == "TRYAGAIN")
+    reply.error().is_some_and(ErrorReply::is_temporary_refusal)
 }

@@ -5,6 +5,7 @@
 //! cluster map or the reply. One that may have been executed is retried only if that is harmless: if it is a
 //! read, or has an idempotency key.
 
+use crate::route::wire::hindrance::Hindrance;
 use kvorum_sync::StoreId;
 
 /// How long a command waits for its group to accept it before it fails as not executed.
@@ -39,6 +40,8 @@ pub(crate) enum RetryReason {
     /// The request was certainly not executed: there was no capacity, or its log entry or one that it read
     /// was cancelled.
     Again,
+    /// Like `Again`, and the leader has given the reason.
+    Hindered(Hindrance),
     /// The request was certainly not executed, because it needs the timeout for long commands.
     NeedsTime,
     /// The request certainly did not leave this node.

@@ -192,7 +192,6 @@ impl Router<'_> {
     ) -> PartResult {
         let mut outcomes = vec![CommandOutcome::Again; part.pieces.len()];
         let mut left: Vec<usize> = (0..part.pieces.len()).collect();
-        let is_write = |at: &usize| part.pieces.get(*at).is_some_and(|piece| piece.spec.is_write());
         let (id_at, mut hint, mut wrote) = (options.id.map(|(at, _)| at), None, 0);
         let has_id = |at: &usize| id_at.is_some() && part.pieces.get(*at).map(|piece| piece.at) == id_at;
         let mut attempt = Attempt::new(millis(), TIMEOUT_MS, retry_safety(part, id_at));
@@ -233,9 +232,9 @@ impl Router<'_> {
                     retry_reason
                 }
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
-                Ok(ForwardReply::Refused(text)) => {
-                    let refused = CommandOutcome::Reply(Reply::Error(ErrorReply::new(text)));
-                    left.drain(..).for_each(|at| set(&mut outcomes, at, refused.clone()));
+                Ok(ForwardReply::Retry { hindrance, .. }) => RetryReason::Hindered(hindrance),
+                Ok(ForwardReply::Refused(error)) => {
+                    refuse(&mut left, &mut outcomes, &error);
                     break;
                 }
                 Ok(_) => RetryReason::Lost,
@@ -248,11 +247,11 @@ impl Router<'_> {
             match attempt.next(millis(), self.noted(retry_reason)) {
                 RetryDecision::Send(leader) => hint = Some(leader),
                 RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
-                RetryDecision::Refuse => break,
+                RetryDecision::Refuse => {
+                    refuse(&mut left, &mut outcomes, &self.refusal_after(part.shard, retry_reason));
+                }
                 RetryDecision::Unknown => {
-                    let writes = left.iter().filter(|at| is_write(at));
-                    writes.for_each(|at| set(&mut outcomes, *at, CommandOutcome::Unknown));
-                    left.retain(|at| !is_write(at));
+                    give_up_writes(part, &mut left, &mut outcomes);
                     attempt.only_reads();
                 }
             }
@@ -354,7 +353,8 @@ impl Router<'_> {
             let tried = self.try_work(executor, work, id, kind != RetrySafety::Read, hint.take()).await;
             let retry_reason = match tried {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
-                Ok(ForwardReply::Refused(text)) => return ShardResponse::Refused(ErrorReply::new(text)),
+                Ok(ForwardReply::Retry { hindrance, .. }) => RetryReason::Hindered(hindrance),
+                Ok(ForwardReply::Refused(error)) => return ShardResponse::Refused(error),
                 Ok(ForwardReply::CommandOutcome { last, all }) => match all.into_iter().next() {
                     Some(CommandOutcome::Unknown) => RetryReason::Lost,
                     Some(CommandOutcome::Again) | None => RetryReason::Again,
@@ -372,7 +372,9 @@ impl Router<'_> {
             match attempt.next(millis(), self.noted(retry_reason)) {
                 RetryDecision::Send(leader) => hint = Some(leader),
                 RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
-                RetryDecision::Refuse => return ShardResponse::Refused(self.refusal(shard)),
+                RetryDecision::Refuse => {
+                    return ShardResponse::Refused(self.refusal_after(shard, retry_reason));
+                }
                 RetryDecision::Unknown => return ShardResponse::Unknown,
             }
         }
@@ -426,12 +428,22 @@ impl Router<'_> {
 
     /// Returns the error for a request that timed out and was certainly not executed.
     pub(crate) fn refusal(&self, shard: ShardId) -> ErrorReply {
+        self.refusal_after(shard, RetryReason::Again)
+    }
+
+    /// Like [`Router::refusal`]. Names the reason for which the last attempt has failed, if the leader gave one.
+    fn refusal_after(&self, shard: ShardId, retry_reason: RetryReason) -> ErrorReply {
         let map = self.cluster.control.map();
         let (namespace, shards) = (map.namespace_name(shard.namespace), self.layout().group(shard));
         self.node.inner.timeouts.note(self.node.inner.clock.monotonic(), format!("{namespace}/{shards}"));
+
+        let reason = match retry_reason {
+            RetryReason::Hindered(hindrance) => format!(" ({hindrance})"),
+            _ => String::new(),
+        };
         let noun = if shards.count == 1 { "shard" } else { "shards" };
         ErrorReply::new(format!(
-            "TRYAGAIN {noun} {shards} of namespace {namespace} accepted no command within {TIMEOUT_MS} ms: nothing was executed"
+            "TRYAGAIN {noun} {shards} of namespace {namespace} accepted no command within {TIMEOUT_MS} ms{reason}: nothing was executed"
         ))
     }
 }
@@ -471,6 +483,21 @@ fn mark_for_retry(all: &mut [CommandOutcome], is_remembered: bool) -> RetryReaso
         *one = CommandOutcome::Again;
     }
     reason
+}
+
+/// Answers the unfinished commands, at the indexes `left`, with `error`.
+fn refuse(left: &mut Vec<usize>, outcomes: &mut [CommandOutcome], error: &ErrorReply) {
+    for at in left.drain(..) {
+        set(outcomes, at, CommandOutcome::Reply(Reply::Error(error.clone())));
+    }
+}
+
+/// Marks the outcomes of the unfinished writes as unknown, so that only reads are `left`.
+fn give_up_writes(part: &ShardPart<'_>, left: &mut Vec<usize>, outcomes: &mut [CommandOutcome]) {
+    let is_write = |at: &mut usize| part.pieces.get(*at).is_some_and(|piece| piece.spec.is_write());
+    for at in left.extract_if(.., is_write) {
+        set(outcomes, at, CommandOutcome::Unknown);
+    }
 }
 
 pub(crate) fn set<T>(outcomes: &mut [T], at: usize, one: T) {

@@ -98,8 +98,8 @@ fn atomic_commands_over_several_shards_are_refused() {
     let parts = split_commands(&commands);
     assert_eq!(parts.parts.len(), 1, "the others go on");
     let replies = merge(parts, |_| CommandOutcome::Reply(Reply::Nil));
-    assert!(matches!(&replies[0], Reply::Error(error) if error.code() == "CROSSSLOT"));
-    assert!(matches!(&replies[1], Reply::Error(error) if error.code() == "CROSSSLOT"));
+    assert!(matches!(&replies[0], Reply::Error(error) if error.first_word() == "CROSSSLOT"));
+    assert!(matches!(&replies[1], Reply::Error(error) if error.first_word() == "CROSSSLOT"));
     assert_eq!(replies[2], Reply::Nil);
 }
 
@@ -111,7 +111,7 @@ fn a_partially_executed_delete_has_an_unknown_outcome() {
         execute,
     )[0]
     {
-        Reply::Error(error) => error.code().to_owned(),
+        Reply::Error(error) => error.first_word().to_owned(),
         reply => format!("{reply:?}"),
     };
     let is_a = |piece: &Piece<'_>| piece.words[1].starts_with(b"{a}");
@@ -132,7 +132,10 @@ fn a_partially_executed_delete_has_an_unknown_outcome() {
         true => CommandOutcome::Reply(Reply::Array(vec![Reply::Nil])),
         false => CommandOutcome::Again,
     });
-    assert!(matches!(&half[0], Reply::Error(error) if error.code() == "TRYAGAIN"), "a read changes nothing");
+    assert!(
+        matches!(&half[0], Reply::Error(error) if error.first_word() == "TRYAGAIN"),
+        "a read changes nothing"
+    );
 }
 
 // Regression: the router replied that the command has no key, regardless of what was wrong with its

@@ -121,7 +121,7 @@ impl Node {
         if namespace.mode() == Mode::Available {
             return Err(ErrorReply::needs_strong());
         }
-        watched.check_capacity(keys.len()).map_err(|error| ErrorReply::new(error.resp()))?;
+        watched.check_capacity(keys.len()).map_err(|error| error.error_reply())?;
         let detached = DetachedRouting::default();
         let router = detached.router(self, cluster);
         let mut session = Session::new();

@@ -13,7 +13,7 @@ use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_execute::{HistoryReply, HistoryRequest, HistoryWork, PastMoment, Request};
 use kvorum_history::Wanted;
 use kvorum_history::{Change, FeedPage, FeedQuery, Position, Stamp};
-use kvorum_model::{Args, ErrorReply, Reply, TAG_STRING, resolve};
+use kvorum_model::{Args, Code, ErrorReply, Reply, TAG_STRING, resolve};
 
 /// The least share of a page that each group may fill, in bytes.
 const GROUP_BYTES_MIN: usize = 16 << 10;
@@ -64,7 +64,7 @@ impl Node {
         loop {
             attempts -= 1;
             match self.try_changes(request, from, memory).await {
-                Err(error) if error.code() == "HISTORYGONE" && attempts > 0 => {}
+                Err(error) if error.code() == Code::HistoryGone && attempts > 0 => {}
                 page => return page,
             }
         }

@@ -14,6 +14,7 @@ use crate::runtime::now;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{Invariant, Mode, NamespaceId, ShardId};
 use kvorum_execute::{Command, early_loads, idempotency_record_key};
+use kvorum_model::ErrorReply;
 use kvorum_sync::{Confirmation, Epoch, Moment, StoreId};
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
@@ -318,6 +319,11 @@ impl<'w> CommandBatch<'w> {
             ForwardReply::CommandOutcome { last, all } => {
                 (if self.writes { last } else { 0 }, all.into_iter())
             }
+            ForwardReply::Retry { hindrance, .. } => {
+                let retry =
+                    |part: &BatchPart| ForwardReply::Retry { hindrance, commands: part.commands as u32 };
+                return self.parts.iter().map(|part| (part.asks, part.part, retry(part))).collect();
+            }
             other => {
                 return self.parts.iter().map(|part| (part.asks, part.part, other.clone())).collect();
             }
@@ -345,7 +351,7 @@ fn batches_of<'w>(
     {
         for (number, part) in asks.parts.iter().enumerate() {
             let commands = asks.resolved(part, words);
-            let commands = commands.map_err(|error| ForwardReply::Refused(error.text().to_owned()));
+            let commands = commands.map_err(ForwardReply::Refused);
             let (namespace, commands) = match home(node, part.shard).and_then(|home| Ok((home, commands?))) {
                 Ok(found) => found,
                 Err(answer) => {
@@ -398,7 +404,7 @@ pub(crate) fn home(node: &Node, shard: ShardId) -> Result<NamespaceId, ForwardRe
     let kept = node.inner.namespaces.get(shard.namespace).filter(|kept| !kept.is_dropped());
     let kept = kept.ok_or(ForwardReply::NotHere(None))?;
     if kept.id().mode() == Mode::Available || shard.index >= kept.id().shards() {
-        return Err(ForwardReply::Refused("ERR needs a strong namespace".to_owned()));
+        return Err(ForwardReply::Refused(ErrorReply::new("ERR needs a strong namespace")));
     }
     Ok(kept.id())
 }

@@ -7,32 +7,34 @@ use crate::route::calls::Call;
 use crate::route::calls::closed::CallRefusal;
 use crate::route::calls::record::{CallRecorder, RecordSettings, recorded_outcomes};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
+use kvorum_catalog::Error;
 use kvorum_engine::{Found, Snapshot, Tree, View};
 use kvorum_execute::{Command, DecodeError, Evaluated, Item, OWN_MS, ReadDependencies, incomplete_key};
 use kvorum_model::{Reply, expired_since};
 use kvorum_replica::ShardReplica;
 
 /// Why the records of a call cannot be read.
-struct Unreadable(String);
+struct Unreadable(Error);
 
 impl From<DecodeError> for Unreadable {
     fn from(expected: DecodeError) -> Unreadable {
-        Unreadable(format!("ERR storage: the record of a call lacks {}", expected.0))
+        Unreadable(Error::Storage(format!("the record of a call lacks {}", expected.0)))
     }
 }
 
 impl LeaderExecutor<'_> {
     /// Checks that this leader may execute the calls of all `marks`.
     pub(super) fn admit_calls(&self, replica: &ShardReplica, marks: &[Mark<'_>]) -> Result<(), NotExecuted> {
-        let epoch = replica.next_op().ok_or(NotExecuted::Capacity)?.epoch();
+        let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
         let positions = marks.iter().enumerate().filter_map(|(at, mark)| Some((at, mark.position?)));
         for (_, position) in positions.filter(|(at, position)| *at == 0 || position.index == 0) {
             match self.node.inner.batcher.closed.check(self.shard, epoch, position.call) {
                 Ok(()) => {}
                 Err(CallRefusal::LaterEpoch) => return Err(NotExecuted::LaterEpoch(epoch)),
                 // The calls that share a batch with the closed one are sent again.
-                Err(CallRefusal::Closed) => return Err(NotExecuted::Capacity),
+                Err(CallRefusal::Closed) => return Err(NotExecuted::Retry(Hindrance::CallClosed)),
             }
         }
         Ok(())
@@ -57,6 +59,7 @@ impl LeaderExecutor<'_> {
             shard: self.shard,
             expires_at: replica.time_ms(inner.time.now()).saturating_add(left_ms + OWN_MS),
             batch_bytes_max: inner.limits.batch_bytes_max,
+            error_format: inner.error_format(),
         };
         let is_read = |at: usize| commands.get(at).is_some_and(|(spec, _)| !spec.is_write());
         recorder.record(settings, is_read, |at| marks.get(at)?.position, done, items);
@@ -74,10 +77,10 @@ impl LeaderExecutor<'_> {
     /// Keeps the rest of a call from running, and returns what it has executed.
     pub(super) async fn close_call(&self, call: Call) -> ForwardReply {
         let closed = self.at_leader_to(false, |replica, pending_reads, turn, out| {
-            let epoch = replica.next_op().ok_or(NotExecuted::Capacity)?.epoch();
-            let tree = replica.tree(self.shard).cloned().ok_or(NotExecuted::Capacity)?;
+            let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
+            let tree = replica.tree(self.shard).cloned().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
             if !self.node.inner.batcher.closed.close(replica.group().shards, self.shard, epoch, &call) {
-                return Err(NotExecuted::Capacity);
+                return Err(NotExecuted::Retry(Hindrance::Overloaded));
             }
             let ops = pending(replica)?;
             let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
@@ -96,14 +99,14 @@ impl LeaderExecutor<'_> {
             Err(not) => return not.answer(1),
         };
         if !self.settle(in_flight).await.are_reads_confirmed() {
-            return NotExecuted::Capacity.answer(1);
+            return NotExecuted::Retry(Hindrance::Unconfirmed).answer(1);
         }
         match tokio::task::spawn_blocking(move || read_records(&tree, &snapshot, &call, now_ms)).await {
             Ok(Ok(recorded)) => recorded,
             // Another replica may be about to take over from a damaged one.
-            Ok(Err(_)) if self.is_damaged() => NotExecuted::Capacity.answer(1),
-            Ok(Err(Unreadable(text))) => ForwardReply::Refused(text),
-            Err(error) => ForwardReply::Refused(format!("ERR storage: {error}")),
+            Ok(Err(_)) if self.is_damaged() => NotExecuted::Retry(Hindrance::Damaged).answer(1),
+            Ok(Err(Unreadable(error))) => ForwardReply::Refused(error.into()),
+            Err(error) => ForwardReply::Refused(Error::Storage(error.to_string()).into()),
         }
     }
 }
@@ -118,7 +121,7 @@ fn read_records(
     let (view, mut last) = (View::newest().of(snapshot), 0);
     let get = |key: &[u8]| match tree.get(key, &view) {
         Ok(found) => Ok(found.filter(Found::is_value)),
-        Err(error) => Err(Unreadable(kvorum_catalog::Error::from(error).resp())),
+        Err(error) => Err(Unreadable(error.into())),
     };
     let mut all = recorded_outcomes(call, |key| {
         let found = get(key)?;

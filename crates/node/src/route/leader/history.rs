@@ -4,6 +4,7 @@ use super::in_flight::InFlight;
 use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted, check_shards};
 use super::shard_scan::pending;
 use crate::route::wire::forward_codec::ForwardReply;
+use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::ShardRange;
 use kvorum_execute::{
@@ -51,16 +52,20 @@ impl LeaderExecutor<'_> {
                 _ if shards.closed >= request.stamp => break shards,
                 _ if now() < until => _ = tokio::time::timeout(CHECK_EVERY, unlocked).await,
                 HistoryWork::Feed { .. } => break shards,
-                _ => return Err(NotExecuted::Capacity),
+                _ => return Err(NotExecuted::Retry(Hindrance::Locked)),
             }
         };
         let (local, request) = (Arc::clone(&self.node.inner.local), request.clone());
         let reply = shards.answer(local, request).await;
         // After damage was found, another replica takes over and can answer.
         let is_damaged = || self.is_damaged() && self.cluster.control.has_successor(self.shard);
-        reply.map_err(
-            |error| if is_damaged() { NotExecuted::Capacity } else { NotExecuted::Refused(error.resp()) },
-        )
+        reply.map_err(|error| {
+            if is_damaged() {
+                NotExecuted::Retry(Hindrance::Damaged)
+            } else {
+                NotExecuted::Refused(error.error_reply())
+            }
+        })
     }
 
     /// Returns the refusal of a namespace without a history if the current map agrees. This node may have been cut
@@ -68,14 +73,16 @@ impl LeaderExecutor<'_> {
     async fn confirm_refusal(&self, refusal: NotExecuted) -> NotExecuted {
         let is_current = Box::pin(self.cluster.current_map()).await.is_ok();
         let is_confirmed = is_current && self.node.inner.wanted_history_ms(self.shard.namespace) == 0;
-        if is_confirmed { refusal } else { NotExecuted::Capacity }
+        if is_confirmed { refusal } else { NotExecuted::Retry(Hindrance::OutdatedMap) }
     }
 
     /// Fails unless neither this leader nor a later one can propose another write of a client.
     fn check_writes_stopped(&self, revision: u64) -> Result<(), NotExecuted> {
         let map = self.cluster.control.map();
         let link = map.namespaces.get(&self.shard.namespace).map(|row| row.settings.link());
-        let link = link.filter(|link| link.revision == revision).ok_or(NotExecuted::Capacity)?;
+        let link = link
+            .filter(|link| link.revision == revision)
+            .ok_or(NotExecuted::Retry(Hindrance::OutdatedMap))?;
         self.node.inner.namespaces.set_access(self.shard.namespace, link);
         self.at_leader_to(false, |replica, _, _, _| {
             // Any successor is then nominated by a later map, and so knows the role before it leads.
@@ -83,7 +90,7 @@ impl LeaderExecutor<'_> {
             let is_latest =
                 nominated.zip(replica.next_op()).is_some_and(|(last, op)| last.epoch == op.epoch());
             let is_settled = replica.transactions().is_some_and(|all| all.prepared().is_empty());
-            if is_latest && is_settled { Ok(()) } else { Err(NotExecuted::Capacity) }
+            if is_latest && is_settled { Ok(()) } else { Err(NotExecuted::Retry(Hindrance::Unconfirmed)) }
         })
     }
 
@@ -92,7 +99,7 @@ impl LeaderExecutor<'_> {
             check_shards(replica, shards)?;
             if self.node.inner.wanted_history_ms(self.shard.namespace) > 0 {
                 // The setting has not reached this node yet.
-                return Err(NotExecuted::Capacity);
+                return Err(NotExecuted::Retry(Hindrance::OutdatedMap));
             }
             let item =
                 replica.has_history().then(|| Item { window: Some(WindowChange::Stop), ..Item::default() });
@@ -103,7 +110,8 @@ impl LeaderExecutor<'_> {
 
     async fn await_commit_after(&self, stamp: Stamp) -> Result<(), NotExecuted> {
         let namespaces = &self.node.inner.namespaces;
-        let changed = namespaces.get(self.shard.namespace).ok_or(NotExecuted::Capacity)?;
+        let changed =
+            namespaces.get(self.shard.namespace).ok_or(NotExecuted::Retry(Hindrance::OutdatedMap))?;
         let (changed, until) = (&changed.changed, tokio::time::Instant::now() + AWAIT_MAX);
         loop {
             let woken = changed.notified();
@@ -122,7 +130,8 @@ impl LeaderExecutor<'_> {
         let (shards, extent, in_flight, epoch) =
             self.at_leader_to(false, |replica, pending_reads, turn, out| {
                 check_shards(replica, request.shards)?;
-                let confirmed = replica.history().ok_or(NotExecuted::Capacity)?.confirmed();
+                let confirmed =
+                    replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.confirmed();
                 let is_closed = !matches!(
                     request.work,
                     HistoryWork::Start | HistoryWork::Extent { .. } | HistoryWork::Fence { .. }
@@ -130,12 +139,13 @@ impl LeaderExecutor<'_> {
                 let close = || self.propose_closing(request, replica, pending_reads, turn, out);
                 let in_flight = (!is_closed).then(close).transpose()?;
                 let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
-                let (closed, history) = closed.zip(replica.history()).ok_or(NotExecuted::Capacity)?;
+                let (closed, history) =
+                    closed.zip(replica.history()).ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
                 let horizon = history.windows().iter().flatten().map(|window| window.horizon).max();
                 let extent = Extent { horizon: horizon.unwrap_or_default(), clock: history.clock() };
                 let trees = request.shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect();
                 let snapshot = self.node.inner.store.snapshot();
-                let epoch = replica.next_op().ok_or(NotExecuted::Capacity)?.epoch();
+                let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
                 Ok((
                     ClosedShards { namespace: self.namespace, trees, snapshot, closed },
                     extent,
@@ -160,16 +170,14 @@ impl LeaderExecutor<'_> {
         turn: BatchContext<'_>,
         out: &mut Outbox,
     ) -> Result<InFlight, NotExecuted> {
-        let history = replica.history().ok_or(NotExecuted::Capacity)?;
+        let history = replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
         let window = history.windows().contains(&None).then_some(WindowChange::Start);
         if window.is_some() && self.node.inner.wanted_history_ms(self.shard.namespace) == 0 {
             let known = self.node.inner.namespaces.get(self.shard.namespace);
             // `Start` follows a change of the setting, so it is retried until that change has reached this node.
             let refusal =
                 known.filter(|_| request.work != HistoryWork::Start).map(|known| no_history(&known.name()));
-            return Err(
-                refusal.map_or(NotExecuted::Capacity, |error| NotExecuted::Refused(error.text().to_owned()))
-            );
+            return Err(refusal.map_or(NotExecuted::Retry(Hindrance::OutdatedMap), NotExecuted::Refused));
         }
         let (mut stamp, now_ms) = (request.stamp, self.node.inner.time.now());
         if let HistoryWork::Extent { max_age_ms } = request.work
@@ -199,6 +207,6 @@ impl LeaderExecutor<'_> {
 
     async fn confirmed(&self, in_flight: InFlight) -> Result<(), NotExecuted> {
         let is_confirmed = in_flight.whole && self.settle(in_flight).await.are_reads_confirmed();
-        if is_confirmed { Ok(()) } else { Err(NotExecuted::Capacity) }
+        if is_confirmed { Ok(()) } else { Err(NotExecuted::Retry(Hindrance::Unconfirmed)) }
     }
 }

@@ -36,13 +36,14 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
         let asked = forward_batch::decode(body.clone()).map_err(lacks)?;
         let Some(BatchReplies { all: mut answers, .. }) = batcher::execute(node, from, asked).await else {
             // The node is shutting down, so the outcome is unknown.
-            return Ok(forward_batch::encode_replies(&forward_batch::decode(body).map_err(lacks)?.lost()));
+            let lost = forward_batch::decode(body).map_err(lacks)?.lost();
+            return Ok(forward_batch::encode_replies(&lost, node.inner.error_format()));
         };
         publish_for(node, from, &mut answers);
         if answers.iter().map(ForwardReply::outcomes_bytes).sum::<usize>() > FRAME_BYTES_MAX - ERRORS_BYTES {
             fit(&mut answers, &forward_batch::decode(body).map_err(lacks)?.writes());
         }
-        return Ok(forward_batch::encode_replies(&answers));
+        return Ok(forward_batch::encode_replies(&answers, node.inner.error_format()));
     }
     Box::pin(offload::allow(answer_request(node.clone(), from, body))).await
 }
@@ -62,7 +63,7 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
     };
     let mut answer = answered(&node, from, &ask, commands).await;
     publish_for(&node, from, std::slice::from_mut(&mut answer));
-    let answer = answer.encode();
+    let answer = answer.encode(node.inner.error_format());
     if answer.len() > FRAME_BYTES_MAX {
         // Only the reply to `KEYS` can exceed the size of a message, because the replies to other commands and
         // to transactions have lower limits.
@@ -70,7 +71,9 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
             "the keys of a shard take {} bytes, over the limit of {FRAME_BYTES_MAX} for a message between nodes: use SCAN",
             answer.len()
         );
-        return Ok(ForwardReply::Refused(Error::TooLarge(text).resp()).encode());
+        return Ok(
+            ForwardReply::Refused(Error::TooLarge(text).error_reply()).encode(node.inner.error_format())
+        );
     }
     Ok(answer)
 }
@@ -163,6 +166,9 @@ mod tests {
         let again =
             ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again, CommandOutcome::Again] };
         assert_eq!(answers, [outcome(30), again, outcome(10), ForwardReply::NotHere(None)]);
-        assert!(forward_batch::encode_replies(&answers).len() <= FRAME_BYTES_MAX);
+        assert!(
+            forward_batch::encode_replies(&answers, kvorum_execute::ErrorFormat::Typed).len()
+                <= FRAME_BYTES_MAX
+        );
     }
 }

@@ -9,6 +9,7 @@ use crate::node::Node;
 use crate::route::calls::Call;
 use crate::route::gateway::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange};
@@ -17,7 +18,7 @@ use kvorum_execute::{
     Command, EvalContext, Evaluated, Fetched, Item, Needs, PendingRead, PendingReads, ReadDependencies,
     Request, TransactionMode, TransactionResult, Waits, Watch, Work, Writer, idempotency_record_key, leader,
 };
-use kvorum_model::{Invariant, Reply};
+use kvorum_model::{ErrorReply, Invariant, Reply};
 use kvorum_replica::{Done, Outbox, ReplicaRole, ShardReplica};
 use kvorum_sync::{Confirmation, Epoch, Holders, Moment, OpId, StoreId};
 use std::future::poll_fn;
@@ -56,23 +57,21 @@ pub(crate) struct BatchContext<'t> {
 pub(crate) enum NotExecuted {
     /// This replica is not the leader. Holds the leader, if known.
     NotLeader(Option<StoreId>),
-    /// The leader or its store cannot accept more work at the moment.
-    Capacity,
+    /// The leader cannot execute the request at the moment.
+    Retry(Hindrance),
     /// The request is a call for an earlier epoch than this one.
     LaterEpoch(Epoch),
     /// The request is refused for good, with this error.
-    Refused(String),
+    Refused(ErrorReply),
 }
 
 impl NotExecuted {
     pub(crate) fn answer(self, commands: usize) -> ForwardReply {
         match self {
             NotExecuted::NotLeader(leader) => ForwardReply::NotHere(leader),
-            NotExecuted::Capacity => {
-                ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again; commands] }
-            }
+            NotExecuted::Retry(hindrance) => ForwardReply::Retry { hindrance, commands: commands as u32 },
             NotExecuted::LaterEpoch(epoch) => ForwardReply::LaterEpoch(epoch),
-            NotExecuted::Refused(text) => ForwardReply::Refused(text),
+            NotExecuted::Refused(error) => ForwardReply::Refused(error),
         }
     }
 }
@@ -173,7 +172,6 @@ impl<'n> LeaderExecutor<'n> {
         self.note_commit(executed_at, 0);
         let reply = match transacted {
             TransactionResult::Done(replies) => Reply::Array(replies),
-            TransactionResult::Refused(error) => error.reply(),
             TransactionResult::Aborted(error) => Reply::Error(error),
             TransactionResult::Changed if fates.are_reads_confirmed() => return ForwardReply::Changed,
             TransactionResult::Changed | TransactionResult::Blocked(..) => {
@@ -197,7 +195,7 @@ impl<'n> LeaderExecutor<'n> {
                         self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
                     ))),
                     Ok(Err(needs)) => Ok(Err((epoch, self.work(replica, pending_reads, needs, &[])))),
-                    Err(error) => Err(NotExecuted::Refused(error.resp())),
+                    Err(error) => Err(NotExecuted::Refused(error.error_reply())),
                 }
             });
             match tried {
@@ -211,7 +209,7 @@ impl<'n> LeaderExecutor<'n> {
                 Ok(Err(cache_miss)) => match self.unblock(cache_miss, prefetched, false).await {
                     Ok(more) => prefetched = more,
                     Err(CommandOutcome::Reply(Reply::Error(error))) => {
-                        return ForwardReply::Refused(error.text().to_owned());
+                        return ForwardReply::Refused(error);
                     }
                     Err(outcome) => return ForwardReply::one(0, outcome),
                 },
@@ -227,9 +225,9 @@ impl<'n> LeaderExecutor<'n> {
             if replica.has_history() && shards.count < self.namespace.shards() {
                 // The feed can only report a flush of all shards. The gateway node sends such a flush as a transaction
                 // across groups once it knows of the history and of the groups.
-                return Err(NotExecuted::Refused(
-                    "TRYAGAIN the namespace has changed: nothing was flushed".to_owned(),
-                ));
+                return Err(NotExecuted::Refused(ErrorReply::new(
+                    "TRYAGAIN the namespace has changed: nothing was flushed",
+                )));
             }
             self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
             self.check_writable()?;
@@ -250,7 +248,7 @@ impl<'n> LeaderExecutor<'n> {
     /// Waits until the `wanted` replicas have the log entry `op`, or until the deadline.
     pub(crate) async fn held(&self, op: OpId, wanted: Holders) -> ForwardReply {
         let mut wait = self.cluster.completions.begin();
-        let Some(token) = wait.token() else { return NotExecuted::Capacity.answer(1) };
+        let Some(token) = wait.token() else { return NotExecuted::Retry(Hindrance::Overloaded).answer(1) };
         let asked = self.at_leader(|replica, _, turn, out| {
             replica.watch(turn.now, token, op, wanted, self.until, out);
             Ok(())
@@ -294,7 +292,9 @@ impl<'n> LeaderExecutor<'n> {
             self.node.inner.namespaces.first_of_group(self.shard).ok_or(NotExecuted::NotLeader(None))?;
         let full = match self.node.inner.store.admission() {
             Ok(()) => None,
-            Err(kvorum_engine::Error::Busy { .. }) if may_write => return Err(NotExecuted::Capacity),
+            Err(kvorum_engine::Error::Busy { .. }) if may_write => {
+                return Err(NotExecuted::Retry(Hindrance::Overloaded));
+            }
             Err(kvorum_engine::Error::Busy { .. }) => None,
             Err(error @ kvorum_engine::Error::DiskFull { .. })
                 if !self.cluster.has_writable_successor(first) =>
@@ -311,12 +311,12 @@ impl<'n> LeaderExecutor<'n> {
             match replica.as_deref_mut().filter(|replica| replica.group().shards.contains(self.shard)) {
                 None => Err(NotExecuted::NotLeader(None)),
                 Some(replica) if !replica.leads() => Err(NotExecuted::NotLeader(leader_of(replica))),
-                Some(replica)
-                    if replica.is_sealed()
-                        || replica.transactions().is_none()
-                        || self.awaits_successor(replica) =>
-                {
-                    Err(NotExecuted::Capacity)
+                Some(replica) if replica.is_sealed() => Err(NotExecuted::Retry(Hindrance::Sealed)),
+                Some(replica) if replica.transactions().is_none() => {
+                    Err(NotExecuted::Retry(Hindrance::Unconfirmed))
+                }
+                Some(replica) if self.awaits_successor(replica) => {
+                    Err(NotExecuted::Retry(Hindrance::Damaged))
                 }
                 Some(replica) => {
                     let turn = BatchContext { now: now(), full: full.as_ref() };
@@ -336,11 +336,7 @@ impl<'n> LeaderExecutor<'n> {
 
     /// Fails unless the role of the namespace allows the writes of clients.
     pub(super) fn check_writable(&self) -> Result<(), NotExecuted> {
-        self.node
-            .inner
-            .namespaces
-            .check_writable(self.namespace)
-            .map_err(|error| NotExecuted::Refused(error.to_wire()))
+        self.node.inner.namespaces.check_writable(self.namespace).map_err(NotExecuted::Refused)
     }
 
     /// Whether damage has been found in this node's replica.
@@ -382,7 +378,7 @@ impl<'n> LeaderExecutor<'n> {
         turn: BatchContext<'g>,
     ) -> Result<EvalContext<'g>, NotExecuted> {
         let inner = &*self.node.inner;
-        let next = replica.next_op().ok_or(NotExecuted::Capacity)?;
+        let next = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
         // Use the prefetched data only if it was read in the current epoch (leader term). Otherwise another
         // leader may have overwritten it without this node's knowledge.
         let fetched = if prefetched.epoch == next.epoch() { &prefetched.fetched } else { Fetched::none() };
@@ -424,7 +420,7 @@ impl<'n> LeaderExecutor<'n> {
             self.check_keys(replica, rest, std::iter::empty())?;
             self.admit_calls(replica, marks)?;
             if may_write {
-                replica.capacity().map_err(|_| NotExecuted::Capacity)?;
+                replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
             }
             let context =
                 EvalContext { replied_bytes, ..self.context(replica, pending_reads, prefetched, turn)? };
@@ -433,7 +429,7 @@ impl<'n> LeaderExecutor<'n> {
             let evaluate = || leader::commands(&context, rest.iter().copied().zip(record_keys));
             let mut evaluated_batch = blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate);
             if self.awaits_successor(replica) {
-                return Err(NotExecuted::Capacity);
+                return Err(NotExecuted::Retry(Hindrance::Damaged));
             }
             let (done, reply_bytes) = (evaluated_batch.done, evaluated_batch.reply_bytes);
             self.record_calls(replica, recorder, rest, marks, &done, &mut evaluated_batch.items);
@@ -471,14 +467,14 @@ impl<'n> LeaderExecutor<'n> {
             self.check_keys(replica, list, watched.iter().map(|(key, _)| *key))?;
             self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
             if list.iter().any(|(spec, _)| spec.is_write()) {
-                replica.capacity().map_err(|_| NotExecuted::Capacity)?;
+                replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
             }
             let context = self.context(replica, pending_reads, prefetched, turn)?;
             let epoch = context.next.epoch();
             let (mut transacted, item, dependencies) =
                 leader::transaction(&context, list, watched, key, mode);
             if self.awaits_successor(replica) {
-                return Err(NotExecuted::Capacity);
+                return Err(NotExecuted::Retry(Hindrance::Damaged));
             }
             if let TransactionResult::Blocked(at, needs) = transacted {
                 let blocked = list.get(at..).expect_or_default();

@@ -4,6 +4,7 @@ use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted};
 use super::prefetched::Reservation;
 use crate::route::wire::commit_messages::{CommitReply, LockRequest};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::reach;
 use kvorum_commit::Contact;
@@ -149,7 +150,7 @@ impl LeaderExecutor<'_> {
         };
         let done = self.at_leader(|replica, pending_reads, turn, out| {
             match replica.transactions().is_some_and(is_locked) {
-                true => Err(NotExecuted::Capacity),
+                true => Err(NotExecuted::Retry(Hindrance::Locked)),
                 false => work(replica, pending_reads, turn, out),
             }
         });
@@ -173,11 +174,12 @@ impl LeaderExecutor<'_> {
             if replica.group().shards != *shards || self.cluster.is_draining_transactions() {
                 return Err(NotExecuted::NotLeader(None));
             }
-            let locks = &mut replica.transactions_mut().ok_or(NotExecuted::Capacity)?.locks;
+            let locks =
+                &mut replica.transactions_mut().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.locks;
             locks
                 .request(scope.clone(), turn.now)
                 .map(|grant| (grant, locks.is_granted(grant)))
-                .ok_or(NotExecuted::Capacity)
+                .ok_or(NotExecuted::Retry(Hindrance::Overloaded))
         })?;
         let holders = if is_granted { Vec::new() } else { self.holders(scope)? };
         if is_granted

@@ -6,6 +6,7 @@ use super::pieces::ReplicatedWriter;
 use super::prefetched::Prefetched;
 use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::wire::commit_messages::CommitReply;
+use crate::route::wire::hindrance::Hindrance;
 use bytes::Bytes;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Error, ShardId, ShardRange, reach};
@@ -114,10 +115,10 @@ impl LeaderExecutor<'_> {
         let (node, namespace, shard, query) = (self.node.clone(), self.namespace, self.shard, query.clone());
         let answer = tokio::task::spawn_blocking(move || {
             LeaderExecutor::shared(&node, namespace, shard, TIMEOUT_MS)
-                .ok_or(NotExecuted::Capacity)?
+                .ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?
                 .query_blocking(grant, &query)
         });
-        answer.await.unwrap_or(Err(NotExecuted::Capacity))
+        answer.await.unwrap_or(Err(NotExecuted::Retry(Hindrance::Unconfirmed)))
     }
 
     /// Answers a query on a thread that may block.
@@ -138,11 +139,11 @@ impl LeaderExecutor<'_> {
                 .read_indexed(query)
                 .map(Ok)
                 .or_else(|| tree.answer(query))
-                .ok_or(NotExecuted::Capacity)?,
+                .ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?,
         };
         // If the read has found damage, this fails, and the batch runs again under the next leader.
         self.locked_state(grant)?;
-        result.map_err(|error| NotExecuted::Refused(error.error_reply().to_wire()))
+        result.map_err(|error| NotExecuted::Refused(error.error_reply()))
     }
 
     /// Answers [`Query::Members`]. After any failure, a read of the tree finds the result or the error. Blocks.
@@ -172,7 +173,7 @@ impl LeaderExecutor<'_> {
 
     /// Replicates a piece of a new collection, and returns its version. The lock keeps the orphan sweep away.
     fn stage(&self, grant: GrantId, owner: &Bytes, elements: &[ElementWrite]) -> Result<u64, NotExecuted> {
-        let refused = |error: Error| NotExecuted::Refused(error.error_reply().to_wire());
+        let refused = |error: Error| NotExecuted::Refused(error.error_reply());
         let (mut changes, mut writer) =
             (ElementChanges::default(), ReplicatedWriter::new(self, grant.epoch()));
         add_elements(&mut changes, self.shard.index, owner, elements);

@@ -8,7 +8,7 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use bytes::Bytes;
 use kvorum_catalog::{Error, Result};
 use kvorum_execute::{LongRequest, Pages, ReadDependencies, State, blocking, user_lock};
-use kvorum_model::{Args, Reply};
+use kvorum_model::{Args, ErrorReply, Reply};
 use kvorum_sync::StoreId;
 use std::sync::Arc;
 
@@ -91,7 +91,7 @@ impl LeaderExecutor<'_> {
         let (all, page, pages) = match begun.await {
             Ok(Some((all, Ok(page), pages))) => (all, page, pages),
             Ok(None) => return whole(),
-            Ok(Some((_, Err(error), _))) | Err(error) => return ForwardReply::Refused(error.resp()),
+            Ok(Some((_, Err(error), _))) | Err(error) => return ForwardReply::Refused(error.error_reply()),
         };
         let mut completions = vec![in_flight];
         if pages.expired.is_some_and(|expired| expired > last_time_ms) {
@@ -108,7 +108,9 @@ impl LeaderExecutor<'_> {
         let (at, left) = (self.cluster.me, pages.left());
         let (id, now) = (self.node.inner.cursors.lock().draw(), self.node.inner.clock.monotonic());
         if left > 0 && !self.node.inner.open_reads.keep(now, id, pages) {
-            return ForwardReply::Refused("BUSY too many long replies are being read from this node".into());
+            return ForwardReply::Refused(ErrorReply::new(
+                "BUSY too many long replies are being read from this node",
+            ));
         }
         RemotePage { at, id, all, left, page }.into_answer()
     }
@@ -116,7 +118,7 @@ impl LeaderExecutor<'_> {
 
 /// Returns the next page of a reply that this node holds, for another node or a local client.
 pub(crate) async fn next_page(node: &Node, id: u64) -> ForwardReply {
-    let gone = || ForwardReply::Refused("ERR the rest of this reply was discarded".to_owned());
+    let gone = || ForwardReply::Refused(ErrorReply::new("ERR the rest of this reply was discarded"));
     let (open, clock) = (&node.inner.open_reads, &node.inner.clock);
     let Some(mut pages) = open.take(id) else { return gone() };
     let Ok((page, pages)) = blocking(move || (pages.next_page(), pages)).await else { return gone() };
@@ -127,6 +129,6 @@ pub(crate) async fn next_page(node: &Node, id: u64) -> ForwardReply {
     }
     match page {
         Ok(page) => RemotePage { at: cluster.me, id, all: 0, left, page }.into_answer(),
-        Err(error) => ForwardReply::Refused(error.resp()),
+        Err(error) => ForwardReply::Refused(error.error_reply()),
     }
 }

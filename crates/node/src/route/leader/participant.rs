@@ -6,6 +6,7 @@ use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted, check_sh
 use super::shard_scan::pending;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites};
 use crate::route::wire::forward_codec::ForwardReply;
+use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::reach;
@@ -50,14 +51,13 @@ impl Latched<'_> {
         let in_flight =
             self.here.submit(self.replica, self.pending_reads, vec![item], none, None, self.turn, self.out);
         self.out.unlocked = true;
-        Ok((in_flight.last().ok_or(NotExecuted::Capacity)?, in_flight))
+        Ok((in_flight.last().ok_or(NotExecuted::Retry(Hindrance::Overloaded))?, in_flight))
     }
 
     /// Checks that the group can take the writes of a batch. Once they are prepared, it cannot refuse them.
     fn admit(&mut self, writes: &GroupWrites) -> Result<(), NotExecuted> {
         let inner = &self.here.node.inner;
-        // The cause decides the status of an HTTP response.
-        let refused = |error: &kvorum_catalog::Error| NotExecuted::Refused(error.error_reply().to_wire());
+        let refused = |error: &kvorum_catalog::Error| NotExecuted::Refused(error.error_reply());
         writes
             .shards
             .iter()
@@ -76,10 +76,10 @@ impl Latched<'_> {
         if self.here.cluster.is_draining_transactions() {
             return Err(NotExecuted::NotLeader(None));
         }
-        self.replica.capacity().map_err(|_| NotExecuted::Capacity)?;
+        self.replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
         let records = self.transactions()?.prepared().values().flat_map(|prepared| &prepared.records);
         if records.map(|record| record.content.len() as u64).sum::<u64>() > inner.limits.batch_bytes_max {
-            return Err(NotExecuted::Capacity);
+            return Err(NotExecuted::Retry(Hindrance::Overloaded));
         }
         let charged = inner.namespaces.get(self.here.namespace.id()).filter(|_| writes.takes_space && adds);
         let bytes = || writes.shards.iter().map(|changes| changes.bytes() as u64).sum();
@@ -144,7 +144,7 @@ impl LeaderExecutor<'_> {
             match proposed {
                 Ok(Ok(in_flight)) => break in_flight,
                 Ok(Err(reply)) => return Ok(reply),
-                Err(NotExecuted::Capacity) if now() < until => {}
+                Err(NotExecuted::Retry(_)) if now() < until => {}
                 Err(not) => return Err(not),
             }
             tokio::time::sleep(CAPACITY_CHECK_EVERY).await;
@@ -270,8 +270,8 @@ impl LeaderExecutor<'_> {
                 item.commit_records.push((record.shard, prepare_key(record.slot), None));
                 if is_committed {
                     // The record was decoded or encoded when this leader got it, so this does not fail.
-                    let (_, changes) =
-                        PrepareContent::decode(record.content.clone()).map_err(|_| NotExecuted::Capacity)?;
+                    let (_, changes) = PrepareContent::decode(record.content.clone())
+                        .map_err(|_| NotExecuted::Retry(Hindrance::Damaged))?;
                     item.add_changes(self.namespace, &changes);
                 }
             }

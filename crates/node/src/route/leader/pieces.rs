@@ -2,6 +2,7 @@
 
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use crate::node::Node;
+use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::{Cluster, Completion, now};
 use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_engine::{Batch, Durability};
@@ -59,8 +60,8 @@ impl PieceWriter for ReplicatedWriter {
             if let Some(full) = turn.full {
                 return Ok(Err(PieceError::Failed(full.clone())));
             }
-            replica.capacity().map_err(|_| NotExecuted::Capacity)?;
-            let op = replica.next_op().ok_or(NotExecuted::Capacity)?;
+            replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
+            let op = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
             let offset = replica.group().shards.offset(shard).filter(|_| op.epoch() == self.epoch);
             let (offset, mut writes) = (offset.ok_or(NotExecuted::NotLeader(None))?, WriteSet::new());
             writes.in_shard(offset);
@@ -68,10 +69,12 @@ impl PieceWriter for ReplicatedWriter {
                 Some(value) => writes.put(key, value, attributes),
                 None => writes.delete(key, attributes),
             });
-            let token = Some(wait.token().ok_or(NotExecuted::Capacity)?);
+            let token = Some(wait.token().ok_or(NotExecuted::Retry(Hindrance::Overloaded))?);
             let (draft, mut batch) =
                 (Draft { token, wall_ms: node.inner.time.now(), writes, ..Draft::default() }, Batch::new());
-            replica.propose(turn.now, draft, &mut batch, out).map_err(|_| NotExecuted::Capacity)?;
+            replica
+                .propose(turn.now, draft, &mut batch, out)
+                .map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
             match node.inner.store.write_reserved(&batch, Durability::Synced) {
                 Ok(commit) => replica.stored(commit.sequence(), out),
                 Err(error) => replica.lost(error, out),
@@ -80,7 +83,7 @@ impl PieceWriter for ReplicatedWriter {
         });
         match proposed {
             Ok(version) => version.inspect(|_| self.uncommitted.push_back(wait)),
-            Err(NotExecuted::Capacity) => Err(PieceError::Busy(RETRY_AFTER)),
+            Err(NotExecuted::Retry(_)) => Err(PieceError::Busy(RETRY_AFTER)),
             Err(_) => Err(PieceError::Interrupted),
         }
     }

@@ -7,6 +7,7 @@ use super::leader_executor::{LeaderExecutor, NotExecuted, check_shards};
 use super::prefetched::Reservation;
 use crate::route::gateway::retry::is_long_timeout;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
+use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
@@ -78,7 +79,7 @@ impl LeaderExecutor<'_> {
         };
         let read = read(&self.node.inner.cursors.lock());
         match read {
-            Err(error) => ForwardReply::Refused(error.text().to_owned()),
+            Err(error) => ForwardReply::Refused(error),
             // The gateway node may read the cursor differently for a moment, while an upgrade is finalized.
             Ok((cursor, _)) if cursor.shard() != self.shard.index => {
                 ForwardReply::Page { next: None, keys: Vec::new() }
@@ -102,7 +103,7 @@ impl LeaderExecutor<'_> {
         loop {
             let contact = match self.try_scan(shards, whole.clone(), gap).await {
                 Ok(Ok(reply)) => return reply,
-                Ok(Err(_)) if now() >= self.until => return NotExecuted::Capacity.answer(1),
+                Ok(Err(_)) if now() >= self.until => return NotExecuted::Retry(Hindrance::Locked).answer(1),
                 Ok(Err(contact)) => contact,
                 Err(not) => return not.answer(1),
             };
@@ -123,7 +124,8 @@ impl LeaderExecutor<'_> {
     ) -> Result<Result<ForwardReply, Contact>, NotExecuted> {
         let looked = self.at_leader(|replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
-            let contact = replica.transactions().ok_or(NotExecuted::Capacity)?.locks.contact(None);
+            let contact =
+                replica.transactions().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.locks.contact(None);
             if contact == Contact::Written {
                 return Ok(None);
             }
@@ -144,14 +146,14 @@ impl LeaderExecutor<'_> {
         }
         let (is_page, node) = (matches!(whole, ShardScan::Page { .. }), self.node.clone());
         let walked = kvorum_catalog::tasks::blocking(move || whole.walk(&seen, &node.inner.key_counts)).await;
-        let walked = walked.map_err(|error| NotExecuted::Refused(error.resp()))?;
+        let walked = walked.map_err(|error| NotExecuted::Refused(error.error_reply()))?;
         if contact == Contact::Locked && walked.expired_at > 0 {
             return Ok(Err(contact));
         }
         let carrier = (walked.expired_at > last_time_ms).then(|| self.carry_time()).transpose()?;
         for wait in std::iter::once(in_flight).chain(carrier) {
             if !self.settle(wait).await.are_reads_confirmed() {
-                return Err(NotExecuted::Capacity);
+                return Err(NotExecuted::Retry(Hindrance::Unconfirmed));
             }
         }
         if is_page && let ForwardReply::Page { next: Some(key), .. } = &walked.answer {
@@ -186,7 +188,7 @@ impl LeaderExecutor<'_> {
 
 /// Returns the leader's log entries that are not committed yet and may still be cancelled.
 pub(crate) fn pending(replica: &ShardReplica) -> Result<Ops, NotExecuted> {
-    replica.next_op().map(|_| replica.pending()).ok_or(NotExecuted::Capacity)
+    replica.next_op().map(|_| replica.pending()).ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))
 }
 
 impl ShardSnapshot {

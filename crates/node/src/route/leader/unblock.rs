@@ -5,6 +5,7 @@ use super::pieces::ReplicatedWriter;
 use super::prefetched::{CacheMiss, Prefetched};
 use crate::route::gateway::retry::is_long_timeout;
 use crate::route::wire::forward_codec::CommandOutcome;
+use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::Error;
 use kvorum_execute::{Fetched, Prefetch, Work};
@@ -49,9 +50,11 @@ impl LeaderExecutor<'_> {
     /// Waits a limited time until the leader can take a write. A request that is refused for lack of capacity
     /// starts again from the beginning, which would waste the work of a long command.
     async fn await_capacity(&self) {
-        let has_capacity = |replica: &mut ShardReplica| replica.capacity().map_err(|_| NotExecuted::Capacity);
+        let has_capacity = |replica: &mut ShardReplica| {
+            replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))
+        };
         for _ in 0..CAPACITY_CHECKS_MAX {
-            if !matches!(self.at_leader(|replica, _, _, _| has_capacity(replica)), Err(NotExecuted::Capacity))
+            if !matches!(self.at_leader(|replica, _, _, _| has_capacity(replica)), Err(NotExecuted::Retry(_)))
             {
                 return;
             }

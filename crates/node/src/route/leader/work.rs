@@ -19,7 +19,7 @@ pub(crate) async fn execute(
     work: &Work<Bytes>,
     id: Option<&[u8]>,
 ) -> ForwardReply {
-    let bad = |error: ErrorReply| ForwardReply::Refused(error.text().to_owned());
+    let bad = ForwardReply::Refused;
     let from_here = |count: u16| ShardRange { first: leader.shard, count };
     match work {
         Work::Commands(commands) => {
@@ -69,7 +69,7 @@ pub(crate) async fn execute(
         }
         Work::Held { op, wanted } => leader.held(OpId::from_version(*op), *wanted).await,
         Work::ResolveCursor(number) => leader.resolve_cursor(*number).await,
-        Work::Scan(_) => ForwardReply::Refused("ERR invalid cursor".to_owned()),
+        Work::Scan(_) => ForwardReply::Refused(ErrorReply::new("ERR invalid cursor")),
     }
 }
 
@@ -81,6 +81,6 @@ pub(super) async fn execute_words(
 ) -> ForwardReply {
     match resolved(words) {
         Ok(list) => execute_list(leader, &list, id).await,
-        Err(error) => ForwardReply::Refused(error.text().to_owned()),
+        Err(error) => ForwardReply::Refused(error),
     }
 }

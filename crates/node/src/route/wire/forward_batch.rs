@@ -15,7 +15,7 @@ use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
-use kvorum_execute::{Command, DecodeError, Field, Reader, put_bytes, put_count};
+use kvorum_execute::{Command, DecodeError, ErrorFormat, Field, Reader, put_bytes, put_count};
 use kvorum_model::{Args, CommandSpec, ErrorReply, Invariant, resolve_forwarded};
 use kvorum_sync::Epoch;
 use smallvec::SmallVec;
@@ -272,11 +272,11 @@ pub(crate) fn resolved<'w>(words: &'w [Vec<&'w [u8]>]) -> Result<Vec<Command<'w>
 }
 
 /// Encodes the replies to a batch.
-pub(crate) fn encode_replies(answers: &[ForwardReply]) -> Bytes {
+pub(crate) fn encode_replies(answers: &[ForwardReply], format: ErrorFormat) -> Bytes {
     // A buffer that has to grow is copied, so a long reply would be in memory once more.
     let bytes_of = |answer: &ForwardReply| answer.outcomes_bytes().max(COMMAND_BYTES);
     let mut to = BytesMut::with_capacity(answers.iter().map(bytes_of).sum());
-    answers.iter().for_each(|answer| answer.put(&mut to));
+    answers.iter().for_each(|answer| answer.put_with(format, &mut to));
     to.freeze()
 }
 
@@ -345,7 +345,7 @@ mod tests {
             ForwardReply::CommandOutcome { last: 7, all: Vec::new() },
             ForwardReply::Count(3),
         ];
-        let body = encode_replies(&answers);
+        let body = encode_replies(&answers, ErrorFormat::Typed);
         assert_eq!(decode_replies(body.clone(), 3).as_deref(), Ok(&answers[..]));
         assert!(decode_replies(body.clone(), 2).is_err() && decode_replies(body, 4).is_err());
     }
@@ -367,7 +367,7 @@ mod tests {
     fn the_buffer_for_a_long_reply_does_not_grow() {
         let values = vec![kvorum_model::Reply::bulk([0; 1000]); 30];
         let reply = ForwardReply::one(0, CommandOutcome::Reply(kvorum_model::Reply::Array(values)));
-        for encoded in [reply.encode(), encode_replies(&[reply])] {
+        for encoded in [reply.encode(ErrorFormat::Typed), encode_replies(&[reply], ErrorFormat::Typed)] {
             let buffer = encoded.try_into_mut().unwrap();
             assert_eq!(buffer.capacity(), buffer.len());
         }

@@ -11,14 +11,15 @@
 //! Numbers are little endian. Any other input is refused with an error that names what was expected.
 
 use super::commit_messages::{CommitReply, CommitRequest};
+use super::hindrance::Hindrance;
 use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_execute::{
-    DecodeError, Field, FolderQuery, HistoryReply, HistoryRequest, Reader, Result, fields, put_bytes,
-    put_count, put_maybe, reply_bytes,
+    DecodeError, ErrorFormat, Field, FolderQuery, HistoryReply, HistoryRequest, Reader, Result, codec,
+    fields, put_bytes, put_count, put_maybe, reply_bytes,
 };
-use kvorum_model::{Invariant, Reply};
+use kvorum_model::{ErrorReply, Invariant, Reply};
 use kvorum_sync::{Epoch, Holders, StoreId};
 
 /// The format version of single-group forwarded requests.
@@ -148,7 +149,12 @@ pub(crate) enum ForwardReply {
     /// This node does not lead the group, so nothing was executed. Holds the leader, if this node knows it.
     NotHere(Option<StoreId>),
     /// Certainly not executed, and a retry will not help. Holds the error for the client.
-    Refused(String),
+    Refused(ErrorReply),
+    /// None of the request's `commands` was executed, and a retry may help.
+    Retry {
+        hindrance: Hindrance,
+        commands: u32,
+    },
     Commit(Box<CommitReply>),
     History(Box<HistoryReply>),
     /// A call was not executed, because the leader has reached this epoch.
@@ -414,12 +420,13 @@ fields!(enum ForwardReply {
     4 => Page { next, keys },
     5 => Count(count),
     6 => NotHere(leader),
-    7 => Refused(text),
+    7 => Refused(error),
     8 => Held(holders),
     9 => Commit(reply),
     10 => History(reply),
     11 => LaterEpoch(epoch),
     12 => Recorded { last, all },
+    13 => Retry { hindrance, commands },
 });
 
 fields!(enum CommandOutcome {
@@ -436,10 +443,27 @@ impl ForwardReply {
         ForwardReply::CommandOutcome { last, all: vec![outcome] }
     }
 
-    pub(crate) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self, format: ErrorFormat) -> Bytes {
         let mut to = BytesMut::with_capacity(self.outcomes_bytes());
-        self.put(&mut to);
+        self.put_with(format, &mut to);
         to.freeze()
+    }
+
+    /// Like [`Field::put`] and with its numbers for the variants, but writes errors in `format`.
+    pub(super) fn put_with(&self, format: ErrorFormat, to: &mut BytesMut) {
+        match self {
+            ForwardReply::CommandOutcome { last, all } => put_outcomes(1, *last, all, format, to),
+            ForwardReply::Recorded { last, all } => put_outcomes(12, *last, all, format, to),
+            ForwardReply::Refused(error) => {
+                to.put_u8(7);
+                codec::error::put(error, format, to);
+            }
+            ForwardReply::Retry { commands, .. } if format == ErrorFormat::Untyped => {
+                let all = vec![CommandOutcome::Again; *commands as usize];
+                ForwardReply::CommandOutcome { last: 0, all }.put(to);
+            }
+            _ => self.put(to),
+        }
     }
 
     /// Returns the encoded size of a reply that consists of command outcomes, and 0 for other replies.
@@ -450,6 +474,19 @@ impl ForwardReply {
             _ => 1,
         };
         size_of::<u8>() + size_of::<u64>() + size_of::<u32>() + all.iter().map(bytes_of).sum::<usize>()
+    }
+}
+
+fn put_outcomes(kind: u8, last: u64, all: &[CommandOutcome], format: ErrorFormat, to: &mut BytesMut) {
+    put_field(kind, &last, to);
+    put_count(all.len(), to);
+    for outcome in all {
+        if let CommandOutcome::Reply(reply) = outcome {
+            to.put_u8(0);
+            codec::reply::put(reply, format, to);
+        } else {
+            outcome.put(to);
+        }
     }
 }
 

@@ -158,9 +158,10 @@ fn answer() -> impl Strategy<Value = ForwardReply> {
         proptest::collection::vec(any::<u64>(), 0..5).prop_map(ForwardReply::Versions),
         (proptest::option::of(bytes()), words()).prop_map(|(next, keys)| ForwardReply::Page { next, keys }),
         any::<u64>().prop_map(ForwardReply::Count),
+        any::<u32>().prop_map(|commands| ForwardReply::Retry { hindrance: Hindrance::Sealed, commands }),
         holders().prop_map(ForwardReply::Held),
         proptest::option::of(any::<u64>()).prop_map(|leader| ForwardReply::NotHere(leader.map(StoreId))),
-        ".{0,30}".prop_map(ForwardReply::Refused),
+        ".{0,30}".prop_map(|text| ForwardReply::Refused(ErrorReply::new(text))),
     ]
 }
 
@@ -222,7 +223,7 @@ fn sample_replies() -> Vec<(&'static str, ForwardReply)> {
         ("count", ForwardReply::Count(3)),
         ("held", ForwardReply::Held(Holders { leader: false, others: 1 })),
         ("not_here", ForwardReply::NotHere(Some(StoreId(5)))),
-        ("refused", ForwardReply::Refused("why".to_owned())),
+        ("refused", ForwardReply::Refused(ErrorReply::new("why"))),
     ]
 }
 
@@ -234,8 +235,9 @@ pub(crate) fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
             encode(&ForwardRequest { shard, timeout_ms: 1000, request_id, sender: Sender::Plain, work });
         ("forward_ask", name.to_owned(), bytes.to_vec())
     };
-    let answer =
-        |(name, answer): (&str, ForwardReply)| ("forward_answer", name.to_owned(), answer.encode().to_vec());
+    let answer = |(name, answer): (&str, ForwardReply)| {
+        ("forward_answer", name.to_owned(), answer.encode(ErrorFormat::Untyped).to_vec())
+    };
     sample_requests().into_iter().map(ask).chain(sample_replies().into_iter().map(answer)).collect()
 }
 
@@ -274,7 +276,7 @@ proptest! {
 
     #[test]
     fn replies_round_trip_and_truncated_ones_are_rejected(answer in answer()) {
-        let encoded = answer.encode();
+        let encoded = answer.encode(ErrorFormat::Typed);
         prop_assert_eq!(decode_reply(encoded.clone()), Ok(answer));
         for cut in 0..encoded.len() {
             prop_assert!(decode_reply(encoded.slice(..cut)).is_err(), "cut at {}", cut);
@@ -298,9 +300,17 @@ fn counts_are_checked_before_memory_is_allocated() {
         decode_request(Bytes::copy_from_slice(&huge)),
         Err(DecodeError("a count that fits into the rest"))
     );
-    let mut nested = ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil)).encode().to_vec();
+    let mut nested =
+        ForwardReply::one(0, CommandOutcome::Reply(Reply::Nil)).encode(ErrorFormat::Untyped).to_vec();
     nested.pop();
     nested.extend([8, 1, 0, 0, 0].repeat(10_000));
     nested.push(1);
     assert_eq!(decode_reply(nested.into()), Err(DecodeError("replies nested at most 136 deep")));
+}
+
+#[test]
+fn the_reason_for_a_retry_is_not_sent_before_cluster_version_6() {
+    let retry = ForwardReply::Retry { hindrance: Hindrance::Damaged, commands: 2 };
+    let again = ForwardReply::CommandOutcome { last: 0, all: vec![CommandOutcome::Again; 2] };
+    assert_eq!(decode_reply(retry.encode(ErrorFormat::Untyped)), Ok(again));
 }

@@ -3,4 +3,5 @@
 pub(super) mod commit_messages;
 pub(super) mod forward_batch;
 pub(super) mod forward_codec;
+pub(crate) mod hindrance;
 pub(crate) mod transaction_mode;

@@ -27,7 +27,7 @@ fn a_cancelled_request_is_refused_even_after_a_flush_and_by_the_next_leader() {
         world.put(b"other", b"value").await;
         let node = world.node(gateway);
         let late = call(node, Some("kvorum:late"), "BRPOP queue 0").await;
-        assert_eq!(late.error().map(|error| error.text()), Some(kvorum_execute::REUSED_ID));
+        assert_eq!(late.error().map(|error| error.cause()), Some(kvorum_model::Cause::ReusedId));
         assert!(matches!(call(node, Some("kvorum:early"), "BRPOP queue 0").await, Reply::Array(_)));
         assert_eq!(node.cancel(&pop, b"kvorum:early").await, Ok(Cancellation::TooLate));
     });

@@ -14,7 +14,7 @@ async fn retry_until_definite(node: &Node, words: &[&[u8]]) -> Reply {
     let asked = async {
         loop {
             match serve(node, words).await {
-                Reply::Error(error) if ["TRYAGAIN", "UNKNOWN"].contains(&error.code()) => {}
+                Reply::Error(error) if ["TRYAGAIN", "UNKNOWN"].contains(&error.first_word()) => {}
                 reply => break reply,
             }
         }
@@ -80,7 +80,7 @@ fn a_transaction_across_groups_ends_if_a_full_disk_refuses_a_large_result() {
                 loop {
                     match exec(node, id, lines).await {
                         TransactionOutcome::Error(error)
-                            if ["TRYAGAIN", "UNKNOWN"].contains(&error.code()) => {}
+                            if ["TRYAGAIN", "UNKNOWN"].contains(&error.first_word()) => {}
                         outcome => break outcome,
                     }
                 }

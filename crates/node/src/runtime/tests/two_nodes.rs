@@ -77,7 +77,7 @@ async fn killed_when_replicated(seed: u64) {
             let read = async {
                 loop {
                     match serve(node, &[b"GET", key]).await {
-                        Reply::Error(error) => assert_eq!(error.code(), "TRYAGAIN"),
+                        Reply::Error(error) => assert_eq!(error.first_word(), "TRYAGAIN"),
                         reply => break reply,
                     }
                 }

@@ -6,7 +6,7 @@ use crate::http::execute::{Job, error_response, error_response_for_key, run_one,
 use crate::http::once::claim;
 use crate::shared::Shared;
 use hyper::StatusCode;
-use kvorum_model::{Reply, parse_u64};
+use kvorum_model::{Code, Reply, parse_u64};
 use kvorum_node::{Consistency, NamespaceId};
 
 /// The maximum number of attempts to read a key's version and write conditionally on it, while other clients
@@ -95,9 +95,7 @@ impl Write<'_> {
         let job = Job { request_id: self.id, ..Job::in_order(self.namespace, self.consistency) };
         match run_one(self.shared, job, &words).await? {
             Reply::Nil | Reply::Integer(0) if demand == WriteCondition::Exists => Ok(Err("0".to_owned())),
-            Reply::Error(error) if error.code() == "CONFLICT" => {
-                Ok(Err(error.text().strip_prefix("CONFLICT ").unwrap_or("0").to_owned()))
-            }
+            Reply::Error(error) if error.code() == Code::Conflict => Ok(Err(error.message().to_owned())),
             error @ Reply::Error(_) => Err(error_response(&error)),
             reply => Ok(Ok(reply)),
         }

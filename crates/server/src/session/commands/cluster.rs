@@ -99,7 +99,7 @@ async fn find_keys(session: &Session, args: Args<'_>) -> Result<Reply, ErrorRepl
     let wanted = wanted.ok_or_else(|| ErrorReply::new("ERR Invalid number of keys"))?;
     let max = if counts { wanted } else { wanted.min(KEYS_MAX) };
     let keys = session.shared.node.keys_in_slot(of, max).await;
-    let keys = keys.map_err(|error| ErrorReply::new(error.resp()))?;
+    let keys = keys?;
     Ok(if counts {
         Reply::count(keys.len())
     } else {

@@ -116,7 +116,7 @@ impl Session {
             let namespace = self.namespace_of_events("config|set");
             let changed =
                 self.shared.node.namespaces().set(&namespace, vec![NamespaceChange::Events(classes)]).await;
-            changed.map_err(|error| ErrorReply::new(error.resp()))?;
+            changed?;
             self.shared.audit.add(self.event("config_changed").with("object", EVENTS));
         }
         self.set_limits(limits).await?;
@@ -144,7 +144,7 @@ impl Session {
         }
         let namespace = self.shared.name_of(self.shared.node.current(self.namespace));
         let changed = self.shared.node.namespaces().set(&namespace, changes).await;
-        changed.map_err(|error| ErrorReply::new(error.resp()))?;
+        changed?;
         for name in names {
             self.shared.audit.add(self.event("config_changed").with("object", name));
         }

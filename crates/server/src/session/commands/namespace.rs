@@ -59,7 +59,7 @@ impl Session {
             ask(&mut asked, option, value)?;
         }
         let effective_consistency = self.shared.node.effective_consistency(self.namespace, &asked);
-        let effective_consistency = effective_consistency.map_err(|error| ErrorReply::new(error.resp()))?;
+        let effective_consistency = effective_consistency?;
         self.node.consistency = asked;
         let mut pairs = Vec::new();
         if let Some(read) = effective_consistency.read {

@@ -39,6 +39,6 @@ fn begun(save: Result<bool>) -> Result<(), ErrorReply> {
     match save {
         Ok(true) => Ok(()),
         Ok(false) => Err(ErrorReply::new("ERR Background save already in progress")),
-        Err(error) => Err(ErrorReply::new(error.resp())),
+        Err(error) => Err(error.error_reply()),
     }
 }

@@ -40,7 +40,7 @@ impl Session {
             (b"rejoin", _) => site.rejoin(namespace).await,
             _ => Err(ErrorReply::syntax()),
         };
-        if done.as_ref().err().is_none_or(|error| error.code() == "UNKNOWN") {
+        if done.as_ref().err().is_none_or(|error| error.is_unknown()) {
             let event = self.event("standby_changed").with("namespace", self.shared.name_of(namespace));
             self.shared.audit.add(event.with("command", resolve(args)?.name));
         }
