@@ -130,6 +130,7 @@ pub struct Effects<'r> {
     events: Vec<(Value<'r>, &'static str)>,
     /// The number of new incarnations (ids of newly expanded collections) that the command has requested.
     requested: u16,
+    growth_bytes: u64,
 }
 
 impl<'r> Effects<'r> {
@@ -213,6 +214,18 @@ impl<'r> Effects<'r> {
         self.elements.clear();
         self.events.clear();
         self.requested = 0;
+        self.growth_bytes = 0;
+    }
+
+    /// Returns how much of the effects' size counts towards the `max-size` of their namespace.
+    #[inline]
+    pub fn growth_bytes(&self) -> u64 {
+        self.growth_bytes
+    }
+
+    /// Sets [`growth_bytes`](Effects::growth_bytes).
+    pub fn set_growth_bytes(&mut self, bytes: u64) {
+        self.growth_bytes = bytes;
     }
 
     /// Records a keyspace event for `key`.
@@ -258,6 +271,7 @@ impl<'r> Effects<'r> {
         }
         self.elements.extend(&later.elements);
         self.requested = self.requested.saturating_add(later.requested);
+        self.growth_bytes += later.growth_bytes;
         later.list.into_iter().for_each(|effect| self.push(effect));
     }
 
@@ -270,12 +284,14 @@ impl<'r> Effects<'r> {
             self.elements.extend(&later.elements.into_owned());
         }
         self.requested = self.requested.saturating_add(later.requested);
+        self.growth_bytes += later.growth_bytes;
         later.list.into_iter().for_each(|effect| self.push(effect.into_owned()));
     }
 
     /// Copies the bytes borrowed from the client's request, so that the effects can outlive it.
     pub fn into_owned(self) -> Effects<'static> {
         let mut owned = Effects { clears: self.clears, requested: self.requested, ..Effects::default() };
+        owned.growth_bytes = self.growth_bytes;
         owned.elements = self.elements.into_owned();
         owned.events = self.events.into_iter().map(|(key, event)| (key.into_owned(), event)).collect();
         self.list.into_iter().for_each(|effect| owned.push(effect.into_owned()));

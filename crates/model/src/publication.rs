@@ -114,7 +114,7 @@ pub fn check_channel(name: &[u8]) -> Result<(), ErrorReply> {
         return Ok(());
     }
     let bytes = name.len();
-    Err(ErrorReply::new(format!(
+    Err(ErrorReply::unsupported(format!(
         "ERR the channel name has {bytes} bytes, but the limit is {CHANNEL_BYTES_MAX}"
     )))
 }

@@ -1,6 +1,7 @@
 //! The interface to a script's host, which executes its commands and decides when it must end.
 
-use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Stop};
+use crate::script::ScriptFlags;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
 use scoped_tls_hkt::scoped_thread_local;
 use std::time::Duration;
 
@@ -26,10 +27,12 @@ pub trait Host {
     /// Executes a command of the script. Name, arity, the flag `noscript` and the read-only mode
     /// have been checked.
     ///
-    /// An error reply and [`Stop::Error`] mean the same to the script: `redis.call` raises the
-    /// error, `redis.pcall` returns it. [`Stop::WouldRead`] ends the script at once, even within a
-    /// `pcall`.
-    fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop>;
+    /// `redis.call` raises an error reply, and `redis.pcall` returns it. [`Ended`] ends the script at once, even
+    /// within a `pcall`.
+    fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Ended>;
+
+    /// Receives the flags of the script or function before it runs.
+    fn begin(&mut self, _flags: ScriptFlags) {}
 
     /// Called every few thousand instructions. Returns the reason if the script must end:
     /// [`Ended::OverBudget`] if it has run too long for this thread, or [`Ended::Interrupted`] if it has run

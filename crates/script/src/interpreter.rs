@@ -130,6 +130,7 @@ impl Interpreter {
         }
         let Some(sandbox) = &self.sandbox else { return Ok(Reply::Error(no_memory(self.limits))) };
         let (lua, meter) = (&sandbox.lua, &sandbox.meter);
+        host.begin(job.flags);
         meter.start(call.instructions_max, call.seed, call.read_only || job.flags.no_writes);
         let run = || sandbox.main.with_stack(|stack| run_job(sandbox, stack, job, call));
         let result = run_with_host(host, || with_commands(lua, meter, run));

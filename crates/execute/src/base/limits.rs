@@ -7,8 +7,8 @@ use crate::settings::NodeSettings;
 use kvorum_catalog::Error;
 use kvorum_catalog::keys::USER_KEY_BYTES_MAX;
 use kvorum_model::{
-    Effect, Effects, ElementChanges, ErrorReply, PackedLimits, Reply, Stop, ViewSettings,
-    WRITE_OVERHEAD_BYTES, WriteLimits, string_bytes,
+    Effect, Effects, ElementChanges, PackedLimits, Reply, Stop, ViewSettings, WRITE_OVERHEAD_BYTES,
+    WriteLimits, string_bytes,
 };
 use kvorum_replica::{STAGED_BYTES_MAX, WINDOW_BYTES_MAX};
 
@@ -190,19 +190,4 @@ pub(crate) fn check_item(
     }
     let text = format!("atomic write of {bytes} bytes is over the replication limit of {ITEM_BYTES_MAX}");
     Err(Error::TooLarge(text))
-}
-
-/// Checks the sizes of a transaction's writes and replies so far.
-pub(crate) fn check_totals(limits: &Limits, written_bytes: u64, reply_bytes: u64) -> Result<(), Error> {
-    let Limits { batch_bytes_max, reply_bytes_max, .. } = *limits;
-    if written_bytes > batch_bytes_max {
-        let text =
-            format!("the transaction is over the limit of {batch_bytes_max} bytes (an eighth of memory)");
-        return Err(Error::TooLarge(text));
-    }
-    if reply_bytes > reply_bytes_max {
-        let error = ErrorReply::long_reply(reply_bytes_max);
-        return Err(Error::TooLarge(error.text().trim_start_matches("ERR ").to_owned()));
-    }
-    Ok(())
 }

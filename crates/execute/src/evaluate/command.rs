@@ -1,17 +1,13 @@
 //! The steps that every data command goes through, whether a client or a script has called it.
 //! A new step also needs a rule in [`fast_paths`](super::fast_paths).
 
+use super::admission::Admission;
 use super::long::call::{Call, LongHost};
-use super::seeds::seed_of;
-use crate::base::limits::{check_size, check_totals, effects_bytes};
-use crate::base::paths::ExecutionPath;
+use crate::base::limits::check_size;
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
 use kvorum_catalog::NamespaceId;
-use kvorum_model::{
-    DataFn, Effect, Effects, ErrorReply, Flags, Group, Pace, Reply, ScriptCall, StagedView, Stop, View,
-    commands_of_block,
-};
+use kvorum_model::{DataFn, Effect, Effects, Flags, Group, Pace, Reply, Stop, View};
 
 /// The state of the node that a data command depends on, apart from the data.
 pub(super) struct CommandEnv<'e> {
@@ -35,7 +31,8 @@ impl LocalStore {
     ) -> Result<Reply, Stop> {
         let Request { namespace, spec, args } = *request;
         let env = CommandEnv { local: self, namespace, now_ms, long };
-        let reply = env.evaluate(&Call { run, spec, args, view, script_effects: None }, effects)?;
+        let call = Call { run, spec, args, view, script_effects: None, admission: Admission::Individual };
+        let reply = env.evaluate(&call, effects)?;
         self.accesses.note(self.time.now(), (namespace, spec, args), || reply.value_bytes());
         Ok(reply)
     }
@@ -73,47 +70,17 @@ impl CommandEnv<'_> {
             reply = notices.add_to(reply, spec, args, view, self.now_ms, effects)?;
         }
         if !effects.is_empty() {
-            let fits = self.local.namespaces.take_space(self.namespace, spec, || effects_bytes(effects));
-            fits.map_err(|full| Stop::Error(full.error_reply()))?;
+            check_size(&self.local.limits, effects)?;
+            if let Some(namespace) = self.local.namespaces.limited(self.namespace) {
+                call.admission.admit(namespace, spec, effects)?;
+            }
             self.local.namespaces.note_writes(
                 self.namespace,
                 effects.as_slice().iter().filter_map(put),
                 self.now_ms,
             );
         }
-        check_size(&self.local.limits, effects)?;
         Ok(reply)
-    }
-
-    /// Evaluates the commands of a `MULTI` block in order. Each sees the effects of those before it.
-    #[inline(never)]
-    fn evaluate_block<'r>(&self, block: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
-        let no_scripts =
-            |_: &dyn View, _: &ScriptCall<'_>, _: &mut Effects<'_>| Err(ErrorReply::syntax().into());
-        let (mut replies, mut reply_bytes, mut own) = (Vec::new(), 0, Effects::new());
-        effects.clear();
-        for (at, (spec, run, args)) in commands_of_block(block.args)?.into_iter().enumerate() {
-            let seed = seed_of(block.view.seed(), at);
-            let view = StagedView { below: block.view, effects, seed, scripts: Some(&no_scripts) };
-            let reply = match self
-                .evaluate(&Call { run, spec, args, view: &view, script_effects: Some(effects) }, &mut own)
-            {
-                Ok(reply) => {
-                    effects.extend(std::mem::take(&mut own));
-                    reply
-                }
-                Err(Stop::Error(error)) if !error.is_store_failure() => Reply::Error(error),
-                Err(stop) => return Err(stop),
-            };
-            reply_bytes += reply.value_bytes();
-            check_totals(&self.local.limits, effects_bytes(effects), reply_bytes)
-                .map_err(|error| error.error_reply())?;
-            replies.push(self.local.mutation.apply(ExecutionPath::Block, reply));
-            if kvorum_model::ends_block(block.spec, reply_bytes) {
-                break;
-            }
-        }
-        Ok(Reply::Array(replies))
     }
 
     #[inline]

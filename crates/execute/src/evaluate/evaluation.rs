@@ -1,6 +1,7 @@
 //! Evaluates requests, individually or as a transaction. The logic is the same on every execution path: a
 //! [`Site`] provides what they read, and a [`CommitSite`] stores their changes.
 
+use super::admission::Admission;
 use super::command::CommandEnv;
 use super::disk::cache_miss::Needs;
 use super::idempotency::{IdempotencyRecord, with_record_namespace};
@@ -203,7 +204,14 @@ fn evaluate<'a, S: Site>(
         now_ms: view.now_ms,
         long: view.long_host(),
     };
-    let call = Call { run, spec: request.spec, args: request.args, view, script_effects: None };
+    let call = Call {
+        run,
+        spec: request.spec,
+        args: request.args,
+        view,
+        script_effects: None,
+        admission: Admission::Individual,
+    };
     let reply = env.evaluate(&call, effects)?;
     view.check_holds(effects)?;
     view.settle_incarnations(effects)?;

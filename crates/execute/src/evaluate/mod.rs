@@ -1,8 +1,10 @@
 //! Evaluates commands on this node's data. The files in this directory are shared by the execution sites
 //! [`standalone`], [`leader`] and [`across`].
 
-mod abort_rule;
 pub mod across;
+mod admission;
+mod atomic_unit;
+mod block;
 pub(crate) mod collections;
 mod command;
 pub(crate) mod disk;

@@ -1,13 +1,12 @@
 //! Evaluates transactions and records the state of watched keys.
 
-use super::abort_rule::AbortRule;
+use super::atomic_unit::AtomicUnit;
 use super::disk::cache_miss::{Capacity, Needs};
 use super::evaluation::{CommitSite, Evaluation};
 use super::idempotency::{CANCELLED_MS, IdempotencyRecord};
-use super::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
+use super::transaction_steps::{CommandSteps, Conclusion, TransactionSteps, run_transaction};
 use crate::base::request::TransactionMode;
 use crate::base::watched::{Presence, Watch};
-use crate::local_store::LocalStore;
 use crate::session::Request;
 use kvorum_catalog::{Error, NamespaceId, ShardId};
 use kvorum_model::{Args, ErrorReply, Reply, Stop};
@@ -41,11 +40,10 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             // The request to cancel may be part of a batch across groups that is still being evaluated.
             self.view.site.lock_contacts().inspect(|contacts| contacts.note_write());
         }
-        let LocalStore { namespaces, limits, .. } = self.view.local;
+        let local = self.view.local;
         let mut steps = Steps { evaluation: self, requests, watched, mode };
-        let outcome = match run_transaction(&mut steps, requests, watched, mode, limits, namespaces) {
+        let outcome = match run_transaction(&mut steps, requests, watched, mode, local) {
             Ok(Conclusion::Executed(replies)) => return TransactionResult::Done(replies),
-            Ok(Conclusion::Refused(error)) => return TransactionResult::Aborted(error.into()),
             Err(stopped) => return stopped,
             Ok(Conclusion::Recalled(replies)) => TransactionResult::Done(replies),
             Ok(Conclusion::Changed) => TransactionResult::Changed,
@@ -119,9 +117,30 @@ struct Steps<'s, 'f, 'r, S> {
     mode: TransactionMode,
 }
 
-impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
+impl<'r, S: CommitSite<'r>> CommandSteps<'r> for Steps<'_, '_, 'r, S> {
     type Stop = TransactionResult;
 
+    fn execute(
+        &mut self,
+        at: usize,
+        request: &Request<'r>,
+        args: Option<Args<'_>>,
+        unit: &mut AtomicUnit<'_>,
+    ) -> Result<Reply, TransactionResult> {
+        let reply = self
+            .evaluation
+            .step_with(request, args, at, false)
+            .map_err(|needs| TransactionResult::Blocked(at, needs))?;
+        unit.add_effects(request.namespace, request.spec, &self.evaluation.effects);
+        Ok(reply)
+    }
+
+    fn written_bytes(&mut self) -> u64 {
+        self.evaluation.view.overlay.content_bytes()
+    }
+}
+
+impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
     fn recall(&mut self) -> Result<Option<Reply>, TransactionResult> {
         self.evaluation.remembered(self.requests, self.watched).map_err(|stop| match stop {
             Stop::Error(error) => TransactionResult::Aborted(error),
@@ -140,25 +159,6 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
                 TransactionResult::Blocked(self.requests.len(), self.evaluation.needs_versions(keys))
             }
         })
-    }
-
-    fn execute(
-        &mut self,
-        at: usize,
-        request: &Request<'r>,
-        args: Option<Args<'_>>,
-        rule: &mut AbortRule<'_>,
-    ) -> Result<Reply, TransactionResult> {
-        let reply = self
-            .evaluation
-            .step_with(request, args, at, false)
-            .map_err(|needs| TransactionResult::Blocked(at, needs))?;
-        rule.note(request, &self.evaluation.effects);
-        Ok(reply)
-    }
-
-    fn written_bytes(&mut self) -> u64 {
-        self.evaluation.view.overlay.content_bytes()
     }
 
     fn keep(&mut self, replies: &[Reply]) -> Result<(), TransactionResult> {

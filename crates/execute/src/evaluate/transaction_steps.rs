@@ -1,37 +1,45 @@
-//! The sequence of a transaction, which is the same on a standalone node, on the leader of a group, and across groups.
+//! The sequence of a transaction, which is the same on a standalone node, on the leader of a group, across groups, and
+//! in a block.
 
-use super::abort_rule::AbortRule;
+use super::atomic_unit::AtomicUnit;
 use super::transfer::{Execution, next_execution};
-use crate::base::limits::{Limits, check_totals};
 use crate::base::request::{Request, TransactionMode};
 use crate::base::watched::{Presence, Watch};
-use crate::namespaces::Table;
-use kvorum_catalog::{Error, NamespaceId};
+use crate::local_store::LocalStore;
+use kvorum_catalog::NamespaceId;
 use kvorum_model::{Args, ErrorReply, Reply};
 
-/// What one transaction needs from the place where it runs.
-pub(super) trait TransactionSteps<'r> {
+/// What the commands of a transaction need from the place where they run.
+pub(super) trait CommandSteps<'r> {
     /// Why the transaction cannot go on. It has then written nothing.
     type Stop;
 
-    /// Returns the reply of an earlier execution under the same idempotency key.
-    fn recall(&mut self) -> Result<Option<Reply>, Self::Stop>;
-
-    /// Returns the current state of a watched key.
-    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Self::Stop>;
-
-    /// Evaluates the request at index `at` over the writes of its predecessors, and reports its effects to `rule`.
+    /// Evaluates the request at index `at` over the writes of its predecessors, and reports its effects to `unit`.
     /// `args` replaces those of the request.
     fn execute(
         &mut self,
         at: usize,
         request: &Request<'r>,
         args: Option<Args<'_>>,
-        rule: &mut AbortRule<'_>,
+        unit: &mut AtomicUnit<'_>,
     ) -> Result<Reply, Self::Stop>;
 
     /// Returns the size of the writes so far.
     fn written_bytes(&mut self) -> u64;
+
+    /// Returns whether the remaining commands are left out after replies of this size.
+    fn ends_early(&self, _reply_bytes: u64) -> bool {
+        false
+    }
+}
+
+/// What a transaction needs before and after its commands.
+pub(super) trait TransactionSteps<'r>: CommandSteps<'r> {
+    /// Returns the reply of an earlier execution under the same idempotency key.
+    fn recall(&mut self) -> Result<Option<Reply>, Self::Stop>;
+
+    /// Returns the current state of a watched key.
+    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Self::Stop>;
 
     /// Stores the writes, together with the replies if there is an idempotency key.
     fn keep(&mut self, replies: &[Reply]) -> Result<(), Self::Stop>;
@@ -44,9 +52,7 @@ pub(super) enum Conclusion {
     Recalled(Vec<Reply>),
     /// A watched key has changed.
     Changed,
-    /// A write has failed with this error, and the transaction is all or nothing.
     Aborted(ErrorReply),
-    Refused(Error),
 }
 
 /// Executes requests atomically, unless they were executed before or a watched key has changed.
@@ -55,40 +61,59 @@ pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     requests: &[Request<'r>],
     watched: &[(NamespaceId, impl AsRef<[u8]>, Watch)],
     mode: TransactionMode,
-    limits: &Limits,
-    namespaces: &Table,
+    local: &LocalStore,
 ) -> Result<Conclusion, S::Stop> {
-    let mut rule = AbortRule::new(mode, requests, namespaces);
     match steps.recall()? {
         None => {}
         Some(Reply::Array(replies)) => return Ok(Conclusion::Recalled(replies)),
         Some(_) => return Ok(Conclusion::Aborted(ErrorReply::reused_id())),
     }
+
     for (namespace, key, watch) in watched {
         if !watch.holds(steps.presence(*namespace, key.as_ref())?) {
             return Ok(Conclusion::Changed);
         }
     }
-    let (mut replies, mut reply_bytes) = (Vec::with_capacity(requests.len()), 0);
+
+    let mut unit = AtomicUnit::transaction(local, mode, requests);
+    let replies = match run_commands(steps, requests, mode, &mut unit)? {
+        Ok(replies) => replies,
+        Err(error) => return Ok(Conclusion::Aborted(error)),
+    };
+
+    steps.keep(&replies)?;
+    unit.commit();
+    Ok(Conclusion::Executed(replies))
+}
+
+/// Evaluates the commands of a transaction. Returns their replies, or the error with which `unit` has aborted it.
+pub(super) fn run_commands<'r, S: CommandSteps<'r>>(
+    steps: &mut S,
+    requests: &[Request<'r>],
+    mode: TransactionMode,
+    unit: &mut AtomicUnit<'_>,
+) -> Result<Result<Vec<Reply>, ErrorReply>, S::Stop> {
+    let mut replies = Vec::with_capacity(requests.len());
     for (at, request) in requests.iter().enumerate() {
         let reply = match next_execution(mode, requests, &mut replies) {
-            Execution::AsSent => steps.execute(at, request, None, &mut rule)?,
+            Execution::AsSent => steps.execute(at, request, None, unit)?,
             Execution::With(words) => {
                 let words: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
-                steps.execute(at, request, Some(Args::new(&words)), &mut rule)?
+                steps.execute(at, request, Some(Args::new(&words)), unit)?
             }
             Execution::Skipped => Reply::Nil,
         };
-        if let Err(error) = rule.check(request, &reply) {
-            return Ok(Conclusion::Aborted(error));
+
+        let checked =
+            unit.add_reply(request.spec, &reply).and_then(|()| unit.check_written(steps.written_bytes()));
+        if let Err(error) = checked {
+            return Ok(Err(error));
         }
-        reply_bytes += reply.value_bytes();
+
         replies.push(reply);
-        if let Err(error) = check_totals(limits, steps.written_bytes(), reply_bytes) {
-            return Ok(Conclusion::Refused(error));
+        if steps.ends_early(unit.reply_bytes()) {
+            break;
         }
     }
-    steps.keep(&replies)?;
-    rule.commit();
-    Ok(Conclusion::Executed(replies))
+    Ok(unit.finish().map(|()| replies))
 }

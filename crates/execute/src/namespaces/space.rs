@@ -10,7 +10,6 @@ use super::usage::{LocalShare, Usage, UsageMeter};
 use super::{Namespace, Table};
 use kvorum_catalog::settings::{NamespaceSettings, size_text};
 use kvorum_catalog::{Error, NamespaceId, Result};
-use kvorum_model::{CommandSpec, Flags};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -101,15 +100,17 @@ impl Namespace {
     /// Subtracts `bytes` from the space left under the namespace's `max-size`, or fails if the namespace is
     /// full.
     pub fn take_space(&self, bytes: u64) -> Result<()> {
-        let left = self.space.left.load(Relaxed);
-        if left == UNLIMITED {
-            return Ok(());
+        if !self.is_unlimited() {
+            self.check_space()?;
+            self.charge(bytes);
         }
-        if left <= 0 {
-            self.check_overdraft(left)?;
-        }
-        self.charge(bytes);
         Ok(())
+    }
+
+    /// Fails if the namespace is full.
+    pub(crate) fn check_space(&self) -> Result<()> {
+        let left = self.balance();
+        if left > 0 { Ok(()) } else { self.check_overdraft(left) }
     }
 
     /// Returns whether writes of `bytes` in total fit, so that none of them has to wait or fails.
@@ -261,19 +262,9 @@ impl Namespace {
 }
 
 impl Table {
-    /// Charges a command's `bytes` to its namespace if the command can increase the size. Fails if the
-    /// namespace is full.
-    pub fn take_space(
-        &self,
-        namespace: NamespaceId,
-        spec: &CommandSpec,
-        bytes: impl FnOnce() -> u64,
-    ) -> Result<()> {
-        match self.get(namespace.id()) {
-            Some(known) if spec.flags.has(Flags::DENYOOM) && known.space.left.load(Relaxed) != UNLIMITED => {
-                known.take_space(bytes())
-            }
-            _ => Ok(()),
-        }
+    /// Returns the namespace if it has a `max-size`.
+    #[inline]
+    pub(crate) fn limited(&self, id: NamespaceId) -> Option<&Namespace> {
+        self.get(id.id()).filter(|namespace| !namespace.is_unlimited())
     }
 }

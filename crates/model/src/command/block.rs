@@ -88,8 +88,9 @@ pub fn as_block<'r>(
 ) -> (&'static CommandSpec, Vec<&'r [u8]>) {
     let number = |number: usize| NUMBERS.get(number).map_or(&b""[..], String::as_bytes);
     let [growing, writing, reading, ..] = &SPECS;
-    let has = |flag| commands.clone().any(|(spec, _)| spec.flags.has(flag));
-    let spec = match (has(Flags::DENYOOM), has(Flags::WRITE)) {
+    let needs_space = commands.clone().any(|(spec, _)| spec.needs_space());
+    let writes = commands.clone().any(|(spec, _)| spec.is_write());
+    let spec = match (needs_space, writes) {
         (true, _) => growing,
         (false, true) => writing,
         (false, false) => reading,
@@ -111,7 +112,7 @@ pub fn as_block_of_pops<'r>(
     count: usize,
 ) -> (&'static CommandSpec, Vec<&'r [u8]>) {
     let [.., growing, writing] = &SPECS;
-    let spec = if pop.0.flags.has(Flags::DENYOOM) { growing } else { writing };
+    let spec = if pop.0.needs_space() { growing } else { writing };
     let (_, mut words) = as_block(&std::iter::repeat_n(pop, count));
     words.splice(..1, [spec.name.as_bytes()]);
     (spec, words)

@@ -157,7 +157,10 @@ fn copy<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
             replaces = true;
         } else if let Some(database) = options.next().filter(|_| word.eq_ignore_ascii_case(b"DB")) {
             number::integer(database)?;
-            return Err(ErrorReply::new("ERR COPY with DB is not allowed in a transaction or script").into());
+            return Err(ErrorReply::unsupported(
+                "ERR COPY with DB is not allowed in a transaction or script",
+            )
+            .into());
         } else {
             return Err(ErrorReply::syntax().into());
         }

@@ -50,7 +50,8 @@ impl<'r> Context<'_, 'r> {
             None => {
                 let before = self.view().settings().requested_incarnations;
                 let index = self.effects_mut().request_incarnation(before);
-                let too_many = || ErrorReply::new("ERR too many large collections are written at once");
+                let too_many =
+                    || ErrorReply::unsupported("ERR too many large collections are written at once");
                 Incarnation::requested(index.ok_or_else(too_many)?)
             }
         };

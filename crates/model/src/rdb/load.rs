@@ -56,7 +56,7 @@ pub(crate) fn is_string(payload: &[u8]) -> bool {
 }
 
 fn unsupported(name: &str) -> Unreadable {
-    Unreadable::Refused(ErrorReply::new(format!("ERR the payload has an unsupported type: {name}")))
+    Unreadable::Refused(ErrorReply::unsupported(format!("ERR the payload has an unsupported type: {name}")))
 }
 
 fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits) -> Read<Loaded> {

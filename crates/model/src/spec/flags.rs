@@ -51,6 +51,9 @@ impl Flags {
     pub const KEEPS_IDLE: Flags = Flags(1 << 25);
     /// The command repeats a change of the source, so a standby executes it.
     pub const REPLICATES: Flags = Flags(1 << 26);
+    /// The command only moves an element to another key. A full namespace accepts it despite `DENYOOM`, because
+    /// that is how workers take jobs from a queue.
+    pub(crate) const MOVES: Flags = Flags(1 << 27);
 }
 
 const FLAG_NAMES: [(Flags, &str); 18] = [

@@ -359,6 +359,12 @@ impl CommandSpec {
         self.flags.has(Flags::WRITE) || self.runs_scripts() && !self.flags.has(Flags::READONLY)
     }
 
+    /// Returns whether a namespace that has reached its `max-size` refuses the command.
+    #[inline]
+    pub fn needs_space(&self) -> bool {
+        self.flags.has(Flags::DENYOOM) && !self.flags.has(Flags::MOVES)
+    }
+
     /// Returns whether the command, with these arguments, reads or changes the keys, the history or the settings of
     /// the selected namespace. The ACL rule `db=` must then allow that namespace.
     pub fn uses_selected_namespace(&self, args: Args<'_>) -> bool {

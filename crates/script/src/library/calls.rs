@@ -1,6 +1,6 @@
 //! The functions of the table `redis` that call the host.
 
-use crate::host::{Ended, LogLevel, with_host};
+use crate::host::{LogLevel, with_host};
 use crate::library::Library;
 use crate::library::redis::raised;
 use crate::meter::Meter;
@@ -8,7 +8,7 @@ use crate::number::shortest;
 use crate::raise::Raised;
 use crate::reply::{error_text, lua_bytes, push_named, push_reply};
 use crate::stack::{Item, Stack, StackFunction, create_function};
-use kvorum_model::{Args, Cause, CommandSpec, Flags, Reply, Stop, resolve};
+use kvorum_model::{Args, Cause, CommandSpec, Flags, Reply, resolve};
 use mlua::{Lua, LuaString, MultiValue, Value};
 use scoped_tls_hkt::scoped_thread_local;
 use smallvec::SmallVec;
@@ -116,9 +116,9 @@ fn execute(meter: &Meter, words: Args<'_>) -> mlua::Result<Result<Reply, String>
         Err(text) => return Ok(Err(format!("ERR {text}"))),
     };
     match with_host(|host| host.call(command, words)).ok_or_else(no_script)? {
-        Ok(Reply::Error(error)) | Err(Stop::Error(error)) => Ok(Err(error_text(error.text()))),
+        Ok(Reply::Error(error)) => Ok(Err(error_text(error.text()))),
         Ok(reply) => Ok(Ok(reply)),
-        Err(Stop::WouldRead | Stop::TooLong) => Err(meter.end(Ended::WouldRead)),
+        Err(why) => Err(meter.end(why)),
     }
 }
 

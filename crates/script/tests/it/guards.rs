@@ -2,7 +2,7 @@
 //! guard.
 
 use crate::host::{Bench, show};
-use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Stop};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
 use kvorum_script::{Call, Ended, Host, Limits, Script};
 
 /// Runs a script and returns its outcome, after checking that the next script still works.
@@ -288,7 +288,7 @@ fn a_reply_that_does_not_fit_into_memory_is_an_error() {
 fn a_panic_of_a_command_fails_only_its_script() {
     struct Panicking;
     impl Host for Panicking {
-        fn call(&mut self, _: &'static CommandSpec, _: Args<'_>) -> Result<Reply, Stop> {
+        fn call(&mut self, _: &'static CommandSpec, _: Args<'_>) -> Result<Reply, Ended> {
             panic!("a bug in a command")
         }
     }

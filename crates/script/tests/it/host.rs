@@ -22,8 +22,8 @@ pub(crate) struct Store {
     pub(crate) lines: Vec<(LogLevel, String)>,
 }
 
-impl Host for Store {
-    fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop> {
+impl Store {
+    fn execute(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop> {
         self.calls += 1;
         if let Some(left) = &mut self.reads_before_miss {
             let Some(fewer) = left.checked_sub(1) else { return Err(Stop::WouldRead) };
@@ -58,6 +58,16 @@ impl Host for Store {
             }
         }
         Ok(reply)
+    }
+}
+
+impl Host for Store {
+    fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Ended> {
+        match self.execute(command, words) {
+            Ok(reply) => Ok(reply),
+            Err(Stop::Error(error)) => Ok(Reply::Error(error)),
+            Err(Stop::WouldRead | Stop::TooLong) => Err(Ended::WouldRead),
+        }
     }
 
     fn interrupted(&self) -> Option<Ended> {

@@ -10,14 +10,14 @@ use crate::base::commit_records::{KeyChange, ShardChanges};
 use crate::base::limits::{REPLIES_BYTES, check_item, effects_bytes};
 use crate::base::request::Request;
 use crate::base::watched::{Presence, Watch};
-use crate::evaluate::abort_rule::AbortRule;
+use crate::evaluate::atomic_unit::AtomicUnit;
 use crate::evaluate::idempotency::{IdempotencyRecord, recorded_reply, reused_id};
 use crate::evaluate::seeds::seed_of;
-use crate::evaluate::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
+use crate::evaluate::transaction_steps::{CommandSteps, Conclusion, TransactionSteps, run_transaction};
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
 use kvorum_catalog::{NamespaceId, ShardId};
-use kvorum_model::{Args, Effect, Effects, ErrorReply, Flags, Keyspace, Reply, Run, Stop, View, check_flush};
+use kvorum_model::{Args, Effect, Effects, ErrorReply, Keyspace, Reply, Run, Stop, View, check_flush};
 use kvorum_sync::Moment;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -150,14 +150,13 @@ impl Evaluation<'_> {
     ) -> Result<TaskResult, Stop> {
         let local = self.groups.local;
         let mut steps = Steps { batch: self, task, requests, own: Writes::new(), written_bytes: 0 };
-        match run_transaction(&mut steps, requests, watched, task.mode, &local.limits, &local.namespaces)? {
+        match run_transaction(&mut steps, requests, watched, task.mode, local)? {
             Conclusion::Executed(replies) | Conclusion::Recalled(replies) => {
                 self.reply_bytes += replies.iter().map(Reply::value_bytes).sum::<u64>();
                 Ok(TaskResult::Done(replies))
             }
             Conclusion::Changed => Ok(TaskResult::Changed),
             Conclusion::Aborted(error) => Err(error.into()),
-            Conclusion::Refused(error) => Err(error.error_reply().into()),
         }
     }
 
@@ -167,7 +166,7 @@ impl Evaluation<'_> {
         task: &Task,
         request: &Request<'_>,
         own: &mut Writes,
-        rule: Option<&mut AbortRule<'_>>,
+        unit: Option<&mut AtomicUnit<'_>>,
     ) -> Result<(Reply, u64), Stop> {
         let (namespace, none, mut effects) = (request.namespace, Effects::new(), Effects::new());
         let layers = [&self.writes, &*own].map(|writes| writes.get(&namespace).unwrap_or(&none));
@@ -191,16 +190,18 @@ impl Evaluation<'_> {
         self.commands += 1;
         let reply = state.evaluate(run, request, &mut effects)?;
         let after = self.incarnations.checked_add(effects.requested_incarnations());
-        let after =
-            after.ok_or_else(|| ErrorReply::new("ERR too many large collections are written at once"))?;
+        let after = after
+            .ok_or_else(|| ErrorReply::unsupported("ERR too many large collections are written at once"))?;
         effects.settle_incarnations(std::mem::replace(&mut self.incarnations, after), |key| {
             state.stored.next_version(key)
         });
         drop(state);
-        rule.into_iter().for_each(|rule| rule.note(request, &effects));
+        if let Some(unit) = unit {
+            unit.add_effects(namespace, request.spec, &effects);
+        }
         let bytes = effects_bytes(&effects);
         if !effects.is_empty() {
-            if request.spec.flags.has(Flags::DENYOOM) && !self.grown.contains(&namespace) {
+            if request.spec.needs_space() && !self.grown.contains(&namespace) {
                 self.grown.push(namespace);
             }
             own.entry(namespace).or_default().extend(effects.into_owned());
@@ -319,26 +320,18 @@ struct Steps<'s, 'e> {
     written_bytes: u64,
 }
 
-impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
+impl<'r> CommandSteps<'r> for Steps<'_, '_> {
     type Stop = Stop;
-
-    fn recall(&mut self) -> Result<Option<Reply>, Stop> {
-        self.batch.remembered(self.task.record.as_ref().map(|(_, key)| key), self.requests)
-    }
-
-    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
-        self.batch.presence(namespace, key)
-    }
 
     fn execute(
         &mut self,
         _: usize,
         request: &Request<'r>,
         args: Option<Args<'_>>,
-        rule: &mut AbortRule<'_>,
+        unit: &mut AtomicUnit<'_>,
     ) -> Result<Reply, Stop> {
         let request = &Request { args: args.unwrap_or(request.args), ..*request };
-        let (reply, bytes) = match self.batch.command(self.task, request, &mut self.own, Some(rule)) {
+        let (reply, bytes) = match self.batch.command(self.task, request, &mut self.own, Some(unit)) {
             Err(Stop::Error(error)) => (Reply::Error(error), 0),
             other => other?,
         };
@@ -352,6 +345,16 @@ impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
             self.written_bytes = self.own.values().map(effects_bytes).sum();
         }
         self.written_bytes
+    }
+}
+
+impl<'r> TransactionSteps<'r> for Steps<'_, '_> {
+    fn recall(&mut self) -> Result<Option<Reply>, Stop> {
+        self.batch.remembered(self.task.record.as_ref().map(|(_, key)| key), self.requests)
+    }
+
+    fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Stop> {
+        self.batch.presence(namespace, key)
     }
 
     fn keep(&mut self, replies: &[Reply]) -> Result<(), Stop> {

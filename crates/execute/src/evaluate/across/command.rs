@@ -119,7 +119,7 @@ impl CommandState<'_> {
         if call.spec.reports_version && (call.spec.is_write() || is_written) {
             let text =
                 "ERR a script that uses several replica groups cannot read the version of its own write";
-            return Err(ErrorReply::new(text).into());
+            return Err(ErrorReply::unsupported(text).into());
         }
         Ok(())
     }

@@ -207,7 +207,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         let before = self.incarnations.get();
         let Some(after) = before.checked_add(effects.requested_incarnations()) else {
-            return Err(ErrorReply::new("ERR too many large collections are written at once").into());
+            return Err(ErrorReply::unsupported("ERR too many large collections are written at once").into());
         };
         self.incarnations.set(after);
         effects.settle_incarnations(before, |owner| {

@@ -55,7 +55,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             if scanned.hidden != reading.hidden || !view.is_unchanged_since(&scanned.seen)? {
                 if view.fetched.scans >= 2 * view.fetched.scanned.len() + RESCANS_MAX {
                     let text = "ERR the transaction writes other keys each time it is evaluated: run the command outside MULTI";
-                    return Err(ErrorReply::new(text).into());
+                    return Err(ErrorReply::unsupported(text).into());
                 }
                 view.hold(view.all_keys())?;
                 return read(reading);
@@ -106,5 +106,5 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
 
 /// Returns the error for a command that the leader of a single shard cannot execute.
 pub(crate) fn single_shard_error(name: &str) -> Stop {
-    Stop::Error(ErrorReply::new(format!("ERR {name} cannot run on a single shard")))
+    Stop::Error(ErrorReply::unsupported(format!("ERR {name} cannot run on a single shard")))
 }

@@ -2,6 +2,7 @@
 
 use super::holds::Hold;
 use super::memory::BorrowedMemory;
+use crate::evaluate::admission::Admission;
 use crate::evaluate::disk::pending_read::PendingRead;
 use kvorum_catalog::NamespaceId;
 use kvorum_model::{
@@ -17,6 +18,7 @@ pub struct Call<'c, 'r> {
     pub(crate) view: &'c dyn View,
     /// The effects of the earlier commands of the script or block that the command is part of.
     pub(crate) script_effects: Option<&'c Effects<'c>>,
+    pub(crate) admission: Admission,
 }
 
 /// Turns calls into long commands.
@@ -91,6 +93,7 @@ pub struct LongCall {
     pub(crate) now_ms: u64,
     pub(crate) seed: u64,
     pub(crate) is_script: bool,
+    pub(crate) admission: Admission,
     /// The hold on the command's keys, unless the request already has one or needs none.
     pub(crate) hold: Option<Hold>,
     /// The index of the request's outdated result for the same call.

@@ -70,10 +70,22 @@ impl<S: Site> LongHost for BufferView<'_, '_, S> {
         // A read makes writers wait only after they have spoiled its first attempt.
         let must_hold = is_write || replaces.is_some() || state.outdated > 0;
         let hold = if must_hold { self.take_hold(keys())? } else { None };
-        let Call { run, spec, args, view, .. } = *call;
+        let Call { run, spec, args, view, admission, .. } = *call;
         let (words, now_ms, seed, is_script) =
             (Words::of(args), self.now_ms, view.seed(), view.settings().is_script);
-        let call = LongCall { run, spec, namespace, words, input, now_ms, seed, is_script, hold, replaces };
+        let call = LongCall {
+            run,
+            spec,
+            namespace,
+            words,
+            input,
+            now_ms,
+            seed,
+            is_script,
+            admission,
+            hold,
+            replaces,
+        };
         Err(self.lacks(Needs::Long(Box::new(call))))
     }
 }

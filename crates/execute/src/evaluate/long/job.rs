@@ -150,11 +150,15 @@ impl Staging for JobView<'_> {
     }
 
     fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
-        let LongCall { namespace, spec, .. } = *self.call;
+        let LongCall { namespace, spec, admission, .. } = *self.call;
         // One element can make a piece larger than any batch may be.
         self.settings().write_limits.check_batch(piece.batch_bytes())?;
-        let space = self.local.namespaces.take_space(namespace, spec, || piece.batch_bytes());
-        space.map_err(|full| full.error_reply())?;
+        if spec.needs_space()
+            && let Some(namespace) = self.local.namespaces.limited(namespace)
+        {
+            admission.check(namespace, spec)?;
+            namespace.charge(piece.batch_bytes());
+        }
         self.memory.staged(piece.batch_bytes());
         self.store(owner, Piece::Elements(piece)).map(drop)
     }

@@ -95,7 +95,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         if lost >= SPECULATIONS_MAX {
             let text = "ERR script aborted without changes: it calls KEYS, SCAN, DBSIZE, RANDOMKEY or INFO, and also depends on \
                  times that pass while it runs";
-            return Err(ErrorReply::new(text).into());
+            return Err(ErrorReply::new(text).because_of(Cause::ScriptAborted).into());
         }
         let is_latched = !last.blocks && (loss == Loss::NeedsLatches || lost >= LATCHED_FROM);
         // Under the latches too, because writers that wait for a hold leave their threads to other clients.
@@ -211,5 +211,5 @@ fn is_same_write(then: &Effect<'_>, now: &Effect<'_>, is_read: bool) -> bool {
 fn cannot_run() -> Stop {
     let text = "ERR script aborted without changes: it calls KEYS, SCAN, DBSIZE, RANDOMKEY or INFO, and also uses \
                 versions or a large collection that its transaction has changed";
-    ErrorReply::new(text).into()
+    ErrorReply::new(text).because_of(Cause::ScriptAborted).into()
 }

@@ -63,7 +63,7 @@ impl Guards {
         if let Some((_, _, guard)) = self.made.lock().iter().find(is_made) {
             return Ok(Some(Arc::clone(guard)));
         }
-        let refused = || ErrorReply::new("ERR this node cannot check the permissions of scripts");
+        let refused = || ErrorReply::unsupported("ERR this node cannot check the permissions of scripts");
         let (compile, table) = self.compile.get().ok_or_else(refused)?;
         let name = table.get(namespace.id()).ok_or_else(refused)?.name();
         let guard = compile(rules, &name)?;

@@ -11,6 +11,7 @@ mod recording_view;
 pub(super) mod script_keys;
 pub(super) mod speculation;
 
+use super::atomic_unit::AtomicUnit;
 use super::command::CommandEnv;
 use super::keyspace::visible_keys::scan_with_rules;
 use super::long::call::{Call as CommandCall, LongHost};
@@ -22,10 +23,10 @@ use cpu_time::CpuTimer;
 use guard::ScriptGuard;
 use kvorum_catalog::NamespaceId;
 use kvorum_model::{
-    Args, Cause, CommandSpec, Effects, ErrorReply, Publication, Reply, Run, ScriptCall, SessionCommand,
-    StagedView, Stop, View,
+    Args, Cause, CommandSpec, DataFn, Effects, ErrorReply, Publication, Reply, Run, ScriptCall,
+    SessionCommand, StagedView, Stop, View,
 };
-use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel};
+use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel, ScriptFlags};
 use long_scripts::RunningCode;
 use script_keys::ReadAll;
 use std::cell::Cell;
@@ -134,8 +135,8 @@ pub(super) fn run_to_end(
         Err(Ended::WouldRead) if env.must_leave_latches() => Ok(None),
         Err(Ended::WouldRead) => Err(Stop::WouldRead),
         Err(Ended::Interrupted(error)) => Err(error.into()),
-        Err(Ended::OverBudget) => Err(Stop::Error(ErrorReply::new(format!(
-            "ERR script aborted without changes: it is over the limit of {limit_ms} ms of CPU time (max_script_time)"
+        Err(Ended::OverBudget) => Err(Stop::Error(aborted(&format!(
+            "it is over the limit of {limit_ms} ms of CPU time (max_script_time)"
         )))),
     }
 }
@@ -161,14 +162,12 @@ pub(super) struct Running<'s, 'e, 'r> {
     pub(super) bytes: u64,
     /// The messages that the script has published. They go out with the reply.
     messages: Vec<Publication>,
-    message_bytes: u64,
+    unit: AtomicUnit<'s>,
     timer: CpuTimer,
     /// The rules of the script's caller, or `None` if unrestricted.
     rules: Option<&'s [u8]>,
     /// The permissions that `rules` give.
     guard: Option<Arc<dyn ScriptGuard>>,
-    /// The reason why one of the script's commands has ended it.
-    ended: Option<Ended>,
 }
 
 impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
@@ -189,11 +188,10 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
             calls: 0,
             bytes: 0,
             messages: Vec::new(),
-            message_bytes: 0,
+            unit: AtomicUnit::script(env.local),
             timer: CpuTimer::start(),
             rules: None,
             guard: None,
-            ended: None,
         }
     }
 
@@ -214,59 +212,98 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
             seed: self.seed,
             instructions_max: self.bounds.instructions_max,
         };
-        let reply =
-            code.run(interpreter, &call, &mut self).map_err(|why| self.ended.take().unwrap_or(why))?;
-        match reply {
-            // A script that exceeds its memory limit writes nothing.
-            Reply::Error(error) if error.cause() == Cause::TooLarge => Err(Ended::Interrupted(error)),
-            reply => Ok(reply.publishing(self.messages)),
-        }
+        let reply = code.run(interpreter, &call, &mut self)?;
+
+        self.unit.finish_script(&reply).map_err(Ended::Interrupted)?;
+        Ok(reply.publishing(self.messages))
     }
 }
 
 impl Running<'_, '_, '_> {
-    /// Ends the script for the reason `why` and discards its writes, once the result is returned to the
-    /// interpreter. That result is `WouldRead`, because `pcall` cannot catch it.
-    fn end(&mut self, why: Ended) -> Stop {
-        self.ended = Some(why);
-        Stop::WouldRead
-    }
-
     /// Notes that the script's next command may block, and stops the script if it holds latches.
     fn may_block(&self) -> Result<(), Stop> {
         self.env.blocks.set(true);
         if self.env.must_leave_latches() { Err(Stop::WouldRead) } else { Ok(()) }
     }
 
-    /// Adds the effects of a command to those of the script. Ends the script if the total exceeds the batch
-    /// limit.
-    fn take(&mut self, effects: Effects<'_>) -> Result<(), Stop> {
-        if effects.is_empty() {
-            return Ok(());
+    /// Executes any command of the script.
+    fn command(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop> {
+        if let Some(guard) = &self.guard {
+            guard.check(command, words)?;
         }
-        let limits = self.env.local.limits;
-        let bytes = |effects: &Effects<'_>, key: &[u8]| effects.get(key).map_or(0, effect_bytes);
-        let mut sum = self.bytes;
+
+        match command.run {
+            Run::Data(run) => self.data_command(run, command, words),
+            Run::Answer(answer) => Ok(answer(words)?),
+            Run::Keyspace(kind) => {
+                let scan = self.rules.and_then(|rules| scan_with_rules(rules, command, words));
+                let reply = self.keyspace(kind, command, scan.as_deref().map_or(words, Args::new))?;
+                Ok(match &self.guard {
+                    Some(guard) => guard.filter(command, reply),
+                    None => reply,
+                })
+            }
+            Run::Session(kind) => self.session_command(kind, words)?.ok_or_else(|| not_allowed(command)),
+            Run::Container => Err(not_allowed(command)),
+        }
+    }
+
+    fn data_command(
+        &mut self,
+        run: DataFn,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> Result<Reply, Stop> {
+        for key in spec.keys_of(args) {
+            (self.env.reaches)(key)?;
+        }
+
+        let ScriptEnv { local, namespace, long, .. } = *self.env;
+        let env = CommandEnv { local, namespace, now_ms: self.now_ms, long };
+        let seed = seed_of(self.seed, self.calls);
+        let view = StagedView { below: self.env.view, effects: self.effects, seed, scripts: None };
+        let admission = self.unit.admission();
+        let call =
+            CommandCall { run, spec, args, view: &view, script_effects: Some(self.effects), admission };
+
+        let mut effects = Effects::new();
+        let reply = env.evaluate(&call, &mut effects)?;
+
+        self.unit.add_effects(namespace, spec, &effects);
+        if !effects.is_empty() {
+            self.add_effects(effects);
+        }
+        Ok(reply)
+    }
+
+    /// Adds the effects of a command to those of the script.
+    fn add_effects(&mut self, effects: Effects<'_>) {
         for effect in effects.as_slice() {
-            sum = (sum + effect_bytes(effect)).saturating_sub(bytes(self.effects, effect.key()));
+            let replaced_bytes = self.effects.get(effect.key()).map_or(0, effect_bytes);
+            self.bytes = (self.bytes + effect_bytes(effect)).saturating_sub(replaced_bytes);
         }
-        self.bytes = sum;
         // Copy the effects: they borrow the command's words, which do not outlive the call.
         self.effects.extend_owned(effects);
-        if sum + self.effects.elements().batch_bytes() > limits.batch_bytes_max {
-            let limit = limits.batch_bytes_max;
-            let text = format!(
-                "ERR script aborted without changes: it writes more than {limit} bytes (an eighth of memory)"
-            );
-            return Err(self.end(Ended::Interrupted(ErrorReply::new(text).because_of(Cause::TooLarge))));
+    }
+
+    /// Reports a finished command to the atomic unit, and keeps the messages of its reply for the end of the script.
+    fn finish_command(&mut self, command: &CommandSpec, reply: &mut Reply) -> Result<(), ErrorReply> {
+        if reply.is_publishing() {
+            let earlier = self.messages.len();
+            reply.take_messages(&mut self.messages);
+            for message in self.messages.iter().skip(earlier) {
+                self.unit.add_message(message)?;
+            }
         }
-        Ok(())
+
+        self.unit.add_reply(command, reply)?;
+        self.unit.check_written(self.bytes + self.effects.elements().batch_bytes())
     }
 }
 
 impl Running<'_, '_, '_> {
     /// Executes a command about the connection or the server. Returns `None` if scripts may not call it.
-    fn session_command(&mut self, command: SessionCommand, words: Args<'_>) -> Result<Option<Reply>, Stop> {
+    fn session_command(&self, command: SessionCommand, words: Args<'_>) -> Result<Option<Reply>, Stop> {
         // `INFO` takes latches and reads the disk.
         if matches!(command, SessionCommand::Info) {
             self.may_block()?;
@@ -293,76 +330,36 @@ impl Running<'_, '_, '_> {
         if own.is_some_and(|own| own.name().as_bytes() == name) {
             return Ok(Reply::Ok);
         }
-        Err(ErrorReply::new("ERR a script cannot change its namespace: send SELECT before the script").into())
+        Err(ErrorReply::unsupported(
+            "ERR a script cannot change its namespace: send SELECT before the script",
+        )
+        .into())
     }
 
     /// `PUBLISH`: the message waits for the end of the script, and for its writes.
-    fn publish(&mut self, command: SessionCommand, words: Args<'_>) -> Result<Reply, Stop> {
+    fn publish(&self, command: SessionCommand, words: Args<'_>) -> Result<Reply, Stop> {
         let publication = Publication::of(command, words)?;
         let receivers = self.env.local.pubsub.receivers(&publication);
-        self.add_message(publication)?;
-        Ok(Reply::Integer(receivers))
-    }
-
-    pub(super) fn add_message(&mut self, publication: Publication) -> Result<(), Stop> {
-        let limit = self.env.local.limits.batch_bytes_max;
-        self.message_bytes += publication.bytes();
-        if self.message_bytes > limit {
-            let text = format!(
-                "ERR script aborted without changes: it publishes more than {limit} bytes (an eighth of memory)"
-            );
-            return Err(self.end(Ended::Interrupted(ErrorReply::new(text).because_of(Cause::TooLarge))));
-        }
-        self.messages.push(publication);
-        Ok(())
+        Ok(Reply::Integer(receivers).publishing(vec![publication]))
     }
 }
 
 impl Host for Running<'_, '_, '_> {
-    fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop> {
+    fn begin(&mut self, flags: ScriptFlags) {
+        if flags.allow_oom {
+            self.unit.admit_script();
+        }
+    }
+
+    fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Ended> {
         self.calls += 1;
-        if let Some(guard) = &self.guard {
-            guard.check(command, words)?;
-        }
-        let run = match command.run {
-            Run::Data(run) => run,
-            Run::Answer(answer) => return answer(words).map_err(Stop::Error),
-            Run::Keyspace(kind) => {
-                let scan = self.rules.and_then(|rules| scan_with_rules(rules, command, words));
-                let reply = self.keyspace(kind, command, scan.as_deref().map_or(words, Args::new))?;
-                return Ok(match &self.guard {
-                    Some(guard) => guard.filter(command, reply),
-                    None => reply,
-                });
-            }
-            Run::Session(kind) => {
-                return self.session_command(kind, words)?.ok_or_else(|| not_allowed(command));
-            }
-            Run::Container => return Err(not_allowed(command)),
+        let mut reply = match self.command(command, words) {
+            Ok(reply) => reply,
+            Err(Stop::Error(error)) => Reply::Error(error),
+            Err(Stop::WouldRead | Stop::TooLong) => return Err(Ended::WouldRead),
         };
-        for key in command.keys_of(words) {
-            (self.env.reaches)(key)?;
-        }
-        let seed = seed_of(self.seed, self.calls);
-        let view = StagedView { below: self.env.view, effects: self.effects, seed, scripts: None };
-        let mut effects = Effects::new();
-        let ScriptEnv { local, namespace, long, .. } = *self.env;
-        let env = CommandEnv { local, namespace, now_ms: self.now_ms, long };
-        let call =
-            CommandCall { run, spec: command, args: words, view: &view, script_effects: Some(self.effects) };
-        let mut reply = match env.evaluate(&call, &mut effects) {
-            // The script's earlier writes must not take effect without this one.
-            Err(Stop::Error(error)) if error.is_store_failure() => {
-                return Err(self.end(Ended::Interrupted(error)));
-            }
-            evaluated => evaluated?,
-        };
-        self.take(effects)?;
-        if reply.is_publishing() {
-            let mut messages = Vec::new();
-            reply.take_messages(&mut messages);
-            messages.into_iter().try_for_each(|message| self.add_message(message))?;
-        }
+
+        self.finish_command(command, &mut reply).map_err(Ended::Interrupted)?;
         Ok(reply)
     }
 
@@ -374,8 +371,8 @@ impl Host for Running<'_, '_, '_> {
             && let limit_ms = self.env.local.long_scripts.time_max_ms.saturating_mul(WAITING_FACTOR.into())
             && micros.get() / 1000 > limit_ms
         {
-            return Some(Ended::Interrupted(ErrorReply::new(format!(
-                "ERR script aborted without changes: its reads from several replica groups are over the limit of {limit_ms} ms ({WAITING_FACTOR} times max_script_time)"
+            return Some(Ended::Interrupted(aborted(&format!(
+                "its reads from several replica groups are over the limit of {limit_ms} ms ({WAITING_FACTOR} times max_script_time)"
             ))));
         }
         self.timer.exceeds(self.bounds.cpu_time_max).then_some(Ended::OverBudget)
@@ -399,9 +396,13 @@ impl Host for Running<'_, '_, '_> {
     }
 }
 
+fn aborted(reason: &str) -> ErrorReply {
+    ErrorReply::new(format!("ERR script aborted without changes: {reason}")).because_of(Cause::ScriptAborted)
+}
+
 fn not_allowed(command: &CommandSpec) -> Stop {
     let name = command.name.to_ascii_uppercase().replace('|', " ");
-    ErrorReply::new(format!("ERR {name} is not allowed in scripts")).into()
+    ErrorReply::unsupported(format!("ERR {name} is not allowed in scripts")).into()
 }
 
 /// Returns the reply to `TIME`: the time against which expiry is checked.
@@ -413,7 +414,7 @@ fn time(now_ms: u64) -> Reply {
 /// Returns the error for a script that accesses a key outside the replica group of the keys that it declared.
 pub(super) fn elsewhere(key: &[u8]) -> Stop {
     let key = key.get(..KEY_SHOWN_BYTES).unwrap_or(key).escape_ascii();
-    Stop::Error(ErrorReply::new(format!(
+    Stop::Error(ErrorReply::unsupported(format!(
         "ERR Script attempted to access a non local key in a cluster node: '{key}' is not in the replica group of its KEYS"
     )))
 }

@@ -32,13 +32,14 @@ impl Running<'_, '_, '_> {
                 (self.env.reaches_all)()?;
                 self.effects.clear_all();
                 self.bytes = 0;
+                self.unit.admit_script();
                 if self.env.local.pubsub.publishes_writes() {
-                    self.add_message(Publication::any_written())?;
+                    return Ok(Reply::Ok.publishing(vec![Publication::any_written()]));
                 }
                 return Ok(Reply::Ok);
             }
             Keyspace::FlushAll => {
-                return Err(ErrorReply::new("ERR FLUSHALL is not allowed in scripts").into());
+                return Err(ErrorReply::unsupported("ERR FLUSHALL is not allowed in scripts").into());
             }
             _ => {}
         }
@@ -51,7 +52,7 @@ impl Running<'_, '_, '_> {
 /// Returns the error for a keyspace command in a script that is confined to one of several shards.
 pub(crate) fn multi_shard_error() -> Stop {
     let text = "ERR scripts can run commands over all keys only in a namespace of one replica group";
-    Stop::Error(ErrorReply::new(text))
+    Stop::Error(ErrorReply::unsupported(text))
 }
 
 impl LongScript {

@@ -64,7 +64,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ),
     waits("blmove", 6, blmove)
         .key_specs(FROM_ONE_TO_ANOTHER)
-        .flags(WAITS.with(Flags::DENYOOM))
+        .flags(WAITS.with(Flags::DENYOOM).with(Flags::MOVES))
         .arguments(&[
             BOTH_KEYS[0],
             BOTH_KEYS[1],
@@ -78,7 +78,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("6.2.0", "Like LMOVE, but blocks until an element is available."),
     waits("brpoplpush", 4, brpoplpush)
         .key_specs(FROM_ONE_TO_ANOTHER)
-        .flags(WAITS.with(Flags::DENYOOM))
+        .flags(WAITS.with(Flags::DENYOOM).with(Flags::MOVES))
         .arguments(&[BOTH_KEYS[0], BOTH_KEYS[1], TIMEOUT])
         .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
         .events(rpoplpush_events)

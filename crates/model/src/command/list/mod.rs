@@ -84,7 +84,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("7.0.0", "Pops elements from one end of the first non-empty list."),
     spec("lmove", 5, ends::lmove)
         .key_specs(FROM_ONE_TO_ANOTHER)
-        .flags(GROWING.with(Flags::TAKES))
+        .flags(GROWING.with(Flags::TAKES).with(Flags::MOVES))
         .arguments(&[
             BOTH_KEYS[0],
             BOTH_KEYS[1],
@@ -100,7 +100,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ),
     spec("rpoplpush", 3, ends::rpoplpush)
         .key_specs(FROM_ONE_TO_ANOTHER)
-        .flags(GROWING.with(Flags::TAKES))
+        .flags(GROWING.with(Flags::TAKES).with(Flags::MOVES))
         .arguments(&BOTH_KEYS)
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
         .events(ends::rpoplpush_events)

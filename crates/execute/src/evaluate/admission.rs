@@ -1,0 +1,49 @@
+//! Applies the `max-size` of a namespace to the writes of one command.
+
+use crate::base::limits::effects_bytes;
+use crate::namespaces::Namespace;
+use kvorum_model::{CommandSpec, Effects, ErrorReply, Flags};
+
+/// How `max-size` applies to a command. The [atomic unit](super::atomic_unit) of the command chooses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// The command is checked and charged by itself.
+    Individual,
+    /// The command is checked, because its script has not written yet. A script is charged as a whole.
+    ScriptPending,
+    /// The command is not checked. A worker's script that has taken a job from a queue must be able to store it
+    /// elsewhere, or a full namespace could never be drained.
+    ScriptAdmitted,
+}
+
+impl Admission {
+    /// Fails if the command must not write, because the namespace is full.
+    pub(super) fn check(self, namespace: &Namespace, spec: &CommandSpec) -> Result<(), ErrorReply> {
+        if spec.needs_space() && self != Admission::ScriptAdmitted {
+            namespace.check_space()?;
+        }
+        Ok(())
+    }
+
+    /// Checks a command that has `effects`, and accounts for them.
+    pub(super) fn admit(
+        self,
+        namespace: &Namespace,
+        spec: &CommandSpec,
+        effects: &mut Effects<'_>,
+    ) -> Result<(), ErrorReply> {
+        self.check(namespace, spec)?;
+
+        if spec.flags.has(Flags::DENYOOM) {
+            effects.set_growth_bytes(effects_bytes(effects));
+        } else if effects.growth_bytes() > 0 {
+            // The commands of a script may have overwritten each other's values.
+            effects.set_growth_bytes(effects.growth_bytes().min(effects_bytes(effects)));
+        }
+
+        if self == Admission::Individual && effects.growth_bytes() > 0 {
+            namespace.charge(effects.growth_bytes());
+        }
+        Ok(())
+    }
+}

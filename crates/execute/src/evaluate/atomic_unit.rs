@@ -1,0 +1,202 @@
+//! The rules for commands that take effect together: a transaction, a block, an HTTP batch or a script.
+//!
+//! As in Redis, a command that fails by its own fault does not affect the others. But Redis never refuses a command in
+//! the middle of a unit, so programs rely on a sequence such as `COPY` and `DEL` not to lose the value. A unit in which
+//! the server has refused a command therefore changes nothing.
+
+use super::admission::Admission;
+use crate::base::request::{Request, TransactionMode, is_composite};
+use crate::local_store::LocalStore;
+use kvorum_catalog::NamespaceId;
+use kvorum_model::{Cause, CommandSpec, Effects, ErrorReply, Flags, Publication, Reply};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Transaction,
+    /// A transaction that is also aborted if a write fails by its own fault.
+    AllOrNothing,
+    Script,
+}
+
+/// Follows one evaluation of a unit. If a method returns an error, the caller must discard all writes of the unit, and
+/// reply with that error.
+pub(super) struct AtomicUnit<'n> {
+    local: &'n LocalStore,
+    kind: Kind,
+    admission: Admission,
+    /// Whether the unit has written or published anything.
+    has_changes: bool,
+    /// The first refusal that has not aborted the unit at once. It does so at the end, if there are changes.
+    refusal: Option<ErrorReply>,
+    reply_bytes: u64,
+    message_bytes: u64,
+    /// The bytes that the writes so far were charged under `max-size`. They are given back on drop, or else a
+    /// transaction that wrote nothing would make the next writes fail.
+    charged: BTreeMap<NamespaceId, u64>,
+}
+
+impl<'n> AtomicUnit<'n> {
+    fn new(local: &'n LocalStore, kind: Kind, admission: Admission) -> AtomicUnit<'n> {
+        AtomicUnit {
+            local,
+            kind,
+            admission,
+            has_changes: false,
+            refusal: None,
+            reply_bytes: 0,
+            message_bytes: 0,
+            charged: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn transaction(
+        local: &'n LocalStore,
+        mode: TransactionMode,
+        requests: &[Request<'_>],
+    ) -> AtomicUnit<'n> {
+        let is_all_or_nothing = mode == TransactionMode::AllOrNothing || is_composite(requests);
+        let kind = if is_all_or_nothing { Kind::AllOrNothing } else { Kind::Transaction };
+        AtomicUnit::new(local, kind, Admission::Individual)
+    }
+
+    pub(super) fn script(local: &'n LocalStore) -> AtomicUnit<'n> {
+        AtomicUnit::new(local, Kind::Script, Admission::ScriptPending)
+    }
+
+    /// Returns how `max-size` applies to the unit's next command.
+    pub(super) fn admission(&self) -> Admission {
+        self.admission
+    }
+
+    /// Exempts the rest of a script from `max-size`.
+    pub(super) fn admit_script(&mut self) {
+        self.admission = Admission::ScriptAdmitted;
+        // As in Redis, a script may catch the refusal of its first write, and do something else instead.
+        self.refusal.take_if(|refusal| refusal.cause() == Cause::NamespaceFull);
+    }
+
+    /// Takes the effects of a command.
+    pub(super) fn add_effects(&mut self, namespace: NamespaceId, spec: &CommandSpec, effects: &Effects<'_>) {
+        self.has_changes |= !effects.is_empty();
+
+        match self.admission {
+            Admission::Individual if effects.growth_bytes() > 0 => {
+                *self.charged.entry(namespace).or_default() += effects.growth_bytes();
+            }
+            // A command that needs space was checked only if it has effects.
+            Admission::ScriptPending if spec.is_write() && !(spec.needs_space() && effects.is_empty()) => {
+                self.admit_script();
+            }
+            Admission::Individual | Admission::ScriptPending | Admission::ScriptAdmitted => {}
+        }
+    }
+
+    /// Takes the reply to a command.
+    pub(super) fn add_reply(&mut self, spec: &CommandSpec, reply: &Reply) -> Result<(), ErrorReply> {
+        if let Some(error) = reply.error() {
+            self.add_error(spec, error)?;
+        } else if spec.flags.has(Flags::FLUSHES) {
+            // A flush reports no effects.
+            self.has_changes = true;
+        }
+
+        // The replies to a script's commands count towards its Lua memory instead.
+        if self.kind != Kind::Script {
+            self.reply_bytes += reply.value_bytes();
+        }
+        let limit = self.local.limits.reply_bytes_max;
+        if self.reply_bytes > limit { Err(ErrorReply::long_reply(limit)) } else { Ok(()) }
+    }
+
+    fn add_error(&mut self, spec: &CommandSpec, error: &ErrorReply) -> Result<(), ErrorReply> {
+        let aborts = match self.kind {
+            Kind::Transaction => spec.is_write() && error.is_from_server(),
+            Kind::AllOrNothing => spec.is_write(),
+            Kind::Script => false,
+        };
+        if aborts || error.is_store_failure() {
+            return Err(error.clone());
+        }
+
+        // A refusal for `max-size` may be forgotten later, so it must not hide another one.
+        if error.is_from_server()
+            && self.refusal.as_ref().is_none_or(|first| first.cause() == Cause::NamespaceFull)
+        {
+            self.refusal = Some(error.clone());
+        }
+        Ok(())
+    }
+
+    /// Takes a message that a script publishes, or an event of one of its commands.
+    pub(super) fn add_message(&mut self, message: &Publication) -> Result<(), ErrorReply> {
+        self.has_changes = true;
+        self.message_bytes += message.bytes();
+
+        let limit = self.local.limits.batch_bytes_max;
+        if self.message_bytes > limit {
+            return Err(over_batch_limit("script aborted without changes: it publishes more than", limit));
+        }
+        Ok(())
+    }
+
+    /// Checks the total size of the writes so far.
+    pub(super) fn check_written(&self, bytes: u64) -> Result<(), ErrorReply> {
+        let limit = self.local.limits.batch_bytes_max;
+        if bytes <= limit {
+            return Ok(());
+        }
+
+        let complaint = match self.kind {
+            Kind::Transaction | Kind::AllOrNothing => "the transaction is over the limit of",
+            Kind::Script => "script aborted without changes: it writes more than",
+        };
+        Err(over_batch_limit(complaint, limit))
+    }
+
+    /// Returns the total size of a transaction's replies so far.
+    pub(super) fn reply_bytes(&self) -> u64 {
+        self.reply_bytes
+    }
+
+    /// Checks, after the last command, that the unit may keep its writes.
+    pub(super) fn finish(&self) -> Result<(), ErrorReply> {
+        match &self.refusal {
+            Some(refusal) if self.has_changes => Err(refusal.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`AtomicUnit::finish`], for a script that has ended with `reply`.
+    pub(super) fn finish_script(&self, reply: &Reply) -> Result<(), ErrorReply> {
+        match (reply, &self.refusal) {
+            // The script has exceeded its Lua memory.
+            (Reply::Error(error), _) if error.is_from_server() => Err(error.clone()),
+            // In Lua, the refusal has lost its type, and may have got the script's position.
+            (Reply::Error(error), Some(refusal)) if error.first_word() == refusal.first_word() => {
+                Err(refusal.reworded(error.text().to_owned()))
+            }
+            _ => self.finish(),
+        }
+    }
+
+    /// Reports that the unit's writes are kept.
+    pub(super) fn commit(mut self) {
+        self.charged.clear();
+    }
+}
+
+impl Drop for AtomicUnit<'_> {
+    fn drop(&mut self) {
+        for (id, bytes) in &self.charged {
+            if let Some(namespace) = self.local.namespaces.limited(*id) {
+                namespace.release_space(*bytes);
+            }
+        }
+    }
+}
+
+fn over_batch_limit(complaint: &str, limit: u64) -> ErrorReply {
+    ErrorReply::new(format!("ERR {complaint} {limit} bytes (an eighth of memory)"))
+        .because_of(Cause::TooLarge)
+}

@@ -1,0 +1,93 @@
+//! Evaluates a block: a small transaction that travels as one command.
+
+use super::atomic_unit::AtomicUnit;
+use super::command::CommandEnv;
+use super::evaluation::not_a_data_command;
+use super::long::call::Call;
+use super::seeds::seed_of;
+use super::transaction_steps::{CommandSteps, run_commands};
+use crate::base::limits::effects_bytes;
+use crate::base::paths::ExecutionPath;
+use crate::base::request::{Request, TransactionMode};
+use kvorum_model::{
+    Args, Effects, ErrorReply, Reply, Run, ScriptCall, StagedView, Stop, View, commands_of_block, ends_block,
+};
+
+impl CommandEnv<'_> {
+    /// Evaluates the commands of a block in order. Each sees the effects of those before it.
+    #[inline(never)]
+    pub(super) fn evaluate_block<'r>(
+        &self,
+        block: &Call<'_, 'r>,
+        effects: &mut Effects<'r>,
+    ) -> Result<Reply, Stop> {
+        let commands = commands_of_block(block.args)?.into_iter();
+        let requests: Vec<_> =
+            commands.map(|(spec, _, args)| Request { namespace: self.namespace, spec, args }).collect();
+        effects.clear();
+
+        let mut unit = AtomicUnit::transaction(self.local, TransactionMode::Multi, &requests);
+        let mut steps = Steps { env: self, block, effects };
+        let replies = run_commands(&mut steps, &requests, TransactionMode::Multi, &mut unit)??;
+
+        unit.commit();
+        Ok(Reply::Array(replies))
+    }
+}
+
+struct Steps<'s, 'r> {
+    env: &'s CommandEnv<'s>,
+    block: &'s Call<'s, 'r>,
+    /// The writes of the commands so far.
+    effects: &'s mut Effects<'r>,
+}
+
+impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
+    type Stop = Stop;
+
+    fn execute(
+        &mut self,
+        at: usize,
+        request: &Request<'r>,
+        other_args: Option<Args<'_>>,
+        unit: &mut AtomicUnit<'_>,
+    ) -> Result<Reply, Stop> {
+        assert!(other_args.is_none(), "a block runs its commands as they were sent");
+        let Request { namespace, spec, args } = *request;
+        let Run::Data(run) = spec.run else { return Err(not_a_data_command(request)) };
+
+        let no_scripts =
+            |_: &dyn View, _: &ScriptCall<'_>, _: &mut Effects<'_>| Err(ErrorReply::syntax().into());
+        let seed = seed_of(self.block.view.seed(), at);
+        let view =
+            StagedView { below: self.block.view, effects: self.effects, seed, scripts: Some(&no_scripts) };
+        let call = Call {
+            run,
+            spec,
+            args,
+            view: &view,
+            script_effects: Some(self.effects),
+            admission: unit.admission(),
+        };
+
+        let mut own = Effects::new();
+        let reply = match self.env.evaluate(&call, &mut own) {
+            Ok(reply) => {
+                unit.add_effects(namespace, spec, &own);
+                self.effects.extend(own);
+                reply
+            }
+            Err(Stop::Error(error)) => Reply::Error(error),
+            Err(stop) => return Err(stop),
+        };
+        Ok(self.env.local.mutation.apply(ExecutionPath::Block, reply))
+    }
+
+    fn written_bytes(&mut self) -> u64 {
+        effects_bytes(self.effects)
+    }
+
+    fn ends_early(&self, reply_bytes: u64) -> bool {
+        ends_block(self.block.spec, reply_bytes)
+    }
+}
