@@ -32,6 +32,7 @@ pub use base::commit_records::{
 };
 pub use base::consistency::{Consistency, EffectiveConsistency, NODES, Quorum};
 pub use base::durations::{DurationCounter, Durations};
+pub use base::interruption::Interruption;
 pub use base::limits::{
     ATOMIC_KEYS_MAX, FORWARD_BYTES_MAX, FRAME_BYTES_MAX, ITEM_BYTES_MAX, REPLIES_BYTES, REPLIES_BYTES_MAX,
     ReplySizeCounter,

@@ -155,6 +155,8 @@ pub struct Progress {
     /// Set if the next request involves other nodes or replicated shards and must be executed by
     /// `Node::serve`. Never set on a node without a cluster.
     pub elsewhere: bool,
+    /// Set if execution has stopped because a reply is an [`Interruption`](crate::Interruption).
+    pub is_interrupted: bool,
 }
 
 /// The result of one attempt at an operation that is executed as a whole, such as a transaction.

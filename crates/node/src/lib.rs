@@ -70,9 +70,9 @@ pub use kvorum_engine::{LevelStats, StoreStats};
 pub use kvorum_execute::ExecutionPath;
 pub use kvorum_execute::{
     Bootstrap, COMPOSITE_PREFIX, ClusterSettings, Consistency, Durability, DurationCounter, Durations,
-    EffectiveConsistency, Fetched, FolderEntry, FolderPage, FolderQuery, KeyMetadata, NamespaceInfo,
-    NodeSettings, OWN_KEYS, PAGE_BYTES, PastMoment, PeerListener, PeerTls, Prefetch, Progress, PubSub,
-    PubSubStats, Quorum, RankSettings, Request, RunningCode, ScriptGuard, SentTo, Session, Step,
+    EffectiveConsistency, Fetched, FolderEntry, FolderPage, FolderQuery, Interruption, KeyMetadata,
+    NamespaceInfo, NodeSettings, OWN_KEYS, PAGE_BYTES, PastMoment, PeerListener, PeerTls, Prefetch, Progress,
+    PubSub, PubSubStats, Quorum, RankSettings, Request, RunningCode, ScriptGuard, SentTo, Session, Step,
     StringEncoding, StringsRead, Subscriber, Topic, Transaction, TransactionCounters, TransactionMode,
     TransactionOutcome, Waited, Watched,
 };

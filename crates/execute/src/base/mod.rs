@@ -4,6 +4,7 @@ pub mod codec;
 pub(crate) mod commit_records;
 pub(crate) mod consistency;
 pub(crate) mod durations;
+pub(crate) mod interruption;
 pub(crate) mod known_users;
 pub(crate) mod limits;
 pub(crate) mod node_parts;

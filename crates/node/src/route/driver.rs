@@ -5,6 +5,7 @@
 //! inlines the same steps for speed. The driver returns the pending [`Commit`] and never awaits it, because a
 //! connection goes on with its next commands in the meantime.
 
+use super::gateway::interruption::refuse_next;
 use crate::node::Node;
 use crate::runtime::now;
 use kvorum_catalog::{Commit, Error, NamespaceId, offload};
@@ -51,13 +52,27 @@ impl Node {
             }
             return Ok((replies, None));
         }
-        loop {
-            self.run_standalone(caller, requests, &mut replies, &mut commit).await?;
-            let Some(rest) = unanswered(requests, &replies) else { return Ok((replies, commit)) };
+
+        let mut interruption = None;
+        while replies.len() < requests.len() {
             let before = replies.len();
-            replies.extend(caller.forward(self, rest).await?);
-            self.refuse_after_interruption(caller.session(), requests, &mut replies, before);
+            // After an interruption, the next request is one that may still run, but those behind it may not be.
+            let end = if interruption.is_some() { before + 1 } else { requests.len() };
+
+            self.run_standalone(caller, &requests[..end], &mut replies, &mut commit).await?;
+            if replies.len() == before {
+                replies.extend(caller.forward(self, &requests[before..end]).await?);
+            }
+
+            match &interruption {
+                Some(interruption) => refuse_next(interruption, requests, &mut replies),
+                None => {
+                    interruption =
+                        self.refuse_after_interruption(caller.session(), requests, &mut replies, before)
+                }
+            }
         }
+        Ok((replies, commit))
     }
 
     /// Executes `requests` atomically, wherever their keys are, unless a watched key has changed. The
@@ -106,8 +121,8 @@ impl Node {
         })
     }
 
-    /// Executes the requests that have no reply yet, up to the first that must be forwarded. Merges the
-    /// commits that their replies depend on into `commit`.
+    /// Executes the requests that have no reply yet, up to an interruption or the first that must be forwarded.
+    /// Merges the commits that their replies depend on into `commit`.
     pub(super) async fn run_standalone<C: Caller>(
         &self,
         caller: &mut C,
@@ -119,6 +134,9 @@ impl Node {
             while let Some(rest) = unanswered(requests, replies) {
                 let progress = self.execute(session, rest, replies);
                 *commit = commit.take().into_iter().chain(progress.commit).reduce(Commit::later);
+                if progress.is_interrupted {
+                    break;
+                }
                 if progress.elsewhere {
                     return Step::Elsewhere;
                 }

@@ -7,10 +7,10 @@
 use super::pipeline::Pipeline;
 use crate::session::publish;
 use kvorum_model::{
-    Args, CommandSpec, ErrorReply, Invariant, Reply, Run, SessionCommand, as_block, can_be_block,
-    cross_database_spec, resolve,
+    Args, CommandSpec, Invariant, Reply, Run, SessionCommand, as_block, can_be_block, cross_database_spec,
+    resolve,
 };
-use kvorum_node::{Mode, Node, Request, transaction_replies};
+use kvorum_node::{Interruption, Mode, Node, Request, transaction_replies};
 
 fn is_multi(spec: &CommandSpec) -> bool {
     matches!(spec.run, Run::Session(SessionCommand::Multi))
@@ -21,7 +21,7 @@ fn is_exec(spec: &CommandSpec) -> bool {
 }
 
 /// Divides pending requests into whole blocks and single commands.
-fn units<'p, 'r>(mut requests: &'p [Request<'r>]) -> impl Iterator<Item = &'p [Request<'r>]> {
+pub(super) fn units<'p, 'r>(mut requests: &'p [Request<'r>]) -> impl Iterator<Item = &'p [Request<'r>]> {
     std::iter::from_fn(move || {
         let is_block = is_multi(requests.first()?.spec);
         let last = if is_block { requests.iter().position(|request| is_exec(request.spec))? } else { 0 };
@@ -139,12 +139,13 @@ impl Pipeline {
     /// `PUBLISH`. The commands of a block get their own replies, and its `EXEC` gets `OK` or the block's error.
     pub(super) fn spread_replies(&mut self, requests: &[Request<'_>], forwarded: &[Request<'_>]) {
         let (node, replies) = (&self.session.shared.node, std::mem::take(&mut self.replies));
-        let (mut answered, mut refusal) = (forwarded.iter().zip(replies), None::<ErrorReply>);
+        let (mut answered, mut refusal) = (forwarded.iter().zip(replies), None::<Interruption>);
         for unit in units(requests) {
             if let [request] = unit
                 && request.spec.is_publish()
             {
-                self.replies.extend(refusal.clone().map(Reply::Error).or_else(|| published(node, request)));
+                let error = refusal.as_ref().map(Interruption::error);
+                self.replies.extend(error.map(Reply::Error).or_else(|| published(node, request)));
                 continue;
             }
             let Some((request, reply)) = answered.next() else { return };

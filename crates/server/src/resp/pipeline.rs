@@ -14,10 +14,8 @@ use crate::net::local::WorkerState;
 use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
-use kvorum_model::{
-    Args, Audience, BlockingCall, Code, CommandSpec, ErrorReply, Invariant, Reply, Run, SessionCommand,
-};
-use kvorum_node::{Commit, Request, Waited};
+use kvorum_model::{Args, Audience, BlockingCall, Code, CommandSpec, Invariant, Reply, Run, SessionCommand};
+use kvorum_node::{Commit, Interruption, Request, Waited};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -51,8 +49,8 @@ pub(crate) struct Pipeline {
     pub(super) was_held_back: bool,
     /// The last command of the input, if it has to wait for elements.
     pub(super) waiting: Option<Box<PendingWait>>,
-    /// The error for the remaining commands, while the pipeline is [interrupted](super::refusals).
-    pub(super) refusal: Option<ErrorReply>,
+    /// Set while the pipeline is [interrupted](super::refusals).
+    pub(super) refusal: Option<Interruption>,
 }
 
 impl Drop for Pipeline {
@@ -218,7 +216,8 @@ impl Pipeline {
             self.session.client.facts.lock().last_command = last.spec.name;
         }
         if self.refusal.is_some() {
-            return Box::pin(self.refuse_all(&std::mem::take(pending), wire)).await.map(drop);
+            let refused = Box::pin(self.refuse_leading(pending, wire)).await?;
+            pending.drain(..refused);
         }
         if let Some(moment) = self.session.node.as_of {
             Box::pin(self.execute_in_past(moment, &std::mem::take(pending), wire)).await?;
@@ -235,7 +234,12 @@ impl Pipeline {
             let first = done;
             let (mut bytes, mut is_halfway) = (0, false);
             while done < end {
-                let rest = pending.get(done..end).expect_or_default();
+                let rest = self.until_refused(pending.get(done..end).expect_or_default());
+                if rest.is_empty() {
+                    done +=
+                        Box::pin(self.refuse_leading(pending.get(done..).expect_or_default(), wire)).await?;
+                    continue;
+                }
                 if !is_halfway {
                     self.make_room(rest, wire).await?;
                 }
@@ -251,16 +255,18 @@ impl Pipeline {
                 let rest = rest.get(..shared.wait_queues.until_served(rest)).unwrap_or(rest);
                 let progress = shared.node.execute(&mut self.session.node, rest, &mut self.replies);
                 done += progress.executed;
+                if progress.is_interrupted {
+                    self.note_failures(rest);
+                }
                 self.count(rest, begun, Waited::default(), has_client_request_id);
                 if progress.blocked.is_none() && !progress.elsewhere {
                     self.reserve_reply(wire).await?;
                 }
                 bytes += self.append(rest, progress.commit);
                 if progress.elsewhere {
-                    let rest = pending.get(done..end).expect_or_default();
+                    let rest = self.until_refused(pending.get(done..end).expect_or_default());
                     let (served, more) = self.serve(rest, has_client_request_id, &mut is_split, wire).await?;
                     (done, bytes) = (done + served, bytes + more);
-                    done += self.refuse_all(pending.get(done..).expect_or_default(), wire).await?;
                 } else if let (Some(prefetch), Some(blocked)) = (progress.blocked, pending.get(done)) {
                     is_halfway = !self.unblock(blocked, prefetch, wire).await?;
                     done += usize::from(!is_halfway);
@@ -303,7 +309,7 @@ impl Pipeline {
         self.invalidate_after_lost_reply();
         let refused = self.take_refused(forwarded);
         retryable_errors::mask_retryable_errors(forwarded, &mut self.replies, *is_split);
-        self.refusal = self.shared().node.interruption(&self.session.node, forwarded, &self.replies);
+        self.note_failures(forwarded);
         if blocks.is_some() {
             self.spread_replies(requests, forwarded);
         }
@@ -353,7 +359,7 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         let begun = time::now();
-        let refusal = self.session.refusal_of(&admitted, args, self.refusal.as_ref());
+        let refusal = self.session.refusal_of(&admitted, args, &mut self.refusal);
         let admitted = refusal.map_or(admitted, Admitted::Refused);
         let own = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
         let admitted = match own {
@@ -380,10 +386,10 @@ impl Pipeline {
             }
             Admitted::Exec => return self.exec(wire).await,
             Admitted::Watch(args) => self.watch(args, wire).await?,
-            Admitted::Own(CommandSpec { run: Run::Session(command), .. }, args)
+            Admitted::Own(spec @ CommandSpec { run: Run::Session(command), .. }, args)
                 if session::waits_for_replicas(*command) || session::may_wait(*command, args) =>
             {
-                self.wait_for(*command, args, wire).await?
+                self.wait_for(spec, *command, args, wire).await?
             }
             Admitted::Own(spec @ CommandSpec { run: Run::Session(command), .. }, args)
                 if session::is_subscribing(*command) =>
@@ -424,6 +430,7 @@ impl Pipeline {
     /// Sends the earlier replies, and then executes a command that may wait.
     async fn wait_for(
         &mut self,
+        spec: &CommandSpec,
         command: SessionCommand,
         args: Args<'_>,
         wire: &mut ClientSocket,
@@ -437,12 +444,13 @@ impl Pipeline {
             SessionCommand::Changes => {
                 self.session.changes(args, wire.until_ended()).await.unwrap_or_else(Reply::Error)
             }
-            SessionCommand::Move | SessionCommand::CopyToDatabase => {
+            _ => {
                 let reply = self.session.wait_for(command, args).await;
-                self.note_failure(&reply);
+                if spec.is_write() {
+                    self.note_failure(&reply);
+                }
                 reply
             }
-            _ => self.session.wait_for(command, args).await,
         })
     }
 

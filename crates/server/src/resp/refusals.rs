@@ -1,36 +1,56 @@
-//! Refuses the rest of a pipeline after a write that the cluster could not complete, so that what takes effect is a
-//! prefix of it. The connection decides where the pipeline ends.
+//! Refuses the rest of a pipeline after an [`Interruption`]. The connection decides where the pipeline ends.
 
-use super::blocks::gather_replies;
+use super::blocks::{gather_replies, units};
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
-use kvorum_model::Reply;
-use kvorum_node::Request;
+use kvorum_model::{Invariant, Reply};
+use kvorum_node::{Interruption, Request};
 use std::io;
 
+fn refuses_unit(interruption: &Interruption, unit: &[Request<'_>]) -> bool {
+    unit.iter().any(|request| interruption.refuses(request.spec))
+}
+
 impl Pipeline {
-    /// Interrupts the pipeline if `reply` says that a write had no leader or got no reply.
+    /// Interrupts the pipeline if `reply`, which belongs to a write, is a temporary error.
     pub(super) fn note_failure(&mut self, reply: &Reply) {
+        self.session.note_failure(reply, &mut self.refusal);
+    }
+
+    /// Like [`Pipeline::note_failure`], for the collected replies. They answer the leading `requests`.
+    pub(super) fn note_failures(&mut self, requests: &[Request<'_>]) {
         if self.refusal.is_none() {
-            self.refusal = self.session.interruption_by(reply);
+            self.refusal = self.shared().node.interruption(&self.session.node, requests, &self.replies);
         }
     }
 
-    /// Refuses `requests` if the pipeline is interrupted, and returns their number. Otherwise returns 0.
-    pub(super) async fn refuse_all(
+    /// Returns the leading `requests` that may run.
+    #[inline]
+    pub(super) fn until_refused<'p, 'r>(&self, requests: &'p [Request<'r>]) -> &'p [Request<'r>] {
+        let Some(interruption) = &self.refusal else { return requests };
+        let count = units(requests).take_while(|unit| !refuses_unit(interruption, unit)).flatten().count();
+        requests.get(..count).expect_or_default()
+    }
+
+    /// Refuses the leading `requests` that may not run, and returns their number.
+    pub(super) async fn refuse_leading(
         &mut self,
         requests: &[Request<'_>],
         wire: &mut ClientSocket,
     ) -> io::Result<usize> {
-        let Some(refusal) = self.refusal.clone().map(Reply::Error) else { return Ok(0) };
-        self.session.node.request_id.take_if(|_| requests.iter().any(|request| request.spec.is_write()));
-        let mut replies = vec![refusal; requests.len()];
-        gather_replies(requests, &mut replies);
+        let Some(interruption) = &self.refusal else { return Ok(0) };
+        let count = units(requests).take_while(|unit| refuses_unit(interruption, unit)).flatten().count();
+        let refused = requests.get(..count).expect_or_default();
+        self.session.node.request_id.take_if(|_| refused.iter().any(|request| request.spec.is_write()));
+
+        let mut replies = vec![Reply::Error(interruption.error()); count];
+        gather_replies(refused, &mut replies);
         for reply in replies {
             self.session.shared.command_stats.failed(&reply);
             self.add(reply);
         }
+
         self.send_if_long(wire).await?;
-        Ok(requests.len())
+        Ok(count)
     }
 }

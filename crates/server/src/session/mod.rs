@@ -20,7 +20,6 @@ pub(crate) use commands::pubsub::{Confirmation, is_subscribe, is_subscribing, pu
 pub(crate) use commands::transaction::{Executed, run_queue};
 pub(crate) use kinds::{changes_connection, needs_connection, waits_for_replicas};
 pub(crate) use queue::Queue;
-pub(crate) use refusals::writes_keys;
 pub(crate) use rights::FAILED_LOGIN_PAUSE;
 pub(crate) use state::Session;
 pub(crate) use tracking::invalidations;

@@ -3,6 +3,7 @@
 use super::kinds::routes_writes;
 use super::{Admitted, Session};
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, resolve};
+use kvorum_node::Interruption;
 
 impl Session {
     /// Protects the commands behind one that has failed with a temporary error. The client may have sent them already,
@@ -24,9 +25,17 @@ impl Session {
         }
     }
 
-    /// Returns the error for the rest of the pipeline if `reply` says that a transaction had no leader or got no reply.
-    pub(crate) fn interruption_by(&self, reply: &Reply) -> Option<ErrorReply> {
-        self.shared.node.interruption_by(&self.node, self.namespace, reply.error()?)
+    /// Sets `interruption` if `reply`, which belongs to a write or a transaction, is a temporary error.
+    pub(crate) fn note_failure(&self, reply: &Reply, interruption: &mut Option<Interruption>) {
+        if let Some(error) = reply.error() {
+            self.interrupt(error, interruption);
+        }
+    }
+
+    fn interrupt(&self, error: &ErrorReply, interruption: &mut Option<Interruption>) {
+        if interruption.is_none() {
+            *interruption = self.shared.node.interruption_by(&self.node, self.namespace, error);
+        }
     }
 
     /// Returns the error for a command that is not a data command, if it must not be executed. `interruption` is set
@@ -36,25 +45,40 @@ impl Session {
         &mut self,
         admitted: &Admitted<'_>,
         args: Args<'_>,
-        interruption: Option<&ErrorReply>,
+        interruption: &mut Option<Interruption>,
     ) -> Option<ErrorReply> {
+        let refusal = interruption.as_ref().map(Interruption::error);
         match admitted {
             Admitted::Refused(error) => {
-                self.note_refusal(resolve(args).ok()?, error);
+                let spec = resolve(args).ok()?;
+                let is_in_transaction =
+                    self.queue.is_some() || matches!(spec.run, Run::Session(SessionCommand::Watch));
+                if spec.is_write() || is_in_transaction {
+                    self.interrupt(error, interruption);
+                }
+                self.note_refusal(spec, error);
                 None
             }
             Admitted::Exec => {
-                let refusal = interruption?;
-                self.discard().ok()?;
+                let interruption = interruption.as_ref()?;
+                let queue = self.queue.as_ref()?;
+                let is_refused =
+                    interruption.refuses_all() || queue.any(|spec, _| interruption.refuses(spec));
+                if !is_refused {
+                    return None;
+                }
+
                 self.node.request_id = None;
-                Some(refusal.clone())
+                // A transaction that has already failed keeps its own error.
+                let own_error = self.take_queue().err();
+                self.watched.clear();
+                own_error.or(refusal)
             }
-            Admitted::Watch(_) => interruption.cloned(),
-            Admitted::Own(spec, _) if spec.is_publish() => interruption.cloned(),
+            Admitted::Watch(_) if interruption.as_ref()?.refuses_all() => refusal,
+            Admitted::Own(spec, _) if spec.is_publish() => refusal,
             Admitted::Own(spec, _) if spec.is_write() || drops_namespace(spec.run) => {
-                let unused_id =
-                    self.node.request_id.take_if(|_| interruption.is_some() || !writes_keys(spec.run));
-                interruption.cloned().or_else(|| {
+                let unused_id = self.node.request_id.take_if(|_| refusal.is_some() || !writes_keys(spec.run));
+                refusal.or_else(|| {
                     let name = spec.name.to_ascii_uppercase().replace('|', " ");
                     unused_id.map(|_| {
                         ErrorReply::new(format!("ERR request ids do not cover {name}: nothing was executed"))
@@ -67,7 +91,7 @@ impl Session {
 }
 
 /// Returns whether a command of the session writes keys, which it does with transactions.
-pub(crate) fn writes_keys(run: Run) -> bool {
+fn writes_keys(run: Run) -> bool {
     matches!(run, Run::Session(SessionCommand::Move | SessionCommand::CopyToDatabase))
 }
 

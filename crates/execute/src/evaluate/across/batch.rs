@@ -7,6 +7,7 @@ use super::keyspace::read_all;
 use super::task::{Deferral, LockedKey, Task, TaskResult, replace_version};
 use super::view::GroupsView;
 use crate::base::commit_records::{KeyChange, ShardChanges};
+use crate::base::interruption::Interruption;
 use crate::base::limits::{REPLIES_BYTES, check_item, effects_bytes};
 use crate::base::request::Request;
 use crate::base::watched::{Presence, Watch};
@@ -119,8 +120,9 @@ impl Evaluation<'_> {
                 }
             };
             self.reply_bytes += reply.value_bytes();
+            let is_interrupted = Interruption::by_reply(request.spec, &reply).is_some();
             replies.push(reply);
-            if self.is_full() {
+            if is_interrupted || self.is_full() {
                 break;
             }
         }

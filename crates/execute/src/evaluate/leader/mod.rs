@@ -22,6 +22,7 @@ use super::site::Isolation;
 use super::transaction::TransactionResult;
 use super::view::BufferView;
 use crate::base::commit_records::RecordKey;
+use crate::base::interruption::Interruption;
 use crate::base::request::TransactionMode;
 use crate::base::watched::Watch;
 use crate::evaluate::disk::fetched::Fetched;
@@ -278,7 +279,15 @@ pub fn commands<'r, 'k>(
         evaluation.idempotency_key = record_key.map(|key| (at, key));
         words += command.1.len();
         match evaluation.step(&context.request(command), at, false) {
-            Ok(reply) => done.push(Evaluated { reply, item: evaluation.view.site.last_item() }),
+            Ok(reply) => {
+                let is_interrupted = Interruption::by_reply(command.0, &reply).is_some();
+                done.push(Evaluated { reply, item: evaluation.view.site.last_item() });
+                if is_interrupted {
+                    // Only the gateway nodes know which of the remaining commands belong to the same pipeline.
+                    stopped = Some(Needs::ResponseFull);
+                    break;
+                }
+            }
             Err(needs) => {
                 stopped = Some(needs);
                 break;

@@ -402,10 +402,10 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                 }
                 let refused = evaluation.write(ended.at).map_err(Needs::Capacity)?;
                 if let Some(error) = refused
-                    && evaluation.view.site.is_dependent.get()
+                    && (evaluation.view.site.is_dependent.get()
+                        || error.error().is_some_and(ErrorReply::is_temporary))
                 {
-                    // The command's result depends on a write of the refused batch, so the command fails with
-                    // the same error.
+                    // The command depends on a write of the refused batch, or the refusal ends the pipeline.
                     evaluation.effects.clear();
                     return Ok(error);
                 }

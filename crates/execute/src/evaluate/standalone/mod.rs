@@ -14,6 +14,7 @@ pub(crate) mod strings;
 pub mod transaction;
 
 use super::{Isolation, Needs, Seeds, idempotency, idempotency_record_key};
+use crate::base::interruption::Interruption;
 use crate::base::limits::REPLIES_BYTES;
 use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::disk::prefetch::{Prefetch, Work};
@@ -96,6 +97,7 @@ pub(crate) fn execute_by(
         let round = rest.get(..requests_max).unwrap_or(rest);
         let round = if session.wide_rounds > 0 { round } else { rounds::around_script(round) };
         let long = round.iter().position(|request| chunked::is_chunked(local, session, request));
+        let earlier_replies = replies.len();
         let (sequence, durability) = match (long, round.first()) {
             (Some(0), Some(first)) => {
                 chunked::execute_chunk(local, session, first, replies, guard, &mut progress, &mut capacity)
@@ -106,6 +108,14 @@ pub(crate) fn execute_by(
             }
         };
         depends_on = (depends_on.0.max(sequence), depends_on.1.max(durability));
+
+        let mut answered = round.iter().zip(replies.iter().skip(earlier_replies));
+        if answered.any(|(request, reply)| Interruption::by_reply(request.spec, reply).is_some()) {
+            // Whatever was prepared for the next request must not be applied to another one.
+            session.fetched = Fetched::default();
+            progress = Progress { executed: progress.executed, is_interrupted: true, ..Progress::default() };
+            break;
+        }
     }
     let (sequence, durability) = depends_on;
     session.written.sequence = session.written.sequence.max(sequence);
@@ -157,6 +167,8 @@ fn execute_round(
 ) -> (Sequence, Durability) {
     let mut fetched = std::mem::take(&mut session.fetched);
     if let Some(error) = fetched.error.take() {
+        // A refused write consumes its request id, which would otherwise apply to the next write.
+        session.request_id.take_if(|_| idempotency::index(requests) == Some(0));
         replies.push(error.reply());
         progress.executed += 1;
         return (0, Durability::Buffered);
@@ -180,15 +192,17 @@ fn execute_round(
     let first = replies.len();
     let (mut executed, mut needs) = (ready.len(), None);
     for (at, request) in ready.iter().enumerate() {
-        match evaluation.step(request, at, at + 1 == ready.len()) {
-            Ok(reply) => replies.push(reply),
+        let reply = match evaluation.step(request, at, at + 1 == ready.len()) {
+            Ok(reply) => reply,
             Err(what) => {
                 (executed, needs) = (at, Some(what));
                 break;
             }
-        }
-        *capacity = capacity.saturating_sub(replies.last().map_or(0, Reply::value_bytes));
-        if *capacity == 0 {
+        };
+        *capacity = capacity.saturating_sub(reply.value_bytes());
+        let is_last = *capacity == 0 || Interruption::by_reply(request.spec, &reply).is_some();
+        replies.push(reply);
+        if is_last {
             executed = at + 1;
             break;
         }

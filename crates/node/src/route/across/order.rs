@@ -72,8 +72,9 @@ impl Router<'_> {
                     {
                         timed_out.push((method, error.clone()));
                     }
-                    self.node.refuse_after_interruption(session, requests, &mut replies, before);
-                    if options.has_enough() || session.has_partial_replies() {
+                    let interruption =
+                        self.node.refuse_after_interruption(session, requests, &mut replies, before);
+                    if interruption.is_some() || options.has_enough() || session.has_partial_replies() {
                         return replies;
                     }
                     if method == Method::Snapshot {

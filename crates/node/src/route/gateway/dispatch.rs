@@ -25,8 +25,8 @@ impl Node {
     }
 
     /// Executes requests wherever their keys are, and returns their replies in order once they may be sent.
-    /// Returns at least one reply, but fewer than there are requests if the replies are large. In that case,
-    /// send them and call again with the remaining requests.
+    /// Returns at least one reply, but fewer than there are requests if the replies are large, or after an
+    /// [interruption](Node::interruption). In that case, send them and call again with the requests that may still run.
     pub async fn serve(&self, session: &mut Session, requests: &[Request<'_>]) -> Vec<Reply> {
         let Some(cluster) = self.inner.cluster.get() else {
             let mut replies = Vec::with_capacity(requests.len());
@@ -96,9 +96,9 @@ impl Node {
         let (mut replies, mut length) = (Vec::with_capacity(requests.len()), ReplySizeCounter::default());
         let mut checked = 0;
         loop {
-            self.refuse_after_interruption(session, requests, &mut replies, checked);
+            let interruption = self.refuse_after_interruption(session, requests, &mut replies, checked);
             checked = replies.len();
-            if length.is_enough(&replies) {
+            if interruption.is_some() || length.is_enough(&replies) {
                 return replies;
             }
             let rest = requests.get(replies.len()..).expect_or_default();
@@ -109,6 +109,9 @@ impl Node {
             }
             if cluster.standalone.replication_mode() != ReplicationMode::Replicated {
                 self.serve_standalone(session, requests, &mut replies).await;
+                if replies.len() > checked {
+                    continue;
+                }
             }
             let Some(first) = requests.get(replies.len()) else { return replies };
             let rest = requests.get(replies.len()..).expect_or_default();

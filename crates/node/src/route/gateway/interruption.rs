@@ -1,77 +1,57 @@
-//! Ends a pipeline at a write that the cluster could not complete.
-//!
-//! Later commands may rely on that write, as `LPUSH queue job` relies on `HSET job …`. So they are refused, and what
-//! takes effect of a pipeline is a prefix of it.
+//! Applies an [`Interruption`] to the pipelines of a session.
 
 use crate::node::Node;
 use kvorum_catalog::{Mode, NamespaceId, is_mutated, reach};
-use kvorum_execute::{Request, Session};
-use kvorum_model::{Code, ErrorReply, Invariant, Reply};
-
-/// Returns the error for the commands that follow a write which has failed with `error`, unless that is an error of
-/// the write itself.
-pub(crate) fn refusal_after(error: &ErrorReply) -> Option<ErrorReply> {
-    // After `TRYAGAIN`, some clients repeat the whole pipeline.
-    let code = match error.code() {
-        Code::Unknown | Code::Unavailable => "UNAVAILABLE",
-        Code::TryAgain => "TRYAGAIN",
-        _ => return None,
-    };
-    Some(ErrorReply::new(format!(
-        "{code} an earlier write of the pipeline was interrupted: nothing was executed"
-    )))
-}
-
-/// Like [`refusal_after`], for any request and its reply.
-pub(crate) fn refusal_after_reply(request: &Request<'_>, reply: &Reply) -> Option<ErrorReply> {
-    reply.error().filter(|_| request.spec.is_write()).and_then(refusal_after)
-}
+use kvorum_execute::{Interruption, Request, Session};
+use kvorum_model::{ErrorReply, Invariant, Reply};
 
 impl Node {
-    /// Returns the error for the rest of a pipeline, if one of the writes among `requests` was interrupted: it was
-    /// not executed, or its outcome is unknown, for lack of a leader or of a reply. `replies` belong to the leading
-    /// requests.
+    /// Returns the interruption of a pipeline, if one of the writes among `requests` has failed for a temporary
+    /// reason. `replies` belong to the leading requests.
     pub fn interruption(
         &self,
         session: &Session,
         requests: &[Request<'_>],
         replies: &[Reply],
-    ) -> Option<ErrorReply> {
+    ) -> Option<Interruption> {
         requests.iter().zip(replies).find_map(|(request, reply)| {
-            refusal_after_reply(request, reply).filter(|_| self.keeps_order(session, request.namespace))
+            Interruption::by_reply(request.spec, reply)
+                .filter(|_| self.keeps_order(session, request.namespace))
         })
     }
 
-    /// Like [`Node::interruption`], for the error of a transaction or of a command that is built from transactions.
+    /// Like [`Node::interruption`], for the error of a write that is not a data command, such as a transaction.
     pub fn interruption_by(
         &self,
         session: &Session,
         namespace: NamespaceId,
         error: &ErrorReply,
-    ) -> Option<ErrorReply> {
-        refusal_after(error).filter(|_| self.keeps_order(session, namespace))
+    ) -> Option<Interruption> {
+        Interruption::by_error(error).filter(|_| self.keeps_order(session, namespace))
     }
 
-    /// Gives the requests that have no reply yet an error, if one of the replies from index `from` on has
-    /// interrupted the pipeline.
+    /// Returns the interruption by one of the replies from index `from` on, and refuses the requests that follow them.
+    /// The caller must then return its replies, or apply the interruption to the requests that still have none.
     pub(crate) fn refuse_after_interruption(
         &self,
         session: &mut Session,
         requests: &[Request<'_>],
         replies: &mut Vec<Reply>,
         from: usize,
-    ) {
+    ) -> Option<Interruption> {
         if replies.len() >= requests.len() || is_mutated!("pipeline-continues") {
-            return;
+            return None;
         }
-        let (asked, answered) =
-            (requests.get(from..).expect_or_default(), replies.get(from..).expect_or_default());
-        if let Some(refusal) = self.interruption(session, asked, answered) {
-            reach!("call/pipeline-interrupted");
-            replies.resize(requests.len(), Reply::Error(refusal));
-            // The idempotency key was meant for one of these writes, not for the connection's next one.
-            session.request_id = None;
-        }
+
+        let asked = requests.get(from..).expect_or_default();
+        let answered = replies.get(from..).expect_or_default();
+        let interruption = self.interruption(session, asked, answered)?;
+        reach!("call/pipeline-interrupted");
+
+        refuse_next(&interruption, requests, replies);
+        // The idempotency key was meant for one of these writes, not for the connection's next one.
+        session.request_id = None;
+        Some(interruption)
     }
 
     fn keeps_order(&self, session: &Session, namespace: NamespaceId) -> bool {
@@ -80,6 +60,13 @@ impl Node {
         !session.own_shards
             && !session.has_partial_replies()
             && namespace.mode() == Mode::Strong
-            && known.is_some_and(|known| !known.settings().unordered_pipelines)
+            && known.is_none_or(|known| !known.settings().unordered_pipelines)
+    }
+}
+
+/// Refuses the requests that have no reply yet, up to the first that may run despite `interruption`.
+pub(crate) fn refuse_next(interruption: &Interruption, requests: &[Request<'_>], replies: &mut Vec<Reply>) {
+    while requests.get(replies.len()).is_some_and(|request| interruption.refuses(request.spec)) {
+        replies.push(Reply::Error(interruption.error()));
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! A change of leader can keep a write and yet leave an earlier command of the same connection
 //! unanswered. Executing that command again would let it see the later write, so it fails instead.
-//! Conversely, a command is not executed after an earlier write whose outcome is unknown.
+//! Conversely, a command is not executed after an earlier write that was interrupted.
 
-use super::interruption::refusal_after;
 use super::retry::RetryReason;
 use super::router::set;
 use super::split::{ShardPart, unknown};
 use crate::route::wire::forward_codec::CommandOutcome;
-use kvorum_model::{ErrorReply, Reply};
+use kvorum_execute::Interruption;
+use kvorum_model::{Cause, ErrorReply, Reply};
 
 const OVERTAKEN: &str = "TRYAGAIN the command was interrupted, and cannot be retried after a later write of this connection: nothing was executed";
 
@@ -23,8 +23,10 @@ pub(crate) fn fail(
 ) {
     let is_write = |at: usize| part.pieces.get(at).is_some_and(|piece| piece.spec.is_write());
     let is_settled = |at: usize| outcomes.get(at) != Some(&CommandOutcome::Again);
+    let is_refused = |at: usize| matches!(outcomes.get(at), Some(CommandOutcome::Reply(Reply::Error(error))) if error.cause() == Cause::Role);
     let is_lost = retry_reason == RetryReason::Lost;
-    let Some(last_write) = (0..outcomes.len()).rfind(|at| is_write(*at) && (is_lost || is_settled(*at)))
+    let Some(last_write) =
+        (0..outcomes.len()).rfind(|at| is_write(*at) && !is_refused(*at) && (is_lost || is_settled(*at)))
     else {
         return;
     };
@@ -38,23 +40,32 @@ pub(crate) fn fail(
     });
 }
 
-/// Fails the unfinished commands, at the indexes `left`, that follow a write whose outcome is unknown.
-pub(crate) fn fail_after_unknown(
+/// Fails the unfinished commands, at the indexes `left`, that follow an interrupted write.
+pub(crate) fn fail_after_interruption(
     part: &ShardPart<'_>,
     left: &mut Vec<usize>,
     outcomes: &mut [CommandOutcome],
 ) {
-    let mut all = part.pieces.iter().zip(&*outcomes).enumerate();
-    let first =
-        all.find(|(_, (piece, outcome))| piece.spec.is_write() && **outcome == CommandOutcome::Unknown);
-    let Some((first, refusal)) =
-        first.and_then(|(at, (piece, _))| Some((at, refusal_after(&unknown(piece.spec))?)))
-    else {
-        return;
-    };
-    for at in left.split_off(left.partition_point(|at| *at <= first)) {
-        set(outcomes, at, CommandOutcome::Reply(Reply::Error(refusal.clone())));
-    }
+    let Some((first, interruption)) = first_interruption(part, outcomes) else { return };
+    left.retain(|at| {
+        let is_refused =
+            *at > first && part.pieces.get(*at).is_some_and(|piece| interruption.refuses(piece.spec));
+        if is_refused {
+            set(outcomes, *at, CommandOutcome::Reply(Reply::Error(interruption.error())));
+        }
+        !is_refused
+    });
+}
+
+fn first_interruption(part: &ShardPart<'_>, outcomes: &[CommandOutcome]) -> Option<(usize, Interruption)> {
+    part.pieces.iter().zip(outcomes).enumerate().find_map(|(at, (piece, outcome))| {
+        let interruption = match outcome {
+            CommandOutcome::Reply(reply) => Interruption::by_reply(piece.spec, reply)?,
+            CommandOutcome::Unknown if piece.spec.is_write() => Interruption::by_error(&unknown(piece.spec))?,
+            _ => return None,
+        };
+        Some((at, interruption))
+    })
 }
 
 #[cfg(test)]
@@ -73,7 +84,7 @@ mod tests {
         let mut outcomes =
             [CommandOutcome::Reply(Reply::Integer(1)), CommandOutcome::Unknown, CommandOutcome::Again];
         let mut left = vec![2];
-        fail_after_unknown(&split.parts[0], &mut left, &mut outcomes);
+        fail_after_interruption(&split.parts[0], &mut left, &mut outcomes);
         assert!(left.is_empty());
         assert!(
             matches!(&outcomes[2], CommandOutcome::Reply(Reply::Error(error)) if error.first_word() == "UNAVAILABLE")

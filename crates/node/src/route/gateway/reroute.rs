@@ -1,6 +1,5 @@
 //! Routes commands again after their replica group was split while they were waiting or being retried.
 
-use super::interruption::refusal_after_reply;
 use super::layout::Layout;
 use super::router::{PartResult, ReadOptions, Router, set};
 use super::split::{Piece, ShardPart, unknown};
@@ -8,7 +7,7 @@ use crate::route::across::undeclared::Need;
 use crate::route::wire::forward_codec::CommandOutcome;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{NamespaceId, ShardRange};
-use kvorum_execute::{Command, Request, Session};
+use kvorum_execute::{Command, Interruption, Request, Session};
 use kvorum_model::{ErrorReply, Reply};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -91,9 +90,16 @@ impl Router<'_> {
     ) -> Boxed<'f, Vec<CommandOutcome>> {
         Box::pin(async move {
             let mut outcomes = Vec::with_capacity(pieces.len());
+            let mut interruption: Option<Interruption> = None;
             // One at a time, so that the commands take effect in the order in which they were sent.
             for piece in pieces {
-                if may_stop && !outcomes.is_empty() && options.has_enough() {
+                if let Some(interruption) = &interruption
+                    && interruption.refuses(piece.spec)
+                {
+                    outcomes.push(CommandOutcome::Reply(Reply::Error(interruption.error())));
+                    continue;
+                }
+                if may_stop && interruption.is_none() && !outcomes.is_empty() && options.has_enough() {
                     break;
                 }
                 let id = options.id.filter(|(at, _)| *at == piece.at).map(|(_, id)| (0, id));
@@ -111,12 +117,8 @@ impl Router<'_> {
                 if may_have_run && was_not_executed(&reply) {
                     reply = Reply::Error(unknown(piece.spec));
                 }
-                let refusal = requests.first().and_then(|request| refusal_after_reply(request, &reply));
+                interruption = interruption.or_else(|| Interruption::by_reply(piece.spec, &reply));
                 outcomes.push(CommandOutcome::Reply(reply));
-                if let Some(refusal) = refusal {
-                    outcomes.resize(pieces.len(), CommandOutcome::Reply(Reply::Error(refusal)));
-                    break;
-                }
             }
             outcomes
         })

@@ -220,7 +220,7 @@ impl Router<'_> {
                     now_left.iter().zip(all).for_each(|(at, one)| set(&mut outcomes, *at, one));
                     let before = left.len();
                     left.retain(|at| outcomes.get(*at) == Some(&CommandOutcome::Again));
-                    super::overtaken::fail_after_unknown(part, &mut left, &mut outcomes);
+                    super::overtaken::fail_after_interruption(part, &mut left, &mut outcomes);
                     if left.len() < before {
                         attempt.advanced(millis());
                     }

@@ -21,7 +21,7 @@ use base64::Engine as _;
 use hyper::header::HeaderMap;
 use hyper::{Response, StatusCode};
 use kvorum_model::{Args, ErrorReply, Reply, Run, SessionCommand, double_text, parse_u64, resolve};
-use kvorum_node::{NamespaceId, Request};
+use kvorum_node::{Interruption, NamespaceId, Request};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -150,8 +150,8 @@ struct Running<'s> {
     reservation: Reservation,
     replies: Vec<Reply>,
     bytes: u64,
-    /// The error for the remaining commands, after a write that the cluster could not complete.
-    interruption: Option<ErrorReply>,
+    /// Set after a write has failed for a temporary reason.
+    interruption: Option<Interruption>,
 }
 
 impl Running<'_> {
@@ -174,7 +174,7 @@ impl Running<'_> {
                     let refusal = self.execution.session.refusal_of(
                         &admitted,
                         Args::new(words),
-                        self.interruption.as_ref(),
+                        &mut self.interruption,
                     );
                     let step = Step::of(refusal.map_or(admitted, Admitted::Refused));
                     let reply = self.step(step, Args::new(words)).await?;
@@ -205,15 +205,20 @@ impl Running<'_> {
         namespace: NamespaceId,
         pending: &mut Vec<&[&[u8]]>,
     ) -> Result<(), ShortResponse> {
-        if !pending.is_empty() {
+        // An interruption may refuse some commands and let others run.
+        let at_once = if self.interruption.is_some() { 1 } else { usize::MAX };
+        for pending in std::mem::take(pending).chunks(at_once) {
             let rules = self.execution.session.node.rules.clone();
             // As on a connection, `CLIENT REQUESTID` applies to the next write.
             let writes =
                 pending.iter().any(|words| resolve(Args::new(words)).is_ok_and(|spec| spec.is_write()));
             let id = self.execution.session.node.request_id.take_if(|_| writes);
-            if let Some(refusal) = self.interruption.clone() {
-                pending.drain(..).for_each(|_| self.add(Reply::Error(refusal.clone())));
-                return Ok(());
+            if let Some(interruption) = &self.interruption
+                && let [words] = pending
+                && resolve(Args::new(words)).is_ok_and(|spec| interruption.refuses(spec))
+            {
+                self.add(Reply::Error(interruption.error()));
+                continue;
             }
             let job = Job::in_order(namespace, self.execution.session.node.consistency);
             let job = Job {
@@ -235,7 +240,6 @@ impl Running<'_> {
                 }
             }
             replies.into_iter().flatten().for_each(|reply| self.add(reply));
-            pending.clear();
         }
         Ok(())
     }
@@ -263,8 +267,8 @@ impl Running<'_> {
             }
             Run::Session(command) if session::may_wait(command, args) => {
                 let reply = self.execution.session.wait_for(command, args).await;
-                if session::writes_keys(spec.run) {
-                    self.interruption = self.execution.session.interruption_by(&reply);
+                if spec.is_write() {
+                    self.execution.session.note_failure(&reply, &mut self.interruption);
                 }
                 reply
             }
@@ -283,7 +287,7 @@ impl Running<'_> {
             Err(error) => return Ok(Reply::Error(error)),
         };
         let executed = session::run_queue(&mut self.execution, &queue).await.map_err(read_failed)?;
-        self.interruption = self.execution.session.interruption_by(&executed.reply);
+        self.execution.session.note_failure(&executed.reply, &mut self.interruption);
         let settled = settle(executed.commit).await;
         if let Some(invalidation) = executed.invalidation {
             self.shared.publish(invalidation, None);
