@@ -56,6 +56,7 @@ mod shutdown;
 mod slow_log;
 mod stream_trimming;
 mod streams;
+mod temporary_refusals;
 mod tracking;
 mod transaction;
 mod types;

@@ -136,7 +136,8 @@ fn a_full_namespace_accepts_deletes_and_does_not_affect_others() {
     client.send(&encode(&[b"EVAL", b"return redis.call('SET', 'a', 1)", b"0"]));
     assert!(client.reply().starts_with("-OOM the namespace users"), "scripts, too");
     client.script(&[("MULTI", "+OK|"), ("DEL old", "+QUEUED|"), ("SET new 1", "+QUEUED|")]);
-    assert!(client.call("EXEC").strip_prefix("*2|:1|").is_some_and(is_full));
+    assert!(is_full(&client.call("EXEC")));
+    client.script(&[("DEL old", ":1|")]);
     client.script(&[("LPOP list", "$1|a|"), ("EXPIRE list 100", ":1|"), ("STRLEN 0", ":262144|")]);
     let put = |name: &str| ask(&server, &format!("PUT /v1/ns/{name}/keys/k"), "", b"v").0;
     assert_eq!((put("users"), put("0")), (507, 200));

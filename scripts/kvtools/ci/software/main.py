@@ -27,7 +27,7 @@ PROGRAMS = os.path.dirname(os.path.abspath(__file__))
 DEFAULT_SETUPS = ["standalone", "four-groups", "growing"]
 SETUPS = [*DEFAULT_SETUPS, "one-group", "regrouping"]
 # The databases that the programs use.
-DATABASES = list(range(13))
+DATABASES = list(range(14))
 # The timeout for each program.
 WITHIN_SECONDS = 60
 # The number of requests in each test of redis-benchmark.
@@ -143,6 +143,7 @@ def checks(arq_python: str, modules: str) -> dict[str, Callable[[list[str]], Non
         "Bull": in_node("bull_jobs.mjs"),
         "BullMQ": in_node("bullmq_jobs.mjs"),
         "BullMQ with a backlog": in_node("bullmq_backlog.mjs"),
+        "BullMQ in a full namespace": in_node("bullmq_full.mjs"),
         "Sidekiq": program("ruby", os.path.join(PROGRAMS, "sidekiq_jobs.rb")),
         "asynq's scripts": in_python("asynq_scripts"),
         "redis-benchmark, all tests": benchmark,

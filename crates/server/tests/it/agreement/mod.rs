@@ -12,6 +12,7 @@ mod grammar;
 mod mutations;
 mod outcomes;
 mod places;
+mod refusals;
 mod values;
 mod variation;
 mod ways;
