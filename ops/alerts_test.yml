@@ -608,6 +608,18 @@ tests:
       - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
   - interval: 1m
     input_series:
+      - {series: 'kvorum_problem{code="credentials_not_applied",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="credentials_differ",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
       - {series: 'kvorum_problem{code="backup_old",severity="warning"}', values: 1x70}
       - {series: kvorum_ready, values: 1x70}
     promql_expr_test:

@@ -80,6 +80,7 @@ pub(crate) fn settings(
         if read.requirepass != new.requirepass {
             warn_about_password(&node, &new);
         }
+        server.reload_credentials(new.requirepass.clone());
         if read.durability != new.durability {
             node.set_durability(new.durability);
         }
@@ -101,13 +102,7 @@ pub(crate) fn settings(
 
 /// Warns if a changed `requirepass` does not protect the node.
 fn warn_about_password(node: &Node, new: &Settings) {
-    if node.users().rows.contains_key(&Text::of(b"default")) {
-        tracing::warn!(
-            event = "password_ignored",
-            "`requirepass` has no effect, because a command or a users file has changed the user `default`. To change its password, run \
-             CONFIG SET requirepass SECRET"
-        );
-    } else if new.requirepass.is_none() {
+    if new.requirepass.is_none() && !node.users().rows.contains_key(&Text::of(b"default")) {
         tracing::warn!(event = "password_off", "clients need no password: `requirepass` is no longer set");
     }
 }

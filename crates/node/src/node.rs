@@ -1,6 +1,7 @@
 //! The node: opening, shutdown and shared state.
 
 use crate::admin::census::Censuses;
+use crate::admin::problems::CredentialsStatus;
 use crate::admin::problems::ProblemTracker;
 use crate::admin::problems::Timeouts;
 use crate::admin::servers::ServerAnswers;
@@ -64,6 +65,7 @@ pub(crate) struct Inner {
     /// Whether any shard has had a leader since this node started.
     pub(crate) has_served: AtomicBool,
     pub(crate) client_certificates: Mutex<Option<CertificateStatus>>,
+    pub(crate) credentials: Mutex<CredentialsStatus>,
     /// This node's state for the cluster backup in progress, if there is one.
     pub(crate) part: Mutex<Option<backup::Participation>>,
     /// Commands that are ready to be executed at this node's own replicas.
@@ -155,6 +157,7 @@ impl Node {
             timeouts: Timeouts::default(),
             has_served: AtomicBool::default(),
             client_certificates: Mutex::default(),
+            credentials: Mutex::default(),
             part: Mutex::default(),
             batcher: Batcher::default(),
             across: TaskQueue::default(),

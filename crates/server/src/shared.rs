@@ -86,6 +86,8 @@ type Rewrite = dyn Fn(&ServerSettings, Durability) -> Result<(), String> + Send 
 pub struct LiveSettings {
     current: Arc<RwLock<Arc<ServerSettings>>>,
     generation: Arc<AtomicU64>,
+    /// `requirepass` as it was last read from the settings. `CONFIG SET` does not change it.
+    configured_password: Arc<watch::Sender<Option<String>>>,
     /// The callback for `CONFIG REWRITE`. It is set only if there is a configuration file.
     rewrite: Arc<OnceLock<Box<Rewrite>>>,
     /// The callback that applies a new log level.
@@ -101,11 +103,17 @@ impl fmt::Debug for LiveSettings {
 impl LiveSettings {
     pub(crate) fn new(settings: ServerSettings) -> LiveSettings {
         LiveSettings {
+            configured_password: Arc::new(watch::Sender::new(settings.requirepass.clone())),
             current: Arc::new(RwLock::new(Arc::new(settings))),
             generation: Arc::default(),
             rewrite: Arc::default(),
             log: Arc::default(),
         }
+    }
+
+    /// Makes the server apply `requirepass` and its users file to the stored users, as far as they have changed.
+    pub fn reload_credentials(&self, requirepass: Option<String>) {
+        self.configured_password.send_replace(requirepass);
     }
 
     /// Registers the callback that applies a new log level. Only the first call has an effect.
@@ -254,6 +262,11 @@ impl Shared {
     /// The settings as they are now.
     pub(crate) fn settings(&self) -> Arc<ServerSettings> {
         self.settings.now()
+    }
+
+    /// Returns a receiver that gets `requirepass` each time the settings are read.
+    pub(crate) fn configured_password(&self) -> watch::Receiver<Option<String>> {
+        self.settings.configured_password.subscribe()
     }
 
     /// Returns a counter that increases with each change of the settings or the ACL users.

@@ -221,7 +221,7 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "requirepass",
         value: "SECRET",
         default: "",
-        help: "Password of the user `default` for RESP (AUTH) and HTTP (Basic or Bearer). Applies until an ACL command changes that user. Other\n\
+        help: "Password of the user `default` for RESP (AUTH) and HTTP (Basic or Bearer). An ACL command overrides it until it is changed. Other\n\
                users of the machine can see command-line flags, so prefer `requirepass_file`, the settings file or the environment.",
         set: |settings, text| {
             settings.requirepass = (!text.is_empty()).then(|| text.to_owned());
@@ -243,8 +243,8 @@ pub(crate) const TABLE: &[Setting] = &[
         name: "users_file",
         value: "FILE",
         default: "",
-        help: "ACL file with users and their permissions, in the Redis format. It is read at the first start, while no users exist yet, and later\n\
-               by ACL LOAD. ACL SAVE writes it.",
+        help: "ACL file with users and their permissions, in the Redis format. A start and SIGHUP apply the lines that have changed, and\n\
+               ACL LOAD applies all. ACL SAVE writes it.",
         set: |settings, text| optional(text, path).map(|path| settings.users_file = path),
         get: |settings| shown(settings.users_file.as_ref()),
         quoted: true,

@@ -4,6 +4,7 @@ mod available;
 mod backup;
 mod bench;
 mod certificates;
+mod changed_credentials;
 mod cluster;
 mod command_names;
 mod credentials;

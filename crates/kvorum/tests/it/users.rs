@@ -65,8 +65,8 @@ fn an_acl_file_is_read_at_the_first_start_and_by_command() {
     let names = Reply::Array(vec![Reply::bulk("c"), Reply::bulk("default")]);
     assert_eq!(client.call(&["ACL", "USERS"]), names);
     node.kill();
-    // A restart keeps the stored users and ignores the changed users file.
-    std::fs::write(&file, "user default on nopass +@all\n").unwrap();
+    // A restart keeps the stored users if the file has become invalid.
+    std::fs::write(&file, "user default on nopass +@all\nnonsense\n").unwrap();
     let node = Node::start(&data, &flags);
     assert!(error(&mut node.connect(), "PING").starts_with("NOAUTH"));
     node.kill();

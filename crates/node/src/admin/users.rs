@@ -3,10 +3,12 @@
 //! backups. The server interprets their rules.
 
 use crate::node::Node;
+use bytes::Bytes;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::users::{Users, UsersChange};
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_control::{Control, ControlError};
+use kvorum_engine::{Batch, Durability};
 use kvorum_execute::ScriptGuard;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand};
 use std::sync::Arc;
@@ -15,7 +17,26 @@ use std::time::Duration;
 /// How long a change waits to appear in this node's copy of the cluster map.
 const FOLLOW_WITHIN: Duration = Duration::from_secs(2);
 
+/// The row of the system tree for the record of credentials. Earlier releases skip all rows of its kind.
+const CREDENTIALS_ROW: &str = ".credentials";
+
 impl Node {
+    /// Returns the server's record of the credentials in this node's settings. It is not replicated. Blocks.
+    pub fn credentials_record(&self) -> Result<Option<Bytes>> {
+        self.inner.system.available(CREDENTIALS_ROW)
+    }
+
+    /// Replaces the [record of credentials](Node::credentials_record) durably, also on a full disk.
+    pub async fn store_credentials_record(&self, record: Vec<u8>) -> Result<()> {
+        let local = Arc::clone(&self.inner.local);
+        let write = move || {
+            let mut batch = Batch::new();
+            local.system.put_available(&mut batch, CREDENTIALS_ROW, &record);
+            Ok(local.store.write_reserved(batch, Durability::Synced)?.wait()?)
+        };
+        blocking(write).await
+    }
+
     /// Returns the newest version of the user accounts that this node knows.
     pub fn users(&self) -> Arc<Users> {
         self.inner.users.newest(self.control().map(Control::map).as_ref().map(|map| &map.users))

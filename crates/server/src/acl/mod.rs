@@ -8,6 +8,7 @@ mod absent_commands;
 pub(crate) mod audit;
 mod audit_change;
 mod commands;
+pub(crate) mod configured;
 pub(crate) mod file;
 #[cfg(any(test, feature = "fuzzing"))]
 mod fuzz;
@@ -36,7 +37,7 @@ pub(crate) use rights::{Denied, Namespace, Rights};
 pub(crate) use script::script_guard;
 pub(crate) use table::UserTable;
 pub(crate) use user::{
-    DEFAULT, User, constant_time_eq, has_short_password, is_valid_user_name, merge_selectors,
+    DEFAULT, User, constant_time_eq, has_short_password, hash, is_valid_user_name, merge_selectors,
 };
 pub(crate) use visibility::KeyVisibility;
 
@@ -57,10 +58,16 @@ pub(crate) struct Acl {
     /// Held while a new table is applied to the connections. A connection that has changed users relies on
     /// that being finished, whichever thread noticed the change first.
     pub(crate) reloading: Mutex<()>,
+    /// The credentials that this node has last read from its settings, if it knows them.
+    pub(crate) record: Mutex<Option<configured::Record>>,
+    /// Held from reading or writing the users file until the record agrees with it.
+    pub(crate) configuring: tokio::sync::Mutex<()>,
+    /// Notified when the credentials in the settings may have changed.
+    pub(crate) reconfigured: tokio::sync::Notify,
     pub(crate) log: AclLog,
     pub(crate) usages: limits::Usages,
-    /// Set while the ACL users are still to be loaded from the ACL file. No client may do anything until
-    /// then.
+    /// Set while the credentials with which the node has started are still to be applied. No client may do anything
+    /// until then.
     pub(crate) is_awaited: AtomicBool,
     /// Set while the node has been cut off from its cluster for too long to trust its copy of the ACL users.
     pub(crate) is_stale: AtomicBool,
@@ -79,7 +86,7 @@ impl Acl {
         self.is_stale.load(Relaxed) && user != DEFAULT
     }
 
-    /// Returns whether the ACL users are still to be loaded from the ACL file.
+    /// Returns whether the credentials with which the node has started are still to be applied.
     pub(crate) fn is_awaited(&self) -> bool {
         self.is_awaited.load(Relaxed)
     }

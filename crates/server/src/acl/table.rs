@@ -83,6 +83,11 @@ impl UserTable {
         self.rights(DEFAULT).unwrap_or_else(|| Arc::clone(&ALL))
     }
 
+    /// Returns a stored user, which `default` is not while it follows the settings.
+    pub(crate) fn stored(&self, name: &[u8]) -> Option<&User> {
+        self.users.get(name).map(|known| &known.user)
+    }
+
     /// The user with this name.
     pub(crate) fn user(&self, settings: &ServerSettings, name: &[u8]) -> Option<User> {
         match self.users.get(name) {

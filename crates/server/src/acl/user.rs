@@ -112,7 +112,21 @@ impl User {
         }
     }
 
-    fn remove_password(&mut self, hash: &str) -> Result<(), BadRule> {
+    /// Makes `password` the only one.
+    pub(super) fn set_password(&mut self, password: &[u8]) {
+        self.passwords.clear();
+        self.add_password(hash(password));
+    }
+
+    pub(super) fn has_passwords(&self) -> bool {
+        !self.passwords.is_empty()
+    }
+
+    pub(crate) fn has_password_hash(&self, hash: &str) -> bool {
+        self.passwords.iter().any(|known| known == hash)
+    }
+
+    pub(super) fn remove_password(&mut self, hash: &str) -> Result<(), BadRule> {
         let at = self.passwords.iter().position(|known| known == hash).ok_or(BadRule::NoSuchPassword)?;
         self.passwords.remove(at);
         Ok(())
@@ -160,6 +174,7 @@ impl User {
     }
 
     /// The rules as `ACL LIST` shows them and as they are stored: applied to a new user, they give this one.
+    /// Nodes record a hash of this text, so another spelling would make all lines of a users file count as changed.
     pub(crate) fn text(&self) -> Vec<u8> {
         let mut parts = vec![if self.on { b"on".to_vec() } else { b"off".to_vec() }];
         parts.extend(self.nopass.then(|| b"nopass".to_vec()));

@@ -2,6 +2,8 @@
 //! timeout.
 
 pub(crate) mod blocked;
+pub(crate) mod credentials;
+pub(crate) mod credentials_of_nodes;
 pub(crate) mod event_filter;
 pub(crate) mod mailbox;
 pub(crate) mod monitors;

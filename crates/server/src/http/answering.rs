@@ -2,6 +2,7 @@
 
 use super::routes::{clients, history, log, slow_log, status};
 use super::routes::{diagnostics, operations};
+use crate::clients::credentials_of_nodes;
 use crate::execute::scripts_of_nodes;
 use crate::shared::Shared;
 use serde_json::Value;
@@ -33,6 +34,7 @@ fn answer(shared: &Shared, question: &Value) -> Result<Value, String> {
             Ok(shared.node.cancel_operations(kind).into())
         }
         Some("clients") => Ok(clients::own(shared, limit)),
+        Some("credentials") => credentials_of_nodes::answer(shared),
         Some("script") => scripts_of_nodes::answer(shared, question),
         Some("kill") => Ok(shared.node.kill_script(question["function"] == true).is_ok().into()),
         Some("disconnect") => Ok(clients::disconnect_here(shared, number("id")).into()),

@@ -4,7 +4,7 @@ use crate::acl;
 use crate::acl::audit::{Audit, AuditReopen};
 use crate::base::endpoint::Endpoint;
 use crate::base::time;
-use crate::clients::{renewal, staleness};
+use crate::clients::{credentials, credentials_of_nodes, renewal, staleness};
 use crate::execute::{databases, eviction, expiry};
 use crate::http;
 use crate::listen::worker::{self};
@@ -220,7 +220,8 @@ impl Bound {
         });
         http::register_peer_query_handler(&shared);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(renewal::prepare(&shared)).map_err(io::Error::other)?;
+        let following = runtime.block_on(credentials::start(&shared)).map_err(io::Error::other)?;
+        let _credentials = AbortOnDrop(runtime.spawn(following).abort_handle());
         let (workers, senders) = worker::start_all(&shared, self.tidy)?;
         let (unix, _socket_file) = self.unix.unzip();
         let accepting = runtime.block_on(accept_all(&shared, self.listeners, unix, senders));
@@ -252,6 +253,7 @@ async fn accept_all(
     let _history = AbortOnDrop(tokio::spawn(history::run(Arc::clone(shared))).abort_handle());
     let _staleness = AbortOnDrop(tokio::spawn(staleness::watch(Arc::clone(shared))).abort_handle());
     let _users = AbortOnDrop(tokio::spawn(renewal::follow(Arc::clone(shared))).abort_handle());
+    let _compared = AbortOnDrop(tokio::spawn(credentials_of_nodes::watch(Arc::clone(shared))).abort_handle());
     let _primaries = AbortOnDrop(tokio::spawn(crate::sentinel::watch(Arc::clone(shared))).abort_handle());
     let followed = shared.certificates.clone().map(|certificates| tokio::spawn(certificates.follow()));
     let _followed = followed.map(|task| AbortOnDrop(task.abort_handle()));

@@ -66,9 +66,7 @@ impl Session {
         match command {
             SessionCommand::ConfigSet => self.config_set_blocking(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::ClientTracking => self.track(args).await.unwrap_or_else(Reply::Error),
-            SessionCommand::ConfigRewrite => {
-                self.shared.rewrite_settings().await.unwrap_or_else(Reply::Error)
-            }
+            SessionCommand::ConfigRewrite => self.config_rewrite().await.unwrap_or_else(Reply::Error),
             SessionCommand::ScriptKill | SessionCommand::FunctionKill => {
                 self.kill_script_anywhere(command == SessionCommand::FunctionKill).await
             }

@@ -8,6 +8,7 @@
 mod available;
 mod certificates;
 mod cluster;
+mod credentials;
 mod finding;
 mod ledger;
 mod standbys;
@@ -15,6 +16,7 @@ mod store;
 mod timeouts;
 mod transactions;
 
+pub(crate) use credentials::CredentialsStatus;
 pub(crate) use finding::Finding;
 pub(crate) use ledger::ProblemTracker;
 pub(crate) use timeouts::Timeouts;
@@ -43,6 +45,7 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     found.extend(certificates::look(node));
     found.extend(node.settings.cluster.as_ref().and_then(cluster::no_secret));
     found.extend(node.settings.cluster.as_ref().and_then(cluster::old_credentials));
+    found.extend(credentials::look(&node.credentials.lock()));
     found.extend(expiry_held(node));
     found
 }
@@ -84,6 +87,16 @@ impl Node {
     /// Records the state of the certificates with which the server secures its clients.
     pub fn set_client_certificates(&self, status: Option<CertificateStatus>) {
         *self.inner.client_certificates.lock() = status;
+    }
+
+    /// Records why the server could not apply the credentials in its settings, or with `None` that it could.
+    pub fn set_credentials_failure(&self, failure: Option<String>) {
+        self.inner.credentials.lock().failure = failure;
+    }
+
+    /// Records which credentials in the settings of other nodes differ from those of this one.
+    pub fn set_credentials_differences(&self, differences: Vec<String>) {
+        self.inner.credentials.lock().differences = differences;
     }
 
     /// Like [`Nodes::may_stop`](crate::Nodes::may_stop), and also checks that the node could come back.

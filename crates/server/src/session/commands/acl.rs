@@ -1,7 +1,7 @@
 //! The `ACL` commands, which manage users.
 
 use crate::acl::{self, Namespace, User, UserTable, has_short_password, is_valid_user_name, merge_selectors};
-use crate::clients::renewal;
+use crate::clients::{credentials, renewal};
 use crate::session::Session;
 use bytes::Bytes;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand, find, lookup, parse_i64, resolve};
@@ -150,15 +150,13 @@ impl Session {
         };
         if command == SessionCommand::AclLoad {
             self.client.postpone_acl_disconnect();
-            let loaded = renewal::load(&self.shared, &file).await;
+            let loaded = credentials::load(&self.shared, &file).await;
             self.closing |= self.client.take_acl_disconnect();
             loaded.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
             self.shared.audit.add(self.event("user_changed").with("object", "*"));
             return Ok(Reply::Ok);
         }
-        let table = self.shared.acl.table();
-        let saved = tokio::task::spawn_blocking(move || acl::file::write(&file, &table, &settings)).await;
-        match saved.map_err(std::io::Error::other).and_then(|saved| saved) {
+        match credentials::save(&self.shared, &file).await {
             Ok(()) => Ok(Reply::Ok),
             Err(error) => {
                 tracing::warn!("cannot write the users to the ACL file: {error}");

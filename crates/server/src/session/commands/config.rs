@@ -1,6 +1,7 @@
 //! `CONFIG GET` and `CONFIG SET`.
 
 use crate::acl::DEFAULT;
+use crate::clients::credentials;
 use crate::net::tls::files;
 use crate::session::Session;
 use crate::status::configuration::{self, Entry};
@@ -149,6 +150,13 @@ impl Session {
             self.shared.audit.add(self.event("config_changed").with("object", name));
         }
         Ok(())
+    }
+
+    /// `CONFIG REWRITE`.
+    pub(crate) async fn config_rewrite(&self) -> Result<Reply, ErrorReply> {
+        let reply = self.shared.rewrite_settings().await?;
+        credentials::note_rewrite(&self.shared).await;
+        Ok(reply)
     }
 
     /// Whether `CONFIG SET requirepass` changes the stored user `default` instead of this node's settings. In

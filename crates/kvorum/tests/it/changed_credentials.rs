@@ -1,0 +1,193 @@
+//! `requirepass` and the users file change while users are stored.
+//!
+//! Regression tests: the settings were only read as long as no user was stored, so revoked passwords kept working.
+
+use crate::cluster::{Cluster, call_with_retry};
+use crate::process::{Node, Reply, http};
+use crate::repair::{stop, until};
+use std::path::PathBuf;
+
+/// A standalone node or a cluster. Each node has its own settings file and users file.
+struct Site {
+    nodes: Vec<Node>,
+    cluster: Cluster,
+}
+
+impl Site {
+    fn start(count: usize, password: &str, users: &str) -> Site {
+        let mut site = Site { nodes: Vec::new(), cluster: Cluster::new(count) };
+        for number in 0..count {
+            site.configure(number, password, users);
+        }
+
+        site.nodes = std::thread::scope(|scope| {
+            let site = &site;
+            let starts: Vec<_> = (0..count).map(|number| scope.spawn(move || site.launch(number))).collect();
+            starts.into_iter().map(|start| start.join().expect("a node")).collect()
+        });
+        for number in 0..count {
+            site.call(number, "ACL WHOAMI");
+        }
+        site
+    }
+
+    fn file(&self, number: usize, extension: &str) -> PathBuf {
+        self.cluster.data(number).with_extension(extension)
+    }
+
+    fn configure(&self, number: usize, password: &str, users: &str) {
+        let file = self.file(number, "acl");
+        let settings = format!("requirepass = '{password}'\nusers_file = '{}'\n", file.display());
+        std::fs::write(self.file(number, "toml"), settings).expect("a file");
+
+        // A running node may read the file at any time.
+        let new = self.file(number, "new");
+        std::fs::write(&new, format!("user root on >root ~* &* +@all\n{users}")).expect("a file");
+        std::fs::rename(new, file).expect("a new name");
+    }
+
+    fn launch(&self, number: usize) -> Node {
+        let config = format!("--config={}", self.file(number, "toml").display());
+        if self.cluster.peers.len() == 1 {
+            return Node::start(&self.cluster.data(number), &[&config]);
+        }
+        self.cluster.start_with(number, &[&config, "--peers", &self.cluster.list()])
+    }
+
+    fn restart(&mut self, number: usize) {
+        stop(self.nodes.remove(number));
+        self.nodes.insert(number, self.launch(number));
+        // Even an empty change needs the control plane, so the node has the newest users afterwards.
+        self.call(number, "ACL DELUSER absent");
+    }
+
+    /// Repeats an idempotent command as an administrator until it succeeds.
+    fn call(&self, number: usize, line: &str) {
+        until(line, || {
+            let mut client = self.nodes[number].connect();
+            client.call(&["AUTH", "root", "root"]) == Reply::ok()
+                && !matches!(client.call(&Vec::from_iter(line.split(' '))), Reply::Error(_))
+        });
+    }
+
+    /// Returns those of the logins, each written as `user:password`, that a node accepts.
+    fn accepted(&self, number: usize, logins: &str) -> String {
+        let is_accepted = |login: &&str| {
+            let (user, password) = login.split_once(':').unwrap_or(("default", login));
+            call_with_retry(&mut self.nodes[number].connect(), &["AUTH", user, password]) == Reply::ok()
+        };
+        Vec::from_iter(logins.split(' ').filter(is_accepted)).join(" ")
+    }
+
+    fn lists(&self, number: usize, text: &str) -> bool {
+        let root = "Authorization: Basic cm9vdDpyb290";
+        let answer = http(self.nodes[number].http, "GET /v1/status", &[root], b"");
+        assert_eq!(answer.status, 200);
+        answer.text().contains(text)
+    }
+}
+
+#[test]
+fn a_changed_password_is_applied_and_an_unchanged_one_is_not() {
+    for count in [1, 3] {
+        let mut site = Site::start(count, "", "");
+        site.call(0, "ACL SETUSER default -flushall");
+        for (password, accepted) in [("old", "old"), ("new", "new"), ("", "new"), ("old", "old")] {
+            site.configure(0, password, "");
+            site.restart(0);
+            assert_eq!(site.accepted(0, "old new"), accepted);
+        }
+
+        let mut client = site.nodes[0].connect();
+        assert_eq!(client.call(&["AUTH", "old"]), Reply::ok());
+        assert!(matches!(client.call(&["FLUSHALL"]), Reply::Error(text) if text.starts_with("NOPERM")));
+
+        site.call(0, "CONFIG SET requirepass typed");
+        site.restart(0);
+        assert_eq!(site.accepted(0, "old typed"), "typed");
+
+        site.configure(0, "reloaded", "");
+        site.nodes[0].signal("HUP");
+        until("the password is applied", || site.accepted(count - 1, "typed reloaded") == "reloaded");
+    }
+}
+
+#[test]
+fn only_the_changed_lines_of_the_users_file_are_applied() {
+    for count in [1, 3] {
+        let mut site = Site::start(count, "secret", "user gone on >1\nuser edited on >1\nuser same on >1");
+        site.call(0, "ACL SETUSER same resetpass >2");
+        site.call(0, "ACL SETUSER typed on >1");
+
+        site.configure(0, "secret", "user edited on >2\nuser same  on >1 # a comment\nuser added on >1");
+        site.restart(0);
+        let logins = "gone:1 edited:1 edited:2 same:1 same:2 typed:1 added:1";
+        assert_eq!(site.accepted(0, logins), "edited:2 same:2 typed:1 added:1");
+
+        site.call(0, "ACL SAVE");
+        site.call(0, "ACL DELUSER typed");
+        site.restart(0);
+        assert_eq!(site.accepted(0, "typed:1"), "", "what the node wrote is no change");
+
+        site.configure(0, "secret", "nonsense");
+        site.nodes[0].signal("HUP");
+        until("the invalid file is listed", || site.lists(0, "credentials_not_applied"));
+        assert_eq!(site.accepted(0, "added:1"), "added:1");
+
+        site.configure(0, "secret", "");
+        until("the corrected file is applied", || !site.lists(0, "credentials_not_applied"));
+        assert_eq!(site.accepted(0, "added:1 secret"), "secret");
+    }
+}
+
+#[test]
+fn a_rollout_is_applied_once_and_is_a_problem_until_it_is_complete() {
+    let mut site = Site::start(3, "old", "");
+    site.call(0, "ACL SETUSER default -flushall");
+    site.configure(0, "new", "user app on >1");
+    site.restart(0);
+    site.restart(1);
+    assert_eq!(site.accepted(1, "old new app:1"), "new app:1", "unchanged settings undo nothing");
+    until("the differences are listed", || site.lists(2, "`requirepass` at n2, the users file at n2"));
+
+    site.call(0, "ACL DELUSER app");
+    site.call(0, "CONFIG SET requirepass typed");
+    for number in [1, 2] {
+        site.configure(number, "new", "user app on >1");
+        site.restart(number);
+        assert_eq!(site.accepted(number, "new typed app:1"), "typed");
+    }
+    until("the nodes agree", || !site.lists(0, "credentials_differ"));
+}
+
+#[test]
+fn a_password_that_was_added_by_command_leaves_the_old_one_valid() {
+    let mut site = Site::start(1, "old", "");
+    site.call(0, "ACL SETUSER default >new");
+    site.configure(0, "new", "");
+    site.restart(0);
+    assert_eq!(site.accepted(0, "old new"), "old new");
+
+    site.configure(0, "", "");
+    site.restart(0);
+    assert_eq!(site.accepted(0, "old new"), "old");
+}
+
+#[test]
+fn settings_that_do_not_protect_the_node_are_logged() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("users");
+    let flags = ["--users-file", file.to_str().unwrap(), "--requirepass"];
+    for (name, users, password, warning) in [
+        ("empty", "", "", "clients need no password"),
+        ("other", "user default on >other", "secret", "`requirepass` is not a password"),
+    ] {
+        std::fs::write(&file, users).unwrap();
+        let (node, mut log) =
+            Node::start_that_logs(&folder.path().join(name), &[&flags[..], &[password]].concat());
+        node.connect().call(&["PING"]);
+        // The end of the log makes the test fail instead of hang.
+        node.signal("TERM");
+        log.wait_for(&["WARN", warning]);
+    }
+}

@@ -1,0 +1,154 @@
+//! Decides what `requirepass` and the users file change in the stored users.
+//!
+//! Each node records the credentials that it last read from its settings. One that differs from the record has been
+//! changed by the operator, and is applied. The others leave the stored users as `ACL` commands have made them.
+
+use super::table::UserTable;
+use super::user::{DEFAULT, User, hash};
+use bytes::Bytes;
+use kvorum_node::Text;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Changes to users: the new rules by user name, or `None` to delete the user.
+pub(crate) type Rows = BTreeMap<Text, Option<Text>>;
+
+/// The rules of each user in a users file.
+pub(crate) type FileUsers = BTreeMap<Bytes, Vec<u8>>;
+
+/// The credentials in the settings of a node.
+pub(crate) struct Configured {
+    pub(crate) password: Option<String>,
+    /// `None` if there is no users file, or if it cannot be read.
+    pub(crate) users: Option<FileUsers>,
+}
+
+/// The password, or one user of the file, as a node has last read it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Entry {
+    hash: String,
+    /// The version of the users with which this node applied it, or 0 if it did not.
+    applied_in: u64,
+}
+
+/// The credentials that a node has last read from its settings. It is stored and sent to other nodes as JSON.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The version of the users when the record last changed.
+    version: u64,
+    password: Option<Entry>,
+    users: BTreeMap<Text, Entry>,
+}
+
+impl Record {
+    /// Returns the hash of `requirepass`.
+    pub(crate) fn password_hash(&self) -> Option<&str> {
+        self.password.as_ref().map(|entry| entry.hash.as_str())
+    }
+
+    pub(crate) fn has_password(&self, password: Option<&str>) -> bool {
+        self.password_hash() == password.map(|password| hash(password.as_bytes())).as_deref()
+    }
+
+    /// Records the password. `is_applied` says that this node has stored it, in this `version` of the users.
+    pub(crate) fn note_password(&mut self, password: Option<&str>, version: u64, is_applied: bool) {
+        if self.has_password(password) {
+            return;
+        }
+
+        let applied_in = if is_applied { version } else { 0 };
+        self.password = password.map(|password| Entry { hash: hash(password.as_bytes()), applied_in });
+        self.version = version;
+    }
+
+    /// Records the users of the file. `is_applied` selects those that this node has stored, in this `version`.
+    pub(crate) fn note_users(&mut self, users: &FileUsers, version: u64, is_applied: impl Fn(&Text) -> bool) {
+        let mut entries = BTreeMap::new();
+        for (name, rules) in users {
+            let name = Text(name.clone());
+            let hash = hash(rules);
+            let applied_in = match self.users.get(&name) {
+                Some(known) if known.hash == hash => known.applied_in,
+                _ if is_applied(&name) => version,
+                _ => 0,
+            };
+            entries.insert(name, Entry { hash, applied_in });
+        }
+
+        if entries != self.users {
+            self.users = entries;
+            self.version = version;
+        }
+    }
+
+    /// Returns whether a credential has changed, unless another node has applied the same change in the meantime.
+    /// Applying it again in a rolling restart would undo the `ACL` commands since then.
+    fn is_due(&self, value: &[u8], others: &[Record], entry_of: impl Fn(&Record) -> Option<&Entry>) -> bool {
+        let hash = hash(value);
+        if entry_of(self).is_some_and(|entry| entry.hash == hash) {
+            return false;
+        }
+
+        let latest = others.iter().filter_map(entry_of).max_by_key(|entry| entry.applied_in);
+        !latest.is_some_and(|entry| entry.hash == hash && entry.applied_in > self.version)
+    }
+}
+
+impl Configured {
+    /// Returns the changes that bring the stored users up to date, given the records of this node and of the others.
+    pub(crate) fn changes(&self, table: &UserTable, own: Option<&Record>, others: &[Record]) -> Rows {
+        let is_first_load = table.version == 0;
+        let mut rows = Rows::new();
+        for (name, rules) in self.users.iter().flatten() {
+            let name = Text(name.clone());
+            if is_first_load || own.is_some_and(|own| own.is_due(rules, others, |one| one.users.get(&name))) {
+                rows.insert(name, Some(Text::of(rules)));
+            }
+        }
+
+        // A node without a record cannot tell whether its settings are newer than the stored users.
+        let Some(own) = own.filter(|_| !is_first_load) else { return rows };
+        for name in own.users.keys() {
+            if name.0 != DEFAULT && self.has_dropped(own, name) && table.stored(&name.0).is_some() {
+                rows.insert(name.clone(), None);
+            }
+        }
+
+        // A user `default` that is not stored follows the setting by itself.
+        let name = Text::of(DEFAULT);
+        let default = match rows.get(&name) {
+            Some(Some(rules)) => Some(User::stored(&rules.0)),
+            _ => table.stored(DEFAULT).cloned(),
+        };
+        if let Some(user) = default.and_then(|user| self.with_changed_password(user, own, others)) {
+            rows.insert(name, Some(Text::of(&user.text())));
+        }
+        rows
+    }
+
+    /// Returns whether the line of a user has been removed from the file.
+    fn has_dropped(&self, own: &Record, name: &Text) -> bool {
+        own.users.contains_key(name) && self.users.as_ref().is_some_and(|users| !users.contains_key(&name.0))
+    }
+
+    /// Returns the user `default` with the passwords that a change of the settings gives it, or `None` without a change.
+    fn with_changed_password(&self, mut user: User, own: &Record, others: &[Record]) -> Option<User> {
+        let Some(password) = &self.password else {
+            // The last password stays, so that one node with incomplete settings cannot open a whole cluster.
+            user.remove_password(own.password_hash()?).ok()?;
+            return user.has_passwords().then_some(user);
+        };
+
+        let password = password.as_bytes();
+        let has_lost_line = self.has_dropped(own, &Text::of(DEFAULT));
+        if !has_lost_line && !own.is_due(password, others, |one| one.password.as_ref()) {
+            return None;
+        }
+
+        // An administrator who has added the new password beside the old one is still moving clients to it.
+        if has_lost_line || !user.has_password_hash(&hash(password)) {
+            user.set_password(password);
+        }
+        Some(user)
+    }
+}

@@ -1,0 +1,298 @@
+//! Applies `requirepass` and the users file to the stored users: at the start, after `SIGHUP`, and for `ACL LOAD`.
+
+use super::credentials_of_nodes;
+use super::renewal::{change, reload_users};
+use crate::acl::configured::{Configured, FileUsers, Record, Rows};
+use crate::acl::{DEFAULT, UserTable, audit, file, hash};
+use crate::shared::Shared;
+use kvorum_node::Text;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+/// The delay before another attempt to apply the credentials.
+const RETRY_EVERY: Duration = Duration::from_secs(2);
+
+/// How far the credentials in the settings have been applied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Complete,
+    /// No change is known to be due, so clients may be served. Another attempt is needed, because the users file
+    /// cannot be read or the node's copy of the users may be out of date.
+    Unconfirmed,
+}
+
+/// Applies the credentials at the start, and returns the task that keeps doing so. In a cluster the first time is also
+/// left to that task, and clients wait for it.
+pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = ()> + use<>, String> {
+    let mut passwords = shared.configured_password();
+    if prepare(shared).await? == Progress::Unconfirmed {
+        passwords.mark_changed();
+    }
+    Ok(follow(Arc::clone(shared), passwords))
+}
+
+async fn prepare(shared: &Shared) -> Result<Progress, String> {
+    reload_users(shared);
+    let stored = shared.node.credentials_record().map_err(|error| error.to_string())?;
+    let record: Option<Record> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    shared.acl.record.lock().clone_from(&record);
+
+    let settings = shared.settings();
+    let password = settings.requirepass.as_deref();
+    if !shared.node.is_clustered() {
+        reset_default_user(shared).await?;
+        return apply(shared, password).await;
+    }
+
+    let is_password_due = !shared.acl.table().default_follows_settings()
+        && record.is_some_and(|record| !record.has_password(password));
+    let is_awaited = is_password_due || settings.users_file.is_some() || settings.reset_default_user;
+    shared.acl.trust.set(Duration::ZERO);
+    shared.acl.is_awaited.store(is_awaited, Relaxed);
+    Ok(Progress::Unconfirmed)
+}
+
+/// Applies the credentials whenever the settings have been read. Runs until the server stops.
+async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<String>>) {
+    while !shared.acl.trust.wait().await {}
+
+    while passwords.changed().await.is_ok() {
+        let password = passwords.borrow_and_update().clone();
+        let is_awaited = shared.acl.is_awaited();
+        let attempt = async {
+            if is_awaited {
+                reset_default_user(&shared).await?;
+            }
+            apply(&shared, password.as_deref()).await
+        };
+        let progress = attempt.await;
+
+        if let Err(error) = &progress {
+            shared.node.set_credentials_failure(Some(error.clone()));
+            if is_awaited {
+                tracing::error!(
+                    event = "users_unknown",
+                    "cannot load the users; all clients are refused until that succeeds: {error}"
+                );
+            }
+        } else if is_awaited {
+            shared.acl.is_awaited.store(false, Relaxed);
+            shared.invalidate_sessions();
+        }
+
+        if progress != Ok(Progress::Complete) {
+            sleep(RETRY_EVERY).await;
+            passwords.mark_changed();
+        }
+    }
+}
+
+async fn reset_default_user(shared: &Shared) -> Result<(), String> {
+    reload_users(shared);
+    if !shared.settings().reset_default_user || shared.acl.table().default_follows_settings() {
+        return Ok(());
+    }
+
+    let remove = |_: &UserTable| Ok((Rows::from([(Text::of(DEFAULT), None)]), ()));
+    change(shared, remove).await.map_err(|error| error.text().to_owned())?;
+    tracing::warn!(
+        event = "default_user_reset",
+        "the user default was reset to full permissions and the password from the settings"
+    );
+    Ok(())
+}
+
+/// Applies the credentials that have changed since the node last read them. Fails if a change is due and not stored.
+async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, String> {
+    let _configuring = shared.acl.configuring.lock().await;
+    let is_current = shared.node.has_current_users();
+    reload_users(shared);
+
+    let mut configured = Configured { password: password.map(str::to_owned), users: None };
+    let mut file_error = None;
+    if let Some(path) = &shared.settings().users_file {
+        match read(path).await {
+            Ok(users) => configured.users = Some(users),
+            Err(error) if shared.acl.table().version == 0 => return Err(error),
+            // A node needs no file once there are users.
+            Err(_) if matches!(path.try_exists(), Ok(false)) => {}
+            Err(error) => file_error = Some(error),
+        }
+    }
+
+    let own = shared.acl.record.lock().clone();
+    let mut rows = configured.changes(&shared.acl.table(), own.as_ref(), &[]);
+    if !rows.is_empty() {
+        let others = credentials_of_nodes::records(shared).await;
+        let make = |table: &UserTable| {
+            let rows = configured.changes(table, own.as_ref(), &others);
+            Ok((rows.clone(), rows))
+        };
+        rows = change(shared, make).await.map_err(|error| error.text().to_owned())?;
+        log_changes(shared, &rows);
+    } else if !is_current && own.is_some() {
+        return Ok(Progress::Unconfirmed);
+    }
+
+    warn_if_former_password_stays(shared, own.as_ref(), password);
+    let note = |record: &mut Record, version| {
+        record.note_password(password, version, rows.contains_key(&Text::of(DEFAULT)));
+        if let Some(users) = &configured.users {
+            record.note_users(users, version, |name| rows.contains_key(name));
+        }
+    };
+    update_record(shared, note).await;
+
+    shared.node.set_credentials_failure(file_error.clone());
+    if file_error.is_some() {
+        return Ok(Progress::Unconfirmed);
+    }
+    warn_if_overridden(shared, &configured);
+    Ok(Progress::Complete)
+}
+
+async fn read(path: &Path) -> Result<FileUsers, String> {
+    let path = path.to_owned();
+    spawn_blocking(move || file::read(&path)).await.map_err(|error| error.to_string())?
+}
+
+/// Changes and stores the record. `note` also gets the version of the users.
+async fn update_record(shared: &Shared, note: impl FnOnce(&mut Record, u64)) {
+    let mut record = shared.acl.record.lock().clone().unwrap_or_default();
+    note(&mut record, shared.acl.table().version);
+    let former = shared.acl.record.lock().replace(record.clone());
+    shared.acl.reconfigured.notify_one();
+    if former.as_ref() == Some(&record) {
+        return;
+    }
+
+    // Serializing strings and numbers cannot fail.
+    let bytes = serde_json::to_vec(&record).unwrap_or_default();
+    if let Err(error) = shared.node.store_credentials_record(bytes).await {
+        tracing::warn!("cannot record the credentials, so the next start may apply them again: {error}");
+    }
+}
+
+fn log_changes(shared: &Shared, rows: &Rows) {
+    for (name, rules) in rows {
+        let event = audit::Event::new(if rules.is_some() { "user_changed" } else { "user_deleted" });
+        shared.audit.add(event.with("protocol", "settings").with("object", &name.0));
+    }
+    if !rows.is_empty() {
+        tracing::info!(event = "credentials_applied", "users changed by the settings: {}", rows.len());
+    }
+}
+
+fn warn_if_former_password_stays(shared: &Shared, own: Option<&Record>, password: Option<&str>) {
+    if let Some(own) = own
+        && !own.has_password(password)
+        && let Some(former) = own.password_hash()
+        && shared.acl.table().stored(DEFAULT).is_some_and(|user| user.has_password_hash(former))
+    {
+        tracing::warn!(
+            event = "password_kept",
+            "the user `default` still accepts the former `requirepass`. To replace all its passwords, run CONFIG SET requirepass SECRET"
+        );
+    }
+}
+
+/// Returns whether the user `default` is stored, and does not have this password.
+fn is_ignored(table: &UserTable, password: &str) -> bool {
+    table.stored(DEFAULT).is_some_and(|user| !user.has_password_hash(&hash(password.as_bytes())))
+}
+
+/// Warns wherever access differs from what a reader of the settings would expect.
+fn warn_if_overridden(shared: &Shared, configured: &Configured) {
+    let settings = shared.settings();
+    let table = shared.acl.table();
+    if configured.password.as_ref().is_some_and(|password| is_ignored(&table, password)) {
+        tracing::warn!(
+            event = "password_ignored",
+            "`requirepass` is not a password of the stored user `default`. To make it so, run CONFIG SET requirepass SECRET, or \
+             change the setting"
+        );
+    }
+
+    let Some(path) = &settings.users_file else { return };
+    let place = path.display();
+    if table.is_open(&settings) {
+        tracing::warn!(
+            event = "password_off",
+            "clients need no password although `users_file` is set: give the user `default` one in {place}, or set `requirepass`"
+        );
+    }
+
+    let Some(users) = &configured.users else {
+        tracing::warn!(event = "users_file_differs", "{place} is missing, so the stored users apply");
+        return;
+    };
+    if *users != replaced_by(shared, &table, users.contains_key(DEFAULT)) {
+        tracing::warn!(
+            event = "users_file_differs",
+            "{place} differs from the stored users: ACL LOAD applies the file, ACL SAVE overwrites it"
+        );
+    }
+}
+
+/// Returns the users that loading a file replaces or deletes. A file without `default` leaves that user as it is:
+/// resetting it, as Redis does, would switch off its password.
+fn replaced_by(shared: &Shared, table: &UserTable, has_default: bool) -> FileUsers {
+    let settings = shared.settings();
+    let mut users = FileUsers::new();
+    for name in table.names() {
+        if (has_default || name != DEFAULT)
+            && let Some(user) = table.user(&settings, &name)
+        {
+            users.insert(name, user.text());
+        }
+    }
+    users
+}
+
+/// Replaces the users with those of a file.
+pub(crate) async fn load(shared: &Shared, path: &Path) -> Result<(), String> {
+    let _configuring = shared.acl.configuring.lock().await;
+    let users = read(path).await?;
+
+    let replace = |table: &UserTable| {
+        let present = replaced_by(shared, table, users.contains_key(DEFAULT));
+        let mut rows: Rows = present.into_keys().map(|name| (Text(name), None)).collect();
+        rows.extend(users.iter().map(|(name, rules)| (Text(name.clone()), Some(Text::of(rules)))));
+        Ok((rows, ()))
+    };
+    change(shared, replace).await.map_err(|error| error.text().to_owned())?;
+
+    update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+    Ok(())
+}
+
+/// Writes the users to a file, and records that this was no change by the operator.
+pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
+    let _configuring = shared.acl.configuring.lock().await;
+    let table = shared.acl.table();
+    let users = replaced_by(shared, &table, true);
+
+    let settings = shared.settings();
+    let path = path.to_owned();
+    spawn_blocking(move || file::write(&path, &table, &settings)).await??;
+
+    update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+    Ok(())
+}
+
+/// Records that `CONFIG REWRITE` has written the password in force to the settings.
+pub(crate) async fn note_rewrite(shared: &Shared) {
+    let _configuring = shared.acl.configuring.lock().await;
+    let settings = shared.settings();
+    if let Some(password) = &settings.requirepass
+        && !is_ignored(&shared.acl.table(), password)
+    {
+        update_record(shared, |record, version| record.note_password(Some(password), version, false)).await;
+    }
+}
