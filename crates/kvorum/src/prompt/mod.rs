@@ -3,6 +3,7 @@
 mod command;
 mod complete;
 mod connection;
+mod context;
 mod docs;
 mod editor;
 mod flags;
@@ -24,6 +25,7 @@ pub(crate) use tls::Tls;
 pub(crate) use url::Url;
 
 use crate::output::{print_line, tell, write_bytes};
+use context::{Changes, changes_context};
 use docs::{Doc, Docs};
 use editor::{Editor, Typed};
 use kvorum_transfer::reply::Reply;
@@ -44,12 +46,15 @@ const SLOW: Duration = Duration::from_millis(500);
 enum Outcome {
     Done,
     Failed,
+    /// A command has failed on which the following lines rely.
+    WrongContext,
     /// The user asked to exit.
     Quit,
 }
 
 struct Prompt {
     session: Session,
+    changes: Changes,
     form: OutputFormat,
     /// Whether a user at a terminal is asked to confirm destructive commands.
     asks_confirmation: bool,
@@ -66,6 +71,7 @@ pub(crate) fn run(options: Options) -> ExitCode {
     let Options { target, form, asks, interval, mode } = options;
     let mut prompt = Prompt {
         session: Session::new(target),
+        changes: Changes::default(),
         form,
         asks_confirmation: asks && stdin().is_terminal(),
         interval,
@@ -76,7 +82,7 @@ pub(crate) fn run(options: Options) -> ExitCode {
         Mode::Interactive => return prompt.interact(),
         Mode::Lines => prompt.read_lines().map_err(|error| input::unreadable(&error)),
         Mode::Pipe => pipe::run(prompt.session.target()),
-        Mode::Command { words, times } => Ok(prompt.repeat(&words, times) != Outcome::Failed),
+        Mode::Command { words, times } => Ok(prompt.repeat(&words, times) == Outcome::Done),
         Mode::Scan { pattern, count } => prompt.scan(&pattern, count).map(|()| true),
     };
     let is_fine = outcome.unwrap_or_else(|problem| {
@@ -98,13 +104,17 @@ fn complain(problem: &str) -> Outcome {
 }
 
 impl Prompt {
-    /// Executes the lines of standard input. Returns whether all succeeded.
+    /// Executes the lines of standard input, up to a failed change of the context. Returns whether all succeeded.
     fn read_lines(&mut self) -> std::io::Result<bool> {
         let (mut commands, mut is_fine) = (input::commands()?, true);
         while let Some(line) = input::line(&mut commands)? {
             match self.input(&line) {
                 Outcome::Done => {}
                 Outcome::Failed => is_fine = false,
+                Outcome::WrongContext => {
+                    complain("kvorum: stopped, because the remaining lines would run in the wrong context");
+                    return Ok(false);
+                }
                 Outcome::Quit => break,
             }
         }
@@ -201,8 +211,13 @@ impl Prompt {
             }
             match self.line(line) {
                 Outcome::Done => {}
-                Outcome::Failed if lines.len() > 0 => {
-                    return complain(&format!("The remaining lines ({}) were not executed.", lines.len()));
+                failure @ (Outcome::Failed | Outcome::WrongContext) if lines.len() > 0 => {
+                    complain(&format!("The remaining lines ({}) were not executed.", lines.len()));
+                    return if lines.any(|line| self.is_relied_on(line)) {
+                        Outcome::WrongContext
+                    } else {
+                        failure
+                    };
                 }
                 ended => return ended,
             }
@@ -210,11 +225,18 @@ impl Prompt {
         Outcome::Done
     }
 
+    /// Returns whether later lines would have another effect without this one, whose quotes may be unbalanced.
+    fn is_relied_on(&self, line: &[u8]) -> bool {
+        let words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        let first_words: Vec<_> = words.take(2).map(<[u8]>::to_vec).collect();
+        self.session.is_queueing() || changes_context(&first_words)
+    }
+
     /// Executes a line; a number in front repeats the command.
     fn line(&mut self, line: &[u8]) -> Outcome {
         let Some(mut words) = words::split(line) else {
             print_line!("Invalid argument(s)");
-            return Outcome::Failed;
+            return if self.is_relied_on(line) { Outcome::WrongContext } else { Outcome::Failed };
         };
         let first =
             words.first().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).unwrap_or_default();
@@ -248,13 +270,26 @@ impl Prompt {
             return Outcome::Failed;
         }
         let begun = now();
-        let reply = match self.session.call(words) {
+        let change = self.changes.note(words);
+        let reply = self.session.call(words);
+        // At a terminal, the input goes on after a `MULTI` that has failed.
+        if !self.session.is_queueing() {
+            self.changes = Changes::default();
+        }
+
+        let reply = match reply {
             Ok(reply) => reply,
-            Err(problem) => return complain(&problem),
+            Err(problem) => {
+                complain(&problem);
+                return if change.is_some() { Outcome::WrongContext } else { Outcome::Failed };
+            }
         };
         self.print(&reply, words);
         if begun.elapsed() >= SLOW && self.form == OutputFormat::Typed {
             print_line!("({:.2}s)", begun.elapsed().as_secs_f64());
+        }
+        if change.is_some_and(|change| change.has_failed(&reply)) {
+            return Outcome::WrongContext;
         }
         if matches!(reply, Reply::Error(_)) {
             return Outcome::Failed;

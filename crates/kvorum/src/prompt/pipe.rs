@@ -1,6 +1,8 @@
 //! `kvorum cli --pipe`: sends the commands on standard input in batches, and counts the replies.
 
+use super::command::is;
 use super::connection::{Connection, Target, encode};
+use super::context::Changes;
 use super::input::{self, Commands, INPUT_BYTES_MAX};
 use super::show::{OutputFormat, show};
 use crate::output::print_line;
@@ -15,15 +17,28 @@ struct Pipe {
     connection: Connection,
     /// The encoded commands that have not been sent.
     batch: Vec<u8>,
+    changes: Changes,
+    /// Whether the last change of the context was a plain `MULTI`. The next one needs no confirmation, which saves
+    /// a round trip and a commit for each transaction.
+    accepts_multi: bool,
     commands: u64,
     replies: u64,
     errors: u64,
 }
 
-/// Executes all commands up to the first malformed one. Returns whether no reply was an error.
+/// Executes all commands up to the first malformed one, or the first failed change of the context.
+/// Returns whether no reply was an error.
 pub(super) fn run(target: &Target) -> Result<bool, String> {
     let connection = Connection::open(target, None)?;
-    let mut pipe = Pipe { connection, batch: Vec::new(), commands: 0, replies: 0, errors: 0 };
+    let mut pipe = Pipe {
+        connection,
+        batch: Vec::new(),
+        changes: Changes::default(),
+        accepts_multi: false,
+        commands: 0,
+        replies: 0,
+        errors: 0,
+    };
     let outcome = pipe.send_all(&mut input::commands().map_err(|error| input::unreadable(&error))?);
     print_line!("errors: {}, replies: {}", pipe.errors, pipe.replies);
     outcome.map(|()| pipe.errors == 0)
@@ -32,57 +47,56 @@ pub(super) fn run(target: &Target) -> Result<bool, String> {
 impl Pipe {
     fn send_all(&mut self, input: &mut Commands) -> Result<(), String> {
         loop {
-            match self.append_next(input) {
-                // With an empty buffer, the next read may wait for a slow producer.
-                Ok(true) if self.batch.len() >= BATCH_BYTES || input.buffer().is_empty() => self.flush()?,
-                Ok(true) => {}
-                Ok(false) => return self.flush(),
-                Err(error) => {
-                    self.flush()?;
-                    return Err(format!(
-                        "command {} and those after it were not sent: {error}",
-                        self.commands + 1
-                    ));
-                }
+            match next_commands(input) {
+                Ok(Some(commands)) => commands.iter().try_for_each(|words| self.append(words.as_deref()))?,
+                Ok(None) => return self.flush().map(drop),
+                Err(error) => return self.stop(&error.to_string()),
+            }
+
+            // With an empty buffer, the next read may wait for a slow producer.
+            if self.batch.len() >= BATCH_BYTES || input.buffer().is_empty() {
+                self.flush()?;
             }
         }
     }
 
-    /// Appends the next line or RESP array to the batch. Returns false at the end of the input.
-    fn append_next(&mut self, input: &mut Commands) -> io::Result<bool> {
-        if input.fill_buf()?.starts_with(b"*") {
-            let malformed = || {
-                io::Error::other("expected a complete RESP array of strings, with lengths in bytes and CRLF")
-            };
-            self.append(&read_array(input).ok_or_else(malformed)?)?;
-            return Ok(true);
-        }
-        let Some(line) = input::line(input)? else { return Ok(false) };
-        for command in words::commands(&line) {
-            self.append(&words::split(command).ok_or_else(|| io::Error::other("unbalanced quotes"))?)?;
-        }
-        Ok(true)
+    /// Sends the commands so far, and fails with the reason why the others are not sent.
+    fn stop(&mut self, reason: &str) -> Result<(), String> {
+        self.flush()?;
+        Err(format!("command {} and those after it were not sent: {reason}", self.commands + 1))
     }
 
-    fn append(&mut self, words: &[Vec<u8>]) -> io::Result<()> {
+    /// Appends a command to the batch. A change of the context ends the batch, and must succeed.
+    fn append(&mut self, words: Option<&[Vec<u8>]>) -> Result<(), String> {
+        let Some(words) = words else { return self.stop("unbalanced quotes") };
         let Some(name) = words.first().map(|name| name.to_ascii_lowercase()) else { return Ok(()) };
-        let sets_reply_mode =
-            name == b"client" && words.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"reply"));
+        let sets_reply_mode = name == b"client" && is(words, 1, "REPLY");
         if sets_reply_mode || name == b"monitor" || name.ends_with(b"subscribe") {
-            return Err(io::Error::other("--pipe needs exactly one reply for each command"));
+            return self.stop("--pipe needs exactly one reply for each command");
         }
+
         encode(words, &mut self.batch);
         self.commands += 1;
+
+        let Some(change) = self.changes.note(words) else { return Ok(()) };
+        let is_multi = name == b"multi" && words.len() == 1;
+        let is_confirmed = is_multi && self.accepts_multi;
+        self.accepts_multi = is_multi;
+        if !is_confirmed && self.flush()?.is_some_and(|reply| change.has_failed(&reply)) {
+            return self.stop("they would run in the wrong context");
+        }
         Ok(())
     }
 
-    /// Sends the batch and reads its replies.
-    fn flush(&mut self) -> Result<(), String> {
+    /// Sends the batch and reads its replies. Returns the last one.
+    fn flush(&mut self) -> Result<Option<Reply>, String> {
         let last = self.commands;
         let lost = |error| {
             format!("the connection was lost ({error}): commands up to number {last} may have been executed")
         };
         self.connection.send(&std::mem::take(&mut self.batch)).map_err(lost)?;
+
+        let mut last_reply = None;
         while self.replies < self.commands {
             let reply = self.connection.read().map_err(lost)?;
             self.replies += u64::from(!matches!(reply, Reply::Push(_)));
@@ -92,9 +106,26 @@ impl Pipe {
                 // Standard error may be closed.
                 let _ = write!(stderr(), "command {}: {}", self.replies, String::from_utf8_lossy(&text));
             }
+            last_reply = Some(reply);
         }
-        Ok(())
+        Ok(last_reply)
     }
+}
+
+/// The words of a command, or `None` if its quotes are unbalanced.
+type Parsed = Option<Vec<Vec<u8>>>;
+
+/// Reads the next line or RESP array. Returns `None` at the end of the input.
+fn next_commands(input: &mut Commands) -> io::Result<Option<Vec<Parsed>>> {
+    if input.fill_buf()?.starts_with(b"*") {
+        let malformed =
+            || io::Error::other("expected a complete RESP array of strings, with lengths in bytes and CRLF");
+        let words = read_array(input).ok_or_else(malformed)?;
+        return Ok(Some(vec![Some(words)]));
+    }
+
+    let Some(line) = input::line(input)? else { return Ok(None) };
+    Ok(Some(words::commands(&line).into_iter().map(words::split).collect()))
 }
 
 fn read_array(input: &mut Commands) -> Option<Vec<Vec<u8>>> {

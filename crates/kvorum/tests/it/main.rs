@@ -11,6 +11,7 @@ mod credentials;
 mod doors;
 mod eviction;
 mod exactly_once;
+mod failed_context;
 mod field_expiry;
 mod folder;
 mod format_2;

@@ -155,7 +155,7 @@ impl Connection {
         loop {
             taken += self.input.unused().len();
             self.serve_input(wire).await?;
-            if self.pipeline.refusal.is_some() {
+            if self.is_refusing() {
                 Box::pin(self.refuse_rest(taken, wire)).await?;
                 break;
             }
@@ -178,6 +178,11 @@ impl Connection {
         if self.pipeline.is_listening() { Ok(()) } else { wire.until_more().await }
     }
 
+    /// Returns whether a failure makes the connection refuse the rest of its pipeline.
+    fn is_refusing(&self) -> bool {
+        self.pipeline.refusal.is_some() || self.pipeline.session.has_wrong_context()
+    }
+
     /// Receives and refuses the rest of an interrupted pipeline, which is whatever arrives before the client can know
     /// of the failure. `bytes` is the size of the input so far.
     async fn refuse_rest(&mut self, mut bytes: usize, wire: &mut ClientSocket) -> io::Result<()> {
@@ -189,6 +194,10 @@ impl Connection {
                 Ok(Ok(received @ 1..)) => {
                     bytes += received;
                     self.serve_input(wire).await?;
+                    // The pipeline may have corrected its context.
+                    if !self.is_refusing() {
+                        return Ok(());
+                    }
                     if time::now() >= close_at {
                         self.pipeline.close();
                     }
@@ -199,7 +208,10 @@ impl Connection {
             }
         }
         // A command that has arrived in part still belongs to the pipeline.
-        self.pipeline.refusal.take_if(|_| self.input.unused().is_empty());
+        if self.input.unused().is_empty() {
+            self.pipeline.refusal = None;
+            self.pipeline.session.accept_context();
+        }
         Ok(())
     }
 

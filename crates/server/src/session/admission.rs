@@ -70,9 +70,6 @@ impl Session {
         {
             return self.reject(args, error);
         }
-        if matches!(spec.run, Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll)) {
-            self.shared.audit.add(self.event("flushed").with("command", spec.name));
-        }
         if self.is_resp2_subscriber()
             && let Err(error) = check_subscriber_command(spec)
         {
@@ -82,6 +79,12 @@ impl Session {
             && let Err(error) = self.check_slot(spec, args)
         {
             return self.reject(args, error);
+        }
+        if let Err(error) = self.check_context(spec) {
+            return self.reject(args, error);
+        }
+        if matches!(spec.run, Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll)) {
+            self.shared.audit.add(self.event("flushed").with("command", spec.name));
         }
         if self.queue.is_some() {
             return self.admit_queued(spec, args);

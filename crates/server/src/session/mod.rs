@@ -2,6 +2,7 @@
 
 mod admission;
 mod commands;
+mod context;
 mod dispatch;
 mod kinds;
 mod queue;

@@ -1,6 +1,7 @@
 //! The state of a connection of the Redis protocol.
 
 use super::commands::pubsub::Subscriptions;
+use super::context::Context;
 use super::queue::Queue;
 use super::replies::Replies;
 use super::rights::Login;
@@ -25,6 +26,8 @@ pub(crate) struct Session {
     pub(crate) watched: Watched,
     /// Set when the connection is to be closed after the replies so far.
     pub(crate) closing: bool,
+    /// The contexts that the current pipeline has failed to change, each at most once.
+    pub(super) failed_changes: Vec<Context>,
     pub(super) queue: Option<Queue>,
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     pub(super) tracking: Option<Box<Tracking>>,
@@ -48,6 +51,7 @@ impl Session {
             protocol: Protocol::default(),
             watched: Watched::new(),
             closing: false,
+            failed_changes: Vec::new(),
             queue: None,
             subscriptions: None,
             tracking: None,
@@ -82,6 +86,7 @@ impl Session {
     /// Returns whether nothing about the connection changes how its next commands are executed or answered.
     pub(crate) fn is_plain(&self) -> bool {
         self.queue.is_none()
+            && !self.has_wrong_context()
             && self.watched.is_empty()
             && self.tracking.is_none()
             && !self.has_subscriptions()

@@ -10,16 +10,21 @@ use kvorum_node::NamespaceId;
 impl Session {
     /// `SELECT number` or `SELECT name`.
     pub(crate) fn select(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        let namespace = self.find_namespace(args.at(1)).map_err(|error| match parse_i64(args.at(1)) {
+        self.namespace = self.selectable(args.at(1))?;
+        self.client.facts.lock().namespace = self.namespace;
+        Ok(Reply::Ok)
+    }
+
+    /// Returns the namespace that `SELECT` would choose, or its error.
+    pub(super) fn selectable(&self, name: &[u8]) -> Result<NamespaceId, ErrorReply> {
+        let namespace = self.find_namespace(name).map_err(|error| match parse_i64(name) {
             Some(_) => error,
             None => ErrorReply::new("ERR no such namespace"),
         })?;
         if self.client.endpoint == Endpoint::RespCluster && namespace.number() != Some(0) {
             return Err(ErrorReply::new("ERR SELECT is not allowed in cluster mode"));
         }
-        self.namespace = namespace;
-        self.client.facts.lock().namespace = self.namespace;
-        Ok(Reply::Ok)
+        Ok(namespace)
     }
 
     /// The namespace with this number or name.

@@ -2,6 +2,7 @@
 
 use crate::execute::caller::Execution;
 use crate::execute::scripts_of_nodes;
+use crate::session::context::Context;
 use crate::session::queue::Queued;
 use crate::session::{Queue, Session, waits_for_replicas};
 use bytes::Bytes;
@@ -39,6 +40,9 @@ where
         }
     }
     let session = caller.as_mut();
+    if !matches!(outcome, TransactionOutcome::Done(_)) {
+        session.note_abandoned(queue);
+    }
     let reply = match outcome {
         TransactionOutcome::Done(replies) => session.merge_replies(queue, &words, replies, held),
         TransactionOutcome::Changed => Reply::NilArray,
@@ -101,23 +105,53 @@ impl Session {
 
     /// Ends `MULTI` and returns the queue, or the error of `EXEC`.
     pub(crate) fn take_queue(&mut self) -> Result<Queue, ErrorReply> {
+        let lacks_condition = self.failed_changes.contains(&Context::Condition);
+        self.note_end_of_transaction();
         let Some(mut queue) = self.leave_multi() else {
             return Err(ErrorReply::new("ERR EXEC without MULTI"));
         };
-        if let Some(refusal) = self.watched.refusal.take() {
+
+        queue.is_aborted |= lacks_condition;
+        if let Err(error) = self.check_executable(&mut queue) {
             self.watched.clear();
+            self.note_abandoned(&queue);
+            return Err(error);
+        }
+        Ok(queue)
+    }
+
+    fn check_executable(&mut self, queue: &mut Queue) -> Result<(), ErrorReply> {
+        if let Some(refusal) = self.watched.refusal.take() {
             self.node.request_id = None;
             return Err(refusal);
         }
         if queue.is_aborted {
-            self.watched.clear();
             return Err(ErrorReply::new("EXECABORT Transaction discarded because of previous errors."));
         }
+
         self.settings();
         if !self.login.is_unrestricted {
-            self.check_queue(&mut queue);
+            self.check_queue(queue);
         }
-        Ok(queue)
+
+        if let Some(error) = self.failing_select(queue) {
+            self.node.request_id = None;
+            return Err(self.abort_transaction(&error));
+        }
+        Ok(())
+    }
+
+    /// Returns the error of a queued `SELECT` that would fail and leave other commands in the wrong namespace.
+    fn failing_select(&self, queue: &Queue) -> Option<ErrorReply> {
+        let (_last, commands) = queue.commands.split_last()?;
+        for command in commands {
+            if let (Run::Session(SessionCommand::Select), [_, name]) = (command.spec.run, &command.words[..])
+                && let Some(error) = command.denied.clone().or_else(|| self.selectable(name).err())
+            {
+                return Some(error);
+            }
+        }
+        None
     }
 
     /// Checks the permissions for the commands of a transaction again, because they may have changed since
@@ -175,6 +209,10 @@ impl Session {
                 }),
             };
             all.push(reply.unwrap_or(Reply::Nil));
+        }
+
+        for (words, reply) in words.iter().zip(&all) {
+            self.note_context(Args::new(words), reply, false);
         }
         Reply::Array(all)
     }

@@ -1,0 +1,179 @@
+//! Keeps commands from running in a context that their sender has failed to leave.
+//!
+//! The commands behind a `SELECT` in a pipeline were sent on the assumption that it succeeds. If it fails, they are
+//! refused until the pipeline corrects the context, or ends. A client that has read the error may go on, as in Redis.
+
+use super::kinds::changes_connection;
+use super::replies::Replies;
+use super::tracking::CachingMode;
+use super::{Queue, Session};
+use crate::acl::DEFAULT;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, find, lookup};
+
+/// A part of a connection's state that decides what later commands do.
+///
+/// The protocol version, the client's names and `READONLY` are not among them. Libraries send these when they connect
+/// and ignore a failure, which changes the effect of no command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Context {
+    Namespace,
+    Past,
+    User,
+    Consistency,
+    Transaction,
+    Condition,
+    RequestId,
+    Tracking,
+    Everything,
+}
+
+impl Context {
+    /// Returns the command that usually changes this context.
+    fn command(self) -> &'static str {
+        match self {
+            Context::Namespace => "SELECT",
+            Context::Past => "ASOF",
+            Context::User => "AUTH",
+            Context::Consistency => "CONSISTENCY",
+            Context::Transaction => "MULTI",
+            Context::Condition => "WATCH",
+            Context::RequestId => "CLIENT REQUESTID",
+            Context::Tracking => "CLIENT TRACKING",
+            Context::Everything => "RESET",
+        }
+    }
+
+    /// Whether a successful change makes up for a failed one. It does not if each change adds to the earlier ones.
+    fn can_be_corrected(self) -> bool {
+        !matches!(self, Context::Consistency | Context::Condition)
+    }
+}
+
+/// Returns the command that `args` name, even if they are too few or too many.
+fn named_command(args: Args<'_>) -> Option<SessionCommand> {
+    let mut spec = lookup(args.name())?;
+    if !spec.subcommands.is_empty() {
+        spec = find(&[args.name(), b"|", args.at(1)].concat())?;
+    }
+    match spec.run {
+        Run::Session(command) => Some(command),
+        _ => None,
+    }
+}
+
+/// Whether a command runs whatever the context: it only sets up or describes the connection, or checks the server.
+fn is_independent(run: Run) -> bool {
+    use SessionCommand as C;
+    match run {
+        Run::Session(C::Watch) => false,
+        Run::Answer(_)
+        | Run::Session(
+            C::Info | C::ClientId | C::ClientInfo | C::AclWhoAmI | C::ClientTracking | C::ClientReply,
+        ) => true,
+        Run::Session(command) => changes_connection(command),
+        _ => false,
+    }
+}
+
+impl Session {
+    /// Returns whether a change of the context has failed in the current pipeline.
+    pub(crate) fn has_wrong_context(&self) -> bool {
+        !self.failed_changes.is_empty()
+    }
+
+    /// Ends the pipeline: the client sends its next commands in the knowledge of all failures, if it gets replies.
+    pub(crate) fn accept_context(&mut self) {
+        if self.replies == Replies::On {
+            self.failed_changes.clear();
+        }
+    }
+
+    /// Refuses a command that was meant for another context.
+    pub(super) fn check_context(&mut self, spec: &CommandSpec) -> Result<(), ErrorReply> {
+        let Some(context) = self.failed_changes.first() else { return Ok(()) };
+        if is_independent(spec.run) {
+            return Ok(());
+        }
+
+        // The request id would otherwise apply to the next, unrelated write.
+        if spec.is_write() || self.queue.is_some() {
+            self.node.request_id = None;
+        }
+        Err(ErrorReply::new(format!("ERR not executed, because the preceding {} failed", context.command())))
+    }
+
+    /// Records the reply to a command that is not a data command. `is_interrupted` says that the rest of the pipeline
+    /// gets a temporary error.
+    pub(crate) fn note_context(&mut self, args: Args<'_>, reply: &Reply, is_interrupted: bool) {
+        if reply.is_error() {
+            self.note_change(args, false);
+        } else if self.has_wrong_context() && !matches!(reply, Reply::Simple(text) if *text == "QUEUED") {
+            self.note_change(args, true);
+        }
+
+        // Then `EXEC` fails with the temporary error, which tells the client to retry.
+        if is_interrupted || self.watched.refusal.is_some() {
+            self.failed_changes.retain(|context| *context != Context::Condition);
+        }
+    }
+
+    /// Records that a transaction was not executed, and so neither were its changes of the context.
+    pub(super) fn note_abandoned(&mut self, queue: &Queue) {
+        for words in queue.words() {
+            self.note_change(Args::new(&words), false);
+        }
+    }
+
+    /// Records that the commands that follow do not belong to a transaction whose beginning has failed.
+    pub(super) fn note_end_of_transaction(&mut self) {
+        self.failed_changes.retain(|context| !matches!(context, Context::Transaction | Context::Condition));
+    }
+
+    fn note_change(&mut self, args: Args<'_>, has_succeeded: bool) {
+        let Some(command) = named_command(args) else { return };
+        if matches!(command, SessionCommand::Exec | SessionCommand::Discard) {
+            self.note_end_of_transaction();
+        }
+
+        let Some((context, is_in_effect)) = self.requested_context(command, args) else { return };
+        if has_succeeded || is_in_effect {
+            self.failed_changes.retain(|failed| *failed != context || !context.can_be_corrected());
+        } else if !self.failed_changes.contains(&context) {
+            self.failed_changes.push(context);
+        }
+    }
+
+    /// Returns the context that a command changes, and whether the connection has what it asks for anyway. That is so
+    /// for clients that send `SELECT 0` without the permission, or a password to a server that needs none.
+    fn requested_context(&self, command: SessionCommand, args: Args<'_>) -> Option<(Context, bool)> {
+        use SessionCommand as C;
+        let is = |at: usize, word: &str| args.at(at).eq_ignore_ascii_case(word.as_bytes());
+        // Until a client has logged in, its commands are refused anyway.
+        let is_user = |name: &[u8]| self.login.rights.user() == name || !self.is_authenticated();
+
+        Some(match command {
+            C::Select => {
+                let node = &self.shared.node;
+                (Context::Namespace, node.namespace(args.at(1)) == Some(node.current(self.namespace)))
+            }
+            C::AsOf if args.len() > 1 => (Context::Past, is(1, "NOW") && self.node.as_of.is_none()),
+            C::Auth => (Context::User, is_user(if args.len() > 2 { args.at(1) } else { DEFAULT })),
+            C::Hello => {
+                let at = (1..args.len()).find(|at| is(*at, "AUTH") && !is(at - 1, "SETNAME"))?;
+                (Context::User, is_user(args.at(at + 1)))
+            }
+            C::Consistency if args.len() > 1 => (Context::Consistency, false),
+            C::ReadWrite => (Context::Consistency, self.node.consistency.read.is_none()),
+            C::Multi => (Context::Transaction, self.queue.is_some()),
+            C::Watch => (Context::Condition, false),
+            C::ClientRequestId => (Context::RequestId, false),
+            C::ClientTracking => (Context::Tracking, is(2, "OFF")),
+            // In the other modes, the next read is tracked without this command.
+            C::ClientCaching if self.tracking.as_ref()?.choice == CachingMode::OptIn && !is(2, "NO") => {
+                (Context::Tracking, false)
+            }
+            C::Reset => (Context::Everything, false),
+            _ => return None,
+        })
+    }
+}
