@@ -1,4 +1,7 @@
 //! Translates the names of Redis' settings, and whole `redis.conf` files, for error messages.
+//!
+//! A translation never allows more than the original. A restriction that cannot be carried over becomes a line that
+//! is not valid TOML, so that no node starts until the operator has dealt with it.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +61,25 @@ const NOTES: &[(&str, &str)] = &[
     ("user", "move these lines to the file named by `users_file`"),
 ];
 
+/// Directives that can restrict access or protect writes, and are not translated. Each has the argument with which it
+/// does neither, and the operator's task. No password is printed, because the message often goes to a log.
+const RESTRICTIONS: &[(&str, &str, &str)] = &[
+    ("include", "", "translate the included files too"),
+    ("min-replicas-to-write", "0", "form a cluster with `peers`, in which a majority stores each write"),
+    ("min-slaves-to-write", "0", "form a cluster with `peers`, in which a majority stores each write"),
+    ("rename-command", "", "deny these commands with ACL rules in `users_file`"),
+    ("replicaof", "no", "this node would accept writes; `join` adds it to a Kvorum cluster"),
+    ("requirepass", "", "copy the password here, in quotes, or use `requirepass_file`"),
+    ("slaveof", "no", "this node would accept writes; `join` adds it to a Kvorum cluster"),
+    ("tls-ca-cert-dir", "", "put these certificates into the file named by `tls_authority`"),
+    ("tls-ciphers", "", "the ciphers cannot be chosen"),
+    ("tls-ciphersuites", "", "the ciphers cannot be chosen"),
+    ("tls-cluster", "no", "set `cluster_tls_certificate`, `cluster_tls_key` and `cluster_tls_authority`"),
+    ("tls-protocols", "", "TLS 1.2 and 1.3 are always accepted"),
+    ("tls-replication", "no", "set `cluster_tls_certificate`, `cluster_tls_key` and `cluster_tls_authority`"),
+    ("user", "", "move these lines to the file named by `users_file`"),
+];
+
 /// The first argument of each directive in a file.
 type Directives<'t> = BTreeMap<String, &'t str>;
 
@@ -86,8 +108,15 @@ pub(super) fn translate_file(text: &str) -> Option<String> {
         }
         directives.insert(name.to_ascii_lowercase(), first_argument(arguments.trim_start())?);
     }
+
+    let tasks = open_tasks(&directives);
     let (mut settings, mut notes, mut others) = (BTreeMap::new(), String::new(), 0);
-    for (directive, argument) in &directives {
+    if uses_tls(&directives) {
+        // These are the defaults of Redis. Kvorum's depend on which files are named.
+        settings.insert("tls", "required".to_owned());
+        settings.insert("tls_clients", "required".to_owned());
+    }
+    for (directive, argument) in directives.iter().filter(|(name, _)| !tasks.contains_key(name.as_str())) {
         match (note(directive), equivalent(directive)) {
             (Some(note), _) => notes.push_str(&format!("\n# {directive}: {note}")),
             (None, Some(name)) => _ = settings.insert(name, value(name, argument, &directives)),
@@ -106,7 +135,36 @@ pub(super) fn translate_file(text: &str) -> Option<String> {
     if others > 0 {
         message.push_str(&format!("\n# The other directives ({others}) have no equivalent in this file."));
     }
+
+    if !tasks.is_empty() {
+        message.push_str("\n# Kvorum refuses these settings until you have completed or deleted each of the following lines.");
+    }
+    for (directive, task) in tasks {
+        message.push_str(&format!("\n{directive} = <{task}>"));
+    }
     Some(message)
+}
+
+/// Returns the directives without which the node would be less protected than Redis, each with the operator's task.
+fn open_tasks(directives: &Directives<'_>) -> BTreeMap<&'static str, &'static str> {
+    let mut tasks = BTreeMap::new();
+    for (name, harmless, task) in RESTRICTIONS {
+        if directives.get(*name).is_some_and(|argument| !argument.eq_ignore_ascii_case(harmless)) {
+            tasks.insert(*name, *task);
+        }
+    }
+
+    if directives.get("port") == Some(&"0") && !uses_tls(directives) {
+        tasks.insert("port", "Kvorum always listens on TCP: protect `resp` and `http` with a password");
+    }
+    if address(directives).starts_with("[::]") {
+        tasks.insert("bind", "choose `resp`; unlike in Redis, the address [::] can also accept IPv4");
+    }
+    tasks
+}
+
+fn uses_tls(directives: &Directives<'_>) -> bool {
+    directives.get("tls-port").is_some_and(|port| *port != "0")
 }
 
 fn first_argument(arguments: &str) -> Option<&str> {
@@ -120,14 +178,14 @@ fn first_argument(arguments: &str) -> Option<&str> {
 fn value(name: &str, argument: &str, directives: &Directives<'_>) -> String {
     match (name, argument.to_ascii_lowercase().as_str()) {
         ("resp", _) => address(directives),
-        ("durability", "always") => "synced".into(),
-        ("durability", _) => "written".into(),
+        ("durability", "everysec" | "no") => "written".into(),
+        ("durability", _) => "synced".into(),
         ("log", "nothing") => "error".into(),
         ("databases", count) if count.parse().is_ok_and(|count: u16| count < 16) => "16".into(),
         // In Redis, kb, mb and gb are powers of 1024.
         ("max_value", size) => size.replace("kb", "KiB").replace("mb", "MiB").replace("gb", "GiB"),
-        ("tls_clients", "yes") => "required".into(),
-        ("tls_clients", _) => "optional".into(),
+        ("tls_clients", "no" | "optional") => "optional".into(),
+        ("tls_clients", _) => "required".into(),
         _ => argument.into(),
     }
 }

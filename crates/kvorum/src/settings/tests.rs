@@ -174,10 +174,11 @@ fn redis_settings_are_translated() {
     let conf = "# Redis\nbind 127.0.0.1 -::1\nport 6380\nmaxmemory 2gb\nappendfsync everysec\nsave \"\"\n\
         requirepass hunter2\nmasterauth hunter2\nuser a on >hunter2\naclfile \"/a b\"\nloglevel notice\n";
     let text = problem(Some(conf), &[], &[]);
-    assert!(text.contains("# requirepass: ") && !text.contains("hunter2"), "{text}");
+    assert!(text.contains("\nrequirepass = <") && !text.contains("hunter2"), "{text}");
     assert!(text.contains("CONFIG SET maxmemory"), "{text}");
     let flags = [("resp", "127.0.0.1:6380"), ("durability", "written"), ("users_file", "/a b")];
-    assert_eq!(loaded(text.split_once("\n\n").unwrap().1, &[]), loaded("", &flags));
+    let translated = text.split_once("\n\n").unwrap().1.split_once("# Kvorum refuses").unwrap().0;
+    assert_eq!(loaded(translated, &[]), loaded("", &flags));
     assert!(problem(Some("port = 1"), &[], &[]).contains("use resp "));
     assert!(problem(None, &[("KVORUM_DIR", "x")], &[]).contains("use KVORUM_DATA "));
     assert!(problem(Some("threads = 1\ntimeout 5"), &[], &[]).contains("TOML parse error at line 2"));
@@ -215,7 +216,8 @@ the highest precedence decides, and one source cannot set both. A secret file ha
 
 Files with settings, users, secrets and certificates can be UTF-8, with or without a byte-order mark, or UTF-16 with one.
 
-Kvorum does not run with a `redis.conf`, but `kvorum --config redis.conf` prints the equivalent settings.
+Kvorum does not run with a `redis.conf`, but `kvorum --config redis.conf` prints the equivalent settings. A password, and any
+restriction that it cannot translate, becomes a line with `<…>`. No node starts until you have completed or deleted those lines.
 
 ## Settings
 
