@@ -46,6 +46,11 @@ pub(crate) fn login(settings: &Settings) -> Option<Vec<String>> {
 pub(crate) fn standby_credentials(settings: &Settings) -> Credentials {
     let settings = Settings { tls_authority: settings.standby.tls_authority.clone(), ..settings.clone() };
     Credentials(Arc::new(move |uses_tls| {
+        // Each connection is checked, because a link may be older than the setting.
+        if !uses_tls && settings.standby.tls_authority.is_some() {
+            return Err("standby_tls_authority is set, so the URL must begin with rediss://".to_owned());
+        }
+
         let tls = uses_tls.then(|| ClientCertificates::of(&settings)?.config()).transpose()?;
         Ok(Login { user: settings.standby.user.clone(), password: settings.standby.password()?, tls })
     }))

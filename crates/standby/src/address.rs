@@ -16,7 +16,7 @@ pub(crate) struct Address {
 }
 
 /// Returns whether a valid address names a namespace of another cluster.
-pub(crate) fn is_remote(address: &str) -> bool {
+pub fn is_remote(address: &str) -> bool {
     address.contains("://")
 }
 

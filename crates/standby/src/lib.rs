@@ -24,5 +24,6 @@ mod target;
 mod task;
 mod watch;
 
+pub use address::is_remote;
 pub use connection::{Credentials, Login};
 pub use site::Site;

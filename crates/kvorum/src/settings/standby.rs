@@ -42,7 +42,7 @@ pub(super) const TLS_AUTHORITY: Setting = Setting {
     name: "standby_tls_authority",
     value: "FILE",
     default: "",
-    help: "CA certificates that are trusted for the rediss:// URLs of sources and standbys. If unset, those of the system are.",
+    help: "CA certificates that are trusted for the rediss:// URLs of sources and standbys. If unset, those of the system are. If set, redis:// is refused.",
     set: |settings, text| optional(text, path).map(|file| settings.standby.tls_authority = file),
     get: |settings| shown(settings.standby.tls_authority.as_ref()),
     quoted: true,

@@ -42,6 +42,7 @@ mod sentinel;
 mod settings_files;
 mod simulation;
 mod start;
+mod tenants;
 mod tidy;
 mod tls;
 mod transfer;

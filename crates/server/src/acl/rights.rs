@@ -13,9 +13,10 @@ use crate::acl::audit;
 use crate::base::key_event::KeyEvent;
 use bytes::Bytes;
 use kvorum_model::{
-    Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec,
+    Args, CommandSpec, ErrorReply, Flags, Keyspace, Run, SessionCommand, cross_database_spec, find,
 };
 use kvorum_node::{NamespaceId, Node, STRONG_NAMESPACES};
+use kvorum_standby::is_remote;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// The reason why a command is denied. With several selectors, the reason comes from the one that passed the
@@ -143,11 +144,19 @@ fn access_to_all(spec: &CommandSpec) -> Option<u8> {
     }
 }
 
+/// Returns the name or URL of the namespace with which `STANDBY ADD` or `STANDBY FOLLOW` links the selected one.
+fn linked_address<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r str> {
+    let is_link = matches!(spec.run, Run::Session(SessionCommand::Standby))
+        && (args.at(1).eq_ignore_ascii_case(b"ADD") || args.at(1).eq_ignore_ascii_case(b"FOLLOW"));
+    if is_link { std::str::from_utf8(args.get(2)?).ok() } else { None }
+}
+
 /// Returns the namespace that a command names in its arguments.
 fn named_databases<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
     match spec.run {
         Run::Session(SessionCommand::Select) => args.get(1),
         Run::Session(SessionCommand::Publish) => Some(KeyEvent::parse(args.get(1)?, b"")?.namespace),
+        Run::Session(SessionCommand::Standby) => linked_address(spec, args).map(str::as_bytes),
         Run::Session(SessionCommand::Move) => args.get(2),
         Run::Session(
             SessionCommand::NamespaceCreate | SessionCommand::NamespaceSet | SessionCommand::NamespaceDrop,
@@ -198,6 +207,13 @@ impl CompiledSelector {
         self.channels.as_ref().is_none_or(|channels| channels.iter().any(fits))
     }
 
+    /// Whether the selector covers all data and may manage users, so that no credential would give it more.
+    fn is_administrator(&self) -> bool {
+        self.databases.is_none()
+            && self.may_access_all_keys(READ | WRITE)
+            && find(b"acl|setuser").is_some_and(|spec| self.commands.has(spec, Args::new(&[])))
+    }
+
     fn check(
         &self,
         spec: &'static CommandSpec,
@@ -205,6 +221,10 @@ impl CompiledSelector {
         namespace: Namespace<'_>,
     ) -> Result<(), Denied> {
         if !spec.flags.has(Flags::NO_AUTH) && !self.commands.has(spec, args) {
+            return Err(Denied::Command);
+        }
+        // The node logs in at this address with its own credentials.
+        if linked_address(spec, args).is_some_and(is_remote) && !self.is_administrator() {
             return Err(Denied::Command);
         }
         if let Some(databases) = &self.databases {
@@ -216,7 +236,7 @@ impl CompiledSelector {
                 !spec.uses_selected_namespace(args) || databases.has(&namespace)
             };
             let names_other = named_databases(spec, args).is_some_and(|name| !self.may_use_namespace(name));
-            if !fits || names_other || affects_all_namespaces(spec, args) {
+            if !fits || names_other || affects_all_namespaces(spec) {
                 return Err(Denied::Database);
             }
         }

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -15,7 +16,7 @@ pub(crate) const PREFIX: &[u8] = b"kvorum-session-";
 /// The lifetime of a token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
-/// The maximum number of live tokens. Beyond it, a new token evicts the oldest.
+/// The maximum number of live tokens. Beyond it, a new token evicts another.
 const TOKENS_MAX: usize = 1000;
 
 /// The number of random bytes in a token.
@@ -46,6 +47,18 @@ fn hash(token: &[u8]) -> [u8; 32] {
     Sha256::digest(token).into()
 }
 
+/// Returns the oldest token of the user who has the most, so that one user's logins cannot end those of the others.
+fn next_to_evict(all: &BTreeMap<[u8; 32], TokenEntry>) -> Option<[u8; 32]> {
+    let mut counts = BTreeMap::<&Bytes, usize>::new();
+    for known in all.values() {
+        *counts.entry(&known.login.user).or_default() += 1;
+    }
+
+    let (hash, _) =
+        all.iter().min_by_key(|(_, known)| (Reverse(counts.get(&known.login.user)), known.ends))?;
+    Some(*hash)
+}
+
 impl Tokens {
     /// Issues a token for `user`, whose current credentials are `passwords`. `now` is the current time on the
     /// monotonic clock and on the wall clock.
@@ -69,7 +82,7 @@ impl Tokens {
         let mut all = self.0.lock();
         all.retain(|_, known| known.ends > now.0);
         if all.len() >= TOKENS_MAX
-            && let Some(oldest) = all.iter().min_by_key(|(_, known)| known.ends).map(|(hash, _)| *hash)
+            && let Some(oldest) = next_to_evict(&all)
         {
             all.remove(&oldest);
         }
