@@ -82,7 +82,7 @@ fn a_tenant_needs_an_explicit_permission_to_add_libraries() {
     assert_eq!(call(&mut client, "FCALL one 0"), Reply::Integer(1));
 }
 
-/// Regression test: at the limit, a new token evicted the oldest one, whoever had it.
+/// Regression test: at the limit, a new token evicted the oldest one of any user.
 #[test]
 fn the_logins_of_a_tenant_do_not_end_those_of_others() {
     let folder = tempfile::tempdir().unwrap();
