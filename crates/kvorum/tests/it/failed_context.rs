@@ -3,7 +3,7 @@
 //! Regression tests: each command was judged alone, so a `DEL` behind a failed `SELECT` deleted a key of database 0.
 
 use crate::cluster::{Cluster, call_with_retry};
-use crate::process::{Client, Node, Reply};
+use crate::process::{Client, Node, Reply, http};
 use crate::prompt::piped;
 
 /// Commands that must not delete the key `k` of database 0.
@@ -41,6 +41,7 @@ const HARMLESS: &[&str] = &[
     "AUTH plain secret; MULTI; EXEC",
     "SELECT 99; SELECT 0",
     "SELECT 99; RESET",
+    "WATCH",
     "ASOF -1h; ASOF NOW",
     "MULTI; MULTI; EXEC",
     "MULTI; SELECT 1; NONSENSE; SELECT 0; EXEC",
@@ -108,7 +109,8 @@ fn an_http_request_is_refused_behind_a_failed_change() {
         assert_key_survives(node, MISDIRECTED, |commands| {
             let words: Vec<Vec<&str>> = commands.split("; ").map(|line| line.split(' ').collect()).collect();
             let body = serde_json::to_vec(&words).unwrap();
-            let answer = node.http("POST /v1/ns/0/commands", &body);
+            let answer =
+                http(node.http, "POST /v1/ns/0/commands", &["Content-Type: application/json"], &body);
             assert_eq!(answer.status, 200, "{commands}: {}", answer.text());
         });
     });
@@ -135,5 +137,21 @@ fn the_prompt_stops_at_a_failed_change() {
         let harmless = "INCR k; CLIENT SETINFO a b; MULTI; SELECT 0; INCR k; EXEC; DEL k";
         piped(node.resp, folder.path(), flags, &lines(harmless));
         assert_eq!(node.connect().call(&["GET", "k"]), Reply::Nil);
+    }
+}
+
+#[test]
+fn the_commands_behind_a_temporary_failure_may_be_retried() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = Node::start(folder.path(), &[]);
+    let mut first = node.connect();
+    assert_eq!(
+        pipeline(&mut first, "ACL SETUSER one on >secret max-connections=1; AUTH one secret"),
+        Reply::ok()
+    );
+
+    for commands in ["DEL k", "MULTI; DEL k; EXEC"] {
+        let last = pipeline(&mut node.connect(), &format!("AUTH one secret; {commands}"));
+        assert!(matches!(&last, Reply::Error(text) if text.starts_with("UNAVAILABLE")), "{last:?}");
     }
 }

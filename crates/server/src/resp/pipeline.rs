@@ -411,7 +411,7 @@ impl Pipeline {
             // Slow down password guessing. A lockout would let attackers lock out other users.
             tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
         }
-        self.session.note_context(args, &reply, self.refusal.is_some());
+        self.session.note_context(args, &reply);
         let command_stats = &self.session.shared.command_stats;
         match own {
             Some((spec, _)) => command_stats.command(spec, &reply, begun.elapsed()),

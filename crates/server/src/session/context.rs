@@ -8,6 +8,7 @@ use super::replies::Replies;
 use super::tracking::CachingMode;
 use super::{Queue, Session};
 use crate::acl::DEFAULT;
+use crate::execute::retryable_errors::is_retryable_error;
 use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, find, lookup};
 
 /// A part of a connection's state that decides what later commands do.
@@ -15,7 +16,7 @@ use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, fi
 /// The protocol version, the client's names and `READONLY` are not among them. Libraries send these when they connect
 /// and ignore a failure, which changes the effect of no command.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Context {
+enum Context {
     Namespace,
     Past,
     User,
@@ -47,6 +48,28 @@ impl Context {
     fn can_be_corrected(self) -> bool {
         !matches!(self, Context::Consistency | Context::Condition)
     }
+}
+
+/// A change of the context that has failed.
+pub(super) struct FailedChange {
+    context: Context,
+    /// Whether a retry may succeed, which then also holds for the commands behind it.
+    is_temporary: bool,
+}
+
+impl FailedChange {
+    fn refusal(&self) -> ErrorReply {
+        let reason = format!("not executed, because the preceding {} failed", self.context.command());
+        if self.is_temporary {
+            ErrorReply::new(format!("UNAVAILABLE {reason}"))
+        } else {
+            ErrorReply::new(format!("ERR {reason}"))
+        }
+    }
+}
+
+fn is_temporary(error: &ErrorReply) -> bool {
+    is_retryable_error(error) || matches!(error.code(), "LIMIT" | "UNKNOWN" | "UNAVAILABLE")
 }
 
 /// Returns the command that `args` name, even if they are too few or too many.
@@ -88,58 +111,64 @@ impl Session {
         }
     }
 
-    /// Refuses a command that was meant for another context.
+    /// Refuses a command that was meant for another context. Inside `MULTI`, its `EXEC` is refused instead.
     pub(super) fn check_context(&mut self, spec: &CommandSpec) -> Result<(), ErrorReply> {
-        let Some(context) = self.failed_changes.first() else { return Ok(()) };
-        if is_independent(spec.run) {
+        // A missing condition concerns only `EXEC`.
+        let failed = self.failed_changes.iter().find(|failed| failed.context != Context::Condition);
+        let Some(failed) = failed.filter(|_| !is_independent(spec.run)) else { return Ok(()) };
+        if let Some(queue) = &mut self.queue {
+            queue.refusal = Some(failed.refusal());
             return Ok(());
         }
 
         // The request id would otherwise apply to the next, unrelated write.
-        if spec.is_write() || self.queue.is_some() {
+        if spec.is_write() {
             self.node.request_id = None;
         }
-        Err(ErrorReply::new(format!("ERR not executed, because the preceding {} failed", context.command())))
+        Err(failed.refusal())
     }
 
-    /// Records the reply to a command that is not a data command. `is_interrupted` says that the rest of the pipeline
-    /// gets a temporary error.
-    pub(crate) fn note_context(&mut self, args: Args<'_>, reply: &Reply, is_interrupted: bool) {
+    /// Records the reply to a command that is not a data command.
+    pub(crate) fn note_context(&mut self, args: Args<'_>, reply: &Reply) {
         if reply.is_error() {
-            self.note_change(args, false);
+            self.note_change(args, Err(reply));
         } else if self.has_wrong_context() && !matches!(reply, Reply::Simple(text) if *text == "QUEUED") {
-            self.note_change(args, true);
-        }
-
-        // Then `EXEC` fails with the temporary error, which tells the client to retry.
-        if is_interrupted || self.watched.refusal.is_some() {
-            self.failed_changes.retain(|context| *context != Context::Condition);
+            self.note_change(args, Ok(()));
         }
     }
 
-    /// Records that a transaction was not executed, and so neither were its changes of the context.
-    pub(super) fn note_abandoned(&mut self, queue: &Queue) {
+    /// Records that a transaction has ended with `reply`, and without making its changes of the context.
+    pub(super) fn note_abandoned(&mut self, queue: &Queue, reply: &Reply) {
         for words in queue.words() {
-            self.note_change(Args::new(&words), false);
+            self.note_change(Args::new(&words), Err(reply));
         }
     }
 
-    /// Records that the commands that follow do not belong to a transaction whose beginning has failed.
-    pub(super) fn note_end_of_transaction(&mut self) {
-        self.failed_changes.retain(|context| !matches!(context, Context::Transaction | Context::Condition));
+    /// Forgets a failed `MULTI` or `WATCH` at the end of its transaction, and returns the error for that transaction.
+    pub(super) fn take_failed_beginning(&mut self) -> Option<ErrorReply> {
+        let is_beginning =
+            |failed: &FailedChange| matches!(failed.context, Context::Transaction | Context::Condition);
+        let refusal =
+            self.failed_changes.iter().find(|failed| is_beginning(failed)).map(FailedChange::refusal);
+        self.failed_changes.retain(|failed| !is_beginning(failed));
+        refusal
     }
 
-    fn note_change(&mut self, args: Args<'_>, has_succeeded: bool) {
+    fn note_change(&mut self, args: Args<'_>, outcome: Result<(), &Reply>) {
         let Some(command) = named_command(args) else { return };
         if matches!(command, SessionCommand::Exec | SessionCommand::Discard) {
-            self.note_end_of_transaction();
+            self.take_failed_beginning();
         }
 
         let Some((context, is_in_effect)) = self.requested_context(command, args) else { return };
-        if has_succeeded || is_in_effect {
-            self.failed_changes.retain(|failed| *failed != context || !context.can_be_corrected());
-        } else if !self.failed_changes.contains(&context) {
-            self.failed_changes.push(context);
+        if let Err(reply) = outcome
+            && !is_in_effect
+        {
+            self.failed_changes.retain(|failed| failed.context != context);
+            self.failed_changes
+                .push(FailedChange { context, is_temporary: reply.error().is_some_and(is_temporary) });
+        } else if context.can_be_corrected() {
+            self.failed_changes.retain(|failed| failed.context != context);
         }
     }
 

@@ -16,6 +16,8 @@ pub(crate) struct Queue {
     pub(super) bytes: u64,
     /// Whether a command was refused, so that `EXEC` must fail.
     pub(super) is_aborted: bool,
+    /// The error for `EXEC`, if the commands were meant for another context.
+    pub(super) refusal: Option<ErrorReply>,
 }
 
 pub(super) struct Queued {

@@ -1,7 +1,7 @@
 //! The state of a connection of the Redis protocol.
 
 use super::commands::pubsub::Subscriptions;
-use super::context::Context;
+use super::context::FailedChange;
 use super::queue::Queue;
 use super::replies::Replies;
 use super::rights::Login;
@@ -27,7 +27,7 @@ pub(crate) struct Session {
     /// Set when the connection is to be closed after the replies so far.
     pub(crate) closing: bool,
     /// The contexts that the current pipeline has failed to change, each at most once.
-    pub(super) failed_changes: Vec<Context>,
+    pub(super) failed_changes: Vec<FailedChange>,
     pub(super) queue: Option<Queue>,
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     pub(super) tracking: Option<Box<Tracking>>,

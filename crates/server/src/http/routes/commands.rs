@@ -178,11 +178,7 @@ impl Running<'_> {
                     );
                     let step = Step::of(refusal.map_or(admitted, Admitted::Refused));
                     let reply = self.step(step, Args::new(words)).await?;
-                    self.execution.session.note_context(
-                        Args::new(words),
-                        &reply,
-                        self.interruption.is_some(),
-                    );
+                    self.execution.session.note_context(Args::new(words), &reply);
                     self.add(reply);
                 }
             }

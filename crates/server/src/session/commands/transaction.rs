@@ -2,7 +2,6 @@
 
 use crate::execute::caller::Execution;
 use crate::execute::scripts_of_nodes;
-use crate::session::context::Context;
 use crate::session::queue::Queued;
 use crate::session::{Queue, Session, waits_for_replicas};
 use bytes::Bytes;
@@ -40,14 +39,15 @@ where
         }
     }
     let session = caller.as_mut();
-    if !matches!(outcome, TransactionOutcome::Done(_)) {
-        session.note_abandoned(queue);
-    }
+    let is_done = matches!(outcome, TransactionOutcome::Done(_));
     let reply = match outcome {
         TransactionOutcome::Done(replies) => session.merge_replies(queue, &words, replies, held),
         TransactionOutcome::Changed => Reply::NilArray,
         TransactionOutcome::Error(error) => Reply::Error(error),
     };
+    if !is_done {
+        session.note_abandoned(queue, &reply);
+    }
     let is_incomplete = session.node.lost_answer() || has_client_id || reply.is_error() || queue.flushes();
     let invalidation =
         (is_incomplete && shared.node.pubsub().publishes_writes()).then(Publication::any_written);
@@ -105,16 +105,15 @@ impl Session {
 
     /// Ends `MULTI` and returns the queue, or the error of `EXEC`.
     pub(crate) fn take_queue(&mut self) -> Result<Queue, ErrorReply> {
-        let lacks_condition = self.failed_changes.contains(&Context::Condition);
-        self.note_end_of_transaction();
+        let failed_beginning = self.take_failed_beginning();
         let Some(mut queue) = self.leave_multi() else {
             return Err(ErrorReply::new("ERR EXEC without MULTI"));
         };
 
-        queue.is_aborted |= lacks_condition;
+        queue.refusal = queue.refusal.or(failed_beginning);
         if let Err(error) = self.check_executable(&mut queue) {
             self.watched.clear();
-            self.note_abandoned(&queue);
+            self.note_abandoned(&queue, &Reply::Error(error.clone()));
             return Err(error);
         }
         Ok(queue)
@@ -127,6 +126,10 @@ impl Session {
         }
         if queue.is_aborted {
             return Err(ErrorReply::new("EXECABORT Transaction discarded because of previous errors."));
+        }
+        if let Some(refusal) = queue.refusal.take() {
+            self.node.request_id = None;
+            return Err(refusal);
         }
 
         self.settings();
@@ -212,7 +215,7 @@ impl Session {
         }
 
         for (words, reply) in words.iter().zip(&all) {
-            self.note_context(Args::new(words), reply, false);
+            self.note_context(Args::new(words), reply);
         }
         Reply::Array(all)
     }
