@@ -53,7 +53,7 @@ impl Past {
         let commands =
             [&[words!["ASOF", time]], &self.bank.audit(client)[..], &[words!["ASOF"], words!["ASOF", "NOW"]]]
                 .concat();
-        client.tolerated = &["ERR the time is in the future"];
+        client.tolerated = &["ERR the time is in the future", "ERR not executed, because the preceding ASOF"];
         let replies = client.attempt(&commands).await;
         client.tolerated = &[];
         match replies.as_deref() {

@@ -55,7 +55,8 @@ class PastWorkload(Workload):
         start = time.monotonic()
 
         def is_clock_behind(error: Error) -> bool:
-            return error.text.startswith("ERR the time is in the future") and start < self.cluster.clocks_right_from
+            texts = ("ERR the time is in the future", "ERR not executed, because the preceding ASOF")
+            return error.text.startswith(texts) and start < self.cluster.clocks_right_from
 
         if replies := client.succeed(["ASOF", moment], ["MGET", *ACCOUNTS], ["ASOF"], ["ASOF", "NOW"], tolerates=is_clock_behind):
             balances, cursor = dict(zip(ACCOUNTS, replies[1], strict=True)), replies[2][replies[2].index("cursor") + 1]
