@@ -30,8 +30,6 @@ class Write:
     marks: Data
     outcome: Outcome
     period: Period
-    # Whether the client may have sent it several times, with a request id that a flush may have deleted.
-    may_repeat: bool = False
 
 
 @dataclass(frozen=True)
@@ -55,20 +53,11 @@ def check_writes(feed: Sequence[Change], writes: Sequence[Write], flushes: Seque
             by_key[key].append(index)
     # The writes that have appeared so far, in the order of the feed.
     seen: dict[str, list[int]] = defaultdict(list)
-    # The keys that have changed since the last flush.
-    recent: set[str] = set()
     for change in feed:
-        if change.key is None:
-            recent.clear()
-        elif change.key.startswith(prefix):
-            follows_flush = change.key not in recent
-            recent.add(change.key)
-            # In release 0.3.0 a flush deletes the request ids, so a write that is retried after it is executed again.
-            if follows_flush and seen[change.key] and (last := writes[seen[change.key][-1]]).may_repeat:
-                if last.marks[change.key] == mark_of(change) and any(last.period.overlaps(flush) for flush in flushes):
-                    continue
-            if anomaly := _match(change, change.key, writes, by_key[change.key], seen[change.key]):
-                yield anomaly
+        if change.key is None or not change.key.startswith(prefix):
+            continue
+        if anomaly := _match(change, change.key, writes, by_key[change.key], seen[change.key]):
+            yield anomaly
     for index, write in enumerate(writes):
         absent = [key for key in write.marks if index not in seen[key]]
         # A flush in the same commit leaves no net result of the write.

@@ -152,7 +152,7 @@ class Scenario:
         self._check_features(f"in {groups} groups {when}")
 
     def _check_features(self, when: str) -> None:
-        """Checks that every node offers what needs cluster version 4. The workloads also read the history."""
+        """Checks that every node offers what needs cluster version 4 or 5. The workloads also read the history."""
         for node in self.cluster.nodes:
             value = f"{node.name} {when}"
             self.client.retry(["MSET", *(word for key in SCATTERED for word in (key, value))])
@@ -160,9 +160,10 @@ class Scenario:
                 ["EVAL", APPEND_TO_ALL, len(SCATTERED), *SCATTERED, "!"],
                 ["MGET", *SCATTERED],
                 ["NAMESPACE", "SET", SPARE_DATABASE, "eviction", "allkeys-lru", "pipelines", "unordered", "expiry", "active"],
+                ["NAMESPACE", "SET", SPARE_DATABASE, "history-size", "16MiB"],
             ]
             replies = [_call(node, command) for command in commands]
-            expected = [len(SCATTERED), [f"{value}!"] * len(SCATTERED), "OK"]
+            expected = [len(SCATTERED), [f"{value}!"] * len(SCATTERED), "OK", "OK"]
             self._expect(f"{node.name} offers the features of version {PREVIOUS_VERSION} {when}", replies == expected, replies)
 
     def _check_abandoned_pops(self, gateway: TortureNode, leaders: list[TortureNode]) -> None:

@@ -1,5 +1,5 @@
 //! The cluster version: what waits for it, and how an operator raises it. `scripts/ci/upgrade` does the same
-//! with a real build of release 0.3.0.
+//! with a real build of release 0.4.0.
 
 use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, call_with_retry};
@@ -19,7 +19,7 @@ fn is_gated(node: &Node) -> bool {
 
 #[test]
 fn a_standalone_node_keeps_its_version_until_the_upgrade_is_finalized() {
-    for initial in [3, 4] {
+    for initial in [3, 4, 5] {
         let dir = tempfile::tempdir().expect("a directory");
         Node::start(dir.path(), &["--initial-version", &initial.to_string()]).kill();
         let node = Node::start(dir.path(), &[]);
@@ -39,14 +39,14 @@ fn a_new_node_begins_at_the_newest_version() {
     assert_eq!(version(&Node::start(dir.path(), &[])), u64::from(NEWEST));
 }
 
-/// Release 0.3.0 must be able to restore the backups that are taken before the upgrade is finalized.
+/// Release 0.4.0 must be able to restore the backups that are taken before the upgrade is finalized.
 #[test]
-fn a_backup_keeps_version_4() {
+fn a_backup_keeps_version_5() {
     let dir = tempfile::tempdir().expect("a directory");
     let [data, target, restored] = ["data", "backup", "restored"].map(|name| dir.path().join(name));
-    succeeded(&backup(&Node::start(&data, &["--initial-version", "4"]), &target, &[]));
+    succeeded(&backup(&Node::start(&data, &["--initial-version", "5"]), &target, &[]));
     succeeded(&restore(&target, &restored));
-    assert_eq!(version(&Node::start(&restored, &[])), 4);
+    assert_eq!(version(&Node::start(&restored, &[])), 5);
 }
 
 #[test]

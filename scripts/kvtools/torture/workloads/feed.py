@@ -76,8 +76,7 @@ class FeedWorkload(Workload):
         is_retried = is_certain and client.rng.random() < 0.5
         replies = [client.write_once(*commands)] if is_retried else client.attempt(*commands)
         outcome = _outcome(commands, replies)
-        may_repeat = is_retried and self.cluster.build.previous is not None
-        self._writes.append(Write(marks, outcome, Period(start, time.monotonic()), may_repeat))
+        self._writes.append(Write(marks, outcome, Period(start, time.monotonic())))
         # A write with an unknown outcome could be committed together with a later one, and replace its change.
         if outcome is Outcome.UNKNOWN or client.rng.random() < 0.05:
             self._keys[writer] = [self._new_key(writer) if key in marks else key for key in self._keys[writer]]
