@@ -11,7 +11,7 @@ use kvorum_sync::OpId;
 /// Whether requests are executed individually or as a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Isolation {
-    /// Each request is independent. A single-key read needs no latch.
+    /// Each request is independent. A single-key read needs no latch, unless it follows a write of its round.
     Each,
     /// The requests are executed as one transaction. Nothing that they touch may change meanwhile.
     All,

@@ -11,6 +11,7 @@ use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId, Result, ShardId};
 use kvorum_engine::{Cached, Found, FoundVersion, Tree, View};
 use kvorum_sync::OpId;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The total size up to which values are read ahead for the requests after the blocked one.
@@ -44,6 +45,16 @@ pub struct WantedKey {
 }
 
 impl WantedKey {
+    /// Registers the read, unless the evaluation has done so because it held the key's latch.
+    fn detect_writes(&mut self, local: &Arc<LocalStore>) {
+        if self.pending_read.is_none()
+            && let Some((first, shard)) = local.namespaces.first_of_group(self.shard)
+        {
+            self.pending_read =
+                Some(PendingRead::begin(local, first, &self.key, &mut shard.latch().pending_reads));
+        }
+    }
+
     /// Returns whether the key's entry can be found without waiting for the disk.
     pub(super) fn is_cached(&self, local: &LocalStore) -> bool {
         let find = |tree: &Tree| with_user_key(&self.key, |key| tree.version_of_cached(key, &View::newest()));
@@ -69,6 +80,8 @@ pub struct Fetched {
     pub(crate) window_scans: usize,
     /// Whether the request needs the latches of its keys, though it only reads.
     pub(crate) latched: bool,
+    /// Whether keys were read for later requests. Only the latches can tell whether those are still current.
+    pub(crate) has_read_ahead: bool,
     /// Whether the keys that the request needs were brought into the caches instead of being fetched.
     pub(crate) relies_on_caches: bool,
     /// Whether the idempotency records that a flush keeps were brought into the block cache.
@@ -141,6 +154,7 @@ impl Fetched {
             rank_scans: 0,
             window_scans: 0,
             latched: false,
+            has_read_ahead: false,
             relies_on_caches: false,
             has_loaded_records: false,
             record: None,
@@ -320,16 +334,21 @@ impl Fetched {
 
     pub(super) fn read_all(
         &mut self,
-        local: &LocalStore,
+        local: &Arc<LocalStore>,
         keys: Vec<WantedKey>,
         should_continue: &mut dyn FnMut(u64) -> bool,
     ) -> Result<()> {
         let mut bytes = self.value_bytes();
         let bytes_max = local.limits.reply_bytes_max;
-        for wanted in keys {
+        for mut wanted in keys {
             if !wanted.needed && bytes >= LOOKAHEAD_BYTES_MAX {
                 continue;
             }
+            if !wanted.needed {
+                wanted.detect_writes(local);
+                self.has_read_ahead = true;
+            }
+
             let fetched = read(local, wanted)?;
             bytes += fetched.value_bytes();
             if bytes > bytes_max {

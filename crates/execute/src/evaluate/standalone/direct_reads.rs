@@ -1,7 +1,7 @@
 //! The fast path for single-string reads at the start of an input buffer. They are served straight from the
 //! trees, without a plan, latches, an overlay or an evaluation.
 //!
-//! No earlier command in the buffer has changed anything, and a single-key read needs no latch. The general
+//! The writes of all earlier commands are in the trees, and a single-key read needs no latch. The general
 //! path takes over at the first request that needs more: another command, a value of another type, an expired
 //! value, a disk read, or an error.
 

@@ -64,7 +64,7 @@ pub fn read_strings(
     StringsRead { answered, found: written.found, commit: commit(local, sequence, durability) }
 }
 
-/// Like [`execute`]. With `is_direct`, the leading requests use the fast paths for [reads](direct_reads) and
+/// Like [`execute`]. With `is_direct`, the requests before each round use the fast paths for [reads](direct_reads) and
 /// [writes](direct_writes) where possible.
 pub(crate) fn execute_by(
     local: &Arc<LocalStore>,
@@ -77,16 +77,23 @@ pub(crate) fn execute_by(
     let mut progress = Progress::default();
     let mut depends_on = (0, Durability::Buffered);
     let mut capacity = REPLIES_BYTES;
-    if is_direct {
-        (progress.executed, depends_on) =
-            execute_directly(local, session, requests, replies, guard, &mut capacity);
-        session.fetched.relies_on_caches &= progress.executed == 0;
-    }
     while progress.executed < requests.len()
         && progress.blocked.is_none()
         && !progress.elsewhere
         && capacity > 0
     {
+        if is_direct {
+            let rest = requests.get(progress.executed..).expect_or_default();
+            let (executed, (sequence, durability)) =
+                execute_directly(local, session, rest, replies, guard, &mut capacity);
+            progress.executed += executed;
+            depends_on = (depends_on.0.max(sequence), depends_on.1.max(durability));
+            session.fetched.relies_on_caches &= executed == 0;
+            if executed == rest.len() || capacity == 0 {
+                break;
+            }
+        }
+
         let rest = requests.get(progress.executed..).expect_or_default();
         // A request with an idempotency key gets a round of its own.
         let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(rest)) {
@@ -102,6 +109,7 @@ pub(crate) fn execute_by(
             }
             _ => {
                 let round = round.get(..long.unwrap_or(round.len())).unwrap_or(round);
+                let round = rounds::without_trailing_reads(round);
                 execute_round(local, session, round, replies, guard, &mut progress, &mut capacity)
             }
         };
@@ -161,7 +169,7 @@ fn execute_round(
         progress.executed += 1;
         return (0, Durability::Buffered);
     }
-    let latched = rounds::isolation(session, requests, fetched.latched);
+    let latched = rounds::isolation(session, requests, &fetched);
     let mut plan = Plan::of(local, session.consistency.durability, requests, latched, Some(guard));
     let work = plan.work.take();
     if rounds::latches_all(session, requests, fetched.all_shards) {

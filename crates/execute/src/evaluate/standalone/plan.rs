@@ -75,6 +75,7 @@ impl Plan {
     ) -> Plan {
         let mut plan = Plan::new(guard);
         let mut known: Option<&Namespace> = None;
+        let mut follows_write = false;
         for request in requests {
             let namespace_entry = match known.filter(|known| known.id() == request.namespace) {
                 Some(known) => known,
@@ -101,7 +102,8 @@ impl Plan {
                 break;
             }
             plan.ready += 1;
-            plan.add_latches(local, request, isolation);
+            plan.add_latches(local, request, isolation, follows_write);
+            follows_write |= request.spec.is_write();
         }
         plan
     }
@@ -112,7 +114,15 @@ impl Plan {
         touched.for_each(|namespace| self.latches.insert_namespace(namespace));
     }
 
-    fn add_latches(&mut self, local: &LocalStore, request: &Request<'_>, isolation: Isolation) {
+    /// Adds the latches of one request. Writes take effect only when the batch is stored, so whatever a request reads
+    /// that `follows_write` must stay unchanged until then. Otherwise it would overtake that write.
+    fn add_latches(
+        &mut self,
+        local: &LocalStore,
+        request: &Request<'_>,
+        isolation: Isolation,
+        follows_write: bool,
+    ) {
         let spec = request.spec;
         let mut first = None;
         match spec.run {
@@ -125,7 +135,7 @@ impl Plan {
             Run::Keyspace(_) if isolation == Isolation::All => {
                 self.latches.insert_namespace(request.namespace);
             }
-            Run::Data(_) if isolation == Isolation::All || needs_latches(request) => {
+            Run::Data(_) if isolation == Isolation::All || follows_write || needs_latches(request) => {
                 for key in spec.keys_of(request.args) {
                     let shard = shard_of(request.namespace, key);
                     self.latches.insert(shard);
@@ -158,7 +168,7 @@ impl Plan {
 
 /// Returns whether a command is evaluated under latches: it writes, or it needs a consistent view of several
 /// keys.
-pub(crate) fn needs_latches(request: &Request<'_>) -> bool {
+fn needs_latches(request: &Request<'_>) -> bool {
     let (spec, args) = (request.spec, request.args);
     let has_one = spec.first_key == spec.last_key && spec.key_specs.is_empty();
     spec.is_write() || (!has_one && (spec.keys_of(args).nth(1).is_some() || spec.makes_keys(args)))

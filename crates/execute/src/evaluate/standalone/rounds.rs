@@ -4,7 +4,7 @@
 //! runs ten times as long, so it gets a round with few latches, and the scripts of several connections can run on
 //! several cores.
 
-use super::plan::needs_latches;
+use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::site::Isolation;
 use crate::session::{Request, Session};
 use kvorum_catalog::ShardId;
@@ -16,16 +16,25 @@ use smallvec::SmallVec;
 /// then take all latches at once for this many rounds, because they usually do the same.
 const WIDE_ROUNDS: u16 = 64;
 
+/// The number of reads after the last write from which a round of their own costs less than their latches.
+const TRAILING_READS_MIN: usize = 4;
+
+/// Leaves the reads after the last write to the next round, in which they need no latches.
+pub(super) fn without_trailing_reads<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
+    match requests.iter().rposition(|request| request.spec.is_write()) {
+        Some(last) if requests.len() - last > TRAILING_READS_MIN => &requests[..=last],
+        _ => requests,
+    }
+}
+
 /// Returns the leading requests that can form a round in which a script holds only the latches of its own keys.
 pub(super) fn around_script<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
     let script = requests.iter().position(|request| request.spec.runs_scripts());
     let Some(script) = script.filter(|_| requests.len() > 1) else { return requests };
     let mut own: SmallVec<[ShardId; 4]> = shards_of(&requests[script]).collect();
     own.sort_unstable();
-    let needs_others = |request: &Request<'_>| {
-        (needs_latches(request) || concerns_collection(request))
-            && shards_of(request).any(|shard| own.binary_search(&shard).is_err())
-    };
+    let needs_others =
+        |request: &Request<'_>| shards_of(request).any(|shard| own.binary_search(&shard).is_err());
     let end = match requests[..script].iter().rposition(needs_others) {
         Some(last) => last + 1,
         None => {
@@ -51,12 +60,11 @@ pub(super) fn latches_all(session: &mut Session, requests: &[Request<'_>], is_re
     is_required || is_expected
 }
 
-/// Returns `All` if the reads of a round take latches too. `is_required` means that its first request has asked for
-/// that.
-pub(super) fn isolation(session: &mut Session, requests: &[Request<'_>], is_required: bool) -> Isolation {
-    session.reads_elements |= is_required;
+/// Returns `All` if all reads of a round take latches. `fetched` belongs to its first request.
+pub(super) fn isolation(session: &mut Session, requests: &[Request<'_>], fetched: &Fetched) -> Isolation {
+    session.reads_elements |= fetched.latched;
     let is_expected = session.reads_elements && requests.iter().any(concerns_collection);
-    if is_required || is_expected { Isolation::All } else { Isolation::Each }
+    if fetched.latched || fetched.has_read_ahead || is_expected { Isolation::All } else { Isolation::Each }
 }
 
 fn concerns_collection(request: &Request<'_>) -> bool {
@@ -66,6 +74,7 @@ fn concerns_collection(request: &Request<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::evaluate::Plan;
     use crate::test_store::{TestStore, with_requests};
     use kvorum_catalog::namespace::NamespaceId;
     use kvorum_model::Reply;
@@ -89,9 +98,26 @@ mod tests {
         assert_eq!(rounds(&["EVAL s 1 a", "EVAL s 1 b", "EVAL s 1 {b}c", "EVAL s 1 a"]), [1, 2, 1]);
         assert_eq!(
             rounds(&["SET b 1", "GET c", "SET a 1", "EVAL s 1 a", "GET b", "HGET b f", "SET c 1"]),
-            [1, 4, 2]
+            [2, 2, 3]
         );
         assert_eq!(rounds(&["EVAL s 2 a b", "MGET a b", "EVAL s 1 b", "EVAL s 0", "DEL c"]), [4, 1]);
+    }
+
+    /// Regression: a read took no latch, and so took effect before the earlier writes of its round.
+    #[test]
+    fn a_read_takes_a_latch_only_after_a_write_of_its_round() {
+        let mut node = TestStore::new(1);
+        node.run("SET a 1");
+        let latches = |lines: &[&str]| {
+            with_requests(NamespaceId::ZERO, lines, |requests| {
+                let round = without_trailing_reads(requests);
+                Plan::of(&node.local, None, round, Isolation::Each, None).latches.iter().count()
+            })
+        };
+
+        assert_eq!(latches(&["GET b", "INCR a"]), 1);
+        assert_eq!(latches(&["INCR a", "GET b"]), 2);
+        assert_eq!(latches(&["INCR a", "GET b", "GET b", "GET b", "GET b"]), 1);
     }
 
     /// Regression: every script of a job queue that derives its keys ran twice.
