@@ -222,7 +222,7 @@ impl Writer {
 
     /// Switches to a later epoch, in which the serial numbers of writes start again.
     pub(crate) fn begin_epoch(&mut self, epoch: u64) {
-        debug_assert!(epoch > self.epoch, "epoch {epoch} after {}", self.epoch);
+        assert!(epoch > self.epoch, "epoch {epoch} after {}", self.epoch);
         (self.epoch, self.serial, self.open) = (epoch, 0, None);
     }
 
@@ -383,6 +383,13 @@ impl<'n> Latches<'n> {
     pub(crate) fn get_mut(&mut self, shard: ShardId) -> Option<&mut Writer> {
         let index = self.index(shard)?;
         self.held.get_mut(index).map(|(_, writer)| &mut **writer)
+    }
+
+    /// Returns the writer of a shard that is being written to. Panics without its latch, because the write would be
+    /// acknowledged but not stored.
+    #[track_caller]
+    pub(crate) fn writer(&mut self, shard: ShardId) -> &mut Writer {
+        self.get_mut(shard).expect("the plan latches every written shard")
     }
 
     fn index(&self, shard: ShardId) -> Option<usize> {

@@ -14,7 +14,7 @@ use kvorum_engine::{
     Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Snapshot, Tree, Version, View,
 };
 use kvorum_execute::STAGED_TAG;
-use kvorum_model::{Invariant, TAG_HASH, earliest_field_expiry, expired_since};
+use kvorum_model::{TAG_HASH, earliest_field_expiry, expired_since};
 use std::ops::Bound;
 
 /// The grace period after a key has expired, because replies that read it may still be in flight.
@@ -59,7 +59,9 @@ enum CollectionState {
 
 impl OwnerRecord {
     pub(super) fn incarnation(&self) -> &[u8] {
-        self.record.get(1..).expect_or_default()
+        // A purge marker with an empty id would cover the elements of all collections.
+        assert!(self.record.len() > 1, "an owner record names its collection");
+        &self.record[1..]
     }
 
     /// Determines whether the collection is live or orphaned, from the metadata entry under its user key.

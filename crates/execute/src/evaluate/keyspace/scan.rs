@@ -27,6 +27,10 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             }
             Keyspace::FlushAll => {
                 let databases: Vec<_> = self.view.local.namespaces.databases().all().collect();
+                // A database may have been created or replaced since the latches were chosen.
+                if !databases.iter().all(|database| self.view.site.is_held(*database, None)) {
+                    return Err(self.view.lacks(Needs::NewRound));
+                }
                 return self.flush(request, &databases);
             }
             Keyspace::FlushDb => return self.flush(request, &[request.namespace]),

@@ -74,7 +74,7 @@ pub(crate) fn execute_chunk(
     let all = request.args.words();
     let end = chunk_end(all, chunk_progress.words, step, CHUNK_BYTES.min(local.limits.batch_bytes_max / 2));
     let mut words = vec![request.args.name()];
-    words.extend_from_slice(all.get(chunk_progress.words..end).expect_or_default());
+    words.extend_from_slice(&all[chunk_progress.words..end]);
     let piece = Request { args: Args::new(&words), ..*request };
     let (mut reply, mut done) = (Vec::with_capacity(1), Progress::default());
     let (sequence, durability) =

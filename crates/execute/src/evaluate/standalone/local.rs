@@ -239,23 +239,26 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
             for effect in effects {
                 let rewritten_at = overlay.version(namespace, effect.key());
                 let shard = site.known.shard_of(namespace, effect.key());
-                if let Some(writer) = site.latches.get_mut(shard) {
-                    writer.prepare(rewritten_at);
-                }
+                site.latches.writer(shard).prepare(rewritten_at);
             }
         }
         for effect in effects {
             let shard = site.known.shard_of(namespace, effect.key());
-            let Some(writer) = site.latches.get_mut(shard) else { continue };
+            let writer = site.latches.writer(shard);
             writer.pending_reads.written(effect.key());
             let version = match namespace.mode() {
                 Mode::Available => stamp(site.local, &site.stamp),
                 Mode::Strong => writer.write(),
             };
-            if let Some(tree) = site.local.tree(shard) {
-                let elements = self.effects.elements();
-                site.rank_changes.add(&site.local.ranks, tree, version, effect, shard.index, elements);
-            }
+            let tree = written_tree(site.local, shard);
+            site.rank_changes.add(
+                &site.local.ranks,
+                tree,
+                version,
+                effect,
+                shard.index,
+                self.effects.elements(),
+            );
             // Hold the write in the overlay instead of adding it to the batch now. A key that is written
             // repeatedly, such as that of a large list, then appears only once in the batch.
             site.waiting_bytes += effect_bytes(effect);
@@ -267,12 +270,11 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         let elements = self.effects.elements();
         for (key, change) in elements.iter() {
             let shard = site.known.shard_of(namespace, change.owner.as_slice());
-            if let (Some(tree), Some(writer)) = (site.local.tree(shard), site.latches.get_mut(shard)) {
-                // The elements of a collection are written at the same version (op id) as the entry under the
-                // collection's key.
-                put_element(&mut site.batch, tree, writer.write(), key, change);
-                site.record_element(shard, key, change);
-            }
+            // The elements of a collection are written at the same version (op id) as the entry under the
+            // collection's key.
+            let version = site.latches.writer(shard).write();
+            put_element(&mut site.batch, written_tree(site.local, shard), version, key, change);
+            site.record_element(shard, key, change);
         }
         if !last {
             overlay.extend_elements(namespace, elements);
@@ -296,7 +298,7 @@ impl LocalSite<'_> {
     /// Deletes all keys of a namespace, whose shards are all latched.
     fn clear(&mut self, namespace: NamespaceId) {
         for shard in ShardId::all_of(namespace) {
-            let Some(writer) = self.latches.get_mut(shard) else { continue };
+            let writer = self.latches.writer(shard);
             writer.pending_reads.all_written();
             if let Some(tree) = self.local.tree(shard) {
                 // The clear (a tombstone for the whole tree) gets an op id of its own, ordered after all
@@ -315,10 +317,8 @@ impl LocalSite<'_> {
     fn add_waiting(&mut self, overlay: &mut Overlay<'_>) {
         self.waiting_bytes = 0;
         for (shard, Change { namespace, version, effect, .. }) in overlay.take_waiting() {
-            if let Some(tree) = self.local.tree(shard) {
-                put(self.local, &mut self.batch, tree, *version, *namespace, effect);
-                self.record_effect(shard, effect);
-            }
+            put(self.local, &mut self.batch, written_tree(self.local, shard), *version, *namespace, effect);
+            self.record_effect(shard, effect);
         }
     }
 
@@ -330,7 +330,7 @@ impl LocalSite<'_> {
         }
         let mut keeper = RecordKeeper::new(self.local, self.now_ms, self.batch.bytes() as u64);
         for shard in std::mem::take(&mut self.cleared) {
-            let records = self.local.tree(shard).map(|tree| keeper.records_of(tree)).unwrap_or_default();
+            let records = keeper.records_of(written_tree(self.local, shard));
             records.into_iter().for_each(|record| self.remember(shard, record));
         }
         keeper.finish();
@@ -436,7 +436,9 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         let attributes = Attributes { expires_at: Some(expires_at), tag: 0 };
         if let Some(replicated) = &mut self.replicated {
             replicated.writes(shard).put(&key, &value, attributes);
-        } else if let (Some(tree), Some(writer)) = (self.local.tree(shard), self.latches.get_mut(shard)) {
+        } else if let Some(tree) = self.local.tree(shard) {
+            // Only the cancellation of a read can find no tree, and it has nothing to prevent.
+            let writer = self.latches.writer(shard);
             writer.pending_reads.written(&key);
             self.batch.put(tree, &key, writer.write(), &value, attributes);
         }
@@ -449,7 +451,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         let BufferView { site, overlay, .. } = &mut evaluation.view;
         for namespace in overlay.cleared() {
             for (shard, tree) in site.local.trees(*namespace) {
-                let Some(writer) = site.latches.get_mut(shard) else { continue };
+                let writer = site.latches.writer(shard);
                 writer.pending_reads.all_written();
                 match &mut site.replicated {
                     Some(replicated) => replicated.writes(shard).clear(),
@@ -461,9 +463,8 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         }
         for change in overlay.changes() {
             let shard = shard_of(change.namespace, change.effect.key());
-            let (Some(tree), Some(writer)) = (site.local.tree(shard), site.latches.get_mut(shard)) else {
-                continue;
-            };
+            let tree = written_tree(site.local, shard);
+            let writer = site.latches.writer(shard);
             writer.pending_reads.written(change.effect.key());
             match &mut site.replicated {
                 Some(replicated) => add(replicated.writes(shard), &change.effect),
@@ -481,9 +482,8 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         for (namespace, changes) in overlay.all_elements() {
             for (key, change) in changes.iter() {
                 let shard = shard_of(*namespace, change.owner.as_slice());
-                let (Some(tree), Some(writer)) = (site.local.tree(shard), site.latches.get_mut(shard)) else {
-                    continue;
-                };
+                let tree = written_tree(site.local, shard);
+                let writer = site.latches.writer(shard);
                 match &mut site.replicated {
                     Some(replicated) => add_element(replicated.writes(shard), key, change),
                     None => put_element(&mut site.batch, tree, writer.write(), key, change),
@@ -500,6 +500,13 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
             None => site.write_batch(),
         }
     }
+}
+
+/// Returns the tree of a shard that is being written to. Panics without one, because the write would be acknowledged
+/// but not stored.
+#[track_caller]
+fn written_tree(local: &LocalStore, shard: ShardId) -> &Tree {
+    local.tree(shard).expect("the plan creates the trees before the first write")
 }
 
 fn put(

@@ -5,13 +5,13 @@
 use super::local::{LocalEvaluation, LocalSite};
 use crate::base::limits::effect_bytes;
 use crate::evaluate::overlay::Overlay;
-use crate::namespaces::shard::ShardSet;
+use crate::namespaces::shard::{Latches, ShardSet};
 use kvorum_catalog::boot_time::now;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::{Error, ShardId, ShardRange};
 use kvorum_engine::{Attributes, Batch, Sequence, Tree};
 use kvorum_model::Effect;
-use kvorum_replica::{Draft, Outbox, WriteSet};
+use kvorum_replica::{Draft, Outbox, ShardReplica, WriteSet};
 use kvorum_sync::OpId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +50,8 @@ impl Replicated {
     /// writes go to that shard.
     pub(crate) fn writes(&mut self, shard: ShardId) -> &mut WriteSet {
         let of_group = |group: &ShardRange| Some((group.first, group.offset(shard)?));
-        let (first, offset) = self.groups.iter().find_map(of_group).unwrap_or((shard, 0));
+        let (first, offset) =
+            self.groups.iter().find_map(of_group).expect("every written shard is in a latched group");
         self.drafts.entry(first).or_default().in_shard(offset)
     }
 }
@@ -101,7 +102,7 @@ impl LocalSite<'_> {
     /// Proposes each shard's collected writes to its replica, and stores all of them as one batch.
     pub(crate) fn propose(&mut self, overlay: &Overlay<'_>) -> Result<(), Error> {
         let on_time = self.dependencies.take_on_time();
-        let Some(replicated) = &mut self.replicated else { return Ok(()) };
+        let replicated = self.replicated.as_mut().expect("only replicas take proposals");
         let mut drafts = std::mem::take(&mut replicated.drafts);
         if on_time {
             // A reply depends on an expiry, so every shard needs a log entry that records the current time.
@@ -126,9 +127,7 @@ impl LocalSite<'_> {
             admitted => admitted?,
         }
         for shard in drafts.keys() {
-            let replica = self.latches.get_mut(*shard).and_then(|writer| writer.replica.as_deref_mut());
-            let has_room = replica.is_some_and(|replica| replica.capacity().is_ok());
-            if !has_room {
+            if replica_of(&mut self.latches, *shard).capacity().is_err() {
                 return Err(Error::Busy { retry_after: CAPACITY_AFTER });
             }
         }
@@ -136,12 +135,11 @@ impl LocalSite<'_> {
     }
 
     fn store_drafts(&mut self, drafts: BTreeMap<ShardId, WriteSet>) -> Result<(), Error> {
-        let Some(replicated) = &mut self.replicated else { return Ok(()) };
+        let replicated = self.replicated.as_mut().expect("only replicas take proposals");
         let (mut batch, now) = (Batch::new(), now());
         let mut refused = None;
         for (shard, writes) in drafts {
-            let replica = self.latches.get_mut(shard).and_then(|writer| writer.replica.as_deref_mut());
-            let Some(replica) = replica else { continue };
+            let replica = replica_of(&mut self.latches, shard);
             let mut proposed = Proposed { shard, op: None, out: Outbox::default() };
             let draft = Draft { wall_ms: self.now_ms, writes, ..Draft::default() };
             match replica.propose(now, draft, &mut batch, &mut proposed.out) {
@@ -159,20 +157,22 @@ impl LocalSite<'_> {
             Some(error) => Err(error),
         };
         for proposed in replicated.done.iter_mut().filter(|proposed| proposed.op.is_some()) {
-            let replica =
-                self.latches.get_mut(proposed.shard).and_then(|writer| writer.replica.as_deref_mut());
-            match (replica, &stored) {
-                (Some(replica), Ok(commit)) => replica.stored(commit.sequence(), &mut proposed.out),
-                (Some(replica), Err(error)) => {
+            let replica = replica_of(&mut self.latches, proposed.shard);
+            match &stored {
+                Ok(commit) => replica.stored(commit.sequence(), &mut proposed.out),
+                Err(error) => {
                     proposed.op = None;
                     replica.lost(error.clone(), &mut proposed.out);
                 }
-                (None, _) => {}
             }
         }
         self.dependencies.on(stored?.sequence());
         Ok(())
     }
+}
+
+fn replica_of<'l>(latches: &'l mut Latches<'_>, shard: ShardId) -> &'l mut ShardReplica {
+    latches.writer(shard).replica.as_deref_mut().expect("`replicate` has found a replica under each latch")
 }
 
 /// Adds an effect to an item's write set.

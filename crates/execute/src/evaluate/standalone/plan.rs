@@ -141,8 +141,8 @@ impl Plan {
                     self.latches.insert(shard);
                     first.get_or_insert(shard);
                 }
-                if first.is_none() && spec.runs_scripts() {
-                    // The shard of the empty key stores the idempotency record of a script without keys.
+                if first.is_none() && (spec.runs_scripts() || spec.is_write()) {
+                    // The shard of the empty key stores the idempotency record of a request without keys.
                     self.latches.insert(shard_of(request.namespace, b""));
                 }
             }

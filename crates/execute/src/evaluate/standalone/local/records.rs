@@ -1,6 +1,6 @@
 //! Adds change records to the batches of a standalone node, in namespaces with a history.
 
-use super::LocalSite;
+use super::{LocalSite, written_tree};
 use kvorum_catalog::ShardId;
 use kvorum_engine::Attributes;
 use kvorum_history::{ChangedKeys, Commit, Stamp, Window};
@@ -11,7 +11,7 @@ impl LocalSite<'_> {
     #[inline]
     pub(super) fn changed_keys(&mut self, shard: ShardId) -> Option<&mut ChangedKeys> {
         let changes = self.changes.as_mut()?;
-        self.latches.get(shard)?.window.map(|_| changes.entry(shard).or_default())
+        self.latches.writer(shard).window.map(|_| changes.entry(shard).or_default())
     }
 
     #[inline]
@@ -34,12 +34,11 @@ impl LocalSite<'_> {
     pub(super) fn add_records(&mut self) -> Vec<(ShardId, Stamp)> {
         let mut stamps: Vec<(ShardId, Stamp)> = Vec::new();
         for (shard, keys) in self.changes.iter_mut().flat_map(std::mem::take) {
-            let namespace = self.local.namespaces.get(shard.namespace);
-            let (Some(namespace), Some(tree), Some(writer)) =
-                (namespace, self.local.tree(shard), self.latches.get_mut(shard))
-            else {
-                continue;
-            };
+            let namespace =
+                self.local.namespaces.get(shard.namespace).expect("a written shard has a namespace");
+            let tree = written_tree(self.local, shard);
+            let writer = self.latches.writer(shard);
+
             let earlier = stamps.last().filter(|(other, _)| other.namespace == shard.namespace);
             let stamp = earlier.map_or_else(|| namespace.next_stamp(self.now_ms), |(_, stamp)| *stamp);
             let commit = Commit::in_order(stamp, writer.write(), writer.last_op().version());
