@@ -15,6 +15,7 @@ use bytes::Bytes;
 use kvorum_engine::{Attributes, Batch, Direction, Durability, Store, Tree, TreeSettings, View};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64;
 
 const STORE_ID: &[u8] = b"store";
 const EPOCH: &[u8] = b"epoch";
@@ -209,7 +210,8 @@ impl System {
     /// Turns a copy of another store into an independent store, and returns its new epoch.
     ///
     /// The store gets its own id, and an epoch so far ahead that the original will not reach it, so the two
-    /// never share an op id. If the epoch was lost to corruption, half of all epochs are skipped. The
+    /// never share an op id. The epoch depends on `id`, which separates the copies of one store.
+    /// If the epoch was lost to corruption, half of all epochs are skipped. The
     /// original's cluster state is removed: the new store has made no promises and follows no leader.
     /// `promised_epoch` extracts the promised epoch from a replica's encoded state.
     pub fn make_independent(
@@ -223,10 +225,10 @@ impl System {
         let promised = self.forget_cluster(&mut batch, promised_epoch)?;
         {
             let mut state = self.state.lock();
-            // Advance the epoch by one less than `RESTORE_EPOCH_GAP`: `next_epoch` adds the final 1, and
-            // fails if the epochs are exhausted.
+            // Advance the epoch by one less than the gap: `next_epoch` adds the final 1, and fails if the epochs
+            // are exhausted.
             let known = if state.epoch == 0 { EPOCH_MAX / 2 } else { state.epoch.max(promised) };
-            state.epoch = (known + RESTORE_EPOCH_GAP - 1).min(EPOCH_MAX);
+            state.epoch = (known + restore_gap(known, id) - 1).min(EPOCH_MAX);
         }
         let epoch = self.next_epoch(&mut batch)?;
         store.write_reserved(batch, Durability::Synced)?.wait().map_err(Error::from)?;
@@ -429,9 +431,23 @@ fn shard_key(shard: ShardId) -> Vec<u8> {
     [SHARD, format!("{}/{}", shard.namespace, shard.index).as_bytes()].concat()
 }
 
-/// The epoch gap between a store and one restored from its backup. It exceeds the number of restarts between
-/// a backup and a restore, yet allows thousands of restores.
-const RESTORE_EPOCH_GAP: u64 = 1024;
+/// The least epoch gap between a store and one restored from its backup. It exceeds the number of restarts
+/// between a backup and a restore.
+const RESTORE_GAP_MIN: u64 = 1024;
+
+/// A restore chooses among one part in this number of the epochs that are left, but among at least
+/// `RESTORE_CHOICES_MIN`.
+const RESTORE_SHARE: u64 = 32;
+const RESTORE_CHOICES_MIN: u64 = 4096;
+
+/// Returns the number of epochs that a copy of a store at `epoch` skips. Copies cannot know of each other, so
+/// each derives it from its random id.
+fn restore_gap(epoch: u64, id: [u8; 16]) -> u64 {
+    // Count only the lower half, in which versions fit into the signed integers of clients.
+    let left = (EPOCH_MAX / 2).saturating_sub(epoch);
+    let choices = (left / RESTORE_SHARE).max(RESTORE_CHOICES_MIN);
+    RESTORE_GAP_MIN + xxh3_64(&id) % choices
+}
 
 /// An upper bound on the number of threads that have allocated a version for a write to the system tree, but
 /// have not submitted that write yet.
@@ -500,4 +516,17 @@ fn namespace_row(key: &[u8], value: &[u8]) -> Result<(u16, Row)> {
     let id = key.get(NAMESPACE.len()..).and_then(|id| std::str::from_utf8(id).ok()?.parse().ok());
     let id = id.ok_or_else(|| wrong("a namespace's id"))?;
     Ok((id, Row::decode(value).map_err(wrong)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_epochs_last_for_a_long_chain_of_restores() {
+        let after =
+            |restores: u128| (0..restores).fold(1, |epoch, id| epoch + restore_gap(epoch, id.to_le_bytes()));
+        assert!(after(200) < EPOCH_MAX / 2);
+        assert!(after(2500) < EPOCH_MAX);
+    }
 }
