@@ -35,6 +35,8 @@ pub struct EvaluatedTasks {
     pub results: Vec<TaskResult>,
     /// For each group, the shards that the batch has used.
     pub changes: Vec<Vec<ShardChanges>>,
+    /// The time at which the commands have run.
+    pub time_ms: u64,
     /// The latest expiry time that the batch has treated as past.
     pub expired_ms: u64,
     /// The namespaces in which a command has written that `max-size` would refuse.
@@ -303,7 +305,13 @@ impl Evaluation<'_> {
                 group.push(ShardChanges { index: shard.index, ..of_shard });
             }
         }
-        EvaluatedTasks { results, changes, expired_ms: self.groups.expired_ms.get(), grown: self.grown }
+        EvaluatedTasks {
+            time_ms: self.groups.now_ms,
+            results,
+            changes,
+            expired_ms: self.groups.expired_ms.get(),
+            grown: self.grown,
+        }
     }
 }
 

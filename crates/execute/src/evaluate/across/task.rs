@@ -129,6 +129,11 @@ impl Task {
         self.watched.is_none()
     }
 
+    /// Returns whether one of the commands is a script or function.
+    pub fn runs_scripts(&self) -> bool {
+        self.commands.iter().any(|(_, spec, _)| spec.runs_scripts())
+    }
+
     /// Visits the keys that the task is known to use.
     pub fn for_each_key(&self, visit: impl FnMut(&LockedKey)) {
         self.keys.iter().chain(&*self.undeclared.lock()).for_each(visit);

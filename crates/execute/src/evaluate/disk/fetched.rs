@@ -201,6 +201,10 @@ impl Fetched {
     /// Returns the time at which a keyspace scan checked expiry, provided that the shard's log has not grown
     /// since the scan, that is, the op id of its next entry is still `next`.
     pub fn time_before(&self, next: OpId) -> Option<u64> {
+        if !self.speculated.is_empty() {
+            // A long script has run at a later time, and cannot be validated at an earlier one.
+            return None;
+        }
         let scanned = self.scanned.iter().find(|(_, scanned)| scanned.seen.next == Some(next));
         scanned.map(|(_, scanned)| scanned.now_ms)
     }

@@ -214,7 +214,7 @@ impl Prefetch {
                 Ok(())
             }
             Work::Keyspace(at, reading) => {
-                reading.run(&local).map(|scanned| fetched.add_scanned(at, scanned))
+                reading.run_now(&local).map(|scanned| fetched.add_scanned(at, scanned))
             }
         };
         fetched.long.set_busy(false);

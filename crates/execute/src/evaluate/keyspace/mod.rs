@@ -190,10 +190,25 @@ impl KeyspaceCommand {
         self.run_on(local, None)
     }
 
+    /// Like [`KeyspaceCommand::run`], at the time of the snapshot, for a command that has waited for a thread.
+    pub(crate) fn run_now(mut self, local: &LocalStore) -> Result<KeyspaceResult> {
+        let snapshot = local.store.snapshot();
+        self.now_ms = self.now_ms.max(local.expiry_now(self.namespace));
+        self.read(local, &snapshot, None)
+    }
+
     /// Like [`KeyspaceCommand::run`], but reads `past` if it is given. It must have the shards of `group`.
     pub(crate) fn run_on(self, local: &LocalStore, past: Option<&PastTrees<'_>>) -> Result<KeyspaceResult> {
-        let snapshot = local.store.snapshot();
-        let mut walk = self.walk(local, &snapshot);
+        self.read(local, &local.store.snapshot(), past)
+    }
+
+    fn read(
+        self,
+        local: &LocalStore,
+        snapshot: &Snapshot,
+        past: Option<&PastTrees<'_>>,
+    ) -> Result<KeyspaceResult> {
+        let mut walk = self.walk(local, snapshot);
         walk.past = past;
         let trees = || self.shards().iter().filter_map(|shard| tree_of(local, past, shard));
         let answer = match &self.kind {

@@ -29,6 +29,8 @@ const SPECULATIONS_MAX: usize = 16;
 enum Loss {
     /// Something that the script has read was written meanwhile.
     Written,
+    /// The result has waited for so long that a key, such as a lock, would be stored already expired.
+    Outdated,
     /// Holding keys would not help.
     NeedsLatches,
 }
@@ -60,17 +62,20 @@ impl<S: Site> BufferView<'_, '_, S> {
             Some(_) => None,
         };
         finished.ok_or_else(|| {
+            let attempt = last.map_or(0, |last| last.script.attempt) + 1;
+            let is_clock_fixed = self.isolation == Isolation::All && attempt > HOLDS_ALL_FROM
+                || self.fixed_clock_ms().is_some();
             let script = LongScript {
                 namespace: self.namespace,
                 led_group: self.site.led_group(),
                 code,
                 call: call.into(),
                 seed,
-                now_ms: self.now_ms,
-                clock_ms: env.clock_ms,
+                queued_ms: self.now_ms,
+                fixed_clock_ms: is_clock_fixed.then_some(env.clock_ms),
                 write_count: self.site.write_count(self.namespace),
                 earlier: self.earlier_writes(),
-                attempt: last.map_or(0, |last| last.script.attempt) + 1,
+                attempt,
             };
             self.lacks(Needs::Script(Arc::new(script)))
         })
@@ -79,10 +84,11 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Returns the time that `TIME` gives scripts. It no longer advances once a transaction holds all keys, because a script that
     /// stores the time would otherwise spoil every attempt of a later one that reads it.
     pub(in crate::evaluate) fn script_clock_ms(&self) -> u64 {
-        let mut scripts = self.fetched.speculated.iter().map(|result| &result.script);
-        let holding =
-            scripts.find(|script| script.attempt > HOLDS_ALL_FROM && self.isolation == Isolation::All);
-        holding.map_or(self.now_ms, |script| script.clock_ms)
+        self.fixed_clock_ms().unwrap_or(self.now_ms)
+    }
+
+    fn fixed_clock_ms(&self) -> Option<u64> {
+        self.fetched.speculated.iter().find_map(|result| result.script.fixed_clock_ms)
     }
 
     /// Holds the keys that the attempt after `last` needs. Returns whether it runs under the latches.
@@ -140,6 +146,11 @@ impl<S: Site> BufferView<'_, '_, S> {
         // Other clients may have seen the expiry, so the script must not undo it.
         if result.revives_after_ms.is_some_and(|last_ms| last_ms < self.expiry_time(self.now_ms)) {
             return Ok(Err(Loss::NeedsLatches));
+        }
+        // Among many short times to live one always ends meanwhile, so this must not reject every attempt.
+        if result.script.attempt < HOLDS_ALL_FROM && result.has_expired_waiting(self.expiry_time(self.now_ms))
+        {
+            return Ok(Err(Loss::Outdated));
         }
         if !self.has_same_earlier_writes(result) || !self.has_same_stored_keys(result)? {
             return Ok(Err(Loss::Written));

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
 use kvorum_model::ScriptCall;
 use kvorum_sync::Moment;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, ReentrantMutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 pub struct LongScripts {
     /// Held by the script that runs without latches. They are serialized because each needs a Lua state of its own.
     /// A script under the latches does not wait for its turn, because the one that has it may need those latches.
-    pub(crate) turn: Mutex<()>,
+    /// A batch across groups takes the turn for all its scripts, before it chooses its time.
+    pub turn: ReentrantMutex<()>,
     /// The limit for the CPU time of one run.
     pub(super) time_max_ms: u64,
     running: Mutex<Vec<Arc<Run>>>,
@@ -26,7 +27,7 @@ struct Run {
 
 impl LongScripts {
     pub(crate) fn new(time_max_ms: u64) -> LongScripts {
-        LongScripts { turn: Mutex::new(()), time_max_ms, running: Mutex::default() }
+        LongScripts { turn: ReentrantMutex::new(()), time_max_ms, running: Mutex::default() }
     }
 
     /// Makes a script or function visible to other clients until the result is dropped.

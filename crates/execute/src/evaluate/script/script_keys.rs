@@ -61,12 +61,11 @@ impl LongScript {
         local: &LocalStore,
         seen: &Cell<KeyspaceSnapshot>,
         kind: Keyspace,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
+        request: &Request<'_>,
+        now_ms: u64,
         effects: &Effects<'_>,
     ) -> Result<Reply, Stop> {
-        let request = Request { namespace: self.namespace, spec, args };
-        let parse = || KeyspaceCommand::parse(local, kind, &request, self.now_ms);
+        let parse = || KeyspaceCommand::parse(local, kind, request, now_ms);
         let (own, mut reading) = (parse()?, parse()?);
         reading.next = seen.get().next;
         let with_earlier = (!self.earlier.is_empty()).then(|| {

@@ -9,6 +9,7 @@ use crate::base::paths::ExecutionPath;
 use crate::evaluate::site::KeyspaceSnapshot;
 use crate::evaluate::snapshot_view::SnapshotView;
 use crate::local_store::LocalStore;
+use crate::session::Request;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{NamespaceId, ShardRange};
@@ -29,9 +30,10 @@ pub struct LongScript {
     pub(super) call: OwnedCall,
     /// The random seed, which also identifies the script among the commands of its request.
     pub(crate) seed: u64,
-    pub(super) now_ms: u64,
-    /// See [`ScriptEnv::clock_ms`].
-    pub(super) clock_ms: u64,
+    /// The time of the evaluation that has queued the script. A group's time may be ahead of the node's.
+    pub(super) queued_ms: u64,
+    /// The time that `TIME` returns, if it is not that of the run.
+    pub(super) fixed_clock_ms: Option<u64>,
     /// See [`KeyspaceSnapshot::write_count`].
     pub(super) write_count: Option<u64>,
     /// The writes of the transaction's earlier commands, without those of elements.
@@ -64,6 +66,8 @@ pub struct SpeculationResult {
     pub(super) reply: Result<Reply, Stop>,
     pub(super) effects: Effects<'static>,
     pub(super) reads: Reads,
+    /// The time at which the run has ended.
+    pub(super) ended_ms: u64,
     /// The state that the script has read.
     pub(super) seen: KeyspaceSnapshot,
     /// Whether the script has called a command over all keys, such as `KEYS`.
@@ -77,6 +81,13 @@ pub struct SpeculationResult {
 }
 
 impl SpeculationResult {
+    /// Returns whether a key that the script has written has expired between the end of its run and `now_ms`.
+    pub(super) fn has_expired_waiting(&self, now_ms: u64) -> bool {
+        let waited = self.ended_ms..now_ms;
+        let has_expired = |effect: &Effect<'_>| matches!(effect, Effect::Put { expires_at: Some(at), .. } if waited.contains(at));
+        self.effects.as_slice().iter().any(has_expired)
+    }
+
     /// Returns whether any write makes the result invalid.
     pub(super) fn depends_on_all_keys(&self) -> bool {
         self.has_read_all || self.reads.is_incomplete()
@@ -93,8 +104,12 @@ impl LongScript {
     pub(crate) fn speculate(self: Arc<Self>, local: &LocalStore) -> SpeculationResult {
         let _turn = local.long_scripts.turn.lock();
         let snapshot = local.store.snapshot();
+        // The wait for the turn may have been long, so the time belongs to the snapshot and not to the request.
+        let now_ms = local.time.now().max(self.queued_ms);
+        let clock_ms = self.fixed_clock_ms.unwrap_or(now_ms);
+
         let namespace = self.namespace;
-        let stored = SnapshotView::new(local, &snapshot, None, namespace, self.now_ms);
+        let stored = SnapshotView::new(local, &snapshot, None, namespace, now_ms);
         let view = RecordingView::new(local, &self, &stored);
         // Stopping the script makes the gateway node run it again across groups.
         let leaves =
@@ -114,7 +129,7 @@ impl LongScript {
         let has_read_all = Cell::new(false);
         let all_keys = |kind, spec, words: Args<'_>, effects: &Effects<'_>| {
             has_read_all.set(true);
-            self.read_all(local, &seen, kind, spec, words, effects)
+            self.read_all(local, &seen, kind, &Request { namespace, spec, args: words }, now_ms, effects)
         };
         let env = ScriptEnv {
             view: &view,
@@ -124,13 +139,14 @@ impl LongScript {
             namespace,
             all_keys: Some(&all_keys),
             long: None,
-            clock_ms: self.clock_ms,
+            clock_ms,
             query_micros: None,
             blocks: Cell::new(false),
         };
         let mut effects = Effects::new();
-        let reply =
-            self.run(&env, &mut effects).map(|reply| local.mutation.apply(ExecutionPath::LongScript, reply));
+        let reply = self
+            .run(&env, now_ms, &mut effects)
+            .map(|reply| local.mutation.apply(ExecutionPath::LongScript, reply));
         let (reply, revives_after_ms) = match earliest_revival(&stored, &effects) {
             Ok(last_ms) => (reply, last_ms),
             Err(error) => (Err(error), None),
@@ -140,6 +156,7 @@ impl LongScript {
             reply,
             effects: effects.into_owned(),
             reads: view.into_reads(),
+            ended_ms: local.time.now().max(now_ms),
             seen: KeyspaceSnapshot { expired: seen.get().expired.max(stored.expired()), ..seen.get() },
             has_read_all: has_read_all.get(),
             blocks,
@@ -149,14 +166,14 @@ impl LongScript {
         }
     }
 
-    fn run(&self, env: &ScriptEnv<'_>, effects: &mut Effects<'_>) -> Result<Reply, Stop> {
+    fn run(&self, env: &ScriptEnv<'_>, now_ms: u64, effects: &mut Effects<'_>) -> Result<Reply, Stop> {
         let OwnedCall { keys, args, read_only, rules } = &self.call;
         let [keys, args] = [keys, args].map(|words| words.iter().map(Vec::as_slice).collect::<Vec<_>>());
         // The name is unused, because the code has already been resolved.
         let name = ScriptName::Text(&[]);
         let call =
             ScriptCall { name, keys: &keys, args: &args, read_only: *read_only, rules: rules.as_deref() };
-        run_to_end(env, &self.code, &call, self.now_ms, effects)?.ok_or(Stop::WouldRead)
+        run_to_end(env, &self.code, &call, now_ms, effects)?.ok_or(Stop::WouldRead)
     }
 }
 

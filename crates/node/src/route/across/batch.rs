@@ -249,6 +249,7 @@ impl Batch<'_> {
         else {
             return Vec::new();
         };
+        self.time_ms = evaluated.time_ms;
         (self.expired_ms, self.evaluated) = (evaluated.expired_ms, now());
         let stamp = self.groups.iter().map(|group| group.state.lock().stamp).max().unwrap_or_default().next();
         evaluated.changes.iter_mut().flatten().for_each(|changes| changes.stamp = stamp);
