@@ -1,10 +1,12 @@
 //! The node's clocks: the time used for expiry, and the hybrid timestamps of available namespaces.
 
 pub use crate::steady::Reading;
-use crate::steady::{MARGIN_MS, SteadyClockTracker};
+use crate::steady::SteadyClockTracker;
 use crate::system::Found;
+pub use crate::trusted_time::TrustedTime;
 use kvorum_engine::Clock;
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::*};
 
@@ -148,17 +150,25 @@ impl Time {
         let _ = self.noted.fetch_update(AcqRel, Relaxed, next);
     }
 
-    /// Returns a time, in Unix milliseconds, that has certainly passed, or 0 if none is known yet. Data that
-    /// expired by then can be dropped permanently. Call this about once a second.
-    pub fn passed_ms(&self) -> u64 {
-        let reading = Reading { unix_ms: self.unix_ms(), ..self.machine() };
-        self.steady.lock().look(reading, self.skew_ms)
+    /// Returns a time that has certainly passed, which is zero if none is known yet. Data that expired by then
+    /// can be dropped permanently. Call this at least once a second.
+    pub fn trusted(&self) -> TrustedTime {
+        // Read the clocks under the lock, so that the tracker gets the readings of all threads in order.
+        let mut steady = self.steady.lock();
+        TrustedTime(steady.look(self.reading(), self.skew_ms))
     }
 
-    /// Returns the latest time that the clock has shown while it could be trusted, given the result of
-    /// [`Time::passed_ms`]. It lacks the margin for the clocks of other nodes.
-    pub fn trusted_ms(passed_ms: u64) -> u64 {
-        if passed_ms == 0 { 0 } else { passed_ms + MARGIN_MS }
+    /// Returns the Unix milliseconds that the clock has jumped over within the last hour, and that would otherwise
+    /// still be in the future.
+    pub fn skipped(&self) -> Range<u64> {
+        let mut steady = self.steady.lock();
+        let now = self.reading();
+        steady.look(now, self.skew_ms);
+        steady.skipped(now)
+    }
+
+    fn reading(&self) -> Reading {
+        Reading { unix_ms: self.unix_ms(), ..self.machine() }
     }
 
     /// Returns the state of the tracker of wall clock steps, to persist for the next run of the process, if

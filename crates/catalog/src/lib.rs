@@ -29,6 +29,7 @@ pub mod system;
 pub mod tasks;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+mod trusted_time;
 pub mod users;
 pub mod version;
 pub mod words;

@@ -3,6 +3,7 @@
 //! nodes must have such steady clocks, and those clocks must agree.
 
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// How long the wall clock must have advanced in step with the boot clock, which cannot be set, to count as
 /// steady.
@@ -57,6 +58,16 @@ struct ClockHistory {
     /// Whether the store was new at `since_ms`. If so, all data was written under the current setting of the
     /// wall clock, which therefore decides expiry correctly.
     is_all: bool,
+    /// The last reading before the step at `since_ms`, or before the first of several steps in close succession.
+    #[serde(default)]
+    before_steps: Option<Reading>,
+}
+
+impl ClockHistory {
+    /// Returns `before_steps`, unless the clock has been steady for long enough since.
+    fn before_recent_steps(&self, now: Reading) -> Option<Reading> {
+        self.before_steps.filter(|_| now.boot_ms.saturating_sub(self.since_ms) < AGREED_FOR_MS)
+    }
 }
 
 /// Tracks whether the wall clock is steady.
@@ -130,6 +141,13 @@ impl SteadyClockTracker {
         self.passed_ms
     }
 
+    /// See [`Time::skipped`](crate::clock::Time::skipped).
+    pub(crate) fn skipped(&self, now: Reading) -> Range<u64> {
+        let Some(known) = &self.known else { return 0..0 };
+        let Some(before) = known.before_recent_steps(now) else { return 0..0 };
+        before.origin_ms().saturating_add(now.boot_ms)..known.base.unix_ms
+    }
+
     /// Updates the clock history. Returns the boot clock time since which the wall clock has advanced in step
     /// with the boot clock, and whether it has done so since the store was created.
     fn follow(&mut self, now: Reading, skew_ms: u64) -> (u64, bool) {
@@ -144,7 +162,9 @@ impl SteadyClockTracker {
             before => {
                 self.is_news = true;
                 let is_all = self.is_new && before.is_none();
-                ClockHistory { run: self.run.clone(), base: now, since_ms: now.boot_ms, is_all }
+                let before_steps =
+                    before.map(|before| before.before_recent_steps(now).unwrap_or(before.base));
+                ClockHistory { run: self.run.clone(), base: now, since_ms: now.boot_ms, is_all, before_steps }
             }
         };
         let found = (known.since_ms, known.is_all);

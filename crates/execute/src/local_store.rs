@@ -287,7 +287,7 @@ impl LocalStore {
     /// Stores the history of the wall clock for the next run of the process, if it has changed. Blocks.
     pub fn persist_clock_history(&self) -> Result<()> {
         // Reading this time brings the history up to date.
-        self.time.passed_ms();
+        self.time.trusted();
         if let Some(clock) = self.time.state_to_persist() {
             let mut batch = Batch::new();
             self.system.put_clock(&mut batch, &clock);

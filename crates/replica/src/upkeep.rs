@@ -4,6 +4,7 @@ use crate::attachment::Attachment;
 use crate::gc_watermarks::GcWatermarks;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
+use kvorum_catalog::clock::TrustedTime;
 use kvorum_sync::{Input, Moment, OpId, RoleName};
 
 /// The minimum interval at which a busy replica trims its history.
@@ -15,9 +16,8 @@ const EXPIRY_DELAY_MS: u64 = 10_000;
 impl ShardReplica {
     /// Raises the GC watermarks. Call this about once a second.
     ///
-    /// `history_micros` is how long other replicas can catch up from overwritten values. `passed_ms` is a time, in Unix
-    /// milliseconds, that has definitely passed. It is needed because the time of an item comes from a single
-    /// clock.
+    /// `history_micros` is how long other replicas can catch up from overwritten values. `passed` is needed
+    /// because the time of an item comes from a single clock.
     ///
     /// # Errors
     /// Returns `Invalid` if the tree was dropped.
@@ -25,7 +25,7 @@ impl ShardReplica {
         &mut self,
         now: Moment,
         history_micros: u64,
-        passed_ms: u64,
+        passed: TrustedTime,
         out: &mut Outbox,
     ) -> kvorum_engine::Result<()> {
         if self.halted.is_some() || !self.waiting.is_empty() {
@@ -42,20 +42,19 @@ impl ShardReplica {
             self.trees.iter().try_for_each(|(_, tree)| tree.set_tombstone_floor(tombstones.version()))?;
             self.floors.tombstones = tombstones;
         }
-        // Subtract one, because a key still exists during the whole millisecond in which it expires.
-        let expired_ms = self.floors.time_ms.min(passed_ms).min(retention.time_ms).saturating_sub(1);
-        self.trees.iter().try_for_each(|(_, tree)| tree.set_expiry_floor(expired_ms))?;
+        let passed = passed.at_most(self.floors.time_ms).at_most(retention.time_ms);
+        self.trees.iter().try_for_each(|(_, tree)| passed.free_expired(tree))?;
         self.announce_watermarks(now, out);
         Ok(())
     }
 
     /// Returns whether the leader should propose an empty item. Replicas free expired entries by the time of the last
     /// item, which does not advance while the group gets no writes.
-    pub fn needs_time_for_expiry(&self, passed_ms: u64) -> bool {
+    pub fn needs_time_for_expiry(&self, passed: TrustedTime) -> bool {
         let item_ms = self.replica.shard_time();
         self.leads()
-            && passed_ms >= item_ms.saturating_add(EXPIRY_DELAY_MS)
-            && self.trees.iter().any(|(_, tree)| tree.may_expire_between(item_ms, passed_ms))
+            && passed.unix_ms() >= item_ms.saturating_add(EXPIRY_DELAY_MS)
+            && self.trees.iter().any(|(_, tree)| tree.may_expire_between(item_ms, passed.unix_ms()))
     }
 
     /// Lets the trees drop versions that were overwritten more than `history_micros` ago, unless the replica

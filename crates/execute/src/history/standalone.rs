@@ -7,6 +7,7 @@ use crate::evaluate::disk::prefetch::make_trees;
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use crate::namespaces::shard::{Latches, ShardSet};
+use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::{Commit, NamespaceId, Result};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence};
@@ -97,7 +98,10 @@ fn start(local: &LocalStore, id: NamespaceId) -> Result<()> {
 }
 
 fn adjust(local: &LocalStore, id: NamespaceId) -> Result<()> {
-    local.namespaces.get(id.id()).map_or(Ok(()), |namespace| adjust_windows(local, namespace, 0))
+    local
+        .namespaces
+        .get(id.id())
+        .map_or(Ok(()), |namespace| adjust_windows(local, namespace, TrustedTime::ZERO))
 }
 
 /// Advances the stamps of an idle namespace to the present.
@@ -106,15 +110,14 @@ fn advance(local: &LocalStore, id: NamespaceId) -> Result<()> {
     local.namespaces.get(id.id()).map_or(Ok(()), |namespace| change_windows(local, namespace, trim_nothing))
 }
 
-/// Durably starts, trims or stops the history of a namespace, as its setting requires. `trusted_ms` is the latest time
-/// that a trustworthy clock has shown, or 0. Blocks.
-pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, trusted_ms: u64) -> Result<()> {
+/// Durably starts, trims or stops the history of a namespace, as its setting requires. Blocks.
+pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, passed: TrustedTime) -> Result<()> {
     change_windows(local, namespace, |windows| {
         WindowChange::due(
             windows,
             namespace.settings().history_ms,
             namespace.history_fits_from_ms(),
-            trusted_ms,
+            passed.without_margin_ms(),
         )
     })
 }

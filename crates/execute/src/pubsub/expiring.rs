@@ -15,6 +15,9 @@ type LedShards<'l> = &'l dyn Fn() -> Option<BTreeSet<(String, u16)>>;
 
 impl LocalStore {
     /// Returns expired keys of the shards that this node leads, each only once. May block.
+    ///
+    /// The caller deletes them. Notifications cannot wait until the clock is trusted, which takes an hour after each
+    /// boot, so this leaves out only the keys that a step of the clock has made expire. A later scan finds those.
     pub fn expired_keys(&self, led: LedShards<'_>) -> Result<Vec<(NamespaceId, Bytes)>> {
         let (pubsub, now_ms) = (&self.pubsub, self.time.now());
         if !pubsub.due.is_scope_fresh(now_ms) && !self.refresh_expiring(led, now_ms)? {
@@ -22,7 +25,7 @@ impl LocalStore {
         }
         let named =
             |(name, key): (Arc<str>, Bytes)| Some((self.namespaces.named(name.as_bytes())?.id(), key));
-        Ok(pubsub.due.take(now_ms).into_iter().filter_map(named).collect())
+        Ok(pubsub.due.take(now_ms, &self.time.skipped()).into_iter().filter_map(named).collect())
     }
 
     /// Scans the keys again if the queue is incomplete. Returns `false` if no namespace needs tracking.
@@ -52,6 +55,7 @@ impl LocalStore {
     fn read_expiring(&self, scope: &Scope, now_ms: u64) -> Result<()> {
         let due = &self.pubsub.due;
         due.begin(scope, now_ms);
+        let skipped = self.time.skipped();
         let snapshot = self.store.snapshot();
         for namespace in &scope.namespaces {
             let Some((name, events)) = self.pubsub.events_of(*namespace) else { continue };
@@ -64,6 +68,7 @@ impl LocalStore {
                     let (key, found) = entry?;
                     if let (FoundKind::Value, Some(at)) = (found.kind, found.expires_at)
                         && (tracks_all_types || found.tag == TAG_HASH)
+                        && !skipped.contains(&at)
                     {
                         due.add(&name, key.get(1..).expect_or_default(), at);
                     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kvorum_catalog::NamespaceId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Limit for the tracked keys in bytes.
@@ -83,7 +84,7 @@ impl ExpiryQueue {
     /// Returns whether the set of namespaces and shards to track was checked within the last
     /// `CHECK_EVERY_MS`.
     pub(super) fn is_scope_fresh(&self, now_ms: u64) -> bool {
-        self.0.lock().checked_at + CHECK_EVERY_MS > now_ms
+        self.0.lock().checked_at.abs_diff(now_ms) < CHECK_EVERY_MS
     }
 
     /// Forces a new check of the scope (the keys that a scan must cover), even if the last check was recent.
@@ -95,8 +96,9 @@ impl ExpiryQueue {
     /// `scope`.
     pub(super) fn is_complete(&self, scope: &Scope, now_ms: u64) -> bool {
         let mut known = self.0.lock();
+        let was_set_back = now_ms < known.checked_at.max(known.read_at);
         known.checked_at = now_ms;
-        let is_fresh = known.read_at > 0 && known.read_at + GOOD_FOR_MS > now_ms;
+        let is_fresh = !was_set_back && known.read_at > 0 && known.read_at + GOOD_FOR_MS > now_ms;
         is_fresh && known.until > now_ms + AHEAD_MS && known.scope == *scope
     }
 
@@ -107,14 +109,16 @@ impl ExpiryQueue {
         (known.until, known.read_at, known.scope) = (u64::MAX, now_ms.max(1), scope.clone());
     }
 
-    /// Removes and returns expired keys, up to a limit.
-    pub(super) fn take(&self, now_ms: u64) -> Vec<(Arc<str>, Bytes)> {
+    /// Removes and returns expired keys, up to a limit. Those with a `skipped` expiry time are only removed.
+    pub(super) fn take(&self, now_ms: u64, skipped: &Range<u64>) -> Vec<(Arc<str>, Bytes)> {
         let mut known = self.0.lock();
         let mut taken = Vec::new();
         while taken.len() < AT_ONCE && known.keys.first().is_some_and(|(at, _, _)| *at < now_ms) {
-            let Some((_, database, key)) = known.keys.pop_first() else { break };
+            let Some((at, database, key)) = known.keys.pop_first() else { break };
             known.bytes -= key.len() + KEY_OVERHEAD_BYTES;
-            taken.push((database, key));
+            if !skipped.contains(&at) {
+                taken.push((database, key));
+            }
         }
         taken
     }
@@ -132,13 +136,17 @@ mod tests {
         }
         let names =
             |taken: Vec<(Arc<str>, Bytes)>| -> Vec<Bytes> { taken.into_iter().map(|(_, key)| key).collect() };
-        assert_eq!(names(due.take(10)), Vec::<Bytes>::new(), "it lives through its last millisecond");
-        assert_eq!(names(due.take(21)), ["k10", "k20"]);
+        assert_eq!(
+            names(due.take(10, &(0..0))),
+            Vec::<Bytes>::new(),
+            "it lives through its last millisecond"
+        );
+        assert_eq!(names(due.take(21, &(0..0))), ["k10", "k20"]);
         let long = vec![b'x'; KEYS_BYTES_MAX / 2];
         due.add(&zero, &long, 50);
         due.add(&zero, &long, 40);
         assert_eq!(due.0.lock().until, 50, "all keys are to be read again before that");
-        assert_eq!(names(due.take(100)).len(), 2);
+        assert_eq!(names(due.take(100, &(0..0))).len(), 2);
         assert_eq!(due.0.lock().bytes, 0);
     }
 }

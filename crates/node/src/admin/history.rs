@@ -1,6 +1,7 @@
 //! Keeps the histories of the namespaces as long as their settings say.
 
 use crate::node::Inner;
+use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::link::Role;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::version::Feature;
@@ -57,8 +58,8 @@ impl Inner {
     }
 
     /// Tells the replica of the group that begins with `first` what its history needs. On the leader, also starts,
-    /// trims or stops that history. `trusted_ms` is the latest time that a trustworthy clock has shown. Blocks.
-    pub(super) fn upkeep_of_group_history(&self, first: ShardId, trusted_ms: u64) -> Result<()> {
+    /// trims or stops that history. Blocks.
+    pub(super) fn upkeep_of_group_history(&self, first: ShardId, passed: TrustedTime) -> Result<()> {
         let Some(cluster) = self.cluster.get() else { return Ok(()) };
         let state = |replica: &ShardReplica| {
             (replica.shard() == first && replica.is_readable())
@@ -87,7 +88,7 @@ impl Inner {
                 replica.retain_history(retention);
             }
             let window = replica.history().and_then(|history| {
-                WindowChange::due(history.windows(), history_ms, fits_from_ms, trusted_ms)
+                WindowChange::due(history.windows(), history_ms, fits_from_ms, passed.without_margin_ms())
             });
             if window.is_some() {
                 // A refused change is still due in the next round.

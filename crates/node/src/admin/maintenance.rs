@@ -3,7 +3,7 @@
 use crate::node::{Inner, Node};
 use crate::repair::{self, Scrubber};
 use bytes::Bytes;
-use kvorum_catalog::clock::Time;
+use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::is_mutated;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
@@ -107,7 +107,7 @@ impl Inner {
         if self.hybrid.wants_raise(now) {
             self.raise_stamp_bound()?;
         }
-        let (synced, passed) = (self.store.synced(), self.time.passed_ms());
+        let (synced, passed) = (self.store.synced(), self.time.trusted());
         for namespace in self.namespaces.all() {
             self.upkeep_of(namespace, synced, passed)?;
         }
@@ -126,39 +126,37 @@ impl Inner {
         }
     }
 
-    /// Raises the GC watermarks of a namespace. `passed` is a time that has certainly passed, in Unix
-    /// milliseconds.
-    fn upkeep_of(&self, namespace: &Namespace, synced: Sequence, passed: u64) -> Result<()> {
+    /// Raises the GC watermarks of a namespace.
+    fn upkeep_of(&self, namespace: &Namespace, synced: Sequence, passed: TrustedTime) -> Result<()> {
         let (settings, version) = (namespace.settings(), self.cluster_version());
-        let (trusted_ms, history_ms) = (Time::trusted_ms(passed), settings.unrecorded_history_ms(version));
-        let passed = self.namespaces.expiry_time(namespace.id().id(), passed);
-        let trusted_ms = if self.holds_history(&settings) { 0 } else { trusted_ms };
+        let history_ms = settings.unrecorded_history_ms(version);
+        let trims_by = if self.holds_history(&settings) { TrustedTime::ZERO } else { passed };
+        let passed = passed.at_most(self.namespaces.expiry_time(namespace.id().id(), u64::MAX));
         let strong = settings.mode == Mode::Strong;
         if strong && Feature::History.is_in(version) {
             self.measure_history(namespace)
                 .unwrap_or_else(|error| tracing::debug!("cannot measure the history: {error}"));
             // A failure leaves the history as long as it is, and must not keep other namespaces from their upkeep.
-            let adjusted = adjust_windows(self, namespace, trusted_ms);
+            let adjusted = adjust_windows(self, namespace, trims_by);
             adjusted.unwrap_or_else(|error| tracing::warn!("cannot adjust the history: {error}"));
         }
         // The grace period bounds how long a replica can be absent and still receive the tombstones it
         // missed.
-        let grace = passed.saturating_sub(settings.grace_ms);
+        let grace = passed.earlier_by(settings.grace_ms);
         let by_itself = self.standalone().is_some_and(|guard| guard.covers(namespace));
         for (id, shard) in namespace.shards() {
             let Some(tree) = shard.tree.get() else { continue };
             if !strong {
-                // Subtract one, because a key still exists throughout the millisecond in which it expires.
-                tree.set_expiry_floor(grace.saturating_sub(1))?;
+                grace.free_expired(tree)?;
                 // In a cluster, a suspended node may not have seen the tombstones of this leaderless
                 // namespace yet. The cluster runtime therefore decides when they may be purged.
                 if by_itself {
-                    tree.set_tombstone_floor(self.hybrid.floor(grace))?;
+                    tree.set_tombstone_floor(self.hybrid.floor(grace.unix_ms()))?;
                 }
             } else if by_itself {
                 self.upkeep_of_standalone(shard, tree, synced, history_ms, passed)?;
             } else {
-                let kept = self.upkeep_of_group_history(id, trusted_ms);
+                let kept = self.upkeep_of_group_history(id, trims_by);
                 kept.unwrap_or_else(|error| tracing::debug!(?id, "cannot read the history: {error}"));
                 self.upkeep_of_replica(id, history_ms, passed);
             }
@@ -173,7 +171,7 @@ impl Inner {
         tree: &Tree,
         synced: Sequence,
         history_ms: u64,
-        passed: u64,
+        passed: TrustedTime,
     ) -> Result<()> {
         // Choose the candidate first. A history that begins after that needs nothing below it.
         let uptime_ms = self.time.boot_ms();
@@ -181,8 +179,7 @@ impl Inner {
         // An unreadable history is kept whole.
         let retention = Retention::of(tree, &self.store.snapshot(), Version::MAX).unwrap_or_default();
         let Some(_guard) = self.standalone() else { return Ok(()) };
-        // Subtract one, because a key still exists throughout the millisecond in which it expires.
-        tree.set_expiry_floor(passed.min(retention.time_ms).saturating_sub(1))?;
+        passed.at_most(retention.time_ms).free_expired(tree)?;
         if let Some(floor) = floor.map(|floor| floor.min(retention.version)) {
             // No other replica needs the tombstones, so both GC watermarks rise together.
             tree.set_floor(floor)?;
@@ -192,7 +189,7 @@ impl Inner {
     }
 
     /// Delegates upkeep to the shard's replica, which knows what the other replicas still need.
-    fn upkeep_of_replica(&self, shard: ShardId, history_ms: u64, passed: u64) {
+    fn upkeep_of_replica(&self, shard: ShardId, history_ms: u64, passed: TrustedTime) {
         let Some(cluster) = self.cluster.get() else { return };
         let micros = history_ms.max(MEMBER_HISTORY_MS).saturating_mul(1000);
         let kept = cluster.with_replica(shard, |replica, now, out| {

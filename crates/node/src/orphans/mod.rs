@@ -131,9 +131,9 @@ impl OrphanSweep {
                 let Some(last) = page.last() else { break };
                 records -= page.len() as u64;
                 after = Some(last.record.to_vec());
-                let expiry_ms = local.namespaces.expiry_time(shard.namespace, local.time.now());
+                let expiry = orphan::Expiry::new(local, shard.namespace, local.time.now());
                 let (orphans, with_due_fields) =
-                    orphan::find_orphans(tree, &local.store.snapshot(), page, expiry_ms)?;
+                    orphan::find_orphans(tree, &local.store.snapshot(), page, expiry)?;
                 if let Some(namespace) = local.namespaces.get(shard.namespace)
                     && !with_due_fields.is_empty()
                 {

@@ -9,11 +9,12 @@
 use super::entries::{OWNER, key, may_be_expanded, names};
 use bytes::Bytes;
 use kvorum_catalog::Result;
+use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::keys::{KeyKind, end_of_prefix, user_key};
 use kvorum_engine::{
     Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Snapshot, Tree, Version, View,
 };
-use kvorum_execute::STAGED_TAG;
+use kvorum_execute::{LocalStore, STAGED_TAG};
 use kvorum_model::{TAG_HASH, earliest_field_expiry, expired_since};
 use std::ops::Bound;
 
@@ -24,6 +25,28 @@ const EXPIRED_FOR_MS: u64 = 60_000;
 /// A larger collection fills whole tables, which compaction examines in any case.
 const COUNTED_MAX: u64 = 16 << 10;
 const UNCOUNTED: u64 = u32::MAX as u64;
+
+/// The times by which the sweep takes data to have expired.
+#[derive(Clone, Copy)]
+pub(super) struct Expiry {
+    keys: TrustedTime,
+    fields_ms: u64,
+}
+
+impl Expiry {
+    /// `visible_ms` is the earliest time at which a client can still read the shard.
+    pub(super) fn new(local: &LocalStore, namespace: u16, visible_ms: u64) -> Expiry {
+        let visible_ms = local.namespaces.expiry_time(namespace, visible_ms);
+        let trusted = local.time.trusted();
+
+        // `REAP` removes all fields that have expired by the plain clock, so that clock must be trusted right now.
+        let is_trusted = trusted.without_margin_ms() >= visible_ms;
+        Expiry {
+            keys: trusted.at_most(visible_ms.saturating_sub(EXPIRED_FOR_MS)),
+            fields_ms: if is_trusted { visible_ms } else { 0 },
+        }
+    }
+}
 
 /// A stored record that maps the id of a large collection back to the user key that it was created under.
 pub(super) struct OwnerRecord {
@@ -66,7 +89,7 @@ impl OwnerRecord {
 
     /// Determines whether the collection is live or orphaned, from the metadata entry under its user key.
     /// Returns `None` if that is not possible now.
-    fn fate(&self, now_ms: u64, look: &Lookups<'_>) -> Result<Option<CollectionState>> {
+    fn fate(&self, expiry: Expiry, look: &Lookups<'_>) -> Result<Option<CollectionState>> {
         let metadata = user_key(&self.owner);
         // Read only the version first, because the value may be a long string.
         let version = match (look.version)(&metadata)? {
@@ -74,7 +97,7 @@ impl OwnerRecord {
             Some(version) => version,
         };
         let is_gone = |found: &FoundVersion| {
-            let expired = expired_since(found.expires_at, now_ms.saturating_sub(EXPIRED_FOR_MS)).is_some();
+            let expired = expired_since(found.expires_at, expiry.keys.unix_ms()).is_some();
             found.kind == FoundKind::Tombstone || expired || !may_be_expanded(found.tag)
         };
         if version.as_ref().is_none_or(is_gone) {
@@ -85,7 +108,7 @@ impl OwnerRecord {
             return Ok(Some(CollectionState::IsOrphan));
         };
         let is_hash = version.is_some_and(|version| version.tag == TAG_HASH);
-        let has_due = is_hash && earliest_field_expiry(&found.value).is_some_and(|at| at < now_ms);
+        let has_due = is_hash && earliest_field_expiry(&found.value).is_some_and(|at| at < expiry.fields_ms);
         Ok(Some(if has_due { CollectionState::HasDueFields } else { CollectionState::Live }))
     }
 }
@@ -122,7 +145,7 @@ pub(super) fn find_orphans(
     tree: &Tree,
     snapshot: &Snapshot,
     page: Vec<OwnerRecord>,
-    now_ms: u64,
+    expiry: Expiry,
 ) -> Result<(Vec<Orphan>, Vec<Bytes>)> {
     let view = View::newest().of(snapshot);
     let look = Lookups {
@@ -131,7 +154,7 @@ pub(super) fn find_orphans(
     };
     let (mut orphans, mut with_due_fields) = (Vec::new(), Vec::new());
     for owned in page {
-        match owned.fate(now_ms, &look)? {
+        match owned.fate(expiry, &look)? {
             Some(CollectionState::IsOrphan) => orphans.extend(confirm(tree, &view, owned)?),
             Some(CollectionState::HasDueFields) => with_due_fields.push(owned.owner),
             Some(CollectionState::Live) | None => {}
@@ -182,7 +205,7 @@ fn reads_agree(looked_up: Option<FoundVersion>, scanned: Option<Version>, owner_
 pub(super) fn is_still_orphan(
     tree: &Tree,
     orphan: &Orphan,
-    now_ms: u64,
+    expiry: Expiry,
     is_final: &dyn Fn(u64) -> bool,
 ) -> Result<bool> {
     let view = View::newest();
@@ -200,7 +223,7 @@ pub(super) fn is_still_orphan(
     // `RENAME` may have moved the collection to another key since it was found. Its elements are then live
     // although the old key is gone, so check that the record still maps the collection's id to the same key.
     let is_same = record.is_value() && record.value == orphan.owned.owner && is_final(record.version);
-    Ok(is_same && orphan.owned.fate(now_ms, &look)? == Some(CollectionState::IsOrphan))
+    Ok(is_same && orphan.owned.fate(expiry, &look)? == Some(CollectionState::IsOrphan))
 }
 
 /// Returns the approximate number of elements stored under the collection id `incarnation`, or `UNCOUNTED` if

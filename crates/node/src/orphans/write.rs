@@ -3,7 +3,7 @@
 //! like the writes of any command.
 
 use super::entries::key;
-use super::orphan::{Orphan, is_still_orphan};
+use super::orphan::{Expiry, Orphan, is_still_orphan};
 use crate::runtime::Cluster;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Result, ShardId};
@@ -119,11 +119,11 @@ fn still<'o>(
 ) -> Result<Vec<&'o Orphan>> {
     // An expired collection stays readable for as long as the history includes a moment at which it existed.
     let now_ms = window.map_or(now_ms, |window| now_ms.min(window.horizon.time_ms()));
-    let now_ms = local.namespaces.expiry_time(shard.namespace, now_ms);
+    let expiry = Expiry::new(local, shard.namespace, now_ms);
     let mut still = Vec::new();
     for orphan in orphans {
         let may_be_published = local.long_commands.holds.may_publish(shard.namespace, &orphan.owned.owner);
-        if !may_be_published && is_still_orphan(tree, orphan, now_ms, is_final)? {
+        if !may_be_published && is_still_orphan(tree, orphan, expiry, is_final)? {
             still.push(orphan);
         }
     }

@@ -4,6 +4,7 @@ use super::client::Client;
 use super::group::Group;
 use super::node::{Key, Node, group_of};
 use super::{check, heal, seeds};
+use kvorum_catalog::clock::TrustedTime;
 use kvorum_catalog::keys::tree_name;
 use kvorum_engine::fs::sim::{Fault, Operation};
 use kvorum_engine::{Attributes, Batch, Durability, TreeSettings};
@@ -296,7 +297,7 @@ fn a_reopened_replica_does_not_serve_history_that_it_had_purged() {
         let synced = process.sync();
         process.member.step(now, ReplicaInput::Durable(synced), &mut out);
         process.member.step(now, ReplicaInput::Tick, &mut out);
-        process.member.upkeep(now, 0, u64::MAX, &mut out).unwrap();
+        process.member.upkeep(now, 0, TrustedTime::MAX, &mut out).unwrap();
     }
     process.sync();
     node.crash(false, 0);
@@ -410,7 +411,7 @@ fn a_busy_replica_trims_its_history_unless_a_reader_has_asked_to_keep_it() {
         let synced = process.sync();
         process.member.step(now, ReplicaInput::Durable(synced), &mut out);
         process.member.step(now, ReplicaInput::Tick, &mut out);
-        process.member.upkeep(now, 5_000_000, u64::MAX, &mut out).unwrap();
+        process.member.upkeep(now, 5_000_000, TrustedTime::MAX, &mut out).unwrap();
         process.member.trim_history(now, 250_000, &mut out).unwrap();
         let tree = &process.member.trees().as_slice()[0];
         let is_readable = |op: &&OpId| tree.get(b"\x10k", &kvorum_engine::View::at(op.version())).is_ok();

@@ -4,6 +4,7 @@
 use super::client::Client;
 use super::node::{Node, group_of};
 use bytes::Bytes;
+use kvorum_catalog::clock::TrustedTime;
 use kvorum_engine::{Batch, Durability};
 use kvorum_replica::{ControlReport, Done, Draft, Outbox, ReplicaInput, ShardReplica, wire};
 use kvorum_sync::{
@@ -290,7 +291,7 @@ impl Group {
         if process.next_upkeep <= now {
             process.next_upkeep = now + 20_000;
             let mut out = Outbox::default();
-            process.member.upkeep(Moment(now), 40_000, u64::MAX, &mut out).unwrap();
+            process.member.upkeep(Moment(now), 40_000, TrustedTime::MAX, &mut out).unwrap();
             process.member.trim_history(Moment(now), 2_000, &mut out).unwrap();
             self.carry_out(at, out);
         }
