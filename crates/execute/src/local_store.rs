@@ -153,6 +153,7 @@ impl LocalStore {
         }
         local.timings.expired.follow(&local.namespaces);
         for namespace in local.namespaces.all() {
+            local.cursors.lock().describe(namespace.id().id(), &namespace.settings());
             local.pubsub.describe(namespace.id(), &namespace.name(), namespace.settings().events);
         }
         local.reserve_last_uses();

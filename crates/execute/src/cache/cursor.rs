@@ -8,18 +8,23 @@
 //! The stride keeps a cursor within the 14 digits that Lua prints of a number. Before cluster version 5 it is 2^43.
 //!
 //! Nodes remember the keys of cursors that they have seen, up to a bound. Any other key is searched for
-//! among the keys of its shard, deleted ones included. If it no longer exists, the scan goes back to the start of a
-//! shard: it may return keys twice, but omits none.
+//! among the keys of its shard, deleted ones included. If it is not found, the scan begins again: it may return keys
+//! twice, but omits none.
+//!
+//! A copy that has replaced a namespace may have other shards. Its digests, including that for the start of a shard,
+//! are seeded with its number of shards, so the cursors of any other layout name no position in it.
 
 use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::namespace::{NamespaceId, SHARDS_MAX};
 use kvorum_catalog::scan_cursors::{CURSOR_BITS, ScanCursors};
+use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::version::Feature;
 use kvorum_engine::{Direction, Tree, View};
 use kvorum_model::ErrorReply;
-use xxhash_rust::xxh3::xxh3_64;
+use std::collections::BTreeSet;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The maximum number of bits in a key's digest.
 const DIGEST_BITS: u32 = 43;
@@ -46,7 +51,27 @@ pub struct ScanPosition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
     number: u64,
+    layout: Layout,
+}
+
+/// How the positions in a namespace are numbered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Layout {
     stride: u64,
+    /// The number of shards in a copy. Otherwise 0, which gives the cursors that nodes of earlier releases know.
+    seed: u64,
+}
+
+impl Layout {
+    fn digest(self, key: &[u8]) -> u64 {
+        ((xxh3_64_with_seed(key, self.seed) >> (u64::BITS - DIGEST_BITS)) % self.stride).max(1)
+    }
+
+    /// Returns the digest that stands for the start of a shard.
+    fn start(self) -> u64 {
+        // Another seed than that of the keys, so that no particular key is taken for the start.
+        if self.seed == 0 { 0 } else { Layout { seed: !self.seed, ..self }.digest(b"") }
+    }
 }
 
 impl Cursor {
@@ -56,19 +81,19 @@ impl Cursor {
 
     /// Returns the index of the shard in which the scan continues.
     pub fn shard(self) -> u16 {
-        (self.number / self.stride) as u16
+        (self.number / self.layout.stride) as u16
     }
 
     /// Whether the scan continues with the first key of its shard.
     pub fn is_at_start(self) -> bool {
-        self.number == FIRST_SHARD || self.number.is_multiple_of(self.stride)
+        self.number <= FIRST_SHARD || self.number % self.layout.stride == self.layout.start()
     }
 
     /// Returns where the scan continues, given the key of the cursor if it was found.
     pub fn position(self, key: Option<Bytes>) -> ScanPosition {
-        // A cursor without a key may have been issued before the upgrade, and then belongs to an earlier shard.
-        let stride = if key.is_some() || self.is_at_start() { self.stride } else { STRIDE_MAX };
-        ScanPosition { shard: Cursor { stride, ..self }.shard(), after: key }
+        // An unknown cursor may be one of another layout, in which its shard has other keys.
+        let is_known = key.is_some() || self.is_at_start();
+        ScanPosition { shard: if is_known { self.shard() } else { 0 }, after: key }
     }
 
     /// Finds the key with this cursor's digest, or returns `None` if it no longer exists. Blocks while it
@@ -77,16 +102,12 @@ impl Cursor {
         let keys = tree.range(&user_key(b"")[..]..USER_KEYS_END, view, Direction::Forward)?;
         for entry in keys.with_tombstones().keys_only() {
             let key = entry?.0.slice(1..);
-            if digest(&key, self.stride) == self.number % self.stride {
+            if self.layout.digest(&key) == self.number % self.layout.stride {
                 return Ok(Some(key));
             }
         }
         Ok(None)
     }
-}
-
-fn digest(key: &[u8], stride: u64) -> u64 {
-    ((xxh3_64(key) >> (u64::BITS - DIGEST_BITS)) % stride).max(1)
 }
 
 /// A node's cache of `SCAN` cursors with the keys at which they continue, and its random number generator.
@@ -95,11 +116,18 @@ pub struct Cursors {
     keys: ScanCursors,
     /// The cluster version of the store.
     version: u16,
+    /// The ids of the namespaces that have replaced another as its copy.
+    copies: BTreeSet<u16>,
 }
 
 impl Cursors {
     pub(crate) fn new(seed: u64, version: u16) -> Cursors {
-        Cursors { random: fastrand::Rng::with_seed(seed), keys: ScanCursors::default(), version }
+        Cursors {
+            random: fastrand::Rng::with_seed(seed),
+            keys: ScanCursors::default(),
+            version,
+            copies: BTreeSet::new(),
+        }
     }
 
     pub(crate) fn raise_version(&mut self, version: u16) {
@@ -111,9 +139,20 @@ impl Cursors {
         self.random.u64(..)
     }
 
-    fn stride(&self, namespace: NamespaceId) -> u64 {
-        let short = STRIDE_MAX.min(SHORT_END / u64::from(namespace.shards()));
-        if Feature::ShortCursors.is_in(self.version) { short } else { STRIDE_MAX }
+    /// Takes the settings of a namespace, before clients can use it.
+    pub(crate) fn describe(&mut self, id: u16, settings: &NamespaceSettings) {
+        if settings.link().first_id.is_some() {
+            self.copies.insert(id);
+        }
+    }
+
+    fn layout(&self, namespace: NamespaceId) -> Layout {
+        let shards = u64::from(namespace.shards());
+        let short = STRIDE_MAX.min(SHORT_END / shards);
+        Layout {
+            stride: if Feature::ShortCursors.is_in(self.version) { short } else { STRIDE_MAX },
+            seed: if self.copies.contains(&namespace.id()) { shards } else { 0 },
+        }
     }
 
     /// Reads a cursor that a client sent.
@@ -121,17 +160,19 @@ impl Cursors {
         if number >> CURSOR_BITS > 0 {
             return Err(ErrorReply::new("ERR invalid cursor"));
         }
-        let stride = self.stride(namespace);
-        let is_short = number / stride < u64::from(namespace.shards());
-        Ok(Cursor { number, stride: if is_short { stride } else { STRIDE_MAX } })
+
+        let layout = self.layout(namespace);
+        let has_shard = number / layout.stride < u64::from(namespace.shards());
+        Ok(Cursor { number: if has_shard { number } else { FIRST_SHARD }, layout })
     }
 
     /// Returns the cursor for a position and remembers its key.
     pub fn give(&mut self, namespace: NamespaceId, position: &ScanPosition) -> u64 {
-        let stride = self.stride(namespace);
-        let start = u64::from(position.shard) * stride;
-        let Some(key) = &position.after else { return start.max(FIRST_SHARD) };
-        let number = start + digest(key, stride);
+        let layout = self.layout(namespace);
+        let base = u64::from(position.shard) * layout.stride;
+        let Some(key) = &position.after else { return (base + layout.start()).max(FIRST_SHARD) };
+
+        let number = base + layout.digest(key);
         self.keys.remember(namespace.id(), number, key);
         number
     }
@@ -172,6 +213,22 @@ mod tests {
             assert_eq!(cursors.key(NamespaceId::new(41, Mode::Strong, namespace.shards()), cursor), None);
         }
         assert!(Cursors::new(1, 5).read(NamespaceId::ZERO, 1 << 53).is_err());
+    }
+
+    #[test]
+    fn a_copy_knows_only_the_cursors_of_its_own_layout() {
+        let copy = NamespaceId::new(41, Mode::Strong, 64);
+        for ((namespace, position), is_copy) in positions().zip([false, true].into_iter().cycle()) {
+            let mut cursors = Cursors::new(1, 5);
+            cursors.copies.insert(copy.id());
+            cursors.copies.extend(is_copy.then_some(namespace.id()));
+            let number = cursors.give(namespace, &position);
+
+            let own = cursors.read(namespace, number).unwrap();
+            assert_eq!(own.position(cursors.key(namespace, own)), position);
+            let foreign = cursors.read(copy, number).unwrap();
+            assert_eq!(foreign.position(None).shard, 0);
+        }
     }
 
     #[test]

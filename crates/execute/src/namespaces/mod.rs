@@ -126,6 +126,7 @@ impl LocalStore {
         let mut batch = Batch::new();
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.cursors.lock().describe(id, settings);
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.reserve_last_uses();
@@ -145,6 +146,7 @@ impl LocalStore {
         self.system.put_namespace(&mut batch, before, &Row::Dropped);
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.cursors.lock().describe(id, settings);
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.pubsub.forget(before);
