@@ -65,6 +65,9 @@ pub enum Error {
     /// The control plane could not be reached in time, and nothing was executed.
     #[error("{0}")]
     TryAgain(String),
+    /// The namespace or replica that the request was reading has been replaced, dropped or moved.
+    #[error("the data was replaced or moved while it was read: nothing was executed")]
+    Replaced,
     /// The request needs a part of the history that does not exist any more; the message says what does.
     #[error("{0}")]
     HistoryGone(String),
@@ -92,7 +95,7 @@ impl Error {
             Error::ReadOnly(_) => format!("MISCONF {self}"),
             Error::TooFew { .. } => format!("NOREPLICAS {self}"),
             Error::Unknown(_) => format!("UNKNOWN {self}"),
-            Error::TryAgain(_) => format!("TRYAGAIN {self}"),
+            Error::TryAgain(_) | Error::Replaced => format!("TRYAGAIN {self}"),
             Error::HistoryGone(_) => format!("HISTORYGONE {self}"),
             Error::TooLarge(_)
             | Error::Invalid(_)
@@ -116,7 +119,7 @@ impl Error {
             Error::TooLarge(_) => Cause::TooLarge,
             Error::DiskFull(_) | Error::NamespaceFull(_) => Cause::DiskFull,
             Error::Storage(_) | Error::Unusable(_) => Cause::Storage,
-            Error::Busy { .. } | Error::ReadOnly(_) => Cause::NotWritable,
+            Error::Busy { .. } | Error::ReadOnly(_) | Error::Replaced => Cause::NotWritable,
             _ => Cause::Coded,
         };
         ErrorReply::new(self.resp()).because_of(cause)
@@ -139,6 +142,7 @@ impl From<kvorum_engine::Error> for Error {
             _ if error.is_full() => Error::DiskFull(format!("disk full: {error}")),
             Engine::Poisoned { .. } | Engine::Closed => Error::ReadOnly(error.to_string()),
             Engine::TooLarge { .. } => Error::TooLarge(error.to_string()),
+            Engine::Dropped => Error::Replaced,
             Engine::Invalid(message) => Error::Invalid(message),
             _ => Error::Storage(error.to_string()),
         }

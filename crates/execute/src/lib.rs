@@ -94,7 +94,7 @@ pub use namespaces::pending_reads::PendingReads;
 pub use namespaces::shard::{Shard, Writer};
 pub use namespaces::standalone::{ReplicationMode, StandaloneMode};
 pub use namespaces::{
-    Databases, LocalShare, Namespace, NamespaceInfo, SPACE_WAIT_MAX, Table, active_eviction,
+    Databases, LocalShare, Namespace, NamespaceInfo, SPACE_WAIT_MAX, Table, TreeLease, active_eviction,
     check_not_replaced, info, replaces_namesake, used_database,
 };
 pub use pubsub::wire::is_list;

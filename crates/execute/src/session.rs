@@ -44,6 +44,11 @@ pub struct Session {
     /// The past state that `Node::run` and transactions read instead of the present. Callers of
     /// the other methods must use `Node::read_past` while it is set.
     pub as_of: Option<PastMoment>,
+    /// Whether a request continues in the copy that replaces its namespace. That suits clients, who know namespaces by
+    /// name. The server's own tasks mean one particular namespace.
+    pub follows_copies: bool,
+    /// The replaced namespaces of the last requests, each with the copy in which they ran.
+    pub copies: Vec<(NamespaceId, NamespaceId)>,
     pub(crate) fetched: Fetched,
     /// Whether the connection has read elements of collections that are stored with one entry per element.
     /// Such reads need the shard's latch, so the connection's later collection reads take it from the start.
@@ -123,6 +128,17 @@ impl Session {
     /// Returns the wait times of `Node::serve` and related methods since the last call.
     pub fn waited(&mut self) -> Waited {
         self.waits.since(&mut self.told)
+    }
+
+    /// Forgets the progress of the requests after `kept`, which will run again. `request_id` is the idempotency key
+    /// that the session had before `kept`.
+    pub fn rewind(&mut self, request_id: Option<Bytes>, kept: &[Request<'_>]) {
+        if !kept.iter().any(|request| request.spec.is_write()) {
+            self.request_id = request_id;
+        }
+        self.fetched = Fetched::default();
+        self.chunk_progress = None;
+        self.partial_replies = None;
     }
 
     /// Takes what a [`Prefetch`] has read. The blocked request is then executed again: by

@@ -283,10 +283,20 @@ impl Node {
         };
         let rules = session.rules.clone();
         let local = &self.inner.local;
-        match RestrictedRequests::of(rules.as_ref(), requests) {
+        let request_id = session.request_id.clone();
+        let first = replies.len();
+
+        let requests = &*self.in_copies(session, requests);
+        let progress = match RestrictedRequests::of(rules.as_ref(), requests) {
             Some(bound) => execute(local, session, &bound.requests(requests), replies, &guard),
             None => execute(local, session, requests, replies, &guard),
-        }
+        };
+        let Some(from) = self.repeat_from(session, requests, &replies[first..]) else { return progress };
+
+        // The caller passes the remaining requests again, which then run in the copy.
+        replies.truncate(first + from);
+        session.rewind(request_id, &requests[..from]);
+        Progress { executed: from, commit: progress.commit, ..Progress::default() }
     }
 
     /// Serves the leading requests that each read one string, in standalone mode and without blocking on the

@@ -52,6 +52,7 @@ impl Tree {
         let (one, other) = (baseline.snapshot.sequence(), snapshot.sequence());
         let (earlier, later) = (one.min(other), one.max(other));
         let (sources, _) = self.pin(&View::newest().of(snapshot));
+        self.state.check_readable(Version::MAX)?;
         let clear_at = |upto| {
             let view: Visibility = Visibility { at: Version::MAX, upto, hidden: Vec::new() };
             sources.clears.as_ref().and_then(|clears| clears.seen(&view))

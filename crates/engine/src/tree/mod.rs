@@ -28,6 +28,7 @@ use crate::view::{Cached, Direction, Found, FoundVersion, View};
 use bytes::Bytes;
 use std::ops::RangeBounds;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Release};
 
 /// A handle to a tree. Cheap to clone.
 #[derive(Clone)]
@@ -64,6 +65,19 @@ impl Tree {
     /// Returns the settings that the tree was created with.
     pub fn settings(&self) -> TreeSettings {
         self.state.settings
+    }
+
+    /// Confirms the reads made so far. A dropped tree reads as empty, even under an earlier snapshot.
+    ///
+    /// # Errors
+    /// `Dropped` if the tree was dropped.
+    pub fn check_not_dropped(&self) -> Result<()> {
+        if self.state.dropped.load(Acquire) { Err(Error::Dropped) } else { Ok(()) }
+    }
+
+    /// Makes the lookups and scans of all handles fail with `Dropped` once the tree is dropped.
+    pub fn fail_reads_when_dropped(&self) {
+        self.state.fails_when_dropped.store(true, Release);
     }
 
     /// Returns the entry that the view sees for a key, which may be a tombstone. May wait for the disk.

@@ -36,6 +36,8 @@ pub(crate) struct TreeState {
     /// The sequence up to which all writes are in tables.
     pub(crate) flushed: AtomicU64,
     pub(crate) dropped: AtomicBool,
+    /// Whether reads fail once the tree is dropped, instead of finding it empty.
+    pub(crate) fails_when_dropped: AtomicBool,
     /// The generation in which the tree's row cache entries are valid.
     pub(crate) era: Generation,
     pub(crate) misses: Misses,
@@ -157,6 +159,7 @@ impl TreeState {
             sealed_largest: AtomicU64::new(largest),
             flushed: AtomicU64::new(record.flushed),
             dropped: AtomicBool::new(false),
+            fails_when_dropped: AtomicBool::new(false),
             era: Generation::default(),
             misses: Misses::default(),
             unlogged_changes: AtomicU64::new(0),
@@ -236,7 +239,11 @@ impl TreeState {
         self.floor(if self.settings.newest_only { FloorKind::Gc } else { FloorKind::History })
     }
 
+    /// Must be called after the sources were loaded, because they may be replaced at any time before.
     pub(crate) fn check_readable(&self, at: Version) -> Result<()> {
+        if self.dropped.load(Acquire) && self.fails_when_dropped.load(Acquire) {
+            return Err(Error::Dropped);
+        }
         let floor = self.floor(FloorKind::History);
         if at < floor { Err(Error::HistoryGone { asked: at, floor }) } else { Ok(()) }
     }

@@ -88,6 +88,7 @@ impl View for SnapshotView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let Some(tree) = self.tree(key) else { return Ok(None) };
         let found = with_user_key(key, |key| tree.get(key, &self.now())).map_err(failed)?;
+        tree.check_not_dropped().map_err(failed)?;
         let found = found.filter(|found| self.is_there(found.sequence, found.kind, found.expires_at));
         Ok(found.map(|Found { version, value, expires_at, tag, .. }| Record {
             version,
@@ -100,6 +101,7 @@ impl View for SnapshotView<'_> {
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
         let Some(tree) = self.tree(key) else { return Ok(None) };
         let found = with_user_key(key, |key| tree.version_of(key, &self.now())).map_err(failed)?;
+        tree.check_not_dropped().map_err(failed)?;
         let found = found.filter(|found| self.is_there(found.sequence, found.kind, found.expires_at));
         Ok(found.map(|FoundVersion { version, expires_at, tag, .. }| Meta { version, expires_at, tag }))
     }
@@ -111,6 +113,7 @@ impl View for SnapshotView<'_> {
     fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         let Some(tree) = self.tree(key.owner()) else { return Ok(None) };
         let found = tree.get(key.tree_key(), &self.now()).map_err(failed)?;
+        tree.check_not_dropped().map_err(failed)?;
         Ok(found.filter(Found::is_value).map(|found| found.value))
     }
 
@@ -174,5 +177,5 @@ pub(super) fn visit_elements(
             break;
         }
     }
-    Ok(())
+    Ok(tree.check_not_dropped().map_err(failed)?)
 }

@@ -1,6 +1,7 @@
 //! The namespaces of a node and their shards, and the changes to them in its store.
 
 mod access;
+mod copies;
 mod databases;
 mod eviction;
 mod eviction_hooks;
@@ -13,6 +14,7 @@ pub(crate) mod standalone;
 mod table;
 mod usage;
 
+pub use copies::TreeLease;
 pub use databases::Databases;
 pub use eviction::{SPACE_WAIT_MAX, active_eviction};
 pub use table::{Namespace, Table, replaces_namesake};
@@ -151,7 +153,7 @@ impl LocalStore {
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.pubsub.forget(before);
         self.reserve_last_uses();
-        table::drop_trees(&self.store, before)?;
+        self.namespaces.retire(&self.store, before)?;
         Ok(namespace)
     }
 

@@ -18,8 +18,8 @@ use kvorum_history::{ShardHistory, Stamp};
 use parking_lot::Mutex;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// The number of namespaces in one block of the namespace table. Blocks are allocated on demand.
@@ -33,7 +33,9 @@ pub struct Table {
     /// The first block of the namespace table, which is the only one that most nodes ever need.
     first: SlotRow,
     rows: Box<[OnceLock<SlotRow>]>,
-    names: RwLock<BTreeMap<String, u16>>,
+    pub(super) names: RwLock<BTreeMap<String, u16>>,
+    /// The replaced namespaces whose trees have not been dropped yet.
+    pub(super) retired: Mutex<Vec<u16>>,
     databases: Databases,
     /// Whether any namespace has evicted since the node started.
     pub(super) has_evicting: AtomicBool,
@@ -56,7 +58,9 @@ pub struct Namespace {
     /// The handle since the namespace has replaced a numbered database.
     numbered_handle: OnceLock<NamespaceId>,
     /// The id of the namespace that has replaced this one.
-    successor: OnceLock<u16>,
+    pub(super) successor: OnceLock<u16>,
+    /// Shared with each lease on the trees.
+    pub(super) leases: Arc<()>,
     pub(super) access: AccessState,
     /// Whether new writes wait, whatever the role.
     pub(super) is_delayed: AtomicBool,
@@ -90,6 +94,7 @@ impl Namespace {
             first_handle: handle,
             numbered_handle: OnceLock::new(),
             successor: OnceLock::new(),
+            leases: Arc::default(),
             access: AccessState::default(),
             is_delayed: AtomicBool::new(false),
             history_meter: Mutex::default(),
@@ -232,6 +237,7 @@ impl Table {
             first: places(),
             rows: (0..(1 << 16) / ROW).map(|_| OnceLock::new()).collect(),
             names: RwLock::default(),
+            retired: Mutex::default(),
             databases: Databases::default(),
             has_evicting: AtomicBool::new(false),
             eviction_enabled: Notify::new(),
@@ -390,6 +396,11 @@ pub(crate) fn drop_trees(store: &Store, id: u16) -> Result<()> {
     let names = store.tree_names();
     let names: Vec<&str> =
         names.iter().map(|name| &**name).filter(|name| name.starts_with(&prefix)).collect();
+
+    // Requests that are under way must not take the namespace for empty.
+    for tree in names.iter().filter_map(|name| store.find_tree(name)) {
+        tree.fail_reads_when_dropped();
+    }
     store.drop_trees(&names)?;
     Ok(())
 }

@@ -113,6 +113,7 @@ impl Inner {
         }
         self.measure_namespaces()?;
         self.persist_clock_history()?;
+        self.namespaces.drop_retired(&self.store)?;
         self.system.forget_history()
     }
 

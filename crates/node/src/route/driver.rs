@@ -76,6 +76,27 @@ impl Node {
                 Box::pin(self.transact_past(moment, caller.session().rules.as_ref(), requests)).await;
             return Ok(Transaction { outcome, commit: None });
         }
+
+        // Each further pass needs another replacement.
+        loop {
+            let request_id = caller.session().request_id.clone();
+            let requests = self.in_copies(caller.session(), requests);
+            let done = self.try_transaction(caller, &requests, watched).await?;
+
+            let TransactionOutcome::Error(error) = &done.outcome else { return Ok(done) };
+            if !caller.session().follows_copies || !self.is_replaced_after(&requests, watched, error).await {
+                return Ok(done);
+            }
+            caller.session().rewind(request_id, &[]);
+        }
+    }
+
+    async fn try_transaction<C: Caller>(
+        &self,
+        caller: &mut C,
+        requests: &[Request<'_>],
+        watched: &Watched,
+    ) -> Result<Transaction, C::Error> {
         if watched.keys.iter().any(|(namespace, ..)| self.current(*namespace) != *namespace) {
             caller.session().request_id = None;
             return Ok(Transaction { outcome: TransactionOutcome::Changed, commit: None });
@@ -96,14 +117,22 @@ impl Node {
     pub async fn run_watch<C: Caller>(
         &self,
         caller: &mut C,
-        namespace: NamespaceId,
+        mut namespace: NamespaceId,
         keys: &[&[u8]],
         watched: &mut Watched,
     ) -> Result<Result<(), ErrorReply>, C::Error> {
-        Ok(match drive(caller, |session| self.watch(session, namespace, keys, watched)).await? {
-            Some(done) => done.map_err(|error| error.error_reply()),
-            None => self.serve_watch(namespace, keys, watched).await,
-        })
+        loop {
+            let done = match drive(caller, |session| self.watch(session, namespace, keys, watched)).await? {
+                Some(done) => done.map_err(|error| error.error_reply()),
+                None => self.serve_watch(namespace, keys, watched).await,
+            };
+
+            let Err(error) = &done else { return Ok(done) };
+            match self.copy_after(namespace, error).await {
+                Some(copy) if caller.session().follows_copies => namespace = copy,
+                _ => return Ok(done),
+            }
+        }
     }
 
     /// Executes the requests that have no reply yet, up to the first that must be forwarded. Merges the

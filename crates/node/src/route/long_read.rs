@@ -8,7 +8,7 @@ use crate::route::RemoteRead;
 use bytes::Bytes;
 use kvorum_catalog::{Commit, Error, Result};
 use kvorum_engine::{Durability, Sequence, Snapshot};
-use kvorum_execute::{LocalStore, LongRequest, Pages, Request, Session, State, blocking, commit};
+use kvorum_execute::{LocalStore, LongRequest, Pages, Request, Session, State, TreeLease, blocking, commit};
 use kvorum_model::{Keyspace, Reply, Run};
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ pub struct LongRead {
     /// The first page, if it was read together with the number of elements.
     first: Option<Reply>,
     source: Source,
+    lease: TreeLease,
 }
 
 enum Source {
@@ -38,10 +39,14 @@ impl Node {
     /// # Errors
     /// Fails if the group's leader cannot produce the reply.
     pub async fn read_long(&self, session: &Session, request: &Request<'_>) -> Result<Option<LongRead>> {
+        let copy = self.inner.namespaces.copy_of(request.namespace).filter(|_| session.follows_copies);
+        let request = &Request { namespace: copy.unwrap_or(request.namespace), ..*request };
+        let Some(lease) = self.inner.namespaces.lease_trees(request.namespace) else { return Ok(None) };
+
         if self.lists_keys_by_pages(request) {
             // If the arguments are invalid, normal execution reports the error.
             let Ok(list) = KeyList::new(self, request) else { return Ok(None) };
-            return blocking(move || LongRead::of_keys(list)).await?.map(Some);
+            return blocking(move || LongRead::of_keys(list, lease)).await?.map(Some);
         }
         let asked = LongRequest::of(request.namespace, request.spec, request.args);
         let namespace_entry = self.inner.namespaces.get(request.namespace.id());
@@ -49,13 +54,17 @@ impl Node {
         let guard = self.inner.standalone().filter(|guard| guard.covers(namespace_entry));
         let Some(snapshot) = guard.map(|_guard| self.inner.store.snapshot()) else {
             let begun = self.read_remotely(&asked).await?;
-            let remote =
-                |(left, first, remote)| LongRead { left, first: Some(first), source: Source::Leader(remote) };
+            let remote = |(left, first, remote)| LongRead {
+                left,
+                first: Some(first),
+                source: Source::Leader(remote),
+                lease,
+            };
             return Ok(begun.map(remote));
         };
         let local = Arc::clone(&self.inner.local);
         let durability = namespace_entry.durability(session.consistency.durability, local.durability());
-        blocking(move || LongRead::begin(&local, snapshot, &asked, durability)).await?
+        blocking(move || LongRead::begin(&local, snapshot, &asked, durability, lease)).await?
     }
 }
 
@@ -66,6 +75,7 @@ impl LongRead {
         snapshot: Snapshot,
         asked: &LongRequest,
         durability: Durability,
+        lease: TreeLease,
     ) -> Result<Option<LongRead>> {
         // Read the clock after the snapshot was taken, so that the time is not earlier than any write in the
         // snapshot.
@@ -81,13 +91,14 @@ impl LongRead {
             left,
             first: None,
             source: Source::Here { pages, depends_on: (sequence, durability) },
+            lease,
         }))
     }
 
     /// Starts the reply to `KEYS`. Blocks.
-    fn of_keys(mut list: KeyList) -> Result<LongRead> {
+    fn of_keys(mut list: KeyList, lease: TreeLease) -> Result<LongRead> {
         let (left, first) = list.begin()?;
-        Ok(LongRead { left, first: Some(key_page(first)), source: Source::Keys(Box::new(list)) })
+        Ok(LongRead { left, first: Some(key_page(first)), source: Source::Keys(Box::new(list)), lease })
     }
 
     /// Returns the commit to await, if the reply depends on writes that are not durable yet.
@@ -122,18 +133,37 @@ impl LongRead {
             Source::Here { mut pages, depends_on } => {
                 let (page, pages) = blocking(move || (pages.next_page(), pages)).await?;
                 let left = pages.left();
-                Ok((page?, LongRead { left, first: None, source: Source::Here { pages, depends_on } }))
+                Ok((
+                    page?,
+                    LongRead {
+                        left,
+                        first: None,
+                        lease: self.lease,
+                        source: Source::Here { pages, depends_on },
+                    },
+                ))
             }
             Source::Keys(mut list) => {
                 let (keys, list) = blocking(move || (list.next_page(), list)).await?;
                 let keys = keys?;
                 let left = self.left.checked_sub(keys.len()).filter(|_| !keys.is_empty());
                 let left = left.ok_or_else(|| Error::Storage("the keys differ from those counted".into()))?;
-                Ok((key_page(keys), LongRead { left, first: None, source: Source::Keys(list) }))
+                Ok((
+                    key_page(keys),
+                    LongRead { left, first: None, lease: self.lease, source: Source::Keys(list) },
+                ))
             }
             Source::Leader(mut remote) => {
                 let page = remote.next().await?;
-                Ok((page, LongRead { left: remote.left(), first: None, source: Source::Leader(remote) }))
+                Ok((
+                    page,
+                    LongRead {
+                        left: remote.left(),
+                        first: None,
+                        lease: self.lease,
+                        source: Source::Leader(remote),
+                    },
+                ))
             }
         }
     }

@@ -3,6 +3,7 @@
 
 mod across;
 mod calls;
+mod copies;
 mod driver;
 mod gateway;
 mod gatherer;

@@ -86,6 +86,16 @@ impl<'s> PermittedScan<'s> {
 
     /// Returns the reply to `SCAN` with these arguments.
     pub(crate) async fn page(mut self, rights: &Rights, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let page = self.try_page(rights, args).await;
+        let Err(error) = &page else { return page };
+
+        // A copy has another order of keys, so the whole page is read again.
+        let Some(copy) = self.shared.node.copy_after(self.namespace, error).await else { return page };
+        self.namespace = copy;
+        self.try_page(rights, args).await
+    }
+
+    async fn try_page(&mut self, rights: &Rights, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let (spec, options) = (resolve(args)?, ScanOptions::parse(args)?);
         let (id, name) = (self.namespace, self.shared.name_of(self.namespace));
         let name = || name.clone();

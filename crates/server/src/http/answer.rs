@@ -54,7 +54,9 @@ impl ShortResponse {
     /// other status, that it has not.
     pub(super) fn of(error: &Error) -> ShortResponse {
         let status = match error {
-            Error::Busy { .. } | Error::ReadOnly(_) | Error::TryAgain(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Error::Busy { .. } | Error::ReadOnly(_) | Error::TryAgain(_) | Error::Replaced => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Error::TooFew { .. } | Error::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
             Error::DiskFull(_) | Error::NamespaceFull(_) => StatusCode::INSUFFICIENT_STORAGE,
             Error::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,

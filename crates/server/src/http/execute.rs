@@ -108,6 +108,7 @@ pub(super) async fn run(
     session.transaction_mode = job.transaction.unwrap_or(TransactionMode::AllOrNothing);
     session.rules = job.rules.cloned();
     session.as_of = job.as_of;
+    session.follows_copies = true;
     // Charge the replies to a new memory account, because the connection's account may still include an
     // earlier response.
     let account = shared.memory.account((Ipv4Addr::UNSPECIFIED, 0).into());

@@ -41,6 +41,7 @@ impl Session {
         let settings = shared.settings();
         let mut node = kvorum_node::Session::new();
         node.own_shards = client.endpoint == Endpoint::RespCluster;
+        node.follows_copies = true;
         let rights = shared.acl.table().rights_of_default();
         let mut session = Session {
             node,

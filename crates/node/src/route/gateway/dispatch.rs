@@ -24,10 +24,12 @@ impl Node {
         self.inner.cluster.get().is_some()
     }
 
-    /// Executes requests wherever their keys are, and returns their replies in order once they may be sent.
-    /// Returns at least one reply, but fewer than there are requests if the replies are large. In that case,
-    /// send them and call again with the remaining requests.
-    pub async fn serve(&self, session: &mut Session, requests: &[Request<'_>]) -> Vec<Reply> {
+    /// Like [`Node::serve`], but repeats nothing if a copy replaces a namespace meanwhile.
+    pub(in crate::route) async fn serve_once(
+        &self,
+        session: &mut Session,
+        requests: &[Request<'_>],
+    ) -> Vec<Reply> {
         let Some(cluster) = self.inner.cluster.get() else {
             let mut replies = Vec::with_capacity(requests.len());
             self.serve_standalone(session, requests, &mut replies).await;

@@ -126,6 +126,12 @@ impl Attempt {
         self.may_be_done = false;
     }
 
+    /// Allows no further attempt.
+    pub(crate) fn expire(&mut self) {
+        self.deadline_ms = 0;
+        self.is_long = false;
+    }
+
     /// Decides what to do after a failed attempt.
     pub(crate) fn next(&mut self, now_ms: u64, retry_reason: RetryReason) -> RetryDecision {
         if std::mem::take(&mut self.is_long) {

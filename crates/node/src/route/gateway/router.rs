@@ -14,7 +14,7 @@ use crate::runtime::{Cluster, now};
 use bytes::Bytes;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
+use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange};
 use kvorum_control::Change;
 use kvorum_execute::{Command, FORWARD_BYTES_MAX, REPLIES_BYTES, Request, Session, Waits};
 use kvorum_model::{ErrorReply, Reply};
@@ -245,7 +245,7 @@ impl Router<'_> {
             if left.is_empty() {
                 break;
             }
-            match attempt.next(millis(), self.noted(retry_reason)) {
+            match self.decide(&mut attempt, namespace, retry_reason) {
                 RetryDecision::Send(leader) => hint = Some(leader),
                 RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
                 RetryDecision::Refuse => break,
@@ -369,7 +369,7 @@ impl Router<'_> {
                 Ok(answer) => return ShardResponse::Reply(answer),
                 Err(retry_reason) => retry_reason,
             };
-            match attempt.next(millis(), self.noted(retry_reason)) {
+            match self.decide(&mut attempt, namespace, retry_reason) {
                 RetryDecision::Send(leader) => hint = Some(leader),
                 RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
                 RetryDecision::Refuse => return ShardResponse::Refused(self.refusal(shard)),
@@ -378,11 +378,21 @@ impl Router<'_> {
         }
     }
 
-    fn noted(&self, retry_reason: RetryReason) -> RetryReason {
+    /// Decides what to do after a failed attempt.
+    fn decide(
+        &self,
+        attempt: &mut Attempt,
+        namespace: NamespaceId,
+        retry_reason: RetryReason,
+    ) -> RetryDecision {
         if retry_reason == RetryReason::Lost {
             self.lost_answer.store(true, Relaxed);
         }
-        retry_reason
+        if !self.node.has(namespace) {
+            // Its groups will never have a leader again.
+            attempt.expire();
+        }
+        attempt.next(millis(), retry_reason)
     }
 
     /// The group's leader in the cluster map; if there is none, requests one.
@@ -426,6 +436,12 @@ impl Router<'_> {
 
     /// Returns the error for a request that timed out and was certainly not executed.
     pub(crate) fn refusal(&self, shard: ShardId) -> ErrorReply {
+        if let Some(gone) = self.node.inner.namespaces.get(shard.namespace).filter(|known| known.is_dropped())
+        {
+            let why = format!("namespace {} was replaced or dropped: nothing was executed", gone.name());
+            return Error::TryAgain(why).error_reply();
+        }
+
         let map = self.cluster.control.map();
         let (namespace, shards) = (map.namespace_name(shard.namespace), self.layout().group(shard));
         self.node.inner.timeouts.note(self.node.inner.clock.monotonic(), format!("{namespace}/{shards}"));

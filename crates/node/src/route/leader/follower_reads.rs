@@ -171,7 +171,9 @@ impl FollowerSnapshot {
             FollowerView { snapshot: self, now_ms, may_block, seed, lost: false.into(), label: label.into() };
         let request = Request { namespace: self.namespace, spec, args };
         let reply = self.local.evaluate(run, &request, &view, now_ms, None, &mut Effects::new());
-        if view.lost.get() { Err(AtLeader) } else { Ok(reply) }
+        // The replica may have been removed or rebuilt since the snapshot.
+        let is_dropped = self.trees.as_slice().iter().any(|tree| tree.check_not_dropped().is_err());
+        if view.lost.get() || is_dropped { Err(AtLeader) } else { Ok(reply) }
     }
 
     /// Evaluates a command on a thread that may block. Returns `None` if the leader must serve it.

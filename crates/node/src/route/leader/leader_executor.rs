@@ -197,6 +197,7 @@ impl<'n> LeaderExecutor<'n> {
                         self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
                     ))),
                     Ok(Err(needs)) => Ok(Err((epoch, self.work(replica, pending_reads, needs, &[])))),
+                    Err(_) if !self.node.has(self.namespace) => Err(NotExecuted::NotLeader(None)),
                     Err(error) => Err(NotExecuted::Refused(error.resp())),
                 }
             });

@@ -144,7 +144,10 @@ impl LeaderExecutor<'_> {
         }
         let (is_page, node) = (matches!(whole, ShardScan::Page { .. }), self.node.clone());
         let walked = kvorum_catalog::tasks::blocking(move || whole.walk(&seen, &node.inner.key_counts)).await;
-        let walked = walked.map_err(|error| NotExecuted::Refused(error.resp()))?;
+        let walked = walked.map_err(|error| match error {
+            Error::Replaced => NotExecuted::NotLeader(None),
+            error => NotExecuted::Refused(error.resp()),
+        })?;
         if contact == Contact::Locked && walked.expired_at > 0 {
             return Ok(Err(contact));
         }
@@ -238,6 +241,9 @@ impl ShardScan {
                 page(after, found.keys)
             }
         };
+
+        // The replica may have been removed or rebuilt since the snapshot.
+        seen.trees.iter().try_for_each(Tree::check_not_dropped)?;
         Ok(ScanOutput { answer, expired_at: walk.expired().unwrap_or(0) })
     }
 }

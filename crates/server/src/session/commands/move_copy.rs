@@ -65,6 +65,7 @@ impl Transfer<'_> {
         let description = [kvorum_node::COMPOSITE_PREFIX, words.as_bytes()].concat();
         let mut node = kvorum_node::Session::new();
         node.consistency = session.node.consistency;
+        node.follows_copies = true;
         Transfer {
             request_id,
             description,

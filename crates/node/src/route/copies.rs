@@ -1,0 +1,172 @@
+//! Continues requests in the copy that has replaced their namespace.
+//!
+//! From the replacement on, requests for the old namespace are refused and reads of its trees fail. So a reply that is
+//! no error comes from the old data as a whole, and a request that has failed without an effect can run again.
+
+use super::gateway::interruption::{is_unknown, refusal_after, refusal_after_reply};
+use crate::node::Node;
+use kvorum_catalog::NamespaceId;
+use kvorum_catalog::link::Role;
+use kvorum_catalog::tasks::Boxed;
+use kvorum_execute::{Fetched, Request, Session, Watched};
+use kvorum_model::{ErrorReply, Reply};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+/// Returns whether a request with this reply has certainly changed nothing.
+fn had_no_effect(request: &Request<'_>, reply: &Reply) -> bool {
+    let is_refused = refusal_after_reply(request, reply).is_some() && !reply.error().is_some_and(is_unknown);
+    !request.spec.is_write() || is_refused
+}
+
+/// Returns whether an error is a refusal that may pass, and not a result of the request.
+fn is_temporary(error: &ErrorReply) -> bool {
+    refusal_after(error).is_some() && !is_unknown(error)
+}
+
+impl Node {
+    /// Returns `requests` with the copies in place of their replaced namespaces.
+    #[inline]
+    pub(crate) fn in_copies<'q, 'r>(
+        &self,
+        session: &mut Session,
+        requests: &'q [Request<'r>],
+    ) -> Cow<'q, [Request<'r>]> {
+        // Requests that some groups have already executed must finish where they have begun.
+        if session.follows_copies && !session.has_partial_replies() {
+            let copies = self.copies_of(requests);
+            if copies != session.copies {
+                session.copies = copies;
+                session.resume(Fetched::default());
+            }
+        }
+
+        let mut requests = Cow::Borrowed(requests);
+        for (old, copy) in &session.copies {
+            for request in requests.to_mut().iter_mut().filter(|request| request.namespace == *old) {
+                request.namespace = *copy;
+            }
+        }
+        requests
+    }
+
+    fn copies_of(&self, requests: &[Request<'_>]) -> Vec<(NamespaceId, NamespaceId)> {
+        let mut copies = Vec::new();
+        for run in requests.chunk_by(|one, next| one.namespace == next.namespace) {
+            let old = run[0].namespace;
+            if let Some(copy) = self.inner.namespaces.copy_of(old)
+                && !copies.contains(&(old, copy))
+            {
+                copies.push((old, copy));
+            }
+        }
+        copies
+    }
+
+    /// Returns the index from which `requests` must run again, because a copy has replaced their namespace meanwhile.
+    /// `replies` belong to the leading requests.
+    pub(crate) fn repeat_from(
+        &self,
+        session: &Session,
+        requests: &[Request<'_>],
+        replies: &[Reply],
+    ) -> Option<usize> {
+        let is_interrupted = |(request, reply): (&Request<'_>, &Reply)| {
+            reply.is_error()
+                && had_no_effect(request, reply)
+                && self.inner.namespaces.copy_of(request.namespace).is_some()
+        };
+        let from = requests.iter().zip(replies).position(is_interrupted)?;
+
+        // To keep their order, all later requests run again too.
+        let can_repeat = |(at, request): (usize, &Request<'_>)| match replies.get(at) {
+            Some(reply) => had_no_effect(request, reply),
+            None => !request.spec.is_write() || !session.has_partial_replies(),
+        };
+        (session.follows_copies && requests.iter().enumerate().skip(from).all(can_repeat)).then_some(from)
+    }
+
+    /// Returns the copy that has replaced a namespace in which a request has failed with `error`, if there is one.
+    pub fn copy_after<'f>(
+        &'f self,
+        namespace: NamespaceId,
+        error: &'f ErrorReply,
+    ) -> Boxed<'f, Option<NamespaceId>> {
+        Box::pin(async move {
+            if let Some(cluster) = self.inner.cluster.get()
+                && is_temporary(error)
+                && self.expects_copy(namespace)
+            {
+                // The node that has refused may have a newer map. If this fails, the client gets that refusal.
+                _ = cluster.unless_cut_off(cluster.current_namespaces()).await;
+            }
+            self.inner.namespaces.copy_of(namespace)
+        })
+    }
+
+    /// Returns whether a transaction has failed without an effect, and a copy has replaced one of its namespaces.
+    pub(super) async fn is_replaced_after(
+        &self,
+        requests: &[Request<'_>],
+        watched: &Watched,
+        error: &ErrorReply,
+    ) -> bool {
+        if is_unknown(error) {
+            return false;
+        }
+
+        let mut namespaces: BTreeSet<NamespaceId> =
+            requests.iter().map(|request| request.namespace).collect();
+        namespaces.extend(watched.keys.iter().map(|(namespace, ..)| *namespace));
+        for namespace in namespaces {
+            if self.copy_after(namespace, error).await.is_some() {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn expects_copy(&self, namespace: NamespaceId) -> bool {
+        let known = self.inner.namespaces.get(namespace.id()).filter(|known| !known.is_dropped());
+        known.is_some_and(|known| {
+            matches!(
+                known.settings().link().role,
+                Role::Copying { has_state: true, .. } | Role::Pausing { .. } | Role::HandingOver { .. }
+            )
+        })
+    }
+
+    /// Executes requests wherever their keys are, and returns their replies in order once they may be sent.
+    /// Returns at least one reply, but fewer than there are requests if the replies are large. In that case,
+    /// send them and call again with the remaining requests.
+    pub async fn serve(&self, session: &mut Session, requests: &[Request<'_>]) -> Vec<Reply> {
+        let mut replies = Vec::new();
+
+        // Each further pass needs another replacement.
+        loop {
+            let request_id = session.request_id.clone();
+            let rest = self.in_copies(session, &requests[replies.len()..]);
+            // Nested calls get `rest`, in which they find nothing to replace.
+            let copies = std::mem::take(&mut session.copies);
+            let mut served = self.serve_once(session, &rest).await;
+            session.copies = copies;
+
+            let refused = rest.iter().zip(&served).find_map(|(request, reply)| {
+                Some((request.namespace, reply.error().filter(|error| is_temporary(error))?))
+            });
+            if let Some((namespace, error)) = refused.filter(|_| session.follows_copies) {
+                self.copy_after(namespace, error).await;
+            }
+
+            let from = self.repeat_from(session, &rest, &served);
+            served.truncate(from.unwrap_or(served.len()));
+            if replies.is_empty() {
+                replies = served;
+            } else {
+                replies.append(&mut served);
+            }
+            let Some(from) = from else { return replies };
+            session.rewind(request_id, &rest[..from]);
+        }
+    }
+}
