@@ -82,10 +82,8 @@ impl KeySpec {
                 let keys = parse_u64(args.at(count)).and_then(|keys| usize::try_from(keys).ok()).unwrap_or(0);
                 (count + 1, (count + 1).saturating_add(keys.saturating_mul(step)))
             }
-            KeyPlace::HalfAfter { word, from } => {
-                let found =
-                    args.from(from).iter().position(|each| each.eq_ignore_ascii_case(word.as_bytes()));
-                let first = found.map_or(all.len(), |at| from + at + 1);
+            KeyPlace::HalfAfter { word, .. } => {
+                let first = after_keyword(args, word);
                 (first, first + all.len().saturating_sub(first) / 2)
             }
             KeyPlace::Option { word, from, valued } => one(option_value(args, from, word, valued)),
@@ -95,6 +93,19 @@ impl KeySpec {
         let step = if let KeyPlace::Counted { step, .. } = self.place { step } else { 1 };
         all.get(first..end).unwrap_or_default().iter().copied().step_by(step)
     }
+}
+
+/// Returns the index after the keyword of a stream read, or the number of arguments if it has none.
+fn after_keyword(args: Args<'_>, word: &str) -> usize {
+    let mut at = 1;
+    while let Some(option) = args.get(at) {
+        if option.eq_ignore_ascii_case(word.as_bytes()) {
+            return at + 1;
+        }
+        // A group or a consumer may be named like the keyword.
+        at += if option.eq_ignore_ascii_case(b"GROUP") { 3 } else { 1 };
+    }
+    args.len()
 }
 
 fn one(place: Option<usize>) -> (usize, usize) {

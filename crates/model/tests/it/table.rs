@@ -128,6 +128,11 @@ fn keys_are_found_in_every_form() {
     assert_eq!(keys(&[b"mset", b"a", b"1", b"b", b"2"]), "a b");
     assert_eq!(keys(&[b"watch", b"a", b"b"]), "a b");
     assert_eq!(keys(&[b"delex", b"a", b"IFVERSION", b"1"]), "a");
+    // Regression: the name of the group was taken for the keyword, so the stream had no latch and no access check.
+    assert_eq!(
+        keys(&[b"xreadgroup", b"COUNT", b"1", b"GROUP", b"streams", b"c", b"STREAMS", b"a", b">"]),
+        "a"
+    );
     assert_eq!(keys(&[b"smove", b"a", b"b", b"c"]), "a b");
     assert_eq!(keys(&[b"sunionstore", b"a", b"b", b"c"]), "a b c");
     assert_eq!(keys(&[b"sintercard", b"2", b"a", b"b", b"LIMIT", b"1"]), "a b");
