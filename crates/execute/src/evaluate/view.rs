@@ -202,11 +202,12 @@ impl<S: Site> BufferView<'_, '_, S> {
     /// Returns the prefetched record of the key, if it is still the newest.
     fn fetched(&self, key: &[u8], with_value: bool) -> Option<&FetchedKey> {
         let found = self.fetched.get(self.namespace, key, with_value)?;
+        let pending_reads = self.site.pending_reads(self.namespace, key);
         let is_valid = match found.mark {
-            Some(mark) => self.site.pending_reads(self.namespace, key)?.is_newest(key, mark),
+            Some(mark) => pending_reads?.is_newest(key, mark),
             // The record may be outdated. It can serve only the read that has waited for it, which then takes effect
-            // at the moment of the fetch, and only if that reads nothing else.
-            None => self.index == 0 && !self.is_write && !self.fetched.latched,
+            // at the moment of the fetch. A command under the latch would combine it with newer data.
+            None => self.index == 0 && pending_reads.is_none(),
         };
         is_valid.then_some(found)
     }

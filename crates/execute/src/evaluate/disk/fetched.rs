@@ -344,13 +344,13 @@ impl Fetched {
     ) -> Result<()> {
         let mut bytes = self.value_bytes();
         let bytes_max = local.limits.reply_bytes_max;
+        self.has_read_ahead |= keys.iter().any(|wanted| !wanted.needed);
         for mut wanted in keys {
             if !wanted.needed && bytes >= LOOKAHEAD_BYTES_MAX {
                 continue;
             }
-            if !wanted.needed {
+            if self.has_read_ahead {
                 wanted.detect_writes(local);
-                self.has_read_ahead = true;
             }
 
             let fetched = read(local, wanted)?;
