@@ -162,8 +162,15 @@ impl Cursors {
         }
 
         let layout = self.layout(namespace);
-        let has_shard = number / layout.stride < u64::from(namespace.shards());
-        Ok(Cursor { number: if has_shard { number } else { FIRST_SHARD }, layout })
+        let shards = u64::from(namespace.shards());
+        // Beyond the last shard are the cursors of other layouts, and then numbers that were never issued and end the scan.
+        let foreign = shards * layout.stride..SHORT_END.max(shards * STRIDE_MAX);
+        let number = match number {
+            _ if foreign.contains(&number) => FIRST_SHARD,
+            _ if number >= foreign.end => foreign.start + layout.start(),
+            _ => number,
+        };
+        Ok(Cursor { number, layout })
     }
 
     /// Returns the cursor for a position and remembers its key.

@@ -397,7 +397,7 @@ pub(crate) fn drop_trees(store: &Store, id: u16) -> Result<()> {
     let names: Vec<&str> =
         names.iter().map(|name| &**name).filter(|name| name.starts_with(&prefix)).collect();
 
-    // Requests that are under way must not take the namespace for empty.
+    // Requests that are in flight must not take the namespace for empty.
     for tree in names.iter().filter_map(|name| store.find_tree(name)) {
         tree.fail_reads_when_dropped();
     }
