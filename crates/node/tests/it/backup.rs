@@ -271,3 +271,23 @@ fn a_store_that_lost_its_epoch_restarts_far_above_all_earlier_epochs() {
     client.pipeline(&[set(1, "newer")]);
     assert_eq!(client.get(b"key:1").as_deref(), Some(&b"newer"[..]), "the new op id is above the old ones");
 }
+
+/// Regression: every restore added the same number to the epoch, so different values got the same version.
+#[test]
+fn two_restores_of_one_backup_assign_different_versions() {
+    let clock = TestClock::at(crate::support::NOW);
+    let (fs, node) = begin(&clock);
+    receive(&fs, &stream(&node), Path::new("/backup")).unwrap();
+
+    let [mut one, mut other] = [1, 2].map(|seed| {
+        let data = format!("/restored{seed}");
+        let parts = NodeParts { seed, ..parts(&clock, &fs) };
+        restore(&parts, Path::new("/backup"), Path::new(&data), None, &mut |_| ()).unwrap();
+        Client::new(&try_open(&settings(&data), &clock, Arc::new(fs.clone())).unwrap())
+    });
+    one.run("SET key one");
+    other.run("SET key other");
+
+    other.run(&format!("SET key stale IFVERSION {}", one.version("key")));
+    assert_eq!(other.text("GET key"), "other");
+}

@@ -95,6 +95,27 @@ fn a_single_wrong_clock_expires_no_keys() {
     });
 }
 
+/// Regression: a leader purged the elements of collections that had expired by its plain clock.
+#[test]
+fn clocks_that_all_jump_ahead_purge_no_collection() {
+    run(async {
+        let clock = Arc::new(OffsetClock::default());
+        let world =
+            World::with_parts(3, BTreeMap::new(), (0..3).map(|node| (node, clock.clone() as _)).collect());
+        world.wait_for_leaders().await;
+        run_command(world.node(1), "XADD stream 1-1 f v").await;
+        run_command(world.node(1), "EXPIRE stream 3600").await;
+        let expired_ms = world.node(1).now_ms().saturating_add_signed(HOUR_MS * 3 / 2);
+
+        clock.ahead_ms.store(2 * HOUR_MS, Relaxed);
+        for node in world.running() {
+            until("it follows the clocks", node, || node.now_ms() > expired_ms).await;
+            assert_eq!(node.sweep_orphans().unwrap(), 0);
+            assert_eq!(node.stats().orphans_purged, 0);
+        }
+    });
+}
+
 /// Regression: a starting node became leader before it had compared its clock with the others, so keys that
 /// it considered expired could be overwritten.
 #[test]
