@@ -1,6 +1,7 @@
 //! The namespaces of a node and their shards, and the changes to them in its store.
 
 mod access;
+mod copies;
 mod databases;
 mod eviction;
 mod eviction_hooks;
@@ -13,6 +14,7 @@ pub(crate) mod standalone;
 mod table;
 mod usage;
 
+pub use copies::TreeLease;
 pub use databases::Databases;
 pub use eviction::{SPACE_WAIT_MAX, active_eviction};
 pub use table::{Namespace, Table, replaces_namesake};
@@ -126,6 +128,7 @@ impl LocalStore {
         let mut batch = Batch::new();
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.cursors.lock().describe(id, settings);
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.reserve_last_uses();
@@ -145,11 +148,12 @@ impl LocalStore {
         self.system.put_namespace(&mut batch, before, &Row::Dropped);
         self.system.put_namespace(&mut batch, id, &Row::kept(name, settings.clone()));
         self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+        self.cursors.lock().describe(id, settings);
         let namespace = self.namespaces.add(id, name, settings, self.epoch)?;
         self.pubsub.describe(namespace.id(), name, settings.events);
         self.pubsub.forget(before);
         self.reserve_last_uses();
-        table::drop_trees(&self.store, before)?;
+        self.namespaces.retire(&self.store, before)?;
         Ok(namespace)
     }
 
