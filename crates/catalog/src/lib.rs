@@ -36,7 +36,7 @@ pub mod zone;
 
 pub use commit::{CAPACITY_WAIT_MAX, Commit};
 pub use error::{Error, Result};
-pub use kvorum_model::Invariant;
+pub use kvorum_model::{Invariant, containment};
 pub use namespace::{Mode, NamespaceId};
 pub use shard_id::{SLOTS, ShardId, ShardRange};
 pub use spare_batch::SpareBatch;

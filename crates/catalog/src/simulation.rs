@@ -26,6 +26,14 @@ macro_rules! is_mutated {
     };
 }
 
+/// Returns whether the simulation wants an assertion to fail here, in order to check what that stops.
+#[macro_export]
+macro_rules! should_panic {
+    ($name:literal) => {
+        cfg!(debug_assertions) && $crate::simulation::look_up(concat!("/proc/simulation/panics/", $name))
+    };
+}
+
 /// Returns whether the process is being simulated and `path` exists.
 pub fn look_up(path: &str) -> bool {
     static IS_SIMULATED: LazyLock<bool> = LazyLock::new(|| std::fs::metadata("/proc/simulation").is_ok());

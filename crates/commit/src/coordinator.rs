@@ -137,11 +137,16 @@ impl Coordinator {
     pub fn abort(&mut self, failed_group: Option<usize>) {
         let step = |group| if self.prepared.contains(group) { Step::Resolve(false) } else { Step::Release };
         self.round = self.locked.iter().map(|group| (*group, step(group))).collect();
-        (self.phase, self.outcome, self.failed_group) = (Phase::Ending, Some(Outcome::Aborted), failed_group);
+        self.phase = Phase::Ending;
+        self.failed_group = failed_group;
+        self.conclude(Outcome::Aborted);
     }
 
     /// Continues with the answers to the steps of the current round, in their order.
     pub fn advance(&mut self, answers: &[Answer]) {
+        // A missing answer would count as a success.
+        assert_eq!(answers.len(), self.round.len(), "each step has one answer");
+
         let mut failed = None;
         for ((group, step), answer) in std::mem::take(&mut self.round).into_iter().zip(answers) {
             match (step, answer) {
@@ -155,15 +160,20 @@ impl Coordinator {
         match (self.phase, failed) {
             (Phase::Ending, _) => {}
             (Phase::Locking, None) => self.lock_next(),
-            (Phase::Confirming, None) => self.outcome = Some(Outcome::Committed),
+            (Phase::Confirming, None) => self.conclude(Outcome::Committed),
             (Phase::Preparing, None) => self.ask_home(Phase::Deciding, Step::Decide),
             (Phase::Deciding | Phase::Inquiring, None) => self.commit(),
             (Phase::Deciding, Some((_, Answer::Unknown))) => self.ask_home(Phase::Inquiring, Step::Inquire),
-            (Phase::Inquiring, Some((_, Answer::Unknown))) => self.outcome = Some(Outcome::Unknown),
+            (Phase::Inquiring, Some((_, Answer::Unknown))) => self.conclude(Outcome::Unknown),
             (Phase::Resolving, Some(_)) if self.rules.holds(Rule::KeepDecision) => {}
             (Phase::Resolving, _) => self.ask_home(Phase::Ending, Step::Forget),
             (_, Some((group, _))) => self.abort(Some(group)),
         }
+    }
+
+    fn conclude(&mut self, outcome: Outcome) {
+        let earlier = self.outcome.replace(outcome);
+        assert_eq!(earlier, None, "the outcome of a batch never changes");
     }
 
     fn lock_next(&mut self) {
@@ -181,7 +191,8 @@ impl Coordinator {
     }
 
     fn commit(&mut self) {
-        (self.phase, self.outcome) = (Phase::Resolving, Some(Outcome::Committed));
+        self.phase = Phase::Resolving;
+        self.conclude(Outcome::Committed);
         self.round = self.prepared.iter().map(|group| (*group, Step::Resolve(true))).collect();
         if self.round.is_empty() {
             self.advance(&[]);

@@ -129,7 +129,12 @@ impl<S: Copy + Ord, R> Participant<S, R> {
 
     /// Returns the slot for the decision record of a batch, or `None` if the decision must not be proposed.
     pub fn decision_slot(&self, batch: BatchId<S>) -> Option<u16> {
-        let is_locked = self.locks.is_granted(batch.grant) || !self.rules.holds(Rule::DecideUnderLock);
+        let is_granted = self.locks.is_granted(batch.grant);
+        if is_granted {
+            assert!(self.decisions.iter().all(|other| other.batch != batch), "a batch is decided only once");
+        }
+
+        let is_locked = is_granted || !self.rules.holds(Rule::DecideUnderLock);
         let taken =
             self.decisions.iter().filter(|other| other.batch.home == batch.home).map(|other| other.slot);
         (is_locked && self.decisions.len() < DECISIONS_MAX).then(|| lowest_free(taken))

@@ -162,6 +162,7 @@ mod memtable;
 mod mutations;
 mod options;
 mod output;
+mod panics;
 mod prefetch;
 mod rate_limiter;
 mod record;
@@ -190,6 +191,8 @@ pub use mutations::{Mutation, mutate};
 pub use options::{
     Clock, ExpiryListener, KeySections, Parts, PurgeKeys, Settings, SystemClock, TreeSettings, WalRetention,
 };
+#[doc(hidden)]
+pub use panics::panic_affects_store;
 pub use snapshot::Snapshot;
 pub use stats::{LevelStats, StoreStats};
 pub use store::{Checkpoint, Room, Store, Verified};

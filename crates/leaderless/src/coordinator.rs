@@ -214,6 +214,7 @@ impl Coordinator {
             steps.extend(outcome.map(CoordinatorAction::Done));
         }
         if self.replies.iter().all(|reply| *reply != Reply::Pending) {
+            assert!(self.is_answered, "a request has its outcome before it ends");
             self.over = true;
             self.read_repair(steps);
         }

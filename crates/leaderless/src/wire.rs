@@ -174,7 +174,7 @@ pub(crate) fn encode_request(head: &RequestHeader, ask: &ReplicaRequest) -> Byte
     to.put_u16_le(head.namespace);
     to.put_u64_le(head.nodes);
     let durability = DURABILITIES.iter().position(|durability| *durability == head.durability);
-    to.put_u8(durability.unwrap_or_default() as u8);
+    to.put_u8(durability.expect("every durability class has a number") as u8);
     match ask {
         ReplicaRequest::Write { key, entry, reason } => {
             to.put_slice(&[0, reason.number()]);

@@ -1,6 +1,7 @@
 //! The context in which a data command is evaluated.
 
 use crate::args::Args;
+use crate::containment::contain;
 use crate::effects::{Effect, Effects, Value};
 use crate::element::{ElementChanges, Expanded, Incarnation, pages_of};
 use crate::error::{Cause, ErrorReply, Stop};
@@ -56,7 +57,7 @@ struct ReadCollection {
 ///
 /// `effects` is cleared first and contains the command's effects afterwards. After an error there
 /// are none, except that a script keeps those from before its error. Evaluation is deterministic:
-/// the same view and time give the same reply and the same effects.
+/// the same view and time give the same reply and the same effects. A panic becomes an error.
 pub fn evaluate<'r>(
     run: DataFn,
     args: Args<'r>,
@@ -69,6 +70,24 @@ pub fn evaluate<'r>(
 
 /// Like [`evaluate`], with a budget or as a long command.
 pub fn evaluate_at<'r>(
+    pace: Pace<'_>,
+    run: DataFn,
+    args: Args<'r>,
+    view: &dyn View,
+    now_ms: u64,
+    effects: &mut Effects<'r>,
+) -> Result<Reply, Stop> {
+    match contain(|| run_command(pace, run, args, view, now_ms, effects)) {
+        Ok(outcome) => outcome,
+        Err(panicked) => {
+            effects.clear();
+            Err(panicked.error_reply().into())
+        }
+    }
+}
+
+#[inline]
+fn run_command<'r>(
     pace: Pace<'_>,
     run: DataFn,
     args: Args<'r>,

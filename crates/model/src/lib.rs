@@ -13,6 +13,7 @@
 mod args;
 mod catalogue;
 mod command;
+pub mod containment;
 mod context;
 mod duration;
 mod effects;

@@ -78,7 +78,7 @@ pub use kvorum_execute::{
 };
 pub use kvorum_history::{Change, ChangeKind, FeedPage, Position};
 pub use kvorum_history::{local_zone, parse_time, parse_time_in};
-pub use kvorum_model::duration_ms;
+pub use kvorum_model::{containment, duration_ms};
 pub use kvorum_transport::text_file;
 pub use manage::links::WriteDelay;
 pub use manage::namespaces::Namespaces;

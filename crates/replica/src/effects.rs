@@ -71,7 +71,8 @@ impl ShardReplica {
 
     fn accepted(&mut self, token: Token, op: OpId, attached: &Attachment) {
         if token != NO_TOKEN {
-            self.clients.insert(op, token);
+            let earlier = self.clients.insert(op, token);
+            assert!(earlier.is_none(), "an op id belongs to one request");
         }
         if let Some(payload) = attached.writes() {
             if payload.clears() {

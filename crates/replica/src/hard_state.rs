@@ -152,6 +152,30 @@ impl HardState {
         }
     }
 
+    /// Panics if storing `record` would take back a promise, an epoch or a commit.
+    pub(super) fn assert_advances(&self, record: &Record) {
+        match record {
+            Record::Promise(promise) => {
+                assert!(promise.epoch >= self.promise.epoch, "the promised epoch never falls")
+            }
+            Record::Adopt(adoption) => {
+                assert!(
+                    adoption.promise.epoch >= self.promise.epoch,
+                    "no epoch below the promise is adopted"
+                );
+                assert!(adoption.applied.op >= self.applied.op, "a new epoch keeps the applied index");
+                assert!(
+                    adoption.retract.iter().all(|op| *op > self.applied.op),
+                    "no applied item is retracted"
+                );
+            }
+            Record::Applied(applied) => {
+                assert!(applied.op >= self.applied.op, "the applied index never falls")
+            }
+            Record::Item(_) | Record::Rebuild | Record::ReplicaState(_) => {}
+        }
+    }
+
     /// Returns the state from which the replication core recovers, without the log entries above the applied
     /// index, which are stored and read separately.
     pub(super) fn durable(&self) -> Durable {

@@ -167,6 +167,9 @@ pub struct Outbox {
     pub forgotten: Option<OpId>,
     /// Set if the store rejected a record. The replica is halted, as if it had crashed, until it is reopened.
     pub halted: Option<kvorum_engine::Error>,
+    /// Set if the replica has halted because an assertion failed. The write-ahead log must be durable up to this sequence
+    /// before the replica is reopened.
+    pub failed: Option<Sequence>,
 }
 
 impl Outbox {
@@ -180,6 +183,7 @@ impl Outbox {
             && self.written.is_none()
             && self.forgotten.is_none()
             && self.halted.is_none()
+            && self.failed.is_none()
             && !self.unlocked
     }
 

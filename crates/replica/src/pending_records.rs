@@ -29,6 +29,8 @@ pub(super) struct Records {
 
 impl Records {
     pub(super) fn add(&mut self, id: RecordId, sequence: Option<Sequence>, applied: Option<OpId>) {
+        let last = self.in_flight.back().map_or(self.durable, |record| record.id);
+        assert!(id > last, "records are stored in the order in which they were issued");
         self.in_flight.push_back(InFlight { id, sequence, applied });
     }
 

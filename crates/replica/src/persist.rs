@@ -25,6 +25,10 @@ impl ShardReplica {
         attached: &Attachment,
         out: &mut Outbox,
     ) {
+        if matches!(record, Record::Item(_)) {
+            assert!(attached.writes().is_some(), "an item is stored together with its writes");
+        }
+
         let payload = attached.writes().cloned().unwrap_or_else(|| WriteSet::new().finish());
         if record == Record::Rebuild {
             self.begin_rebuild();
@@ -58,6 +62,8 @@ impl ShardReplica {
         lazy: bool,
         out: &mut Outbox,
     ) {
+        self.row.assert_advances(record);
+
         let mut batch = SpareBatch::take();
         let mut retired = None;
         match record {

@@ -84,7 +84,7 @@ impl ShardReplica {
         self.proposing = Some(token);
         self.feed(now, Input::Propose(proposal), Attachment::WriteSet(payload), out);
         self.proposing = None;
-        *batch = self.draft.take().unwrap_or_default();
+        *batch = self.draft.take().expect("a proposal returns the batch that it has borrowed");
         self.refused.take().map_or(Ok(()), Err)?;
         plan.into_iter().for_each(|plan| self.recorded(plan, draft.window));
         Ok(op)

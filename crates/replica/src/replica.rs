@@ -17,6 +17,8 @@ use crate::transfer::{OutgoingTransfers, Receiver, check_piece, may_use_reserve}
 use crate::wire::ShardMessage;
 use crate::write_set::Payload;
 use bytes::Bytes;
+use kvorum_catalog::containment::{Panicked, contain};
+use kvorum_catalog::should_panic;
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Error, Sequence, Store};
 use kvorum_sync::{
@@ -96,7 +98,7 @@ impl ShardReplica {
         if self.halted.is_some() {
             return;
         }
-        debug_assert!(!self.records.is_open(), "a batch with proposals was neither stored nor lost");
+        assert!(!self.records.is_open(), "a batch with proposals was neither stored nor lost");
         match input {
             ReplicaInput::Message { from, message } => self.message(now, from, message, out),
             ReplicaInput::Tick => {
@@ -193,6 +195,7 @@ impl ShardReplica {
             let mut effects = std::mem::take(&mut self.effects);
             self.replica.step(now, input, &mut effects);
             for effect in effects.drain() {
+                assert!(!should_panic!("replica"), "the simulation has injected this failure");
                 if self.halted.is_none() {
                     self.execute_effects(now, effect, &attached, out);
                 }
@@ -240,11 +243,33 @@ impl ShardReplica {
 
     /// Stops the replica after the storage error `error`, as if it had crashed, until it is opened again.
     pub(super) fn halt(&mut self, error: Error, out: &mut Outbox) {
+        self.stop(error.clone(), out);
+        out.halted = Some(error);
+    }
+
+    fn stop(&mut self, error: Error, out: &mut Outbox) {
         self.abandon(out);
         self.again.clear();
         out.sends.clear();
-        self.halted = Some(error.clone());
-        out.halted = Some(error);
+        self.halted = Some(error);
+    }
+
+    /// Runs `work` on the replica.
+    ///
+    /// # Errors
+    /// Fails if `work` panics. The replica has then halted as if it had crashed, and sends none of its messages.
+    #[inline]
+    pub fn contain<T>(
+        &mut self,
+        out: &mut Outbox,
+        work: impl FnOnce(&mut ShardReplica, &mut Outbox) -> T,
+    ) -> Result<T, Panicked> {
+        let outcome = contain(|| work(self, out));
+        if outcome.is_err() {
+            self.stop(Error::Invalid("an assertion has failed".to_owned()), out);
+            out.failed = Some(self.last_write);
+        }
+        outcome
     }
 
     /// Completes all waiting requests, because this replica will not finish them: writes with `Unknown`, the

@@ -29,7 +29,7 @@ pub enum ReplicaRole {
         /// The leader that the replica followed, if known.
         leader: Option<StoreId>,
     },
-    /// The replica is halted because the store rejected a record.
+    /// The replica is halted because the store rejected a record, or an assertion failed.
     Halted,
 }
 

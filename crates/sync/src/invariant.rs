@@ -1,5 +1,4 @@
-//! The named invariants of a single replica. They are checked after every step in debug builds, by the
-//! simulator and by the models.
+//! The named invariants of a single replica. They are checked after every step, in all builds.
 
 use crate::error::{Error, Result};
 use crate::log::{COMMITTED, HELD};
@@ -89,16 +88,15 @@ impl Replica {
         Ok(())
     }
 
-    /// Panics on the first violated invariant in a debug build. A replica with a disabled rule is not
+    /// Panics on the first violated invariant. A replica with a disabled rule is not
     /// checked, because the test must observe the damage at the level of the group.
-    #[cfg(debug_assertions)]
-    pub(crate) fn debug_check(&self) {
+    pub(crate) fn assert_invariants(&self) {
         #[cfg(feature = "mutations")]
         if self.core.config.mutations != crate::mutations::Mutations::default() {
             return;
         }
         if let Err(error) = self.check() {
-            debug_assert!(false, "{error}");
+            panic!("{error}");
         }
     }
 }

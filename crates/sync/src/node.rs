@@ -83,6 +83,9 @@ impl Replica {
     }
 
     /// Processes one input and appends the resulting effects to `out`.
+    ///
+    /// # Panics
+    /// Panics if the step has violated an invariant. The replica and the effects must then be discarded.
     pub fn step(&mut self, now: Moment, input: Input, out: &mut Effects) {
         match input {
             Input::Message { from, message } => self.message(now, from, message, out),
@@ -120,8 +123,7 @@ impl Replica {
             Input::StepDown(why) => self.step_down(now, why, out),
             input @ (Input::PieceRead { .. } | Input::PieceFailed { .. }) => self.servings.driver(input, out),
         }
-        #[cfg(debug_assertions)]
-        self.debug_check();
+        self.assert_invariants();
     }
 
     fn persisted(&mut self, now: Moment, upto: RecordId, out: &mut Effects) {

@@ -27,6 +27,9 @@ pub const REACHED: &str = "/proc/simulation/reached/";
 /// This directory contains the names in [`Launch::mutations`].
 pub const MUTATIONS: &str = "/proc/simulation/mutations/";
 
+/// A process fails an assertion if it finds the name of that place in this directory. See [`Conditions::panics`].
+pub const PANICS: &str = "/proc/simulation/panics/";
+
 const TYPICAL_FRAME_BYTES: usize = 1_000;
 
 /// Identifies a TCP connection.
@@ -87,6 +90,8 @@ pub struct Conditions {
     pub failing_syncs: Option<String>,
     /// A thread that reaches a point whose name begins with this text is suspended for up to this long.
     pub stalled_points: Option<(String, Duration)>,
+    /// A name in [`PANICS`], and the probability that a lookup finds it.
+    pub panics: Option<(String, f64)>,
 }
 
 /// Lets a process run.

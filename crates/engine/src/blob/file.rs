@@ -146,6 +146,12 @@ impl BlobSet {
         BlobSet { files }
     }
 
+    /// Reads the value that an entry's payload points to, from the disk if necessary.
+    pub(crate) fn read_waiting(&self, payload: &[u8], key: &[u8], version: Version) -> Result<Bytes> {
+        let value = self.read(payload, key, version, Access::Wait)?;
+        Ok(value.expect("a read that may wait returns a value or an error"))
+    }
+
     /// Reads the value that an entry's payload points to. Returns `None` if that would block and `access`
     /// forbids it.
     pub(crate) fn read(

@@ -5,7 +5,6 @@
 use crate::checksum::block_checksum;
 use crate::codec::Reader;
 use crate::error::{Error, Result};
-use crate::invariant::Invariant;
 use crate::types::Version;
 use bytes::Bytes;
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
@@ -95,14 +94,16 @@ impl RecordSealer {
         match self.compressed(value) {
             Some(len) => {
                 out.push(CODEC_LZ4);
-                out.extend_from_slice(self.scratch.get(..len).expect_or_default());
+                out.extend_from_slice(
+                    self.scratch.get(..len).expect("the buffer holds the compressed value"),
+                );
             }
             None => {
                 out.push(CODEC_NONE);
                 out.extend_from_slice(value);
             }
         }
-        let stored = out.get(start + 8..).expect_or_default();
+        let stored = out.get(start + 8..).expect("the record was just appended");
         let checksum = checksum(key, version, offset, value.len() as u64, stored);
         if let Some(index) = out.get_mut(start..start + 8) {
             index.copy_from_slice(&checksum.to_le_bytes());

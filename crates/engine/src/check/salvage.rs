@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::options::{Parts, PurgeKeys, Settings, TreeSettings};
 use crate::record::{CLEAR_BELOW_TAG, Operations};
 use crate::recovery::FORMAT_NEWEST;
-use crate::sst::{Access, Space, Table, TableIter};
+use crate::sst::{Space, Table, TableIter};
 use crate::store::Store;
 use crate::tree::Tree;
 use crate::types::{Durability, Kind, TreeId, Version};
@@ -242,7 +242,7 @@ impl Saver<'_> {
 fn value_of(iter: &TableIter, blobs: &BlobSet, version: Version, kind: Kind) -> Result<Bytes> {
     let payload = iter.payload()?;
     match kind {
-        Kind::BlobPointer => Ok(blobs.read(&payload, iter.key(), version, Access::Wait)?.unwrap_or_default()),
+        Kind::BlobPointer => blobs.read_waiting(&payload, iter.key(), version),
         _ => Ok(payload),
     }
 }

@@ -167,10 +167,7 @@ fn gather(
     while let Some(head) = merge.head().copied() {
         let key = merge.key_bytes();
         let value = || match head.kind {
-            Kind::BlobPointer => {
-                let value = sources.blobs.read(&merge.payload()?, &key, head.version, Access::Wait)?;
-                Ok(value.unwrap_or_default())
-            }
+            Kind::BlobPointer => sources.blobs.read_waiting(&merge.payload()?, &key, head.version),
             _ => merge.payload(),
         };
         gathering.offer(&key, &head, value)?;

@@ -3,7 +3,7 @@
 use super::stream::KeptEntry;
 use crate::blob::{BlobSet, BlobWriter};
 use crate::error::{Error, Result};
-use crate::sst::{Access, BlobPointer, TableMeta, TableOptions, TableWriter};
+use crate::sst::{BlobPointer, TableMeta, TableOptions, TableWriter};
 use crate::types::{InternalEntry, Kind, Sequence, Space};
 use crate::version::{BlobFile, Files};
 use bytes::Bytes;
@@ -109,8 +109,7 @@ impl<'f, 'a> Outputs<'f, 'a> {
         let value = match entry.kind {
             Kind::Value if entry.payload.len() as u64 >= self.apart.threshold_bytes => entry.payload.clone(),
             Kind::BlobPointer if self.in_victim(&entry.payload) => {
-                let read = self.apart.blobs.read(&entry.payload, &entry.key, entry.version, Access::Wait)?;
-                read.unwrap_or_default()
+                self.apart.blobs.read_waiting(&entry.payload, &entry.key, entry.version)?
             }
             _ => return Ok(()),
         };

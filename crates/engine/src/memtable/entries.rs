@@ -185,10 +185,10 @@ impl Entries {
     pub(super) fn push(&self, entry: Entry) -> (u32, u64) {
         let index = self.len.load(Relaxed);
         let mut taken = 0;
-        if let Some(slot) = self.slot(index, &mut taken) {
-            let fresh = slot.set(entry);
-            debug_assert!(fresh.is_ok(), "one writer at a time");
-        }
+        let slot = self.slot(index, &mut taken).expect("every index has a slot");
+        let fresh = slot.set(entry);
+        assert!(fresh.is_ok(), "a memtable has one writer at a time");
+
         self.len.store(index + 1, Release);
         self.prefetch(index + 1);
         (index, taken)

@@ -1,7 +1,6 @@
 //! Writes one block of entries. The layout is described in `docs/internals/formats/table.md`.
 
 use crate::codec::{common_prefix, put_varint, zigzag};
-use crate::invariant::Invariant;
 use crate::types::{Kind, Sequence, Version};
 
 /// The number of entries between restart points. Keys are prefix-compressed within such a group.
@@ -68,14 +67,14 @@ impl BlockBuilder {
                 self.keys.push((hash, self.restarts.len() - 1));
             }
             self.last_key.truncate(common);
-            self.last_key.extend_from_slice(key.get(common..).expect_or_default());
+            self.last_key.extend_from_slice(key.get(common..).expect("a key contains its prefix"));
         }
         self.in_group += 1;
         put_varint(&mut self.bytes, shared as u64);
         put_varint(&mut self.bytes, (key.len() - shared) as u64);
         put_varint(&mut self.bytes, payload.len() as u64);
         self.put_head(head);
-        self.bytes.extend_from_slice(key.get(shared..).expect_or_default());
+        self.bytes.extend_from_slice(key.get(shared..).expect("a key contains its prefix"));
         self.bytes.extend_from_slice(payload);
     }
 

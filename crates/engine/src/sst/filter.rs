@@ -30,7 +30,7 @@ impl Filter {
         let mut filter = Filter { lines: vec![Line([0; 8]); lines].into(), probes: probes_for(bits_per_key) };
         for &hash in hashes {
             let at = filter.line_of(hash);
-            let Some(line) = filter.lines.get_mut(at) else { continue };
+            let line = filter.lines.get_mut(at).expect("every hash maps to a line of the filter");
             for bit in bits_of(hash, filter.probes) {
                 if let Some(word) = line.0.get_mut((bit >> 6) as usize) {
                     *word |= 1 << (bit & 63);

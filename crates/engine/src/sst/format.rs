@@ -6,7 +6,6 @@
 use crate::checksum::block_checksum;
 use crate::codec::Reader;
 use crate::error::{Error, Result};
-use crate::invariant::Invariant;
 use bytes::Bytes;
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
 use std::path::Path;
@@ -76,7 +75,9 @@ impl BlockSealer {
         let start = out.len();
         match self.compress(raw) {
             Some(len) => {
-                out.extend_from_slice(self.scratch.get(..len).expect_or_default());
+                out.extend_from_slice(
+                    self.scratch.get(..len).expect("the buffer holds the compressed block"),
+                );
                 out.push(CODEC_LZ4);
             }
             None => {
@@ -85,7 +86,8 @@ impl BlockSealer {
             }
         }
         out.extend_from_slice(&(raw.len() as u32).to_le_bytes());
-        let checksum = block_checksum(file_id, offset, out.get(start..).expect_or_default());
+        let checksum =
+            block_checksum(file_id, offset, out.get(start..).expect("the block was just appended"));
         out.extend_from_slice(&checksum.to_le_bytes());
         (out.len() - start) as u64
     }

@@ -34,13 +34,13 @@ impl IndexBuilder {
         let continues = next == Some(key);
         let shared = common_prefix(&self.last, separator);
         put_varint(&mut self.bytes, (shared as u64) << 1 | u64::from(continues));
-        put_prefixed(&mut self.bytes, separator.get(shared..).expect_or_default());
+        put_prefixed(&mut self.bytes, separator.get(shared..).expect("a key contains its prefix"));
         if continues {
             self.bytes.extend_from_slice(&version.to_le_bytes());
         }
         put_varint(&mut self.bytes, handle.stored_bytes);
         self.last.truncate(shared);
-        self.last.extend_from_slice(separator.get(shared..).expect_or_default());
+        self.last.extend_from_slice(separator.get(shared..).expect("a key contains its prefix"));
     }
 
     pub(crate) fn is_empty(&self) -> bool {

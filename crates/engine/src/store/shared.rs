@@ -8,6 +8,7 @@ use crate::error::{Error, Result};
 use crate::idle_trees::IdleTracker;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::{Parts, Settings, WalRetention};
+use crate::panics::Changing;
 use crate::rate_limiter::RateLimiter;
 use crate::signals::Signals;
 use crate::snapshot::Snapshots;
@@ -174,6 +175,7 @@ impl Shared {
         further: impl FnOnce(&StoreState) -> Vec<Change>,
         install: impl FnOnce() -> T,
     ) -> Result<T> {
+        let _changing = Changing::begin();
         let trees = if self.floors_dirty.swap(false, Acquire) { self.tree_states() } else { Vec::new() };
         let renamed = |change: &Change| {
             matches!(

@@ -43,8 +43,7 @@ impl Store {
         if !missing.is_empty() {
             self.create_trees(&missing, settings)?;
         }
-        // The lock keeps other threads from dropping the new trees.
-        Ok(found().unwrap_or_default())
+        Ok(found().expect("the lock keeps other threads from dropping the new trees"))
     }
 
     /// Creates trees that do not exist yet. The caller must hold the lock `naming`.

@@ -7,6 +7,7 @@ use crate::cache::RowWriteGuard;
 use crate::error::{Error, Result};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
+use crate::panics::Changing;
 use crate::record::{CLEAR_BELOW_TAG, Operation, Operations};
 use crate::sst::Head;
 use crate::tree::{TreeState, clear_payload};
@@ -148,6 +149,7 @@ impl Store {
     }
 
     fn write_as(&self, batch: &Batch, durability: Durability, admission: Admission) -> Result<Commit> {
+        let _changing = Changing::begin();
         let shared = &*self.shared;
         match admission {
             Admission::Asked => {

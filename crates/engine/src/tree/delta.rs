@@ -3,7 +3,7 @@
 use super::{Sources, Tree, Wanted};
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Cursor, Merge, Visibility};
-use crate::sst::{Access, Head, Reading};
+use crate::sst::{Head, Reading};
 use crate::types::{Kind, Sequence, Space, Version};
 use crate::version::FloorKind;
 use crate::view::{FoundKind, View};
@@ -121,9 +121,7 @@ impl Delta {
     fn value(&self, key: &[u8], head: &Head) -> Result<Bytes> {
         let payload = self.merge.payload()?;
         match head.kind {
-            Kind::BlobPointer => {
-                Ok(self.pin.blobs.read(&payload, key, head.version, Access::Wait)?.unwrap_or_default())
-            }
+            Kind::BlobPointer => self.pin.blobs.read_waiting(&payload, key, head.version),
             _ => Ok(payload),
         }
     }

@@ -5,7 +5,7 @@ use crate::calls;
 use crate::kernel::error;
 use crate::kernel::files::ROOT;
 use crate::switch::with;
-use kvorum_world::protocol::{MUTATIONS, NameChangeKind, REACHED, SIMULATION};
+use kvorum_world::protocol::{MUTATIONS, NameChangeKind, PANICS, REACHED, SIMULATION};
 use libc::{AT_FDCWD, c_char, c_int, c_uint, c_void, mode_t, off64_t, size_t, ssize_t};
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
@@ -103,6 +103,13 @@ fn look_up(path: &Path) -> Option<io::Result<()>> {
     if let Some(name) = text.strip_prefix(REACHED) {
         calls::reach(name.trim_end_matches(';'));
         return Some(error(libc::ENOENT));
+    }
+    if let Some(name) = text.strip_prefix(PANICS) {
+        let panics = with(|kernel| match &kernel.conditions.panics {
+            Some((place, probability)) => place == name && kernel.rng.f64() < *probability,
+            None => false,
+        });
+        return Some(if panics { Ok(()) } else { error(libc::ENOENT) });
     }
     let name = text.strip_prefix(MUTATIONS)?.trim_end_matches(';');
     let is_mutated = with(|kernel| kernel.launch.mutations.iter().any(|mutation| mutation == name));

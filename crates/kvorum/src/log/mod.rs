@@ -55,7 +55,8 @@ enum Message {
 }
 
 /// Starts logging events that are at least as severe as `level`. From then on a panic on any thread exits the
-/// program: the state of that thread's work is unknown, and the store holds all acknowledged writes.
+/// program, unless it is contained: the state of that thread's work is unknown, and the store holds all acknowledged
+/// writes.
 pub(crate) fn start(level: LogLevel, format: Format) {
     let colours =
         std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
@@ -73,6 +74,12 @@ pub(crate) fn start(level: LogLevel, format: Format) {
     }
     let _ = tracing_subscriber::registry().with(filter).with(Lines).try_init();
     std::panic::set_hook(Box::new(|panic| {
+        let affects_store = panic.location().is_none_or(kvorum_engine::panic_affects_store);
+        if !affects_store && kvorum_node::containment::claim_panic() {
+            tracing::error!(event = "assertion_failed", "a bug has stopped a request or a replica: {panic}");
+            return;
+        }
+
         let thread = std::thread::current();
         tracing::error!(
             event = "panicked",
@@ -226,21 +233,27 @@ fn write_all(messages: &Receiver<Message>, form: LineFormatter, last: &LogLines)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kvorum_node::containment::{contain, uncontained};
     use std::process::Command;
 
     /// Regression test: after a background thread had panicked, the program accepted connections but never
     /// replied.
     #[test]
-    fn a_panic_on_any_thread_ends_the_program() {
+    fn a_panic_on_any_thread_ends_the_program_unless_it_is_contained() {
         const CHILD: &str = "PANICS_IN_A_THREAD";
         if std::env::var_os(CHILD).is_some() {
             start(LogLevel::Error, Format::Text);
             let worker = std::thread::Builder::new().name("worker".to_owned());
-            let _ = worker.spawn(|| panic!("out of luck")).unwrap().join();
+            let work = || {
+                assert!(contain(|| panic!("contained")).is_err());
+                assert!(contain(|| std::panic::catch_unwind(|| panic!("caught on the way"))).is_err());
+                let _ = contain(|| uncontained(|| panic!("out of luck")));
+            };
+            let _ = worker.spawn(work).unwrap().join();
             std::process::exit(0);
         }
         let mut again = Command::new(std::env::current_exe().unwrap());
-        let name = "log::tests::a_panic_on_any_thread_ends_the_program";
+        let name = "log::tests::a_panic_on_any_thread_ends_the_program_unless_it_is_contained";
         let done = again.args(["--exact", name, "--nocapture"]).env(CHILD, "1").output().unwrap();
         let logged = String::from_utf8_lossy(&done.stderr);
         assert_eq!(done.status.code(), Some(EXIT_PANICKED), "{logged}");

@@ -169,7 +169,9 @@ impl<A> Future for Completion<A> {
         let answers = std::mem::take(&mut state.answers);
         drop(state);
         let tokens = std::mem::take(&mut this.tokens);
-        Poll::Ready(tokens.into_iter().zip(answers.into_iter().flatten()).collect())
+        // Skipping an absent result would give the later ones to the wrong requests.
+        let answers = answers.into_iter().map(|answer| answer.expect("each token has one result"));
+        Poll::Ready(tokens.into_iter().zip(answers).collect())
     }
 }
 

@@ -44,10 +44,12 @@ impl Cluster {
         let is_busy = {
             let mut writer = local_shard.latch();
             let is_busy = writer.replica.as_deref_mut().is_some_and(|replica| {
-                replica.step(super::now(), ReplicaInput::Tick, &mut out);
-                // This fails only if the namespace is being dropped.
-                let _ = replica.trim_history(super::now(), history_micros, &mut out);
-                !replica.is_idle()
+                let ticked = replica.contain(&mut out, |replica, out| {
+                    replica.step(super::now(), ReplicaInput::Tick, out);
+                    // This fails only if the namespace is being dropped.
+                    let _ = replica.trim_history(super::now(), history_micros, out);
+                });
+                ticked.is_ok() && !replica.is_idle()
             });
             if !is_busy {
                 local_shard.stop_ticking();
@@ -61,6 +63,7 @@ impl Cluster {
     /// Checks the store and renews the reports to the control plane that still apply.
     pub(super) fn check_health(self: &Arc<Self>) {
         self.check_store();
+        self.check_failed_replicas();
         self.notify_refused();
         self.check_closed_jobs();
         self.log_led_shards();

@@ -20,6 +20,7 @@ mod current_map;
 mod drain;
 mod event_loop;
 mod exchanges;
+mod failed_replicas;
 mod founding;
 mod group_commit;
 mod group_identity;
@@ -135,6 +136,8 @@ pub(crate) struct LocalReplicas {
     /// Groups whose replicas are halted, because the store refused their records.
     halted: Mutex<BTreeSet<ShardId>>,
     reopening: Mutex<halt::Reopening>,
+    /// The groups whose replicas have recently failed an assertion.
+    failed: Mutex<BTreeMap<ShardId, failed_replicas::Failure>>,
     /// The disk jobs of closed replicas that may still be running.
     closed_jobs: Mutex<Vec<(ShardRange, RunningJobs)>>,
     /// For shards without an open replica, the op id after which their trees have every tombstone. Without it,

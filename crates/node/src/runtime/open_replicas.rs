@@ -3,6 +3,7 @@
 
 use super::Cluster;
 use super::group_identity::group_of;
+use kvorum_catalog::containment::contain;
 use kvorum_catalog::{Error, Result, ShardId, ShardRange, boot_time};
 use kvorum_control::{GroupRow, Map};
 use kvorum_replica::{Group, MappedGroup, Outbox, ReplicaInput, ReplicaParts, ShardReplica};
@@ -63,6 +64,7 @@ impl Cluster {
         for (group, row) in groups().filter(|(group, _)| !outdated.contains(group) && !is_busy(*group)) {
             let done = match (row.all_replicas().contains(&self.me), self.has_replica(group)) {
                 (true, true) => Ok(()),
+                (true, false) if self.paused_replicas().contains(&group.shards.first) => Ok(()),
                 // Ignore the error if the replica is too damaged to be opened: it is then reported and
                 // replaced like any other damaged replica.
                 (true, false) => {
@@ -145,9 +147,15 @@ impl Cluster {
                 "this node has no namespace {namespace} with the shards {shards}"
             )));
         };
+        self.sync_failed_replicas()?;
         self.replicas.departed.lock().remove(&first);
         let mut out = Outbox::default();
-        let mut replica = ShardReplica::open(self.parts(group), boot_time::now(), &mut out)?;
+        let Ok(opened) = contain(|| ShardReplica::open(self.parts(group), boot_time::now(), &mut out)) else {
+            self.note_failure(first, out.written.unwrap_or(0));
+            return Ok(());
+        };
+        let mut replica = opened?;
+
         if let Some(after) = self.take_tombstones_known_after(group.shards) {
             replica.know_tombstones_after(after);
         }

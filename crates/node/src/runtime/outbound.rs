@@ -207,7 +207,9 @@ impl Outbound {
     fn copy(&mut self, from: usize, range: std::ops::Range<usize>, to: usize) -> std::ops::Range<usize> {
         let Ok([source, frame]) = self.frames.get_disjoint_mut([from, to]) else { return range };
         let start = frame.bytes.len();
-        frame.bytes.extend_from_slice(source.bytes.get(range).unwrap_or_default());
+        frame
+            .bytes
+            .extend_from_slice(source.bytes.get(range).expect("the message was encoded into this frame"));
         start..frame.bytes.len()
     }
 }

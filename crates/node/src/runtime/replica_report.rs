@@ -34,6 +34,8 @@ impl Cluster {
         let is_member =
             |shard: &ShardId| map.groups.get(shard).is_some_and(|row| row.members().contains(self.me));
         self.control.report(&Report::Behind(report.receiving.iter().any(is_member)));
+        // The planner avoids such a replica as a leader.
+        report.receiving.extend(self.paused_replicas());
         self.control.report(&Report::Replicas(report));
         let mut available = self.available.report();
         if !self.store.damage().is_empty() {

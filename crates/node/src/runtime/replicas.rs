@@ -52,7 +52,7 @@ impl Cluster {
     }
 
     /// Runs `work` on a group's replica under its latch, then processes the outputs. Returns `None` if this
-    /// node has no replica.
+    /// node has no replica, or if `work` has panicked, which halts the replica.
     pub(crate) fn with_replica<T>(
         self: &Arc<Self>,
         shard: ShardId,
@@ -64,10 +64,10 @@ impl Cluster {
             let mut writer = local_shard.latch();
             let replica =
                 writer.replica.as_deref_mut().filter(|replica| replica.group().shards.contains(shard))?;
-            work(replica, boot_time::now(), &mut out)
+            replica.contain(&mut out, |replica, out| work(replica, boot_time::now(), out))
         };
         self.execute_effects(first, out);
-        Some(answer)
+        answer.ok()
     }
 
     /// Runs `work` under the latch on each replica that leads. It must not step the replica.
@@ -130,6 +130,9 @@ impl Cluster {
             self.signals.began_to_lead.notify_one();
             self.led.add(shard);
             self.notify_unreachable(shard);
+        }
+        if let Some(last_write) = out.failed {
+            self.note_failure(shard, last_write);
         }
         if let Some(error) = out.halted {
             self.halted(shard, &error);

@@ -99,7 +99,7 @@ impl Leader {
             }
             leader.peers.push(peer);
         }
-        leader.me = leader.position(core.id).unwrap_or_default();
+        leader.me = leader.position(core.id).expect("only a member accepts a nomination");
         leader.voters = (0..leader.peers.len()).fold(0, |mask, position| mask | 1 << position);
         leader
     }

@@ -16,7 +16,9 @@ use crate::evaluate::seeds::seed_of;
 use crate::evaluate::transaction_steps::{Conclusion, TransactionSteps, run_transaction};
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
+use kvorum_catalog::should_panic;
 use kvorum_catalog::{NamespaceId, ShardId};
+use kvorum_model::containment::contain;
 use kvorum_model::{Args, Effect, Effects, ErrorReply, Flags, Keyspace, Reply, Run, Stop, View, check_flush};
 use kvorum_sync::Moment;
 use std::collections::BTreeMap;
@@ -63,6 +65,21 @@ pub fn evaluate(
     tasks: &[Arc<Task>],
     may_take_long: bool,
 ) -> Result<EvaluatedTasks, usize> {
+    match contain(|| evaluate_tasks(groups, tasks, may_take_long)) {
+        Ok(outcome) => outcome,
+        Err(panicked) => {
+            let results = tasks.iter().map(|_| TaskResult::Refused(panicked.error_reply())).collect();
+            let changes = vec![Vec::new(); groups.locked.len()];
+            Ok(EvaluatedTasks { results, changes, ..EvaluatedTasks::default() })
+        }
+    }
+}
+
+fn evaluate_tasks(
+    groups: &Groups<'_>,
+    tasks: &[Arc<Task>],
+    may_take_long: bool,
+) -> Result<EvaluatedTasks, usize> {
     let (writes, records, grown) = Default::default();
     let mut batch = Evaluation {
         groups,
@@ -93,6 +110,7 @@ pub fn evaluate(
             }
         });
     }
+    assert!(!should_panic!("evaluation"), "the simulation has injected this failure");
     Ok(batch.finish(results))
 }
 
@@ -297,10 +315,11 @@ impl Evaluation<'_> {
             .for_each(|((shard, _), record)| shards.entry(shard).or_default().requests.push(record));
         let mut changes = vec![Vec::new(); self.groups.locked.len()];
         for (shard, of_shard) in shards {
-            debug_assert!(!of_shard.used.is_empty(), "every key that is written has been locked");
+            assert!(!of_shard.used.is_empty(), "every key that is written has been locked");
             let group = self.groups.of(shard).and_then(|(index, _)| changes.get_mut(index));
-            if let Some(group) = group {
-                group.push(ShardChanges { index: shard.index, ..of_shard });
+            match group {
+                Some(group) => group.push(ShardChanges { index: shard.index, ..of_shard }),
+                None => assert_eq!(of_shard.bytes(), 0, "every shard that is written is in a locked group"),
             }
         }
         EvaluatedTasks { results, changes, expired_ms: self.groups.expired_ms.get(), grown: self.grown }

@@ -286,6 +286,10 @@ pub fn commands<'r, 'k>(
         }
     }
     let (items, dependencies, reply_bytes) = evaluation.view.site.into_parts();
+    assert!(
+        done.iter().all(|command| command.item.is_none_or(|item| item < items.len())),
+        "the reply to a write waits for an item of its batch"
+    );
     EvaluatedBatch { done, items, dependencies, stopped, reply_bytes }
 }
 

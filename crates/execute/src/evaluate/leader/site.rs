@@ -168,7 +168,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         if effects.clears_all() {
             overlay.clear(namespace);
         }
-        let Some(item) = self.items.last_mut() else { return };
+        let item = self.items.last_mut().expect("an item is open");
         item.read(self.read.ops.take(), op);
         // The log entry records the current time, so expiries that the command relied on need no separate
         // dependency.

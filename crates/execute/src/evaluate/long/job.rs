@@ -14,6 +14,7 @@ use bytes::Bytes;
 use kvorum_catalog::Error;
 use kvorum_catalog::keys::shard_of;
 use kvorum_engine::{Found, Tree, View as TreeView};
+use kvorum_model::containment::uncontained;
 use kvorum_model::{
     Args, Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Hints, Incarnation, Label, Meta,
     Pace, Record, Reply, ScriptCall, Staging, Stop, Value, View, ViewSettings, Visit, merge_changes,
@@ -118,7 +119,7 @@ impl JobView<'_> {
     fn retry<T>(&self, step: impl Fn(&mut dyn PieceWriter) -> Result<T, PieceError>) -> Result<T, Stop> {
         let mut waited = Duration::ZERO;
         loop {
-            let error = match step(&mut **self.writer.borrow_mut()) {
+            let error = match uncontained(|| step(&mut **self.writer.borrow_mut())) {
                 Ok(done) => return Ok(done),
                 Err(PieceError::Interrupted) => return Err(Stop::WouldRead),
                 Err(PieceError::Failed(error)) => Some(error),

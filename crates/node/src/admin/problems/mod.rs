@@ -38,6 +38,7 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     found.extend(store::stalled(node));
     found.extend(node.timeouts.look(node.clock.monotonic()));
     found.extend(store::damaged(node));
+    found.extend(replica_failed(node));
     found.extend(transactions::unresolved(node));
     found.extend(store::backup_old(node));
     found.extend(certificates::look(node));
@@ -45,6 +46,17 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     found.extend(node.settings.cluster.as_ref().and_then(cluster::old_credentials));
     found.extend(expiry_held(node));
     found
+}
+
+/// Reports the replicas that have recently failed an assertion.
+fn replica_failed(node: &Inner) -> Option<Finding> {
+    let groups = node.cluster.get()?.failed_replicas();
+    let first = groups.first()?;
+
+    let more = if groups.len() > 1 { " (and of more groups)" } else { "" };
+    let text = format!("the replica of the group {first}{more} has failed an assertion within the last hour");
+    let remedy = "the replica is reopened automatically; report the log's event assertion_failed as a bug, and replace this node if only its replica keeps failing";
+    Some(Finding::new("replica_failed", Severity::Warning, text, remedy))
 }
 
 /// Reports the namespaces that hold expiry, because an abandoned migration would otherwise go unnoticed.

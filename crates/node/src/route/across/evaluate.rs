@@ -12,6 +12,7 @@ use kvorum_execute::{
     Entries, EvaluatedTasks, Groups, LockedGroup, Query, QueryError, QueryResult, Task, batch,
 };
 use kvorum_model::ErrorReply;
+use kvorum_model::containment::uncontained;
 use kvorum_replica::{ReplicaRole, ShardReplica};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
@@ -44,7 +45,7 @@ impl Router<'_> {
         let (node, (remote, mut queries)) = (self.node.clone(), mpsc::channel(1));
         let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
             let Input { tasks, locked, entries, now_ms, may_take_long } = input;
-            let ask = |grant, shard, query| ask(&node, &remote, shard, grant, query);
+            let ask = |grant, shard, query| uncontained(|| ask(&node, &remote, shard, grant, query));
             batch::evaluate(
                 &Groups::new(&node.inner.local, &locked, &ask, now_ms, entries),
                 &tasks,

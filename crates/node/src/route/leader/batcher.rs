@@ -380,7 +380,7 @@ fn batches_of<'w>(
                 });
                 batches.len() - 1
             });
-            let Some(batch) = batches.get_mut(index) else { continue };
+            let batch = batches.get_mut(index).expect("the batch was just found or added");
             batch.until = batch.until.min(*until);
             batch.confirmation = batch.confirmation.filter(|word| Some(*word) == confirmation);
             let start = batch.commands.len();

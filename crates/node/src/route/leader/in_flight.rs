@@ -126,8 +126,8 @@ impl LeaderExecutor<'_> {
             // Admission was checked earlier: there is capacity, or the batch only deletes.
             match self.node.inner.store.write_reserved(&*batch, Durability::Synced) {
                 Ok(commit) => {
-                    rank_changes.taken(ranks);
                     replica.stored(commit.sequence(), out);
+                    rank_changes.taken(ranks);
                     self.wake_feeds(replica);
                 }
                 Err(error) => replica.lost(error, out),
@@ -159,7 +159,7 @@ impl LeaderExecutor<'_> {
     fn note_ranks(&self, changes: &mut RankChanges, replica: &ShardReplica, item: &Item<'_>, op: OpId) {
         for effect in item.effects.iter().filter(|effect| RankChanges::may_concern(effect)) {
             let shard = shard_of(self.namespace, effect.key());
-            let Some(tree) = replica.tree(shard) else { continue };
+            let tree = replica.tree(shard).expect("the replica accepts only writes to its own shards");
             changes.add(&self.node.inner.ranks, tree, op.version(), effect, shard.index, &item.elements);
         }
     }
@@ -318,7 +318,10 @@ fn ask_for_reads(
     let Some(token) = wait.token() else { return false };
     if whole || last.is_some() {
         ops.retain(|op| whole || Some(*op) <= last);
-        replica.read(now, token, &ops, out);
+        // The batch's items are stored by now, so a panic must leave their outcome to their tokens.
+        if replica.contain(out, |replica, out| replica.read(now, token, &ops, out)).is_err() {
+            out.done.push((token, Done::Again));
+        }
     } else {
         out.done.push((token, Done::Again));
     }

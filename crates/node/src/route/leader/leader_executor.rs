@@ -1,6 +1,7 @@
 //! Executes commands on this node's replica of a group. They are evaluated under the latch, proposed in one
 //! batch, and awaited after the latch is released.
 
+use super::containment::{contain_change, contain_evaluation};
 use super::in_flight::InFlight;
 use super::marks::Mark;
 use super::pipeline::BatchProgress;
@@ -191,7 +192,7 @@ impl<'n> LeaderExecutor<'n> {
                 self.check_keys(replica, &[], keys.iter().copied())?;
                 let context = self.context(replica, pending_reads, &prefetched, turn)?;
                 let epoch = context.next.epoch();
-                match leader::watch(&context, keys) {
+                match contain_evaluation(|| leader::watch(&context, keys))? {
                     Ok(Ok((found, dependencies))) => Ok(Ok((
                         found,
                         self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
@@ -321,7 +322,9 @@ impl<'n> LeaderExecutor<'n> {
                 Some(replica) => {
                     let turn = BatchContext { now: now(), full: full.as_ref() };
                     let _timer = self.node.inner.traffic.time_latch(first, turn.now);
-                    let answer = work(replica, pending_reads, turn, &mut out);
+                    let answer = contain_change(replica, &mut out, |replica, out| {
+                        work(replica, pending_reads, turn, out)
+                    });
                     // A read that is answered at once leaves an idle group idle: it needs no ticks.
                     is_idle = out.is_empty() && !out.capacity && out.visible.is_none() && replica.is_idle();
                     answer
@@ -431,7 +434,9 @@ impl<'n> LeaderExecutor<'n> {
             let epoch = context.next.epoch();
             let record_keys = marks.iter().map(|mark| mark.record_key).chain(std::iter::repeat(None));
             let evaluate = || leader::commands(&context, rest.iter().copied().zip(record_keys));
-            let mut evaluated_batch = blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate);
+            let mut evaluated_batch = contain_evaluation(|| {
+                blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate)
+            })?;
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Capacity);
             }
@@ -476,7 +481,7 @@ impl<'n> LeaderExecutor<'n> {
             let context = self.context(replica, pending_reads, prefetched, turn)?;
             let epoch = context.next.epoch();
             let (mut transacted, item, dependencies) =
-                leader::transaction(&context, list, watched, key, mode);
+                contain_evaluation(|| leader::transaction(&context, list, watched, key, mode))?;
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Capacity);
             }

@@ -3,6 +3,7 @@
 pub(super) mod batcher;
 mod calls;
 mod cancellations;
+mod containment;
 pub(super) mod follower_reads;
 mod history;
 pub(super) mod in_flight;
