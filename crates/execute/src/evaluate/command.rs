@@ -123,6 +123,10 @@ impl CommandEnv<'_> {
         effects: &mut Effects<'r>,
     ) -> Result<Reply, Stop> {
         let Call { run, spec, args, view, .. } = *call;
+        let run: DataFn = match kvorum_catalog::should_panic!("evaluation") {
+            true => |_, _| panic!("the simulation has injected this failure"),
+            false => run,
+        };
         if let Some(long) = self.long.filter(|_| !spec.runs_scripts()) {
             if long.has_results()
                 && let Some(reply) = long.accept(call, effects)?
