@@ -48,6 +48,7 @@ impl CommandEnv<'_> {
     pub(super) fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
         let Call { spec, args, view, .. } = *call;
         if spec.is_block() {
+            kvorum_catalog::reach!("path/block");
             return self.evaluate_block(call, effects);
         }
         self.local.namespaces.check_access(self.namespace, spec)?;

@@ -79,6 +79,7 @@ impl Pages {
     /// Builds the next page of the reply. Blocks.
     pub fn next_page(&mut self) -> Result<Reply> {
         let view = self.state.view(self.namespace);
+        kvorum_catalog::reach!("path/paged");
         let page = self.reply.next(&view, self.state.now_ms, PAGE_BYTES as u64);
         page.map(|page| self.state.local.mutation.apply(ExecutionPath::Paged, page)).map_err(
             |stop| match stop {

@@ -19,6 +19,7 @@ const RESCANS_MAX: usize = 16;
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Returns the reply to a keyspace command, or records in the view what must be read first.
     pub(crate) fn keyspace(&mut self, kind: Keyspace, request: &Request<'r>) -> Result<Reply, Stop> {
+        kvorum_catalog::reach!("path/keyspace");
         let next = self.view.site.led_group().map(|(_, next)| next);
         let is_apart = self.view.isolation == Isolation::Each;
         match kind {

@@ -131,6 +131,7 @@ impl LongScript {
         let mut effects = Effects::new();
         let reply =
             self.run(&env, &mut effects).map(|reply| local.mutation.apply(ExecutionPath::LongScript, reply));
+        kvorum_catalog::reach!("path/long-script");
         let (reply, revives_after_ms) = match earliest_revival(&stored, &effects) {
             Ok(last_ms) => (reply, last_ms),
             Err(error) => (Err(error), None),

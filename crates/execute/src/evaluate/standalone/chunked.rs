@@ -95,6 +95,7 @@ pub(crate) fn execute_chunk(
         true => Err(ErrorReply::long_reply(bytes_max)),
         false => chunk_progress.merged.add(reply),
     };
+    kvorum_catalog::reach!("path/chunked");
     let reply = match added {
         Ok(()) if end < all.len() => {
             chunk_progress.words = end;

@@ -13,6 +13,7 @@ use crate::namespaces::Namespace;
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::{shard_of, with_user_key};
+use kvorum_catalog::{is_mutated, reach};
 use kvorum_engine::{Cached, Durability, FoundKind, FoundVersion, Sequence, Tree};
 use kvorum_model::{Invariant, TAG_STRING, expired_since};
 use smallvec::SmallVec;
@@ -33,7 +34,10 @@ pub fn answer(
     let Some(durability) = durability(local, session, local.for_plain_reads(namespace), guard) else {
         return none;
     };
-    let is_alike = |request: &&Request<'_>| request.spec.reads_string && request.namespace == namespace;
+    let is_alike = |request: &&Request<'_>| {
+        (request.spec.reads_string || is_mutated!("direct-read-of-any-command"))
+            && request.namespace == namespace
+    };
     let alike = requests.get(..requests.iter().take_while(is_alike).count()).expect_or_default();
     let mut depends_on = 0;
     let tree_of = |key: &[u8]| {
@@ -42,7 +46,11 @@ pub fn answer(
     let lengths = read(local, alike, tree_of, 0, strings, capacity, |found| {
         depends_on = depends_on.max(found.sequence);
     });
+    if is_mutated!("direct-read-does-not-wait") {
+        depends_on = 0;
+    }
     if !lengths.is_empty() {
+        reach!("path/direct-read");
         local.note_plain_reads(namespace, alike.iter().map(Request::command), &lengths, local.time.now());
     }
     (lengths.len(), depends_on, durability)
@@ -79,6 +87,7 @@ pub fn read<'t>(
         let found = match tree_of(key) {
             Some(tree) => match with_user_key(key, |key| strings.take(tree, key)) {
                 Ok(Cached::Ready(found)) => found,
+                Ok(Cached::WouldRead) if is_mutated!("plain-read-skips-disk") => None,
                 Ok(Cached::WouldRead) | Err(_) => break,
             },
             None => None,
@@ -89,7 +98,9 @@ pub fn read<'t>(
                     found.expires_at.is_some()
                         && expired_since(found.expires_at, local.time.now().max(group_ms)).is_some()
                 };
-                if found.tag != TAG_STRING || has_expired() {
+                if found.tag != TAG_STRING && !is_mutated!("plain-read-of-any-type")
+                    || has_expired() && !is_mutated!("plain-read-of-expired")
+                {
                     strings.undo_last();
                     break;
                 }

@@ -13,7 +13,7 @@ use crate::namespaces::shard::{Latches, ShardSet};
 use crate::namespaces::standalone::StandaloneGuard;
 use crate::session::{Request, Session};
 use kvorum_catalog::keys::with_user_key;
-use kvorum_catalog::{ShardId, SpareBatch};
+use kvorum_catalog::{ShardId, SpareBatch, is_mutated, reach};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence};
 use kvorum_model::{Reply, StringWrite, TAG_STRING, slot};
 use smallvec::SmallVec;
@@ -39,7 +39,8 @@ pub(crate) fn write(
     let Some(first) = requests.first().filter(|first| plain(first, 0).is_some()) else { return none };
     let namespace = first.namespace;
     let stored = local.strong_namespace(namespace).filter(|namespace| namespace.has_trees());
-    let Some(durability) = durability(local, session, stored, guard).filter(|_| session.request_id.is_none())
+    let Some(durability) = durability(local, session, stored, guard)
+        .filter(|_| session.request_id.is_none() || is_mutated!("direct-write-forgets-id"))
     else {
         return none;
     };
@@ -61,7 +62,9 @@ pub(crate) fn write(
     // The general path persists the current time (once a second), records the history, and starts a new epoch when
     // a shard's serial numbers have run out, which takes years.
     if local.time.is_stale(now_ms)
-        || latches.writers().any(|writer| writer.is_exhausted() || writer.window.is_some())
+        || latches.writers().any(|writer| {
+            writer.is_exhausted() || writer.window.is_some() && !is_mutated!("direct-write-without-history")
+        })
     {
         return none;
     }
@@ -79,6 +82,10 @@ pub(crate) fn write(
     drop(latches);
     local.note_plain_writes(stored, commands.take(count), now_ms);
     replies.extend(std::iter::repeat_n(Reply::Ok, count));
+    reach!("path/direct-write");
+    if is_mutated!("direct-write-does-not-wait") {
+        return (count, 0, Durability::Buffered);
+    }
     (count, sequence, durability)
 }
 
@@ -118,7 +125,9 @@ fn fill<'s, 'r: 's>(
             *word |= bit;
         }
         writer.prepare(None);
-        writer.pending_reads.written(key);
+        if !is_mutated!("direct-write-keeps-disk-reads") {
+            writer.pending_reads.written(key);
+        }
         let version = writer.write();
         let expires_at = expires_at.filter(|_| !local.mutation.is(ExecutionPath::DirectWrite));
         let attributes = Attributes { expires_at, tag: TAG_STRING };

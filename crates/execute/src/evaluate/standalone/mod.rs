@@ -161,6 +161,7 @@ fn execute_round(
         progress.executed += 1;
         return (0, Durability::Buffered);
     }
+    kvorum_catalog::reach!("path/standalone");
     let latched = rounds::isolation(session, requests, fetched.latched);
     let mut plan = Plan::of(local, session.consistency.durability, requests, latched, Some(guard));
     let work = plan.work.take();

@@ -41,6 +41,7 @@ pub fn transaction_as_sole_replica(
     watched: &Watched,
     carry_out: &mut dyn FnMut(ShardId, Outbox),
 ) -> Step<Transaction> {
+    kvorum_catalog::reach!("path/sole-replica");
     session.request_id.take_if(|_| local.mutation.is(ExecutionPath::SoleReplica));
     execute(local, session, requests, watched, None, carry_out)
 }
