@@ -33,6 +33,7 @@ use kvorum_engine::{TreeId, Version};
 use kvorum_model::{Anchor, ElementRange, Incarnation};
 use parking_lot::Mutex;
 use std::ops::ControlFlow;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// By default the caches may use the node's memory divided by this.
@@ -161,13 +162,14 @@ impl Ranks {
         let found = known.sets.get_mut(&set.id)?;
         found.used = known.uses;
         let before = found.bytes();
-        let done = work(found);
+        // The node outlives a panic of an evaluation, so a set that it may have left half changed is dropped too.
+        let done = catch_unwind(AssertUnwindSafe(|| work(found)));
         known.bytes = known.bytes + found.bytes() - before;
-        if done.is_none() {
+        if !matches!(done, Ok(Some(_))) {
             self.forget(known, set.id);
         }
         self.make_room(known);
-        done
+        done.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     fn forget(&self, known: &mut SetCaches, id: SetId) {
