@@ -95,12 +95,19 @@ impl Cluster {
         machines: RangeInclusive<usize>,
         operator: Rc<Machine>,
     ) -> io::Result<Cluster> {
+        let nodes: Vec<Node> = machines.map(|number| Node::new(world, number)).collect::<io::Result<_>>()?;
+        for (index, node) in nodes.iter().enumerate() {
+            for other in &nodes[..index] {
+                node.machine.set_distance(&other.machine, setup.hardware.distance);
+            }
+        }
+
         Ok(Cluster {
             world: world.clone(),
             report,
             expectations: Expectations::new(world),
             programs,
-            nodes: machines.map(|number| Node::new(world, number)).collect::<io::Result<_>>()?,
+            nodes,
             operator,
             backups: RefCell::default(),
             is_upgrading: Cell::new(setup.is_upgrading),
@@ -166,7 +173,7 @@ impl Cluster {
             node.address(RESP_PORT),
             node.address(HTTP_PORT)
         );
-        if node.is_member() {
+        if node.is_member() && setup.has_peer_port {
             line += &format!(" --name {} --peer {}", node.name, node.peer_address());
             line.extend(setup.has_zones.then(|| format!(" --zone z{}", node.zone())));
             line.extend(setup.is_upgrading.then(|| format!(" --initial-version {PREVIOUS_VERSION}")));

@@ -1,8 +1,11 @@
 //! Parses the arguments, and prints the results.
 
 use clap::Parser;
-use kvorum_trial::{Choices, Extent, Outcome, Plan, Programs, Summary, catalogue, run, search, shrink};
+use kvorum_trial::{
+    Choices, Extent, Outcome, PATH_PREFIX, Plan, Programs, Summary, catalogue, run, search, shrink,
+};
 use kvorum_world::{Host, usable_cores};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::num::NonZero;
 use std::ops::Range;
@@ -121,13 +124,14 @@ fn replay(arguments: &Arguments, programs: &Programs, seed: u64) -> io::Result<b
             .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
     }
     let directory = arguments.directory.as_deref().unwrap_or(temporary.path()).canonicalize()?;
-    let Outcome { violation, trace, .. } = run(&plan, programs, &directory)?;
+    let Outcome { violation, trace, paths, .. } = run(&plan, programs, &directory)?;
     let verdict =
         violation.as_ref().map_or_else(|| "passed".to_owned(), |violation| format!("FAILED: {violation}"));
     let (text, turns, digest) = (trace.text(), trace.turns(), trace.digest());
     writeln!(
         io::stdout(),
-        "{plan}\n\n{text}\n{turns} turns, digest {digest:016x}\n{} {verdict}",
+        "{plan}\n\n{text}\npaths: {}\n{turns} turns, digest {digest:016x}\n{} {verdict}",
+        describe_paths(programs, &paths, 1)?,
         arguments.to_replay(&plan)
     )?;
     Ok(violation.is_none())
@@ -148,7 +152,8 @@ fn run_seeds(arguments: &Arguments, programs: &Programs) -> io::Result<bool> {
             .for_each(|violation| println!("{} FAILED: {violation}", arguments.to_replay(plan)));
     })?;
     let mut unreached = Vec::from_iter(programs.points()?);
-    unreached.retain(|point| !summary.reached.contains_key(point));
+    unreached.retain(|point| !summary.reached.contains_key(point) && !point.starts_with(PATH_PREFIX));
+    println!("paths in an average seed: {}", describe_paths(programs, &summary.paths, summary.seeds)?);
     print_summary(&summary, &unreached, arguments.coverage);
     if let Some((plan, violation)) =
         summary.failures.first().filter(|_| !arguments.no_shrink && !arguments.twice)
@@ -166,6 +171,18 @@ fn run_seeds(arguments: &Arguments, programs: &Programs) -> io::Result<bool> {
         );
     }
     Ok(summary.failures.is_empty() && (unreached.is_empty() || !arguments.reach_all))
+}
+
+/// Lists all execution paths of the program, each with its mean count, which is rounded up.
+fn describe_paths(programs: &Programs, counts: &BTreeMap<String, u64>, seeds: usize) -> io::Result<String> {
+    let mut entries = Vec::new();
+    for point in programs.points()? {
+        if let Some(path) = point.strip_prefix(PATH_PREFIX) {
+            let count = counts.get(path).map_or(0, |count| count.div_ceil(seeds as u64));
+            entries.push(format!("{path} {count}"));
+        }
+    }
+    Ok(entries.join(", "))
 }
 
 fn print_summary(summary: &Summary, unreached: &[String], with_counts: bool) {

@@ -31,6 +31,10 @@ pub(crate) struct Expectations {
     pub(crate) skewed_clocks_until: Cell<Duration>,
     /// The last time at which a node may have refused writes for lack of space.
     pub(crate) full_disk_until: Cell<Duration>,
+    /// The last time at which database 0 may have been above its `max-size`.
+    pub(crate) full_database_until: Cell<Duration>,
+    /// The last time at which a change of shards may have made database 0 forget its request ids.
+    pub(crate) resharding_until: Cell<Duration>,
     /// The events that a node, or any node, may log as errors, each with the time until which that is allowed.
     allowed_errors: RefCell<BTreeMap<(Option<usize>, &'static str), Duration>>,
 }
@@ -62,6 +66,8 @@ impl Expectations {
             wrong_clock_until: Cell::default(),
             skewed_clocks_until: Cell::default(),
             full_disk_until: Cell::default(),
+            full_database_until: Cell::default(),
+            resharding_until: Cell::default(),
             allowed_errors: RefCell::default(),
         }
     }

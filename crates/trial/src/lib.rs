@@ -25,7 +25,7 @@ mod workloads;
 
 pub use plan::{Choices, Plan, catalogue};
 pub use programs::Programs;
-pub use report::Violation;
+pub use report::{PATH_PREFIX, Violation};
 pub use search::{Extent, Summary, search};
 pub use shrink::shrink;
 pub use trial::{Outcome, run};

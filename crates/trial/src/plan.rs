@@ -2,7 +2,7 @@
 
 use crate::dice::{Dice, rng_for};
 use crate::faults::{FAULTS, Fault, Kind};
-use crate::setup::{Setup, draw_setup};
+use crate::setup::{Setup, draw_setup, draw_standalone_setup};
 use crate::workloads::{WORKLOADS, WorkloadEntry};
 use fastrand::Rng;
 use std::collections::BTreeSet;
@@ -12,6 +12,9 @@ use std::time::Duration;
 /// What the user decides instead of the seed.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Choices {
+    /// Run a standalone node instead of a cluster
+    #[arg(long)]
+    pub standalone: bool,
     /// Run these workloads
     #[arg(long, value_name = "A,B", value_delimiter = ',')]
     pub workloads: Option<Vec<String>>,
@@ -112,9 +115,19 @@ impl Plan {
         {
             return Err("crash-at-step needs an operation, such as join or backup".to_owned());
         }
-        let mut setup = draw_setup(seed);
+        // Named faults get a cluster, because most of them need one.
+        let is_standalone =
+            choices.standalone || choices.faults.is_none() && rng_for(seed, "standalone").chance(0.15);
+        if is_standalone {
+            faults = standalone_faults(faults, choices, &mut rng)?;
+        }
+        let mut setup = if is_standalone { draw_standalone_setup(seed) } else { draw_setup(seed) };
         setup.is_upgrading &= faults.iter().any(|fault| fault.name == "upgrade");
         faults.retain(|fault| fault.name != "upgrade" || setup.is_upgrading);
+        // The checks of `reshard` need keys that no workload deletes.
+        faults.retain(|fault| {
+            fault.name != "reshard" || workloads.iter().all(|workload| !workload.is_solitary)
+        });
         let mut rounds = draw_rounds(&mut rng, &faults);
         let is_only_choice = rounds.is_empty();
         let finales = Vec::from_iter(faults.iter().filter(|fault| fault.kind == Kind::Finale));
@@ -152,7 +165,8 @@ impl Plan {
         ];
         let flags =
             lists.iter().filter_map(|(flag, list)| Some(format!(" --{flag} {}", list.as_ref()?.join(","))));
-        format!("--seed {}{}", self.seed, String::from_iter(flags))
+        let standalone = if self.choices.standalone { " --standalone" } else { "" };
+        format!("--seed {}{standalone}{}", self.seed, String::from_iter(flags))
     }
 }
 
@@ -165,6 +179,21 @@ impl fmt::Display for Plan {
             self.rounds.iter().map(|round| Vec::from_iter(round.injections.iter().map(describe)).join(" + "));
         let rounds: Vec<_> = rounds.chain(self.finale.iter().map(describe)).collect();
         write!(out, "workloads: {}\nfaults: {}", workloads.join(", "), rounds.join("; "))
+    }
+}
+
+/// Returns the faults of a standalone node: those that the user has named, or else most of the few that apply.
+fn standalone_faults(
+    named: Vec<&'static Fault>,
+    choices: &Choices,
+    rng: &mut Rng,
+) -> Result<Vec<&'static Fault>, String> {
+    if choices.faults.is_none() {
+        return Ok(FAULTS.iter().filter(|fault| !fault.needs_cluster() && rng.chance(0.7)).collect());
+    }
+    match named.iter().find(|fault| fault.needs_cluster()) {
+        Some(fault) => Err(format!("{} needs a cluster", fault.name)),
+        None => Ok(named),
     }
 }
 

@@ -3,12 +3,15 @@
 use futures::channel::oneshot;
 use kvorum_world::World;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 /// The length to which replies are cut in messages.
 const BRIEF_CHARS_MAX: usize = 600;
+
+/// The prefix of the points that mark the execution paths.
+pub const PATH_PREFIX: &str = "path/";
 
 /// A broken guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +38,8 @@ pub(crate) struct Report {
     pub(crate) faults: Cell<usize>,
     /// The points, log events and faults that have occurred.
     pub(crate) reached: RefCell<BTreeSet<String>>,
+    /// How often each execution path has been taken.
+    pub(crate) paths: RefCell<BTreeMap<String, u64>>,
 }
 
 /// Returns the beginning of a value's description.
@@ -58,6 +63,7 @@ impl Report {
             first_violation: RefCell::new(Some(first_violation)),
             faults: Cell::default(),
             reached: RefCell::default(),
+            paths: RefCell::default(),
         }
     }
 
@@ -72,6 +78,9 @@ impl Report {
     }
 
     pub(crate) fn reach(&self, name: &str) {
+        if let Some(path) = name.strip_prefix(PATH_PREFIX) {
+            *self.paths.borrow_mut().entry(path.to_owned()).or_default() += 1;
+        }
         if !self.reached.borrow().contains(name) {
             self.reached.borrow_mut().insert(name.to_owned());
         }

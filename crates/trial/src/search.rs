@@ -45,6 +45,8 @@ pub struct Summary {
     pub failures: Vec<(Plan, Violation)>,
     /// The number of seeds in which each point, log event and fault has occurred.
     pub reached: BTreeMap<String, usize>,
+    /// How often each execution path has been taken, in all seeds together.
+    pub paths: BTreeMap<String, u64>,
 }
 
 /// Runs a plan in a temporary directory.
@@ -127,6 +129,9 @@ impl Summary {
         self.faults += outcome.faults;
         self.simulated += outcome.duration;
         outcome.reached.into_iter().for_each(|name| *self.reached.entry(name).or_default() += 1);
+        for (path, count) in outcome.paths {
+            *self.paths.entry(path).or_default() += count;
+        }
         self.failures.extend(outcome.violation.map(|violation| (plan, violation)));
     }
 }

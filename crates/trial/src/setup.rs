@@ -13,6 +13,8 @@ pub(crate) struct Setup {
     pub(crate) nodes: usize,
     /// Whether the first node starts alone and the others join it. Otherwise all know each other from the start.
     pub(crate) grows: bool,
+    /// Whether the nodes listen for other nodes. A standalone node may do so too.
+    pub(crate) has_peer_port: bool,
     pub(crate) has_zones: bool,
     /// Whether the cluster begins with an upgrade that is not finalized.
     pub(crate) is_upgrading: bool,
@@ -28,8 +30,38 @@ pub(crate) struct Setup {
 #[derive(Debug, Clone)]
 pub(crate) struct Hardware {
     pub(crate) network: NetworkSettings,
+    /// The additional latency between nodes. It lets a client's next request overtake the messages of its last one.
+    pub(crate) distance: Duration,
     pub(crate) scheduling: Scheduling,
     pub(crate) conditions: Conditions,
+}
+
+impl Setup {
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.nodes == 1
+    }
+}
+
+/// Returns the settings of a node that stays alone.
+pub(crate) fn draw_standalone_setup(seed: u64) -> Setup {
+    let mut rng = rng_for(seed, "standalone setup");
+    // The models allow no loss, and there is no other replica.
+    let mut flags = vec!["--durability", "synced"];
+    flags.extend(["--memory", rng.pick(&["64MiB", "256MiB"])]);
+    flags.extend(["--threads", rng.pick(&["1", "2", "0"])]);
+    if rng.chance(0.7) {
+        flags.push("--stress");
+    }
+
+    Setup {
+        nodes: 1,
+        grows: false,
+        has_peer_port: rng.bool(),
+        has_zones: false,
+        is_upgrading: false,
+        flags,
+        ..draw_setup(seed)
+    }
 }
 
 pub(crate) fn draw_setup(seed: u64) -> Setup {
@@ -55,6 +87,7 @@ pub(crate) fn draw_setup(seed: u64) -> Setup {
         seed,
         nodes: rng.pick(&[3, 3, 3, 3, 4, 5]),
         grows: rng.chance(0.35),
+        has_peer_port: true,
         has_zones: rng.chance(0.2),
         is_upgrading: rng.chance(0.5),
         groups,
@@ -82,5 +115,6 @@ fn draw_hardware(rng: &mut Rng) -> Hardware {
         cache_miss: rng.pick(&[0.0, 0.1, 0.7]),
         ..Conditions::default()
     };
-    Hardware { network, scheduling, conditions }
+    let distance = Duration::from_millis(rng.pick(&[0, 0, 1, 3]));
+    Hardware { network, distance, scheduling, conditions }
 }

@@ -14,10 +14,13 @@ use crate::report::{Report, Violation};
 use futures::channel::oneshot;
 use futures::future::{Either, join, join3, select};
 use kvorum_world::{Settings, Trace, World};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
+
+/// How long the workloads run if no fault gives them time.
+const TIME_WITHOUT_FAULTS: Duration = Duration::from_secs(3);
 
 /// The result of a run.
 pub struct Outcome {
@@ -31,6 +34,8 @@ pub struct Outcome {
     pub faults: usize,
     /// The points, log events and faults that have occurred.
     pub reached: BTreeSet<String>,
+    /// How often each execution path has been taken.
+    pub paths: BTreeMap<String, u64>,
 }
 
 /// Executes a plan. The nodes keep their files in `directory`, which must be empty.
@@ -57,10 +62,17 @@ pub fn run(plan: &Plan, programs: &Programs, directory: &Path) -> io::Result<Out
             Either::Left((violation, _)) => violation.ok(),
             Either::Right((_, mut late)) => late.try_recv().ok().flatten(),
         };
-        io::Result::Ok((violation, world.now(), cluster.report.faults.get(), cluster.report.reached.take()))
+        let report = &cluster.report;
+        io::Result::Ok((
+            violation,
+            world.now(),
+            report.faults.get(),
+            report.reached.take(),
+            report.paths.take(),
+        ))
     })?;
-    let (violation, duration, faults, reached) = outcome?;
-    Ok(Outcome { violation, trace, duration, faults, reached })
+    let (violation, duration, faults, reached, paths) = outcome?;
+    Ok(Outcome { violation, trace, duration, faults, reached, paths })
 }
 
 async fn exercise(cluster: &Cluster, plan: &Plan) {
@@ -85,7 +97,7 @@ async fn found(cluster: &Cluster) -> Option<&Node> {
     let nodes: Vec<_> =
         (0..if setup.grows { 1 } else { setup.nodes }).map(|_| cluster.take_spare(Role::Member)).collect();
     for node in &nodes {
-        node.bootstrap.replace(if setup.grows { Vec::new() } else { cluster.peers_flags() });
+        node.bootstrap.replace(if nodes.len() == 1 { Vec::new() } else { cluster.peers_flags() });
         cluster.start(node);
     }
     let mut client = Client::new(cluster, "setup", "0");
@@ -97,7 +109,7 @@ async fn found(cluster: &Cluster) -> Option<&Node> {
     if cluster.world.timeout(BOUND, configure).await.is_none() {
         cluster.report.violation("stuck", "the new cluster serves nothing".to_owned());
     }
-    if !setup.grows {
+    if nodes.len() > 1 {
         cluster.wanted_groups.set(setup.groups.parse().ok());
     }
     health::await_whole(cluster).await;
@@ -120,6 +132,9 @@ async fn direct(cluster: &Cluster, plan: &Plan, founder: Option<&Node>, progress
             cluster.world.sleep(rng.seconds(0.0, 1.0)).await;
         }
         all(round.injections.iter().map(|injection| inject(cluster, injection))).await;
+    }
+    if plan.rounds.is_empty() && !plan.workloads.is_empty() {
+        cluster.world.sleep(TIME_WITHOUT_FAULTS).await;
     }
     cluster.report.note("the faults have ended");
     ensure_whole(cluster).await;

@@ -6,7 +6,7 @@
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
 use kvorum_catalog::link::Access;
-use kvorum_catalog::{Mode, NamespaceId};
+use kvorum_catalog::{Mode, NamespaceId, is_mutated};
 use kvorum_model::{Args, CommandSpec, StringWrite};
 
 /// Commands on one string each, whose first argument is the key.
@@ -19,7 +19,8 @@ impl LocalStore {
     #[inline]
     pub fn for_plain_reads(&self, id: NamespaceId) -> Option<&Namespace> {
         self.strong_namespace(id).filter(|namespace| {
-            namespace.access() != Access::Loading && self.pubsub.notices(id, false).is_none()
+            (namespace.access() != Access::Loading || is_mutated!("plain-read-while-loading"))
+                && (self.pubsub.notices(id, false).is_none() || is_mutated!("plain-read-without-event"))
         })
     }
 
@@ -32,10 +33,11 @@ impl LocalStore {
         now_ms: u64,
     ) -> Option<&Namespace> {
         self.strong_namespace(id).filter(|namespace| {
-            namespace.access() == Access::Full
-                && self.pubsub.notices(id, true).is_none()
-                && self.long_commands.holds.is_empty()
-                && namespace.has_space_for(|| self.written_bytes(commands, now_ms))
+            (namespace.access() == Access::Full || is_mutated!("plain-write-to-standby"))
+                && (self.pubsub.notices(id, true).is_none() || is_mutated!("plain-write-without-event"))
+                && (self.long_commands.holds.is_empty() || is_mutated!("plain-write-ignores-holds"))
+                && (namespace.has_space_for(|| self.written_bytes(commands, now_ms))
+                    || is_mutated!("plain-write-above-max-size"))
         })
     }
 

@@ -47,6 +47,7 @@ impl Entity {
     ///
     /// Fails with [`Error::Invalid`] for an impossible quorum.
     pub async fn get(&self, id: &[u8], quorum: Quorum) -> Result<Option<Entry>> {
+        kvorum_catalog::reach!("path/entity");
         if let Some(service) = self.service() {
             return self.get_of_cluster(service, id, quorum).await;
         }
@@ -141,6 +142,7 @@ impl Entity {
     }
 
     async fn write(&self, id: &[u8], value: Option<&[u8]>, quorum: Quorum) -> Result<u64> {
+        kvorum_catalog::reach!("path/entity");
         let (inner, service) = (&*self.node.inner, self.service());
         let of_cluster = match service {
             Some(service) => Some((service, copies(&self.node, service, NamespaceId::ENTITY.id(), quorum)?)),

@@ -114,6 +114,7 @@ impl<'n> QuorumRequest<'n> {
                 Err(ErrorReply::new(format!("ERR {name} is a connection command, not a data command")))
             }
         };
+        kvorum_catalog::reach!("path/available");
         self.node.inner.mutation.apply(ExecutionPath::Available, done.unwrap_or_else(Reply::Error))
     }
 

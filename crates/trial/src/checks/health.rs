@@ -73,10 +73,15 @@ async fn check_whole(cluster: &Cluster) -> Result<(), String> {
         let problems = node.get("/v1/status").await?["problems"].take();
         let is_chosen = |problem: &&Value| {
             problem["code"] == "no_cluster_secret"
+// It stays listed for an hour. The check of the log reports the failures that no fault has injected.
+|| problem["code"] == "replica_failed"
                 || problem["code"] == "zone_holds_majority" && !can_spread_over_zones(cluster, &members)
         };
         if let Some(problem) = rows(&problems).find(|problem| !is_chosen(problem)) {
             return Err(format!("{} lists {problem}", node.name));
+        }
+        if !cluster.setup.has_peer_port {
+            continue;
         }
         let view = node.get("/v1/cluster").await?;
         // Other faults can defeat the request that ends a drain, or delay the one that starts it.
@@ -140,6 +145,9 @@ fn check_groups(cluster: &Cluster, view: &Value, members: &[&Node]) -> Result<()
 pub(crate) async fn await_clean(cluster: &Cluster) {
     let attempt = async || {
         let members = cluster.members();
+        if cluster.setup.is_standalone() {
+            return check_disk(members[0]);
+        }
         for node in &members {
             check_released(node).await?;
             check_disk(node)?;

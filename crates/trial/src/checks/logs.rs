@@ -3,9 +3,13 @@
 use crate::cluster::Cluster;
 use crate::cluster::OTHER_REGION;
 use crate::node::{Node, Role};
+use crate::report::PATH_PREFIX;
 use futures::StreamExt;
 use kvorum_world::Notice;
 use serde_json::Value;
+
+/// Part of the message of the assertions that a fault makes fail.
+const INJECTED: &str = "the simulation has injected this failure";
 
 const FREQUENT_POINTS: [&str; 6] = [
     "standby/page-copied",
@@ -18,7 +22,8 @@ const FREQUENT_POINTS: [&str; 6] = [
 
 /// Returns whether a point is reached so often that it would drown out everything else in a trace.
 fn is_frequent(point: &str) -> bool {
-    point.starts_with("commit/") || FREQUENT_POINTS.contains(&point)
+    ["commit/", "read/", PATH_PREFIX].iter().any(|prefix| point.starts_with(prefix))
+        || FREQUENT_POINTS.contains(&point)
 }
 
 pub(crate) async fn watch(cluster: &Cluster) {
@@ -60,7 +65,7 @@ fn read_line(cluster: &Cluster, node: Option<&Node>, source: &str, line: &str) {
     let is_refusal_to_start = event == "failed" && message.contains("was removed from its cluster");
     if let Some(node) = node.filter(|node| is_refusal_to_start && node.role.get() == Role::Leaving) {
         node.refuses_to_start.set(true);
-    } else if event.contains("panicked") {
+    } else if event.contains("panicked") || event == "assertion_failed" && !message.contains(INJECTED) {
         cluster.report.violation("panic", format!("{source}: {message}"));
     } else if level == "error" && !cluster.expectations.allows_error(node, event) {
         cluster.report.violation("log", format!("{source} has logged the error [{event}] {message}"));

@@ -14,6 +14,16 @@ use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(150);
 
+/// The number of consecutive `SET`s from which a leader takes its fast path.
+pub(crate) const RUN_LENGTH: usize = 8;
+
+/// Returns a pipeline for the fast paths of writes. It sets `key`, which has no hash tag, and others in its slot.
+pub(crate) fn run_of_sets(key: &str, value: &str) -> Vec<Command> {
+    let mut run = vec![words!["SET", key, value]];
+    run.extend((1..RUN_LENGTH).map(|number| words!["SET", format!("{{{key}}}:{number}"), value]));
+    run
+}
+
 /// Returns a transaction that runs each command in its database. It begins and ends in database 0.
 pub(crate) fn transaction(commands: impl IntoIterator<Item = (&'static str, Command)>) -> Vec<Command> {
     let mut all = vec![words!["MULTI"]];
@@ -76,6 +86,13 @@ impl<'c> Client<'c> {
             last_uses: BTreeMap::new(),
             serial: 0,
         }
+    }
+
+    /// Returns another client of the same workload and namespace, for concurrent requests.
+    pub(crate) fn companion(&mut self) -> Client<'c> {
+        let mut other = Client::new(self.cluster, &self.unique(), &self.namespace);
+        other.workload = self.workload;
+        other
     }
 
     /// Returns a word that no other call returns.
@@ -174,6 +191,9 @@ impl<'c> Client<'c> {
             && !self.cluster.is_upgrading.get();
         let (kind, circumstance) = match error {
             _ if self.tolerated.iter().any(|start| error.starts_with(start)) => return,
+            _ if error.starts_with("OOM ") && start > expectations.full_database_until.get() => {
+                ("reply", "needs a max-size")
+            }
             _ if !is_refusal(error) && !is_unknown(error) => ("reply", "no fault can cause"),
             _ if expectations.is_calm_at(self.node, start) && self.node.is_member() => {
                 ("calm", "a whole cluster must not return")
@@ -211,9 +231,10 @@ impl<'c> Client<'c> {
     /// Executes a write or a transaction exactly once. It must change something, or its id is not remembered.
     pub(crate) async fn write_once(&mut self, commands: &[Command]) -> Reply {
         let request = [&[words!["CLIENT", "REQUESTID", self.unique()]], commands].concat();
+        let start = self.now();
         let reply = self.retry(&request).await;
         // Faults lose few replies of committed requests, so the client sometimes acts as if it had lost one.
-        if self.routing.chance(0.05) {
+        if self.routing.chance(0.05) && start > self.cluster.expectations.resharding_until.get() {
             let again = self.retry(&request).await;
             self.require(again == reply, || {
                 format!("{} returned {reply:?} and then {again:?}", brief(&request))

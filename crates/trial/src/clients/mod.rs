@@ -4,7 +4,7 @@ mod client;
 pub(crate) mod http;
 pub(crate) mod resp;
 
-pub(crate) use client::{Client, transaction};
+pub(crate) use client::{Client, RUN_LENGTH, run_of_sets, transaction};
 
 /// Returns a command whose words are the displayed arguments.
 macro_rules! words {

@@ -78,11 +78,12 @@ impl<T: Into<Reply>> FromIterator<T> for Reply {
 pub(crate) fn is_refusal(error: &str) -> bool {
     // The errors that have caused an `EXECABORT` are judged by themselves.
     error.split(' ').next().is_some_and(|code| REFUSALS.contains(&code) || code == "EXECABORT")
-        || is_disk_full(error)
+        || lacks_space(error)
 }
 
-pub(crate) fn is_disk_full(error: &str) -> bool {
-    error.starts_with("ERR disk full")
+/// Returns whether a write was refused because the disk or the namespace is full.
+pub(crate) fn lacks_space(error: &str) -> bool {
+    error.starts_with("ERR disk full") || error.starts_with("OOM ")
 }
 
 pub(crate) fn is_unknown(error: &str) -> bool {

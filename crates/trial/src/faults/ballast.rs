@@ -8,7 +8,7 @@ use fastrand::Rng;
 pub(super) const VALUE_BYTES: usize = 50_000;
 
 /// Returns text that cannot be compressed, so that files contain it as it is.
-pub(super) fn random_text(rng: &mut Rng, length: usize) -> String {
+pub(crate) fn random_text(rng: &mut Rng, length: usize) -> String {
     (0..length).map(|_| rng.alphanumeric()).collect()
 }
 
@@ -37,8 +37,22 @@ pub(super) async fn delete(client: &mut Client<'_>, bytes: usize) {
         .await;
 }
 
+/// The lowest `max-size` that a namespace can have.
+pub(crate) const MAX_SIZE: &str = "1MiB";
+
+/// Writes more than [`MAX_SIZE`], spread over the shards. Returns the keys.
+pub(crate) async fn exceed_max_size(client: &mut Client<'_>) -> Vec<String> {
+    let keys: Vec<_> = (0..32).map(|number| format!("ballast:{number}")).collect();
+    for keys in keys.chunks(8) {
+        let writes = keys.iter().map(|key| words!["SET", key, random_text(&mut client.rng, 40_000)]);
+        let writes: Vec<_> = writes.collect();
+        client.retry(&writes).await;
+    }
+    keys
+}
+
 /// Flushes the write buffers of all nodes, as a checkpoint does.
-pub(super) async fn flush(client: &mut Client<'_>) {
+pub(crate) async fn flush(client: &mut Client<'_>) {
     for node in client.cluster.members() {
         client.attempt_at(node, &[words!["SAVE"]]).await;
     }

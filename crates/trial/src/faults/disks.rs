@@ -5,7 +5,8 @@ use super::processes::{kill_and_restart, switch_off_and_on};
 use super::targets::{Reservation, hold, targets, victims};
 use crate::checks::health::await_whole;
 use crate::checks::liveness::await_service;
-use crate::clients::words;
+use crate::clients::resp::Reply;
+use crate::clients::{run_of_sets, words};
 use crate::cluster::{BOUND, Cluster};
 use crate::dice::Dice;
 use crate::node::names;
@@ -118,6 +119,9 @@ pub(super) async fn all_full(cluster: &Cluster, mut rng: Rng) {
     nodes.iter().for_each(|node| node.machine.set_free_bytes(Some(20 << 20)));
     cluster.report.note("all disks are full");
     cluster.world.sleep(Duration::from_secs(10)).await;
+    let replies = client.attempt(&run_of_sets("full", "value")).await.unwrap_or_default();
+    client.require(replies.iter().all(Reply::is_error), || format!("full disks accept writes: {replies:?}"));
+
     let node = rng.pick(&nodes);
     if let Err(reason) = node.check_ready().await.and(cluster.operate(node, "backup operator/full").await) {
         cluster.report.violation("full", reason);

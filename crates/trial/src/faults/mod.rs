@@ -1,10 +1,12 @@
 //! The table of faults, and what they share.
 
+mod assertions;
 pub(crate) mod backups;
-mod ballast;
+pub(crate) mod ballast;
 mod clocks;
 mod damage;
 mod disks;
+mod max_size;
 pub(crate) mod membership;
 mod network;
 mod operations;
@@ -13,6 +15,7 @@ mod recovery;
 mod regions;
 mod regions_load;
 mod repairs;
+mod reshard;
 mod second_cluster;
 mod targets;
 mod transfers;
@@ -48,6 +51,27 @@ pub(crate) struct Fault {
     pub(crate) inject: for<'c> fn(&'c Cluster, Rng) -> LocalBoxFuture<'c, ()>,
 }
 
+impl Fault {
+    pub(crate) fn needs_cluster(&self) -> bool {
+        !STANDALONE.contains(&self.name)
+    }
+}
+
+/// The faults that can strike a standalone node.
+const STANDALONE: &[&str] = &[
+    "kill",
+    "stop",
+    "pause",
+    "power-loss",
+    "slow-sync",
+    "hung-sync",
+    "full-disk",
+    "backup",
+    "max-size",
+    "reshard",
+    "failed-evaluation",
+];
+
 /// A node that is unresponsive, or that is just returning, can look like a broken link to the others.
 const OUTAGE: &[&str] = &[
     "no_cluster",
@@ -62,6 +86,7 @@ const OUTAGE: &[&str] = &[
 ];
 const STALL: &[&str] = &["disk_stalled"];
 const SECOND_CLUSTER: &[&str] = &["second_cluster"];
+const ASSERTION: &[&str] = &["assertion_failed"];
 const ROLES: &[&str] = &["primary_superseded", "switch_unfinished"];
 
 macro_rules! faults {
@@ -125,4 +150,8 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "clocks-ahead" Finale [OUTAGE], clocks::all_ahead, "Sets all clocks far ahead, and corrects them.";
     "standby" Finale [OUTAGE, STALL, ROLES], regions::standby, "Follows, switches to and promotes a standby in a second cluster, with faults in both and between them.";
     "recover" Finale [OUTAGE], recovery::recover, "Loses a majority for good, and recovers with the survivors.";
+    "max-size" Exclusive [], max_size::reach_limit, "Keeps database 0 above its max-size for a while.";
+    "reshard" Exclusive [], reshard::reshard, "Replaces database 0 by a copy with another number of shards.";
+    "failed-replica" Exclusive [OUTAGE, ASSERTION], assertions::failed_replica, "Fails assertions in the replicas of one, most or all nodes.";
+    "failed-evaluation" Finale [ASSERTION], assertions::failed_evaluation, "Fails assertions while transactions and scripts are evaluated.";
 };

@@ -11,6 +11,7 @@ use crate::cluster::{BOUND, Cluster};
 use crate::concurrency::all;
 use crate::dice::Dice;
 use crate::node::{Node, RESP_PORT, Role};
+use crate::report::PATH_PREFIX;
 use fastrand::Rng;
 use futures::future::{join, join3, select};
 use kvorum_world::Notice;
@@ -56,7 +57,7 @@ pub(super) async fn standby(cluster: &Cluster, mut rng: Rng) {
 async fn strike(cluster: &Cluster, mut rng: Rng) {
     let (kind, is_alone) = (rng.u8(..12), cluster.nodes.len() == 1);
     if kind < 4 {
-        let is_step = |_: &Node, notice: &Notice| matches!(notice, Notice::Reached(point) if point.starts_with("standby/") || kind == 0);
+        let is_step = |_: &Node, notice: &Notice| matches!(notice, Notice::Reached(point) if point.starts_with("standby/") || kind == 0 && !point.starts_with(PATH_PREFIX));
         if let Some((node, step)) = traps::await_notice(cluster, rng.usize(1..=3), is_step).await {
             cluster.report.note(&format!("crash {} after {step:?}", node.name));
             processes::switch_off_and_on(cluster, &mut rng, &Reservation::of(&[node])).await;

@@ -43,8 +43,8 @@ const REPLICA_MOVE_STEPS: [&str; 6] = [
     "map/being-applied",
 ];
 
-const STALLED_STEPS: [&str; 8] =
-    ["map/", "map/", "map/", "commit/", "call/", "regroup/", "transfer/", "backup/"];
+const STALLED_STEPS: [&str; 9] =
+    ["map/", "map/", "map/", "commit/", "call/", "read/", "regroup/", "transfer/", "backup/"];
 
 /// Waits for the `count`th notice of a member that `is_wanted` accepts. That node runs no further until the caller waits.
 pub(super) async fn await_notice(

@@ -104,7 +104,8 @@ pub(super) struct Entities(Vec<RefCell<Vec<Entity>>>);
 async fn request(client: &mut Client<'_>, method: &str, key: &str, body: &str) -> Option<(u16, String)> {
     client.node = client.any_node();
     let (cluster, start) = (client.cluster, client.now());
-    let path = format!("/v0/entity?id={key}&ack=2&from=3");
+    let quorum = if cluster.setup.is_standalone() { "ack=1&from=1" } else { "ack=2&from=3" };
+    let path = format!("/v0/entity?id={key}&{quorum}");
     let response =
         http::request(&cluster.world, client.node.address(HTTP_PORT), method, &path, body, TIMEOUT).await;
     if response.is_success() || response.status == 404 {

@@ -4,15 +4,19 @@ mod append;
 mod atomic;
 mod available;
 mod bank;
+mod cold;
 mod expiry;
+mod fast_paths;
 mod feed;
 mod flush;
+mod max_size;
 mod model;
 mod moves;
 mod past;
 mod pipelines;
 mod queues;
 mod sessions;
+mod strings;
 mod workload;
 
 use crate::cluster::Cluster;
@@ -96,6 +100,22 @@ pub(crate) const WORKLOADS: &[WorkloadEntry] = &[
     entry::<feed::Feed>(
         "feed",
         "Consumers of CHANGES and of server-sent events miss, repeat and reorder nothing.",
+    ),
+    entry::<strings::Strings>(
+        "strings",
+        "No GET at any node is older than a write or a read that has been answered.",
+    ),
+    entry::<fast_paths::FastPaths>(
+        "fast-paths",
+        "GETs and runs of SETs respect types, expiry, request ids, events and the history.",
+    ),
+    entry::<cold::Cold>(
+        "cold",
+        "A key on disk is found, and a SET is not lost while another command reads the key from disk.",
+    ),
+    entry::<max_size::MaxSize>(
+        "max-size",
+        "A namespace that keeps reaching its max-size leaves no half of a transaction or script.",
     ),
     WorkloadEntry {
         is_solitary: true,

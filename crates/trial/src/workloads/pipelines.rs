@@ -2,7 +2,7 @@
 
 use super::workload::Workload;
 use crate::checks::serializability::Fate;
-use crate::clients::resp::{Reply, is_disk_full};
+use crate::clients::resp::{Reply, lacks_space};
 use crate::clients::{Client, words};
 use crate::dice::Dice;
 use std::cell::RefCell;
@@ -167,7 +167,7 @@ impl Workload for Prefix {
         // A write for which there is no space interrupts nothing, so that reads and deletions behind it still run.
         let needs_check = match client.attempt(&commands).await {
             Some(replies) => {
-                let had_space = |(_, reply): &(String, &Reply)| !reply.errors().into_iter().any(is_disk_full);
+                let had_space = |(_, reply): &(String, &Reply)| !reply.errors().into_iter().any(lacks_space);
                 keys = keys.into_iter().zip(&replies).filter(had_space).map(|(key, _)| key).collect();
                 keys.len() > 1 && replies.iter().any(Reply::is_error)
             }

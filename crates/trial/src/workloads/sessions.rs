@@ -19,7 +19,7 @@ const REVOCATION_MAX: Duration = Duration::from_secs(20);
 const PASSWORD: &str = "a password that is long enough to cause no warning";
 
 /// Opens a connection and sends a pipeline. Returns the connection unless anything fails.
-async fn open_with(client: &Client<'_>, node: &Node, commands: &[Command]) -> Option<Connection> {
+pub(super) async fn open_with(client: &Client<'_>, node: &Node, commands: &[Command]) -> Option<Connection> {
     let world = &client.cluster.world;
     let opening = async {
         let mut connection = Connection::open(world, node.address(RESP_PORT)).await.ok()?;

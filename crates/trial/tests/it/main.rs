@@ -28,6 +28,7 @@ fn unknown_names_and_empty_ranges_are_refused() {
         ("--seed 1 --keep 99", "seed 1 has no fault 99"),
         ("--seed 1 --workloads bank,bank", "named twice"),
         ("--seed 1 --faults crash-at-step", "needs an operation"),
+        ("--seed 1 --standalone --faults partition", "partition needs a cluster"),
         ("--failures 0", "zero"),
         ("--seeds 5..5", "the range is empty"),
     ] {

@@ -6,6 +6,7 @@ use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
+use kvorum_catalog::{is_mutated, reach};
 use kvorum_model::{Effect, Reply, StringWrite, TAG_STRING, Value};
 
 /// The minimum number of writes for which the fast path pays.
@@ -34,7 +35,7 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
             let (key, StringWrite { value, expires_at }) = (args.at(1), spec.writes_string?(*args, now_ms)?);
             item.bytes += local.limits.string_bytes(key, value)? as usize;
             time_ms = time_ms.or(expires_at.map(|_| now_ms));
-            if keys.insert(key) {
+            if keys.insert(key) || is_mutated!("blind-write-repeats-keys") {
                 item.effects.push(Effect::Put {
                     key: Value::Borrowed(key),
                     value: Value::Borrowed(value),
@@ -50,9 +51,10 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
     /// Returns what evaluating the commands would return, or `None` if that involves more than storing them.
     pub fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
         let EvalContext { namespace, local, now_ms, .. } = *context;
-        if context.full.is_some()
-            || context.locks.is_some()
+        if context.full.is_some() && !is_mutated!("blind-write-to-full-disk")
+            || context.locks.is_some() && !is_mutated!("blind-write-ignores-locks")
             || self.time_ms.is_some_and(|time_ms| time_ms != now_ms)
+                && !is_mutated!("blind-write-by-own-clock")
         {
             return None;
         }
@@ -62,6 +64,8 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
             commands,
             now_ms,
         );
+
+        reach!("path/blind-write");
         let count = self.commands.len() as u64;
         let done = self.commands.iter().map(|_| Evaluated { reply: Reply::Ok, item: Some(0) }).collect();
         Some(EvaluatedBatch { done, items: vec![self.item], reply_bytes: count, ..EvaluatedBatch::default() })

@@ -224,6 +224,7 @@ impl<'g> EvalContext<'g> {
         isolation: Isolation,
         idempotency_key: Option<(usize, &'g [u8])>,
     ) -> Evaluation<'g, 'r, LeaderSite<'g, 'r>> {
+        kvorum_catalog::reach!("path/leader");
         let view = BufferView {
             site: LeaderSite::new(self),
             local: self.local,

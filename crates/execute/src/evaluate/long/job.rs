@@ -63,6 +63,7 @@ impl LongJob {
             expired_ms: Cell::new(None),
             memory,
         };
+        kvorum_catalog::reach!("path/long-command");
         let pace = Pace::Long(&view);
         let reply =
             kvorum_model::evaluate_at(pace, call.run, Args::new(&words), &view, call.now_ms, &mut effects);

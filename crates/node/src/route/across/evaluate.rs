@@ -42,6 +42,7 @@ type RemoteQuery = (ShardId, CommitRequest, oneshot::Sender<Answer>);
 impl Router<'_> {
     /// Evaluates a batch. Fails with the index of a group that has not answered.
     pub(super) async fn evaluate(&self, input: Input) -> Result<EvaluatedTasks, usize> {
+        kvorum_catalog::reach!("path/across-groups");
         let (node, (remote, mut queries)) = (self.node.clone(), mpsc::channel(1));
         let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
             let Input { tasks, locked, entries, now_ms, may_take_long } = input;

@@ -52,6 +52,7 @@ impl Router<'_> {
                 merging.add(piece, CommandOutcome::Reply(reply), || self.refusal(part.shard));
             }
         }
+        kvorum_catalog::reach!("path/read-across-groups");
         Some(merging.into_replies())
     }
 

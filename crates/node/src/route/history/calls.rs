@@ -58,6 +58,7 @@ impl Node {
         namespace: NamespaceId,
         request: HistoryRequest,
     ) -> Result<Option<HistoryReply>, ErrorReply> {
+        kvorum_catalog::reach!("path/history");
         if request.work != HistoryWork::Stop {
             self.check_history(namespace)?;
         }

@@ -102,6 +102,7 @@ impl Node {
         for _ in 0..ATTEMPTS_MAX {
             let Some(mut evaluated) = self.run_task(moment, Arc::clone(&task)).await? else { continue };
             // A read such as `PFCOUNT` may update a cache in its key, which can be dropped.
+            kvorum_catalog::reach!("path/past");
             let has_written = evaluated.changes.iter().flatten().any(|changes| changes.bytes() > 0);
             return match evaluated.results.pop() {
                 _ if has_written && requests.iter().any(|request| request.spec.runs_scripts()) => {

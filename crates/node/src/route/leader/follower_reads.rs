@@ -79,6 +79,7 @@ impl LeaderExecutor<'_> {
             if snapshot.local.mutation.is(ExecutionPath::FollowerRead) {
                 reply.take_messages(&mut Vec::new());
             }
+            kvorum_catalog::reach!("path/follower-read");
             bytes += reply.value_bytes();
             all.push(CommandOutcome::Reply(reply));
         }

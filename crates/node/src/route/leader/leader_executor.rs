@@ -12,7 +12,7 @@ use crate::route::gateway::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange};
+use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, is_mutated};
 use kvorum_commit::Scope;
 use kvorum_execute::{
     Command, EvalContext, Evaluated, Fetched, Item, Needs, PendingRead, PendingReads, ReadDependencies,
@@ -421,8 +421,9 @@ impl<'n> LeaderExecutor<'n> {
         let BatchProgress { after, reply_bytes: replied_bytes, ref mut recorder, ref prefetched, .. } =
             *progress;
         let may_write = rest.iter().any(|(spec, _)| spec.is_write());
-        let blind =
-            marks.iter().all(|mark| mark.record_key.is_none()).then(|| self.blind_writes(rest)).flatten();
+        let has_id =
+            marks.iter().any(|mark| mark.record_key.is_some()) && !is_mutated!("blind-write-forgets-id");
+        let blind = if has_id { None } else { self.blind_writes(rest) };
         self.at_leader_to(may_write, |replica, pending_reads, turn, out| {
             self.check_keys(replica, rest, std::iter::empty())?;
             self.admit_calls(replica, marks)?;

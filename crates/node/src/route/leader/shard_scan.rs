@@ -98,6 +98,7 @@ impl LeaderExecutor<'_> {
 
     /// Scans several shards of the group as they are at one moment.
     pub(crate) async fn scan_shards(&self, shards: ShardRange, whole: ShardScan) -> ForwardReply {
+        kvorum_catalog::reach!("path/keyspace");
         let mut gap = None;
         loop {
             let contact = match self.try_scan(shards, whole.clone(), gap).await {

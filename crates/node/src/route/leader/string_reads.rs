@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::runtime::now;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::words::ReadMode;
-use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_mutated, reach};
 use kvorum_execute::{
     BufferSink, ExecutionPath, Ops, ReadDependencies, Request, STRINGS_BYTES, Session, StringEncoding,
     StringsRead, direct_reads,
@@ -53,11 +53,18 @@ impl Node {
         let tree_of = |key: &[u8]| tree_of(key).filter(|_| !local.mutation.is(ExecutionPath::LeaderRead));
         let (mut strings, mut capacity, mut pending) =
             (BufferSink::new(buffer, form), STRINGS_BYTES, Ops::new());
+        let time_ms = if is_mutated!("leader-read-by-own-clock") { self.inner.time.now() } else { time_ms };
+        reach!("read/leadership-checked");
+
         // A key that a clear has deleted is found as a tombstone with the version of that clear.
         let lengths =
             direct_reads::read(local, requests, tree_of, time_ms, &mut strings, &mut capacity, |found| {
                 pending.extend(Some(OpId::from_version(found.version)).filter(|op| *op > committed));
             });
+        if is_mutated!("leader-read-ignores-pending") {
+            pending.clear();
+        }
+
         // If one request needs the general path, all of them take it, and so need only one quorum round.
         let (is_complete, read_at) = (lengths.len() == requests.len() || capacity == 0, now());
         let rounds = &self.inner.batcher.read_rounds;
@@ -67,6 +74,8 @@ impl Node {
             buffer.truncate(start);
             return StringsRead::default();
         }
+
+        reach!("path/leader-read");
         self.count_for_leader(session, requests.get(..lengths.len()).unwrap_or(requests), None);
         session.waits.committed(read_at, 0);
         local.note_plain_reads(namespace, requests.iter().map(Request::command), &lengths, time_ms);
@@ -87,9 +96,10 @@ impl Node {
             let (shards, trees) = (replica.group().shards, replica.trees().clone());
             Some(Leadership { namespace, shards, trees, epoch, committed, time_ms })
         })??;
-        let has_all_keys = leadership.shards.count == namespace.shards();
+        let has_all_keys =
+            leadership.shards.count == namespace.shards() || is_mutated!("leader-read-of-other-group");
         let is_alike = |request: &Request<'_>| {
-            request.spec.reads_string
+            (request.spec.reads_string || is_mutated!("leader-read-of-any-command"))
                 && request.namespace == namespace
                 && (has_all_keys || leadership.shards.contains(shard(request)))
         };
@@ -108,13 +118,19 @@ async fn confirm(
         return Vec::new();
     };
     let mut ops: Ops = pending.iter().flatten().copied().collect();
+    if ops.is_empty() && is_mutated!("leader-read-not-confirmed") {
+        return vec![(); pending.len()];
+    }
+
     ops.sort_unstable();
     ops.dedup();
     let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
     let submitted = leader.cluster.with_outbound_data(|| {
         leader.at_leader_to(false, |replica, pending_reads, turn, out| {
             // A split or merge also begins a higher epoch.
-            settled_epoch(replica).filter(|now| *now == epoch).ok_or(NotExecuted::NotLeader(None))?;
+            if settled_epoch(replica) != Some(epoch) && !is_mutated!("leader-read-checks-once") {
+                return Err(NotExecuted::NotLeader(None));
+            }
             Ok(leader.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
         })
     });
@@ -124,5 +140,8 @@ async fn confirm(
 
 /// Returns [`Leadership::epoch`], or `None` if the trees may lack the writes of a committed transaction.
 fn settled_epoch(replica: &ShardReplica) -> Option<(Epoch, u64)> {
+    if is_mutated!("leader-read-ignores-prepared") {
+        return Some((replica.next_op()?.epoch(), 0));
+    }
     Some((replica.next_op()?.epoch(), replica.transactions()?.settled_prepares()?))
 }
