@@ -161,6 +161,7 @@ impl Prefetch {
             Work::Keys(keys) => {
                 let begun = local.clock.monotonic();
                 let read = fetched.read_all(&local, keys, should_continue);
+                kvorum_catalog::reach!("read/keys-fetched");
                 local.timings.disk_reads.note(local.clock.monotonic().saturating_sub(begun), 1);
                 read
             }
