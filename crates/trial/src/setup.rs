@@ -115,6 +115,6 @@ fn draw_hardware(rng: &mut Rng) -> Hardware {
         cache_miss: rng.pick(&[0.0, 0.1, 0.7]),
         ..Conditions::default()
     };
-    let distance = Duration::from_millis(rng.pick(&[0, 0, 1, 3]));
+    let distance = Duration::from_millis(rng.pick(&[0, 1, 2, 3]));
     Hardware { network, distance, scheduling, conditions }
 }

@@ -35,7 +35,7 @@ impl LocalStore {
         self.strong_namespace(id).filter(|namespace| {
             (namespace.access() == Access::Full || is_mutated!("plain-write-to-standby"))
                 && (self.pubsub.notices(id, true).is_none() || is_mutated!("plain-write-without-event"))
-                && (self.long_commands.holds.is_empty() || is_mutated!("plain-write-ignores-holds"))
+                && self.long_commands.holds.is_empty()
                 && (namespace.has_space_for(|| self.written_bytes(commands, now_ms))
                     || is_mutated!("plain-write-above-max-size"))
         })

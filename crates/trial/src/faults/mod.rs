@@ -63,6 +63,7 @@ const STANDALONE: &[&str] = &[
     "stop",
     "pause",
     "power-loss",
+    "stall-reads",
     "slow-sync",
     "hung-sync",
     "full-disk",
@@ -150,6 +151,7 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "clocks-ahead" Finale [OUTAGE], clocks::all_ahead, "Sets all clocks far ahead, and corrects them.";
     "standby" Finale [OUTAGE, STALL, ROLES], regions::standby, "Follows, switches to and promotes a standby in a second cluster, with faults in both and between them.";
     "recover" Finale [OUTAGE], recovery::recover, "Loses a majority for good, and recovers with the survivors.";
+    "stall-reads" Transient [OUTAGE], traps::stall_reads, "Suspends the threads that read without a latch.";
     "max-size" Exclusive [], max_size::reach_limit, "Keeps database 0 above its max-size for a while.";
     "reshard" Exclusive [], reshard::reshard, "Replaces database 0 by a copy with another number of shards.";
     "failed-replica" Exclusive [OUTAGE, ASSERTION], assertions::failed_replica, "Fails assertions in the replicas of one, most or all nodes.";

@@ -117,9 +117,8 @@ async fn read(mut client: Client<'_>, keys: &[String], by_script: bool, is_switc
     }
 }
 
-/// Continues a scan from before the switch. It must return all keys, unless its cursor is refused.
+/// Continues a scan from before the switch. It must return all keys.
 async fn finish_scan(client: &mut Client<'_>, mut page: Reply, keys: &[String]) {
-    client.tolerated = &["ERR invalid cursor"];
     let mut missing: BTreeSet<String> = keys.iter().cloned().collect();
     loop {
         for key in page.item(1).texts() {

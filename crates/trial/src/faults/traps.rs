@@ -43,8 +43,8 @@ const REPLICA_MOVE_STEPS: [&str; 6] = [
     "map/being-applied",
 ];
 
-const STALLED_STEPS: [&str; 9] =
-    ["map/", "map/", "map/", "commit/", "call/", "read/", "regroup/", "transfer/", "backup/"];
+const STALLED_STEPS: [&str; 8] =
+    ["map/", "map/", "map/", "commit/", "call/", "regroup/", "transfer/", "backup/"];
 
 /// Waits for the `count`th notice of a member that `is_wanted` accepts. That node runs no further until the caller waits.
 pub(super) async fn await_notice(
@@ -225,9 +225,18 @@ async fn crash(cluster: &Cluster, rng: &mut Rng, node: &Node, step: &Notice) {
 
 /// Widens the races of one kind of step, by suspending the threads that reach it while the others run on.
 pub(super) async fn stall_at_step(cluster: &Cluster, mut rng: Rng) {
+    let prefix = rng.pick(&STALLED_STEPS);
+    let time_max = Duration::from_millis(rng.pick(&[100, 1_000, 7_000]));
+    stall(cluster, rng, prefix, time_max).await;
+}
+
+/// Lets writes and flushes overtake the reads that hold no latch.
+pub(super) async fn stall_reads(cluster: &Cluster, rng: Rng) {
+    stall(cluster, rng, "read/", Duration::from_millis(300)).await;
+}
+
+async fn stall(cluster: &Cluster, mut rng: Rng, prefix: &str, time_max: Duration) {
     let nodes = victims(cluster, &mut rng).await;
-    let (prefix, time_max) =
-        (rng.pick(&STALLED_STEPS), Duration::from_millis(rng.pick(&[100, 1_000, 7_000])));
     let _impaired = cluster.expectations.impair(&nodes);
     let set = |stalled: Option<&str>| {
         let stalled = stalled.map(|prefix| (prefix.to_owned(), time_max));

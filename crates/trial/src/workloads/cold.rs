@@ -5,7 +5,8 @@ use crate::clients::{Client, run_of_sets, words};
 use crate::dice::Dice;
 use crate::faults::ballast::{flush, random_text};
 use futures::future::join;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 const KEYS: usize = 150;
 /// Few values of this size share a block of a table.
@@ -20,12 +21,25 @@ async fn overwrite_during_read(client: &mut Client<'_>, key: &str) -> Option<()>
     other.only_node = Some(other.any_node());
     other.succeed(&[words!["PING"]]).await?;
 
+    let is_waiting = Cell::new(true);
+    let append = async {
+        client.attempt(&[words!["APPEND", key, "+"]]).await;
+        is_waiting.set(false);
+    };
     let overwrite = async {
         let delay = other.rng.seconds(0.0, 0.0005);
         other.sleep(delay).await;
-        other.succeed(&run_of_sets(key, "new")).await
+        other.succeed(&run_of_sets(key, "new")).await?;
+
+        // As long as the new value is in memory, it hides the one from the disk anyway.
+        other.sleep(Duration::from_millis(30)).await;
+        if is_waiting.get() && other.cluster.setup.is_standalone() {
+            other.tolerated = &["ERR"];
+            flush(&mut other).await;
+        }
+        Some(())
     };
-    let (_, overwritten) = join(client.attempt(&[words!["APPEND", key, "+"]]), overwrite).await;
+    let ((), overwritten) = join(append, overwrite).await;
     overwritten?;
 
     let replies = client.succeed(&[words!["GET", key]]).await?;

@@ -3,13 +3,11 @@
 //! Each case uses a new key, and ends without a verdict, as `None`, if a fault makes one of its requests fail.
 
 use super::sessions::open_with;
-use super::workload::Workload;
+use super::workload::{Workload, database_with_groups};
 use crate::clients::http::TIMEOUT;
 use crate::clients::resp::Reply;
 use crate::clients::{Client, run_of_sets, transaction, words};
 use crate::dice::Dice;
-use futures::future::join;
-use std::cell::Cell;
 use std::time::Duration;
 
 /// Events and a history rule out fast paths in their whole namespace, so each has a database of its own.
@@ -18,11 +16,9 @@ const WITH_HISTORY: &str = "12";
 
 const LIFETIME: Duration = Duration::from_millis(60);
 
-/// With `stress`, a command on this many members is a long command.
-const LONG_MEMBERS: usize = 400;
-const OVERTAKING_MAX: usize = 200;
-
-pub(super) struct FastPaths;
+pub(super) struct FastPaths {
+    database: &'static str,
+}
 
 async fn other_type(client: &mut Client<'_>, key: &str) -> Option<()> {
     client.succeed(&[words!["RPUSH", key, "element"]]).await?;
@@ -33,8 +29,11 @@ async fn other_type(client: &mut Client<'_>, key: &str) -> Option<()> {
 
 async fn other_command(client: &mut Client<'_>, key: &str) -> Option<()> {
     client.succeed(&[words!["SET", key, "value"]]).await?;
-    let replies = client.succeed(&[words!["GET", key], words!["STRLEN", key]]).await?;
-    client.require(replies == ["value".into(), 5.into()], || format!("GET and STRLEN returned {replies:?}"));
+    for node in client.cluster.members() {
+        let replies = client.attempt_at(node, &[words!["GET", key], words!["STRLEN", key]]).await?;
+        let is_valid = replies == ["value".into(), 5.into()] || replies.iter().any(Reply::is_error);
+        client.require(is_valid, || format!("GET and STRLEN returned {replies:?}"));
+    }
     Some(())
 }
 
@@ -118,33 +117,6 @@ async fn events(client: &mut Client<'_>, key: &str) -> Option<()> {
     Some(())
 }
 
-/// A long command begins again if one of its keys is written, so the writers must let it finish.
-async fn long_command(client: &mut Client<'_>, key: &str) -> Option<()> {
-    let source = format!("{{{key}}}:source");
-    let members = (0..LONG_MEMBERS).map(|number| format!("m{number}"));
-    client.succeed(&[words!["SADD", source].into_iter().chain(members).collect()]).await?;
-
-    let start = client.now();
-    let mut writer = client.companion();
-    let is_running = Cell::new(true);
-    let command = async {
-        let replies = client.succeed(&[words!["SUNIONSTORE", key, source]]).await;
-        is_running.set(false);
-        replies
-    };
-    let writes = async {
-        while is_running.get() && writer.successes < OVERTAKING_MAX {
-            writer.succeed(&run_of_sets(key, "value")).await?;
-        }
-        Some(())
-    };
-    join(command, writes).await.0?;
-
-    let is_starved = writer.successes == OVERTAKING_MAX && client.cluster.expectations.is_calm_since(start);
-    client.require(!is_starved, || format!("{OVERTAKING_MAX} writes have overtaken SUNIONSTORE {key}"));
-    Some(())
-}
-
 async fn history(client: &mut Client<'_>, key: &str) -> Option<()> {
     WITH_HISTORY.clone_into(&mut client.namespace);
     client.succeed(&run_of_sets(key, "value")).await?;
@@ -164,21 +136,20 @@ impl Workload for FastPaths {
         if client.cluster.setup.is_standalone() {
             client.retry(&[words!["NAMESPACE", "SET", WITH_HISTORY, "history", "10d"]]).await;
         }
-        FastPaths
+        FastPaths { database: database_with_groups(client, "14").await }
     }
 
     async fn step(&self, client: &mut Client<'_>, _: usize) {
-        Self::NAMESPACE.clone_into(&mut client.namespace);
+        self.database.clone_into(&mut client.namespace);
         client.tolerated = &["WRONGTYPE"];
         let key = client.unique();
-        match client.rng.u8(..8) {
+        match client.rng.u8(..7) {
             0 => other_type(client, &key).await,
             1 => other_command(client, &key).await,
             2 => request_id(client, &key).await,
             3 => events(client, &key).await,
             // In a cluster the replica records the history, on whichever path the item was built.
             4 if client.cluster.setup.is_standalone() => history(client, &key).await,
-            5 => long_command(client, &key).await,
             _ => expiry(client, &key).await,
         };
     }

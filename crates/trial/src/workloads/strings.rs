@@ -2,7 +2,7 @@
 //!
 //! One client writes increasing numbers. Readers that only pause at random almost never hit those moments.
 
-use super::workload::Workload;
+use super::workload::{Workload, database_with_groups};
 use crate::checks::serializability::Fate;
 use crate::clients::{Client, RUN_LENGTH, words};
 use crate::dice::Dice;
@@ -20,6 +20,7 @@ const FOLLOWER_READER: usize = 1;
 
 /// A reader that nothing wakes reads anyway after this time.
 const IDLE_MAX: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Wakes readers, and tells them which key to read.
 #[derive(Default)]
@@ -44,6 +45,7 @@ impl Signal {
 
 #[derive(Default)]
 pub(super) struct Strings {
+    database: &'static str,
     /// The fate of each number that has been sent.
     fates: RefCell<BTreeMap<i64, Fate>>,
     /// For each key, the highest number that has been acknowledged or read.
@@ -152,7 +154,7 @@ impl Strings {
 
     async fn read_until_answered(&self, client: &mut Client<'_>, key: usize) {
         while !self.read(client, &[key]).await {
-            client.sleep(Duration::from_millis(100)).await;
+            client.sleep(RETRY_PAUSE).await;
         }
     }
 }
@@ -163,12 +165,18 @@ impl Workload for Strings {
     const PAUSE: [f64; 2] = [0.0, 0.0];
 
     async fn prepare(client: &mut Client<'_>) -> Strings {
-        let strings = Strings::default();
-        while !strings.set_all(client).await {}
+        let database = database_with_groups(client, "13").await;
+        database.clone_into(&mut client.namespace);
+
+        let strings = Strings { database, ..Strings::default() };
+        while !strings.set_all(client).await {
+            client.sleep(RETRY_PAUSE).await;
+        }
         strings
     }
 
     async fn step(&self, client: &mut Client<'_>, actor: usize) {
+        self.database.clone_into(&mut client.namespace);
         match actor {
             WRITER => self.write(client).await,
             FOLLOWER_READER => {

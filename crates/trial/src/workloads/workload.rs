@@ -1,6 +1,6 @@
 //! What a workload consists of, and how it runs.
 
-use crate::clients::Client;
+use crate::clients::{Client, words};
 use crate::cluster::{Backup, Cluster};
 use crate::concurrency::all;
 use crate::dice::Dice;
@@ -10,6 +10,16 @@ use std::cell::Cell;
 
 /// Most workloads use database 0. Some combine it with this one.
 pub(super) const SECOND_DATABASE: &str = "1";
+
+/// Returns database 0, unless that has only one group in a cluster. Then it usually splits `spare` and returns that.
+pub(super) async fn database_with_groups(client: &mut Client<'_>, spare: &'static str) -> &'static str {
+    let setup = &client.cluster.setup;
+    if setup.is_standalone() || setup.groups != "1" || client.rng.chance(0.25) {
+        return "0";
+    }
+    client.retry(&[words!["NAMESPACE", "SET", spare, "groups", 3]]).await;
+    spare
+}
 
 /// Several clients, and a model of what they may see.
 pub(super) trait Workload: Sized {

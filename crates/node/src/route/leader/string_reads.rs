@@ -128,9 +128,7 @@ async fn confirm(
     let submitted = leader.cluster.with_outbound_data(|| {
         leader.at_leader_to(false, |replica, pending_reads, turn, out| {
             // A split or merge also begins a higher epoch.
-            if settled_epoch(replica) != Some(epoch) && !is_mutated!("leader-read-checks-once") {
-                return Err(NotExecuted::NotLeader(None));
-            }
+            settled_epoch(replica).filter(|now| *now == epoch).ok_or(NotExecuted::NotLeader(None))?;
             Ok(leader.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
         })
     });
