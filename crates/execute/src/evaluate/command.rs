@@ -45,6 +45,7 @@ impl CommandEnv<'_> {
     pub(super) fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
         let Call { spec, args, view, .. } = *call;
         if spec.is_block() {
+            kvorum_catalog::reach!("path/block");
             return self.evaluate_block(call, effects);
         }
         self.local.namespaces.check_access(self.namespace, spec)?;
@@ -90,6 +91,10 @@ impl CommandEnv<'_> {
         effects: &mut Effects<'r>,
     ) -> Result<Reply, Stop> {
         let Call { run, spec, args, view, .. } = *call;
+        let run: DataFn = match kvorum_catalog::should_panic!("evaluation") {
+            true => |_, _| panic!("the simulation has injected this failure"),
+            false => run,
+        };
         if let Some(long) = self.long.filter(|_| !spec.runs_scripts()) {
             if long.has_results()
                 && let Some(reply) = long.accept(call, effects)?

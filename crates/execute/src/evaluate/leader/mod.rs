@@ -225,6 +225,7 @@ impl<'g> EvalContext<'g> {
         isolation: Isolation,
         idempotency_key: Option<(usize, &'g [u8])>,
     ) -> Evaluation<'g, 'r, LeaderSite<'g, 'r>> {
+        kvorum_catalog::reach!("path/leader");
         let view = BufferView {
             site: LeaderSite::new(self),
             local: self.local,
@@ -295,6 +296,10 @@ pub fn commands<'r, 'k>(
         }
     }
     let (items, dependencies, reply_bytes) = evaluation.view.site.into_parts();
+    assert!(
+        done.iter().all(|command| command.item.is_none_or(|item| item < items.len())),
+        "the reply to a write waits for an item of its batch"
+    );
     EvaluatedBatch { done, items, dependencies, stopped, reply_bytes }
 }
 

@@ -181,6 +181,7 @@ fn execute_round(
         progress.executed += 1;
         return (0, Durability::Buffered);
     }
+    kvorum_catalog::reach!("path/standalone");
     let latched = rounds::isolation(session, requests, &fetched);
     let mut plan = Plan::of(local, session.consistency.durability, requests, latched, Some(guard));
     let work = plan.work.take();
@@ -198,23 +199,8 @@ fn execute_round(
     let mut evaluation =
         LocalEvaluation::local(local, &plan, Isolation::Each, &fetched, &seeds, key.as_deref());
     let first = replies.len();
-    let (mut executed, mut needs) = (ready.len(), None);
-    for (at, request) in ready.iter().enumerate() {
-        let reply = match evaluation.step(request, at, at + 1 == ready.len()) {
-            Ok(reply) => reply,
-            Err(what) => {
-                (executed, needs) = (at, Some(what));
-                break;
-            }
-        };
-        *capacity = capacity.saturating_sub(reply.value_bytes());
-        let is_last = *capacity == 0 || Interruption::by_reply(request.spec, &reply).is_some();
-        replies.push(reply);
-        if is_last {
-            executed = at + 1;
-            break;
-        }
-    }
+    let mut needs = evaluate_leading(&mut evaluation, ready, replies, capacity).err();
+    let mut executed = replies.len() - first;
     let stopped_early = executed < ready.len();
     if let Err(capacity) = evaluation.write(executed) {
         needs = Some(Needs::Capacity(capacity));
@@ -249,6 +235,27 @@ fn execute_round(
     }
     progress.executed += executed;
     depends_on
+}
+
+/// Evaluates requests until their replies have used up `capacity`, one interrupts the pipeline, or one has to wait.
+#[inline]
+fn evaluate_leading<'r>(
+    evaluation: &mut LocalEvaluation<'_, 'r>,
+    requests: &[Request<'r>],
+    replies: &mut Vec<Reply>,
+    capacity: &mut u64,
+) -> Result<(), Needs> {
+    for (at, request) in requests.iter().enumerate() {
+        let reply = evaluation.step(request, at, at + 1 == requests.len())?;
+        *capacity = capacity.saturating_sub(reply.value_bytes());
+
+        let is_interrupted = Interruption::by_reply(request.spec, &reply).is_some();
+        replies.push(reply);
+        if is_interrupted || *capacity == 0 {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Returns a commit that resolves when `sequence` reaches `durability`, or `None` if it already has.

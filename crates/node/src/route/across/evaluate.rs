@@ -11,6 +11,7 @@ use kvorum_commit::GrantId;
 use kvorum_execute::{
     Entries, EvaluatedTasks, Groups, LockedGroup, Query, QueryError, QueryResult, Task, batch,
 };
+use kvorum_model::containment::uncontained;
 use kvorum_replica::{ReplicaRole, ShardReplica};
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
@@ -40,6 +41,7 @@ type RemoteQuery = (ShardId, CommitRequest, oneshot::Sender<Answer>);
 impl Router<'_> {
     /// Evaluates a batch. Fails with the index of a group that has not answered.
     pub(super) async fn evaluate(&self, input: Input) -> Result<EvaluatedTasks, usize> {
+        kvorum_catalog::reach!("path/across-groups");
         let (node, (remote, mut queries)) = (self.node.clone(), mpsc::channel(1));
         let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
             let Input { tasks, locked, entries, now_ms, may_take_long } = input;
@@ -49,7 +51,7 @@ impl Router<'_> {
             let _turn = needs_turn.then(|| node.inner.long_scripts.turn.lock());
             let now_ms = if needs_turn { now_ms.max(node.inner.time.now()) } else { now_ms };
 
-            let ask = |grant, shard, query| ask(&node, &remote, shard, grant, query);
+            let ask = |grant, shard, query| uncontained(|| ask(&node, &remote, shard, grant, query));
             batch::evaluate(
                 &Groups::new(&node.inner.local, &locked, &ask, now_ms, entries),
                 &tasks,

@@ -1,6 +1,7 @@
 //! Executes commands on this node's replica of a group. They are evaluated under the latch, proposed in one
 //! batch, and awaited after the latch is released.
 
+use super::containment::{contain_change, contain_evaluation};
 use super::in_flight::InFlight;
 use super::marks::Mark;
 use super::pipeline::BatchProgress;
@@ -12,7 +13,7 @@ use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::{Cluster, now};
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange};
+use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, is_mutated};
 use kvorum_commit::Scope;
 use kvorum_execute::{
     Command, EvalContext, Evaluated, Fetched, Item, Needs, PendingRead, PendingReads, ReadDependencies,
@@ -189,7 +190,7 @@ impl<'n> LeaderExecutor<'n> {
                 self.check_keys(replica, &[], keys.iter().copied())?;
                 let context = self.context(replica, pending_reads, &prefetched, turn)?;
                 let epoch = context.next.epoch();
-                match leader::watch(&context, keys) {
+                match contain_evaluation(|| leader::watch(&context, keys))? {
                     Ok(Ok((found, dependencies))) => Ok(Ok((
                         found,
                         self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
@@ -322,7 +323,9 @@ impl<'n> LeaderExecutor<'n> {
                 Some(replica) => {
                     let turn = BatchContext { now: now(), full: full.as_ref() };
                     let _timer = self.node.inner.traffic.time_latch(first, turn.now);
-                    let answer = work(replica, pending_reads, turn, &mut out);
+                    let answer = contain_change(replica, &mut out, |replica, out| {
+                        work(replica, pending_reads, turn, out)
+                    });
                     // A read that is answered at once leaves an idle group idle: it needs no ticks.
                     is_idle = out.is_empty() && !out.capacity && out.visible.is_none() && replica.is_idle();
                     answer
@@ -415,8 +418,9 @@ impl<'n> LeaderExecutor<'n> {
         let BatchProgress { after, reply_bytes: replied_bytes, ref mut recorder, ref prefetched, .. } =
             *progress;
         let may_write = rest.iter().any(|(spec, _)| spec.is_write());
-        let blind =
-            marks.iter().all(|mark| mark.record_key.is_none()).then(|| self.blind_writes(rest)).flatten();
+        let has_id =
+            marks.iter().any(|mark| mark.record_key.is_some()) && !is_mutated!("blind-write-forgets-id");
+        let blind = if has_id { None } else { self.blind_writes(rest) };
         self.at_leader_to(may_write, |replica, pending_reads, turn, out| {
             self.check_keys(replica, rest, std::iter::empty())?;
             self.admit_calls(replica, marks)?;
@@ -428,7 +432,9 @@ impl<'n> LeaderExecutor<'n> {
             let epoch = context.next.epoch();
             let record_keys = marks.iter().map(|mark| mark.record_key).chain(std::iter::repeat(None));
             let evaluate = || leader::commands(&context, rest.iter().copied().zip(record_keys));
-            let mut evaluated_batch = blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate);
+            let mut evaluated_batch = contain_evaluation(|| {
+                blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate)
+            })?;
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Retry(Hindrance::Damaged));
             }
@@ -473,7 +479,7 @@ impl<'n> LeaderExecutor<'n> {
             let context = self.context(replica, pending_reads, prefetched, turn)?;
             let epoch = context.next.epoch();
             let (mut transacted, item, dependencies) =
-                leader::transaction(&context, list, watched, key, mode);
+                contain_evaluation(|| leader::transaction(&context, list, watched, key, mode))?;
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Retry(Hindrance::Damaged));
             }
