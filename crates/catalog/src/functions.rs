@@ -10,6 +10,11 @@ use std::collections::BTreeMap;
 /// [`ENTRY_BYTES`] for each library and function.
 pub const LIBRARIES_BYTES_MAX: usize = 1 << 20;
 
+/// The part of [`LIBRARIES_BYTES_MAX`] that one [owner](LibraryRow::owner) may use, and the part for all owners
+/// together, which leaves room for the administrator.
+const OWNER_BYTES_MAX: usize = LIBRARIES_BYTES_MAX / 8;
+const ALL_OWNERS_BYTES_MAX: usize = LIBRARIES_BYTES_MAX / 4 * 3;
+
 /// The fixed number of bytes that each Lua library and each of its functions counts towards the size limit of
 /// all libraries.
 pub const ENTRY_BYTES: usize = 64;
@@ -33,6 +38,9 @@ pub struct LibraryRow {
     pub text: Bytes,
     /// The functions that the library registers when it is loaded.
     pub functions: Vec<FunctionRow>,
+    /// The user who has loaded the library, if that user is restricted to some namespaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
 }
 
 impl LibraryRow {
@@ -139,6 +147,7 @@ impl Libraries {
                 "the libraries would total {bytes} bytes, more than the limit of {LIBRARIES_BYTES_MAX}"
             ));
         }
+        check_owners(&rows)?;
         self.rows = rows;
         self.version += 1;
         Ok(())
@@ -159,6 +168,28 @@ impl Libraries {
     pub fn decode(bytes: &[u8]) -> Result<Libraries, String> {
         serde_json::from_slice(bytes).map_err(|error| error.to_string())
     }
+}
+
+/// Keeps the users of some namespaces from taking the space that all namespaces share.
+fn check_owners(rows: &BTreeMap<String, LibraryRow>) -> Result<(), String> {
+    let mut totals = BTreeMap::<&str, usize>::new();
+    for (name, row) in rows {
+        if let Some(owner) = &row.owner {
+            *totals.entry(owner).or_default() += row.bytes(name);
+        }
+    }
+
+    if totals.values().any(|bytes| *bytes > OWNER_BYTES_MAX) {
+        return Err(format!(
+            "the libraries of a user with the rule db= may total only {OWNER_BYTES_MAX} bytes"
+        ));
+    }
+    if totals.values().sum::<usize>() > ALL_OWNERS_BYTES_MAX {
+        return Err(format!(
+            "the libraries of all users with the rule db= may total only {ALL_OWNERS_BYTES_MAX} bytes"
+        ));
+    }
+    Ok(())
 }
 
 fn add(
@@ -213,7 +244,7 @@ mod tests {
             description: None,
             flags: vec!["no-writes".to_owned()],
         };
-        LibraryRow { text: text.into(), functions: functions.iter().map(row).collect() }
+        LibraryRow { text: text.into(), functions: functions.iter().map(row).collect(), owner: None }
     }
 
     fn load(name: &str, functions: &[&str], replaces: bool) -> FunctionsChange {
@@ -268,7 +299,7 @@ mod tests {
         let half = Bytes::from(vec![b'x'; LIBRARIES_BYTES_MAX / 2]);
         let load = |name: &str| FunctionsChange::Load {
             name: name.to_owned(),
-            library: LibraryRow { text: half.clone(), functions: Vec::new() },
+            library: LibraryRow { text: half.clone(), functions: Vec::new(), owner: None },
             replaces: true,
         };
         all.apply(&load("a")).unwrap();

@@ -58,6 +58,8 @@ pub enum Feature {
     ConditionalChanges,
     /// Errors in messages and records that carry their origin and outcome, and the reasons for retries.
     TypedErrors,
+    /// The owners of function libraries, whose total size is limited.
+    LibraryOwners,
 }
 
 impl Feature {
@@ -85,6 +87,7 @@ impl Feature {
             Feature::Standby => (5, "a standby"),
             Feature::ConditionalChanges => (5, "a conditional change of a namespace"),
             Feature::TypedErrors => (6, "the type of an error between nodes"),
+            Feature::LibraryOwners => (6, "the owner of a function library"),
         }
     }
 

@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_split_change_is_reassembled_or_refused() {
-        let library = LibraryRow { text: "é\n\"".repeat(20_000).into(), functions: Vec::new() };
+        let library = LibraryRow { text: "é\n\"".repeat(20_000).into(), functions: Vec::new(), owner: None };
         let change = FunctionsChange::Load { name: "long".into(), library, replaces: false };
         let text = serde_json::to_string(&change).unwrap();
         let (mut map, mut pieces) = (Map::default(), Pieces::default());

@@ -18,7 +18,7 @@ use kvorum_sync::StoreId;
 /// | 3 | 0.2.0 | a follower sends its epoch with forwarded reads, which confirms the leader without another round |
 /// | 4 | 0.3.0 | cluster versions; replica groups |
 /// | 5 | 0.4.0 | reports about available namespaces; claims on founders; zones in the map |
-/// | 6 | 0.5.0 | errors with their origin and outcome |
+/// | 6 | 0.5.0 | errors with their origin and outcome; owners of function libraries |
 ///
 /// From version 3 on, it is also the newest [cluster version](kvorum_catalog::version) that the build can
 /// run.

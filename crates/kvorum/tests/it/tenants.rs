@@ -65,23 +65,6 @@ fn a_node_with_an_authority_for_standbys_does_not_log_in_without_tls() {
     assert_eq!(call(&mut other.connect(), "ACL LOG"), Reply::Array(Vec::new()));
 }
 
-/// Regression test: `db=` allowed new libraries, which count towards one limit for all namespaces.
-#[test]
-fn a_tenant_needs_an_explicit_permission_to_add_libraries() {
-    let folder = tempfile::tempdir().unwrap();
-    let node = Node::start(folder.path(), &[]);
-    let load =
-        ["FUNCTION", "LOAD", "#!lua name=own\nredis.register_function('one', function() return 1 end)"];
-
-    let mut client = tenant(&node, "db=0 ~* +@all -acl");
-    assert_error(&client.call(&load), "NOPERM");
-    assert_error(&call(&mut client, "FUNCTION RESTORE payload APPEND"), "NOPERM");
-
-    let mut client = tenant(&node, "db=0 ~* +@all -acl (+function|load)");
-    assert_eq!(client.call(&load), Reply::bulk("own"));
-    assert_eq!(call(&mut client, "FCALL one 0"), Reply::Integer(1));
-}
-
 /// Regression test: at the limit, a new token evicted the oldest one of any user.
 #[test]
 fn the_logins_of_a_tenant_do_not_end_those_of_others() {

@@ -8,6 +8,7 @@ use kvorum_catalog::functions::{
     FunctionRow, FunctionsChange, LIBRARIES_BYTES_MAX, Libraries, LibraryRow, RestorePolicy,
 };
 use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::version::Feature;
 use kvorum_control::{Control, ControlError};
 use kvorum_execute::SentTo;
 use kvorum_model::{ErrorReply, dumped_libraries, restored_libraries};
@@ -22,7 +23,7 @@ const FOLLOW_WITHIN: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 impl Node {
-    /// Loads a library durably on all nodes, and returns its name.
+    /// Loads a library durably on all nodes, and returns its name. See [`LibraryRow::owner`] for `owner`.
     ///
     /// # Errors
     /// Fails with Redis' error text if the source is invalid, or if the name of the library or of one of its
@@ -31,9 +32,11 @@ impl Node {
         &self,
         text: Bytes,
         replaces: bool,
+        owner: Option<String>,
         sent_to: SentTo,
     ) -> Result<String, ErrorReply> {
-        let loaded = blocking(move || Ok(load(text))).await;
+        let owner = self.storable_owner(owner);
+        let loaded = blocking(move || Ok(load(text, owner))).await;
         let (name, library) = loaded.map_err(|error| error.error_reply())??;
         let change = FunctionsChange::Load { name: name.clone(), library, replaces };
         self.change_libraries(change, sent_to).await.map(|()| name)
@@ -66,9 +69,11 @@ impl Node {
         &self,
         payload: Bytes,
         policy: RestorePolicy,
+        owner: Option<String>,
         sent_to: SentTo,
     ) -> Result<(), ErrorReply> {
-        let read = blocking(move || Ok(read_payload(&payload))).await;
+        let owner = self.storable_owner(owner);
+        let read = blocking(move || Ok(read_payload(&payload, owner.as_deref()))).await;
         let libraries = read.map_err(|error| error.error_reply())??;
         self.change_libraries(FunctionsChange::Restore { libraries, policy }, sent_to).await
     }
@@ -82,6 +87,11 @@ impl Node {
     /// Calls `show` with the current libraries.
     pub fn libraries<T>(&self, show: impl FnOnce(&Libraries) -> T) -> T {
         show(self.inner.scripts.functions.newest().libraries())
+    }
+
+    /// Nodes of earlier releases would accept a library that the others refuse because of its owner.
+    fn storable_owner(&self, owner: Option<String>) -> Option<String> {
+        owner.filter(|_| Feature::LibraryOwners.is_in(self.inner.cluster_version()))
     }
 
     async fn change_libraries(&self, change: FunctionsChange, sent_to: SentTo) -> Result<(), ErrorReply> {
@@ -138,7 +148,7 @@ impl Node {
 }
 
 /// Runs the source of a library to find the functions that it registers. Takes up to a second.
-fn load(text: Bytes) -> Result<(String, LibraryRow), ErrorReply> {
+fn load(text: Bytes, owner: Option<String>) -> Result<(String, LibraryRow), ErrorReply> {
     if text.len() > LIBRARIES_BYTES_MAX {
         let text = format!("ERR the library is over the limit of {LIBRARIES_BYTES_MAX} bytes");
         return Err(ErrorReply::new(text).because_of(kvorum_model::Cause::TooLarge));
@@ -146,7 +156,7 @@ fn load(text: Bytes) -> Result<(String, LibraryRow), ErrorReply> {
     let library = FunctionLibrary::new(text)?;
     let functions = Interpreter::new(LuaLimits::default()).functions(&library)?;
     let functions = functions.into_iter().map(row_of).collect();
-    Ok((library.name().to_owned(), LibraryRow { text: library.text().clone(), functions }))
+    Ok((library.name().to_owned(), LibraryRow { text: library.text().clone(), functions, owner }))
 }
 
 fn row_of(function: FunctionInfo) -> FunctionRow {
@@ -154,10 +164,10 @@ fn row_of(function: FunctionInfo) -> FunctionRow {
     FunctionRow { name: function.name, description: function.description, flags }
 }
 
-fn read_payload(payload: &[u8]) -> Result<BTreeMap<String, LibraryRow>, ErrorReply> {
+fn read_payload(payload: &[u8], owner: Option<&str>) -> Result<BTreeMap<String, LibraryRow>, ErrorReply> {
     let mut libraries = BTreeMap::new();
     for text in restored_libraries(payload, LIBRARIES_BYTES_MAX)? {
-        let (name, library) = load(text)?;
+        let (name, library) = load(text, owner.map(str::to_owned))?;
         if libraries.insert(name.clone(), library).is_some() {
             return Err(ErrorReply::new(format!("ERR Library {name} already exists")));
         }

@@ -6,22 +6,22 @@ use super::rights::{CompiledSelector, Rights};
 use crate::base::key_event::KeyEvent;
 use kvorum_model::{Args, CommandSpec, Run, SessionCommand, find, resolve};
 
-/// Whether a command adds, reveals, replaces or stops code that the clients of all namespaces share. Libraries have no
-/// owner, so those of one user would take the space and the names of all others.
-pub(super) fn affects_all_namespaces(spec: &CommandSpec) -> bool {
+/// Whether a command reveals, replaces or stops code that the clients of all namespaces share.
+pub(super) fn affects_all_namespaces(spec: &CommandSpec, args: Args<'_>) -> bool {
     use SessionCommand as C;
     let Run::Session(command) = spec.run else { return false };
-    matches!(
-        command,
-        C::FunctionLoad
-            | C::FunctionRestore
-            | C::FunctionDelete
-            | C::FunctionFlush
-            | C::FunctionKill
-            | C::FunctionStats
-            | C::ScriptFlush
-            | C::ScriptKill
-    )
+    match command {
+        C::FunctionDelete
+        | C::FunctionFlush
+        | C::FunctionKill
+        | C::FunctionStats
+        | C::ScriptFlush
+        | C::ScriptKill => true,
+        // The only option is `REPLACE`.
+        C::FunctionLoad => args.len() > 3,
+        C::FunctionRestore => args.get(3).is_some_and(|policy| !policy.eq_ignore_ascii_case(b"APPEND")),
+        _ => false,
+    }
 }
 
 impl Rights {

@@ -236,7 +236,7 @@ impl CompiledSelector {
                 !spec.uses_selected_namespace(args) || databases.has(&namespace)
             };
             let names_other = named_databases(spec, args).is_some_and(|name| !self.may_use_namespace(name));
-            if !fits || names_other || affects_all_namespaces(spec) {
+            if !fits || names_other || affects_all_namespaces(spec, args) {
                 return Err(Denied::Database);
             }
         }

@@ -93,7 +93,7 @@ impl Session {
             | SessionCommand::FunctionDelete
             | SessionCommand::FunctionFlush
             | SessionCommand::FunctionRestore => {
-                function::change(&self.shared.node, self.client.endpoint, command, args)
+                function::change(&self.shared.node, self.client.endpoint, &self.login.rights, command, args)
                     .await
                     .unwrap_or_else(Reply::Error)
             }

@@ -75,15 +75,13 @@ fn the_slow_log_and_the_list_of_namespaces_omit_other_namespaces() {
 
 #[test]
 fn commands_that_affect_other_namespaces_are_refused() {
-    with_tenant(|_, mut admin, mut user| {
+    with_tenant(|_, _, mut user| {
         let library = b"#!lua name=own\nredis.register_function('f', function() return 1 end)";
-        admin.send(&encode(&[b"FUNCTION", b"LOAD", library]));
-        assert_eq!(admin.reply(), "$3|own|");
+        user.send(&encode(&[b"FUNCTION", b"LOAD", library]));
+        assert_eq!(user.reply(), "$3|own|");
         for command in [
             "FUNCTION FLUSH",
             "FUNCTION DELETE own",
-            "FUNCTION LOAD code",
-            "FUNCTION RESTORE payload",
             "FUNCTION LOAD REPLACE code",
             "FUNCTION RESTORE payload FLUSH",
             "FUNCTION STATS",

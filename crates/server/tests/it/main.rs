@@ -36,6 +36,7 @@ mod http_json;
 mod http_rules;
 mod info;
 mod interrupted_pipelines;
+mod library_owners;
 mod limits;
 mod long_replies;
 mod long_scripts;

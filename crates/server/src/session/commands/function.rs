@@ -1,5 +1,6 @@
 //! `FUNCTION …`: libraries of functions.
 
+use crate::acl::Rights;
 use crate::base::endpoint::Endpoint;
 use bytes::Bytes;
 use kvorum_model::{Args, Case, ErrorReply, Reply, SessionCommand, glob_match};
@@ -10,12 +11,15 @@ use kvorum_node::{Libraries, LibraryRow, Node, RestorePolicy, SentTo};
 pub(crate) async fn change(
     node: &Node,
     endpoint: Endpoint,
+    rights: &Rights,
     command: SessionCommand,
     args: Args<'_>,
 ) -> Result<Reply, ErrorReply> {
     let sent_to = if endpoint == Endpoint::RespCluster { SentTo::AllPrimaries } else { SentTo::OneNode };
     match command {
-        SessionCommand::FunctionLoad => return load(node, args, sent_to).await,
+        SessionCommand::FunctionLoad => {
+            return load(node, args, owner(rights, "function|load"), sent_to).await;
+        }
         SessionCommand::FunctionDelete => node.delete_library(args.at(2), sent_to).await?,
         SessionCommand::FunctionRestore => {
             let policy = match args.from(3) {
@@ -30,7 +34,8 @@ pub(crate) async fn change(
                 }
                 _ => return Err(unknown("restore")),
             };
-            node.restore_libraries(Bytes::copy_from_slice(args.at(2)), policy, sent_to).await?;
+            let owner = owner(rights, "function|restore");
+            node.restore_libraries(Bytes::copy_from_slice(args.at(2)), policy, owner, sent_to).await?;
         }
         _ => {
             match args.from(2) {
@@ -45,6 +50,12 @@ pub(crate) async fn change(
     Ok(Reply::Ok)
 }
 
+/// Returns the user's name, if the user may run `command` only in some namespaces.
+fn owner(rights: &Rights, command: &str) -> Option<String> {
+    let is_restricted = !rights.is_all() && !rights.may_observe_all(command);
+    is_restricted.then(|| rights.user().escape_ascii().to_string())
+}
+
 /// The error for excess arguments of a subcommand.
 fn unknown(subcommand: &str) -> ErrorReply {
     let text =
@@ -52,13 +63,18 @@ fn unknown(subcommand: &str) -> ErrorReply {
     ErrorReply::new(text)
 }
 
-async fn load(node: &Node, args: Args<'_>, sent_to: SentTo) -> Result<Reply, ErrorReply> {
+async fn load(
+    node: &Node,
+    args: Args<'_>,
+    owner: Option<String>,
+    sent_to: SentTo,
+) -> Result<Reply, ErrorReply> {
     let Some((text, options)) = args.from(2).split_last() else { return Err(unknown("load")) };
     if let Some(option) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"REPLACE")) {
         let option = String::from_utf8_lossy(option);
         return Err(ErrorReply::new(format!("ERR Unknown option given: {option}")));
     }
-    let name = node.load_library(Bytes::copy_from_slice(text), !options.is_empty(), sent_to).await?;
+    let name = node.load_library(Bytes::copy_from_slice(text), !options.is_empty(), owner, sent_to).await?;
     Ok(Reply::Bulk(name.into()))
 }
 
