@@ -488,8 +488,8 @@ pub(crate) const TABLE: &[Setting] = &[
     Setting {
         name: "initial_version",
         value: "N",
-        default: "5",
-        help: "Cluster version of a new cluster or a new standalone node. Until it is finalized, release 0.3.0 can use version 4, and 0.2.0 version 3.",
+        default: "6",
+        help: "Cluster version of a new cluster or a new standalone node. Until it is finalized, release 0.4.0 can use version 5, 0.3.0 version 4, and 0.2.0 version 3.",
         set: |settings, text| {
             count(text, OLDEST.into(), NEWEST.into()).map(|version| settings.initial_version = version)
         },
