@@ -8,8 +8,8 @@
 //! The stride keeps a cursor within the 14 digits that Lua prints of a number. Before cluster version 5 it is 2^43.
 //!
 //! Nodes remember the keys of cursors that they have seen, up to a bound. Any other key is searched for
-//! among the keys of its shard, deleted ones included. If it is not found, the scan begins again: it may return keys
-//! twice, but omits none.
+//! among the keys of its shard, deleted ones included. If it is not found, the scan goes back to the start of a
+//! shard, in a copy to the first: it may return keys twice, but omits none.
 //!
 //! A copy that has replaced a namespace may have other shards. Its digests, including that for the start of a shard,
 //! are seeded with its number of shards, so the cursors of any other layout name no position in it.
@@ -91,9 +91,16 @@ impl Cursor {
 
     /// Returns where the scan continues, given the key of the cursor if it was found.
     pub fn position(self, key: Option<Bytes>) -> ScanPosition {
-        // An unknown cursor may be one of another layout, in which its shard has other keys.
-        let is_known = key.is_some() || self.is_at_start();
-        ScanPosition { shard: if is_known { self.shard() } else { 0 }, after: key }
+        let shard = if key.is_some() || self.is_at_start() {
+            self.shard()
+        } else if self.layout.seed == 0 {
+            // The cursor may have been issued before the upgrade, and then belongs to an earlier shard.
+            (self.number / STRIDE_MAX) as u16
+        } else {
+            // The cursor may be one of another layout, in which its shard has other keys.
+            0
+        };
+        ScanPosition { shard, after: key }
     }
 
     /// Finds the key with this cursor's digest, or returns `None` if it no longer exists. Blocks while it
