@@ -4,7 +4,7 @@
 use super::layout::Layout;
 use super::partial_replies::{self, PartialReplies, outcome_bytes};
 use super::retry::{Attempt, RetryDecision, RetryReason, RetrySafety, TIMEOUT_MS};
-use super::split::{Piece, ShardPart, SplitRequests};
+use super::split::{ShardPart, SplitRequests};
 use crate::node::Node;
 use crate::route::leader::batcher::execute_list;
 use crate::route::leader::leader_executor::LeaderExecutor;
@@ -201,8 +201,7 @@ impl Router<'_> {
                 return Box::pin(self.finish_in_new_groups(part, rest, options, (outcomes, wrote))).await;
             }
             let now_left = at_once(part, &left);
-            let pieces: Vec<&Piece<'_>> = now_left.iter().filter_map(|at| part.pieces.get(*at)).collect();
-            let list: Vec<Command<'_>> = pieces.iter().map(|piece| (piece.spec, piece.args())).collect();
+            let list = commands_at(part, &now_left);
             let id = options.id.filter(|_| now_left.iter().any(has_id)).map(|(_, id)| id);
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
             let tried = match first.take() {
@@ -218,10 +217,7 @@ impl Router<'_> {
                     wrote = wrote.max(last);
                     options.replied.fetch_add(outcome_bytes(&all), Relaxed);
                     now_left.iter().zip(all).for_each(|(at, one)| set(&mut outcomes, *at, one));
-                    let before = left.len();
-                    left.retain(|at| outcomes.get(*at) == Some(&CommandOutcome::Again));
-                    super::overtaken::fail_after_interruption(part, &mut left, &mut outcomes);
-                    if left.len() < before {
+                    if remove_finished(part, &mut left, &mut outcomes) {
                         attempt.advanced(millis());
                     }
                     let from = part.pieces.len() - left.len();
@@ -234,6 +230,9 @@ impl Router<'_> {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
                 Ok(ForwardReply::Retry { hindrance, .. }) => RetryReason::Hindered(hindrance),
                 Ok(ForwardReply::Refused(error)) => {
+                    if attempt.may_be_done() {
+                        give_up_writes(part, &mut left, &mut outcomes);
+                    }
                     refuse(&mut left, &mut outcomes, &error);
                     break;
                 }
@@ -354,6 +353,7 @@ impl Router<'_> {
             let retry_reason = match tried {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
                 Ok(ForwardReply::Retry { hindrance, .. }) => RetryReason::Hindered(hindrance),
+                Ok(ForwardReply::Refused(_)) if attempt.may_be_done() => return ShardResponse::Unknown,
                 Ok(ForwardReply::Refused(error)) => return ShardResponse::Refused(error),
                 Ok(ForwardReply::CommandOutcome { last, all }) => match all.into_iter().next() {
                     Some(CommandOutcome::Unknown) => RetryReason::Lost,
@@ -499,6 +499,19 @@ fn mark_for_retry(all: &mut [CommandOutcome], is_remembered: bool) -> RetryReaso
         *one = CommandOutcome::Again;
     }
     reason
+}
+
+fn commands_at<'p>(part: &'p ShardPart<'_>, indexes: &[usize]) -> Vec<Command<'p>> {
+    let pieces = indexes.iter().filter_map(|at| part.pieces.get(*at));
+    pieces.map(|piece| (piece.spec, piece.args())).collect()
+}
+
+/// Removes from `left` the commands that have an outcome or must no longer run. Returns whether there were any.
+fn remove_finished(part: &ShardPart<'_>, left: &mut Vec<usize>, outcomes: &mut [CommandOutcome]) -> bool {
+    let before = left.len();
+    left.retain(|at| outcomes.get(*at) == Some(&CommandOutcome::Again));
+    super::overtaken::fail_after_interruption(part, left, outcomes);
+    left.len() < before
 }
 
 /// Answers the unfinished commands, at the indexes `left`, with `error`.
