@@ -28,8 +28,6 @@ pub(crate) const BACKUPS_MAX: usize = 2;
 /// The numbers of the nodes of a second cluster.
 pub(crate) const OTHER_REGION: RangeInclusive<usize> = 21..=29;
 
-/// The cluster version of the previous release.
-const PREVIOUS_VERSION: &str = "4";
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A complete backup, with the times at which its command began and ended.
@@ -61,6 +59,11 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    /// Returns whether some node may still run at a cluster version below `version`.
+    pub(crate) fn is_below_version(&self, version: u8) -> bool {
+        self.is_upgrading.get() && self.setup.version_before_upgrade() < version
+    }
+
     pub(crate) fn new(
         world: &World,
         setup: Setup,
@@ -176,7 +179,9 @@ impl Cluster {
         if node.is_member() && setup.has_peer_port {
             line += &format!(" --name {} --peer {}", node.name, node.peer_address());
             line.extend(setup.has_zones.then(|| format!(" --zone z{}", node.zone())));
-            line.extend(setup.is_upgrading.then(|| format!(" --initial-version {PREVIOUS_VERSION}")));
+            if setup.is_upgrading {
+                line += &format!(" --initial-version {}", setup.version_before_upgrade());
+            }
         }
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         if node.is_member() {

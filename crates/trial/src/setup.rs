@@ -40,6 +40,11 @@ impl Setup {
     pub(crate) fn is_standalone(&self) -> bool {
         self.nodes == 1
     }
+
+    /// Returns the cluster version at which an upgrade begins: that of one of the last two releases.
+    pub(crate) fn version_before_upgrade(&self) -> u8 {
+        if self.seed.is_multiple_of(2) { 5 } else { 4 }
+    }
 }
 
 /// Returns the settings of a node that stays alone.

@@ -51,3 +51,33 @@ fn a_mutation_is_found() {
     };
     assert_eq!(failures(&simulate(0..8, &choices, false).unwrap()).len(), 1);
 }
+
+/// Runs one seed with one fault, and requires that an assertion has failed without a violation.
+#[cfg(debug_assertions)]
+fn survive(fault: &str, workloads: &str, standalone: bool) -> Summary {
+    let choices = Choices {
+        standalone,
+        workloads: Some(names(workloads)),
+        faults: Some(names(fault)),
+        keep: Some(vec![1]),
+        ..Choices::default()
+    };
+    let summary = simulate(5..6, &choices, false).expect("a search");
+    assert_eq!(failures(&summary), [""; 0]);
+    assert!(summary.reached.contains_key("event assertion_failed"), "{:?}", summary.reached);
+    summary
+}
+
+/// Regression: every panic ended its process, so a request could end one node after the other.
+#[test]
+#[cfg(debug_assertions)]
+fn a_panic_in_an_evaluation_fails_only_its_request_and_stores_nothing() {
+    assert!(survive("failed-evaluation", "none", true).paths.contains_key("standalone"));
+    assert!(survive("failed-evaluation", "none", false).paths.contains_key("across-groups"));
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_replica_that_panics_is_reported_and_reopened_while_its_node_serves() {
+    assert!(survive("failed-replica", "increments", false).reached.contains_key("event replica_failed"));
+}

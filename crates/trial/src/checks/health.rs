@@ -72,9 +72,9 @@ async fn check_whole(cluster: &Cluster) -> Result<(), String> {
     for node in &members {
         let problems = node.get("/v1/status").await?["problems"].take();
         let is_chosen = |problem: &&Value| {
+            // `replica_failed` stays listed for an hour. The check of the log reports unexpected failures.
             problem["code"] == "no_cluster_secret"
-// It stays listed for an hour. The check of the log reports the failures that no fault has injected.
-|| problem["code"] == "replica_failed"
+                || problem["code"] == "replica_failed"
                 || problem["code"] == "zone_holds_majority" && !can_spread_over_zones(cluster, &members)
         };
         if let Some(problem) = rows(&problems).find(|problem| !is_chosen(problem)) {
@@ -101,7 +101,7 @@ async fn check_whole(cluster: &Cluster) -> Result<(), String> {
 /// Returns whether replicas and voters can be placed so that no zone has a majority.
 fn can_spread_over_zones(cluster: &Cluster, members: &[&Node]) -> bool {
     let count = |zone| members.iter().filter(|node| node.zone() == zone).count();
-    !cluster.is_upgrading.get() && (0..ZONES).all(|zone| count(zone) > 0 && 2 * count(zone) < members.len())
+    !cluster.is_below_version(5) && (0..ZONES).all(|zone| count(zone) > 0 && 2 * count(zone) < members.len())
 }
 
 fn is_member(name: &Value, members: &[&Node]) -> bool {

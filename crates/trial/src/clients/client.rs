@@ -188,7 +188,7 @@ impl<'c> Client<'c> {
         let expectations = &self.cluster.expectations;
         let is_decisive = expectations.is_decisive_since(start)
             && !expectations.impaired_since(start).contains(&self.node.number)
-            && !self.cluster.is_upgrading.get();
+            && !self.cluster.is_below_version(5);
         let (kind, circumstance) = match error {
             _ if self.tolerated.iter().any(|start| error.starts_with(start)) => return,
             _ if error.starts_with("OOM ") && start > expectations.full_database_until.get() => {

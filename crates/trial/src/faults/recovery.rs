@@ -54,9 +54,9 @@ pub(super) async fn recover(cluster: &Cluster, mut rng: Rng) {
     for _ in lost {
         start_newcomer(cluster, survivors[survivors.len() - 1]);
     }
-    // Before an upgrade is finalized, a recovery cancels only the removal of its last survivor. The request is
+    // Below cluster version 5, a recovery cancels only the removal of its last survivor. The request is
     // repeated because it may have been lost.
-    if removes && cluster.is_upgrading.get() && survivors.len() > 1 {
+    if removes && cluster.is_below_version(5) && survivors.len() > 1 {
         survivors[0].role.set(Role::Leaving);
         request_removal(cluster, &mut rng, survivors[0], "").await;
     }
