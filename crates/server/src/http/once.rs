@@ -7,6 +7,7 @@
 use super::answer::ShortResponse;
 use super::execute::{Job, run};
 use crate::shared::Shared;
+use hyper::StatusCode;
 use kvorum_node::{Consistency, Mode, NamespaceId, TransactionMode};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -45,9 +46,13 @@ pub(super) async fn claim(
     let home = Some(shared.node.current(NamespaceId::ZERO)).filter(|zero| shared.node.is_writable(*zero));
     let job = Job {
         request_id: Some(&claimed),
-        // The claim must not fail if database 0 is full: the request may be a delete, or concern another namespace.
         transaction: Some(TransactionMode::Multi),
         ..Job::in_order(home.unwrap_or(namespace), Consistency::default())
     };
-    run(shared, job, &[&[b"SET", &claimed, &print], &[b"DEL", &claimed]]).await.map(drop)
+
+    match run(shared, job, &[&[b"SET", &claimed, &print], &[b"DEL", &claimed]]).await {
+        // Do without the claim if there is no space for it: the request may be a delete, or concern another namespace.
+        Err(refusal) if refusal.status == StatusCode::INSUFFICIENT_STORAGE => Ok(()),
+        claimed => claimed.map(drop),
+    }
 }
