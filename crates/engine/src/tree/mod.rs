@@ -78,6 +78,10 @@ impl Tree {
     /// Makes the lookups and scans of all handles fail with `Dropped` once the tree is dropped.
     pub fn fail_reads_when_dropped(&self) {
         self.state.fails_when_dropped.store(true, Release);
+        if self.state.dropped.load(Acquire) {
+            // Reads since the drop may have cached their keys as absent.
+            drop(self.state.era.invalidate());
+        }
     }
 
     /// Returns the entry that the view sees for a key, which may be a tombstone. May wait for the disk.
