@@ -35,6 +35,8 @@ const CLOCK: &[u8] = b"available/.clock";
 /// The system tree's key for the Lua function libraries. Release 0.1.0 skips keys with its prefix, so it
 /// can still open the store.
 const FUNCTIONS: &[u8] = b"available/.functions";
+/// The key of the record of the credentials in the node's settings. Releases up to 0.4.0 skip it.
+const CREDENTIALS: &[u8] = b"available/.credentials";
 
 /// The key of the ACL users. Releases without user support refuse to open a store with this key; otherwise
 /// they would give every client all permissions.
@@ -248,7 +250,7 @@ impl System {
         for entry in self.tree.range(.., &View::newest(), Direction::Forward)? {
             let (key, entry) = entry?;
             let is_of_cluster = key.starts_with(SHARD) || key.starts_with(AVAILABLE) || key == REPLICATED;
-            if !entry.is_value() || !is_of_cluster || key == FUNCTIONS {
+            if !entry.is_value() || !is_of_cluster || key == FUNCTIONS || key == CREDENTIALS {
                 continue;
             }
             if key.starts_with(SHARD) {
@@ -269,6 +271,17 @@ impl System {
     /// Adds the tracked state of the machine's clocks to a batch.
     pub fn put_clock(&self, batch: &mut Batch, clock: &[u8]) {
         self.put(batch, CLOCK, clock);
+    }
+
+    /// Returns the record of the credentials in the node's settings.
+    pub fn credentials(&self) -> Result<Option<Bytes>> {
+        let found = self.tree.get(CREDENTIALS, &View::newest())?;
+        Ok(found.filter(|found| found.is_value()).map(|found| found.value))
+    }
+
+    /// Adds the record of the credentials to a batch.
+    pub fn put_credentials(&self, batch: &mut Batch, record: &[u8]) {
+        self.put(batch, CREDENTIALS, record);
     }
 
     /// Adds the function libraries to a batch.

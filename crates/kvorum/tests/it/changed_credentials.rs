@@ -3,7 +3,7 @@
 //! Regression tests: the settings were only read as long as no user was stored, so revoked passwords kept working.
 
 use crate::cluster::{Cluster, call_with_retry};
-use crate::process::{Node, Reply, http};
+use crate::process::{Node, Reply, http, program, run};
 use crate::repair::{stop, until};
 use std::path::PathBuf;
 
@@ -80,10 +80,14 @@ impl Site {
     }
 
     fn lists(&self, number: usize, text: &str) -> bool {
+        self.get(number, "/v1/status").contains(text)
+    }
+
+    fn get(&self, number: usize, path: &str) -> String {
         let root = "Authorization: Basic cm9vdDpyb290";
-        let answer = http(self.nodes[number].http, "GET /v1/status", &[root], b"");
+        let answer = http(self.nodes[number].http, &format!("GET {path}"), &[root], b"");
         assert_eq!(answer.status, 200);
-        answer.text().contains(text)
+        answer.text()
     }
 }
 
@@ -158,6 +162,67 @@ fn a_rollout_is_applied_once_and_is_a_problem_until_it_is_complete() {
         assert_eq!(site.accepted(number, "new typed app:1"), "typed");
     }
     until("the nodes agree", || !site.lists(0, "credentials_differ"));
+}
+
+/// Regression: each node deleted the user again, because only present lines were compared with the others' records.
+#[test]
+fn a_removed_line_is_applied_once() {
+    let mut site = Site::start(3, "secret", "user app on >1");
+    site.configure(0, "secret", "");
+    site.restart(0);
+    site.call(0, "ACL SETUSER app on >2");
+
+    site.configure(1, "secret", "");
+    site.restart(1);
+    assert_eq!(site.accepted(1, "app:1 app:2"), "app:2");
+}
+
+/// Regression: `ACL LOAD` updated only the record of its own node, so without that node the others applied the file again.
+#[test]
+fn a_loaded_file_is_not_applied_again_without_the_node_that_loaded_it() {
+    let mut site = Site::start(3, "secret", "user app on >1");
+    for number in 0..3 {
+        site.configure(number, "secret", "user app on >2");
+    }
+    site.call(0, "CONFIG SET loglevel notice");
+    site.call(2, "ACL LOAD");
+    until("another node has seen that", || site.get(0, "/v1/log").contains("already have changes"));
+    site.call(0, "CONFIG SET loglevel warning");
+
+    site.call(0, "ACL SETUSER app resetpass >3");
+    stop(site.nodes.remove(2));
+    site.restart(0);
+    assert_eq!(site.accepted(0, "app:2 app:3"), "app:3");
+}
+
+/// Regression: any edit of a line brought back its passwords, or its `nopass`.
+#[test]
+fn editing_permissions_leaves_the_passwords() {
+    for count in [1, 3] {
+        let mut site = Site::start(count, "", "user default on nopass +@all\nuser app on >1");
+        site.call(0, "ACL SETUSER app resetpass >2");
+        site.configure(0, "secret", "user default on nopass +@all\nuser app on >1");
+        site.restart(0);
+
+        site.configure(0, "secret", "user default on nopass +@all -flushall\nuser app on >1 +get");
+        site.restart(0);
+        assert_eq!(site.accepted(0, "any secret app:1 app:2"), "secret app:2");
+    }
+}
+
+/// Regression: a restore removed the record of the credentials together with the state of the cluster.
+#[test]
+fn a_restored_node_applies_a_changed_password() {
+    let site = Site::start(1, "old", "");
+    site.call(0, "ACL SETUSER default -flushall");
+    let backup = site.file(0, "backup").display().to_string();
+    let server = format!("redis://default:old@{}", site.nodes[0].resp);
+    let output = run(program().args(["backup", &backup, "--server", &server]));
+    assert!(output.status.success(), "{output:?}");
+
+    let restored = Node::start(&site.cluster.data(9), &["--restore-from", &backup, "--requirepass", "new"]);
+    assert_ne!(restored.connect().call(&["AUTH", "old"]), Reply::ok());
+    assert_eq!(restored.connect().call(&["AUTH", "new"]), Reply::ok());
 }
 
 #[test]

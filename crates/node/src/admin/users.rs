@@ -17,13 +17,10 @@ use std::time::Duration;
 /// How long a change waits to appear in this node's copy of the cluster map.
 const FOLLOW_WITHIN: Duration = Duration::from_secs(2);
 
-/// The row of the system tree for the record of credentials. Earlier releases skip all rows of its kind.
-const CREDENTIALS_ROW: &str = ".credentials";
-
 impl Node {
     /// Returns the server's record of the credentials in this node's settings. It is not replicated. Blocks.
     pub fn credentials_record(&self) -> Result<Option<Bytes>> {
-        self.inner.system.available(CREDENTIALS_ROW)
+        self.inner.system.credentials()
     }
 
     /// Replaces the [record of credentials](Node::credentials_record) durably, also on a full disk.
@@ -31,7 +28,7 @@ impl Node {
         let local = Arc::clone(&self.inner.local);
         let write = move || {
             let mut batch = Batch::new();
-            local.system.put_available(&mut batch, CREDENTIALS_ROW, &record);
+            local.system.put_credentials(&mut batch, &record);
             Ok(local.store.write_reserved(batch, Durability::Synced)?.wait()?)
         };
         blocking(write).await

@@ -10,6 +10,9 @@ use kvorum_node::Text;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The number of removed lines that a record remembers.
+const REMOVALS_MAX: usize = 1024;
+
 /// Changes to users: the new rules by user name, or `None` to delete the user.
 pub(crate) type Rows = BTreeMap<Text, Option<Text>>;
 
@@ -27,8 +30,16 @@ pub(crate) struct Configured {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
     hash: String,
+    /// The hashes of the passwords in a user's line.
+    passwords: String,
     /// The version of the users with which this node applied it, or 0 if it did not.
     applied_in: u64,
+}
+
+impl Entry {
+    fn of_line(rules: &[u8], applied_in: u64) -> Entry {
+        Entry { hash: hash(rules), passwords: User::stored(rules).password_hashes(), applied_in }
+    }
 }
 
 /// The credentials that a node has last read from its settings. It is stored and sent to other nodes as JSON.
@@ -38,6 +49,8 @@ pub(crate) struct Record {
     version: u64,
     password: Option<Entry>,
     users: BTreeMap<Text, Entry>,
+    /// The users whose lines were removed, each with the version of the users at that time. The newest is last.
+    removals: Vec<(Text, u64)>,
 }
 
 impl Record {
@@ -57,7 +70,11 @@ impl Record {
         }
 
         let applied_in = if is_applied { version } else { 0 };
-        self.password = password.map(|password| Entry { hash: hash(password.as_bytes()), applied_in });
+        self.password = password.map(|password| Entry {
+            hash: hash(password.as_bytes()),
+            passwords: String::new(),
+            applied_in,
+        });
         self.version = version;
     }
 
@@ -72,13 +89,44 @@ impl Record {
                 _ if is_applied(&name) => version,
                 _ => 0,
             };
-            entries.insert(name, Entry { hash, applied_in });
+            entries.insert(name, Entry::of_line(rules, applied_in));
         }
+
+        self.removals.retain(|(name, _)| !entries.contains_key(name));
+        for name in self.users.keys().filter(|name| !entries.contains_key(*name)) {
+            self.removals.push((name.clone(), version));
+        }
+        self.removals.drain(..self.removals.len().saturating_sub(REMOVALS_MAX));
 
         if entries != self.users {
             self.users = entries;
             self.version = version;
         }
+    }
+
+    /// Records those changes of the file that the stored users already have.
+    pub(crate) fn note_users_in_force(&mut self, users: &FileUsers, table: &UserTable) {
+        self.users.retain(|name, _| users.contains_key(&name.0) || table.stored(&name.0).is_some());
+
+        for (name, rules) in users {
+            let name = Text(name.clone());
+            let is_recorded = self.users.get(&name).is_some_and(|entry| entry.hash == hash(rules));
+            if !is_recorded && table.stored(&name.0).is_some_and(|user| user.text() == *rules) {
+                self.users.insert(name, Entry::of_line(rules, 0));
+            }
+        }
+    }
+
+    /// Returns the rules that a changed line gives its user. If the passwords in the line are the same as before, the
+    /// stored ones stay, so that an edit of permissions cannot bring back a revoked password.
+    fn rules_to_store(&self, name: &Text, rules: &[u8], table: &UserTable) -> Text {
+        let mut user = User::stored(rules);
+        if let Some(stored) = table.stored(&name.0)
+            && self.users.get(name).is_some_and(|entry| entry.passwords == user.password_hashes())
+        {
+            user.copy_passwords(stored);
+        }
+        Text::of(&user.text())
     }
 
     /// Returns whether a credential has changed, unless another node has applied the same change in the meantime.
@@ -101,15 +149,21 @@ impl Configured {
         let mut rows = Rows::new();
         for (name, rules) in self.users.iter().flatten() {
             let name = Text(name.clone());
-            if is_first_load || own.is_some_and(|own| own.is_due(rules, others, |one| one.users.get(&name))) {
+            if is_first_load {
                 rows.insert(name, Some(Text::of(rules)));
+            } else if let Some(own) = own
+                && own.is_due(rules, others, |one| one.users.get(&name))
+            {
+                let rules = own.rules_to_store(&name, rules, table);
+                rows.insert(name, Some(rules));
             }
         }
 
         // A node without a record cannot tell whether its settings are newer than the stored users.
         let Some(own) = own.filter(|_| !is_first_load) else { return rows };
         for name in own.users.keys() {
-            if name.0 != DEFAULT && self.has_dropped(own, name) && table.stored(&name.0).is_some() {
+            if name.0 != DEFAULT && self.is_removal_due(own, others, name) && table.stored(&name.0).is_some()
+            {
                 rows.insert(name.clone(), None);
             }
         }
@@ -126,9 +180,13 @@ impl Configured {
         rows
     }
 
-    /// Returns whether the line of a user has been removed from the file.
-    fn has_dropped(&self, own: &Record, name: &Text) -> bool {
-        own.users.contains_key(name) && self.users.as_ref().is_some_and(|users| !users.contains_key(&name.0))
+    /// Returns whether the line of a user has been removed from the file, unless another node has applied that.
+    fn is_removal_due(&self, own: &Record, others: &[Record], name: &Text) -> bool {
+        let is_absent = self.users.as_ref().is_some_and(|users| !users.contains_key(&name.0));
+        let mut removals = others.iter().flat_map(|other| &other.removals);
+        is_absent
+            && own.users.contains_key(name)
+            && !removals.any(|(removed, version)| removed == name && *version > own.version)
     }
 
     /// Returns the user `default` with the passwords that a change of the settings gives it, or `None` without a change.
@@ -140,7 +198,7 @@ impl Configured {
         };
 
         let password = password.as_bytes();
-        let has_lost_line = self.has_dropped(own, &Text::of(DEFAULT));
+        let has_lost_line = self.is_removal_due(own, others, &Text::of(DEFAULT));
         if !has_lost_line && !own.is_due(password, others, |one| one.password.as_ref()) {
             return None;
         }

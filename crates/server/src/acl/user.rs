@@ -134,8 +134,16 @@ impl User {
 
     /// Returns a string that changes whenever the user's credentials do, or `None` if the user is disabled.
     pub(super) fn passwords(&self) -> Option<String> {
-        let hashes = || if self.nopass { "nopass".to_owned() } else { self.passwords.join(" ") };
-        self.on.then(hashes)
+        self.on.then(|| self.password_hashes())
+    }
+
+    pub(super) fn password_hashes(&self) -> String {
+        if self.nopass { "nopass".to_owned() } else { self.passwords.join(" ") }
+    }
+
+    pub(super) fn copy_passwords(&mut self, from: &User) {
+        self.nopass = from.nopass;
+        self.passwords.clone_from(&from.passwords);
     }
 
     /// Returns whether the user may log in with this password.

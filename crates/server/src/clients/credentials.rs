@@ -34,7 +34,12 @@ pub(crate) async fn start(shared: &Arc<Shared>) -> Result<impl Future<Output = (
     if prepare(shared).await? == Progress::Unconfirmed {
         passwords.mark_changed();
     }
-    Ok(follow(Arc::clone(shared), passwords))
+
+    let following = follow(Arc::clone(shared), passwords);
+    let recording = record_loads_of_others(Arc::clone(shared));
+    Ok(async move {
+        tokio::join!(following, recording);
+    })
 }
 
 async fn prepare(shared: &Shared) -> Result<Progress, String> {
@@ -89,6 +94,35 @@ async fn follow(shared: Arc<Shared>, mut passwords: watch::Receiver<Option<Strin
         if progress != Ok(Progress::Complete) {
             sleep(RETRY_EVERY).await;
             passwords.mark_changed();
+        }
+    }
+}
+
+/// Records the changes of this node's file that another node has applied. Otherwise the next start, perhaps months
+/// later, would apply them again unless that node answers. Runs until the server stops.
+async fn record_loads_of_others(shared: Arc<Shared>) {
+    let Some(path) = shared.settings().users_file.clone() else { return };
+    while !shared.acl.trust.wait().await {}
+
+    let mut version = shared.acl.table().version;
+    loop {
+        shared.node.users_after(version).await;
+        reload_users(&shared);
+        let table = shared.acl.table();
+        version = table.version;
+
+        let _configuring = shared.acl.configuring.lock().await;
+        let Ok(users) = read(&path).await else { continue };
+        let Some(former) = shared.acl.record.lock().clone() else { continue };
+        let mut updated = former.clone();
+        updated.note_users_in_force(&users, &table);
+
+        if updated != former {
+            update_record(&shared, |record, _| *record = updated).await;
+            tracing::info!(
+                event = "credentials_applied",
+                "the stored users already have changes of the users file"
+            );
         }
     }
 }
