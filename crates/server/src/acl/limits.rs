@@ -99,13 +99,20 @@ impl Usages {
         let mut usage = usage.lock();
         let paid_until = usage.paid_until.unwrap_or(now).max(now) + second / limit.get();
         if paid_until > now + second {
-            usage.refusals[1] += 1;
-            return Err(ErrorReply::new(format!(
-                "LIMIT this user may send only {limit} requests a second to a node (max-requests): nothing was executed"
-            )));
+            drop(usage);
+            return self.refuse_request(user, limits);
         }
         usage.paid_until = Some(paid_until);
         Ok(())
+    }
+
+    /// Refuses a request if the user has a limit on their rate.
+    pub(crate) fn refuse_request(&self, user: &Bytes, limits: Limits) -> Result<(), ErrorReply> {
+        let Some(limit) = limits.requests else { return Ok(()) };
+        self.of(user).lock().refusals[1] += 1;
+        Err(ErrorReply::new(format!(
+            "LIMIT this user may send only {limit} requests a second to a node (max-requests): nothing was executed"
+        )))
     }
 
     /// Returns the refusals of each user, in the order of [`RULES`].

@@ -26,8 +26,11 @@ use tokio::time::timeout_at;
 /// buffer, and still does not block the thread's other connections for long.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 
-/// After an interrupted write, a client that has sent this much may have more that flow control has held back. Its
-/// pipeline lasts until less than this arrives within `REST_INTERVAL`.
+/// After an interrupted write, a client that has sent this much may have more to send. redis-py writes a pipeline in
+/// pieces of about 6,000 bytes.
+const FIRST_PIECE_BYTES: usize = 4 * 1024;
+
+/// Such a pipeline lasts until less than this arrives within `REST_INTERVAL`.
 const REST_BYTES: usize = 16 * 1024;
 const REST_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -142,8 +145,8 @@ struct Connection {
     parser: Parser,
     batch: Batch,
     pipeline: Pipeline,
-    /// Whether the connection is being closed because of invalid input, of which the client may still be
-    /// sending more.
+    /// Whether the connection is being closed while the client may still be sending. An immediate close would then
+    /// reset it, and the client would lose the replies to writes that were executed.
     is_refused: bool,
 }
 
@@ -189,6 +192,9 @@ impl Connection {
         let close_at = time::now() + REST_TIME_MAX;
         // The first interval only takes what has already arrived.
         let mut until = time::now() + Duration::from_millis(1);
+        let mut bytes_to_continue = FIRST_PIECE_BYTES;
+        let mut has_waited = false;
+
         while !self.pipeline.is_closing() {
             match timeout_at(until, self.input.receive(wire)).await {
                 Ok(Ok(received @ 1..)) => {
@@ -199,18 +205,27 @@ impl Connection {
                         return Ok(());
                     }
                     if time::now() >= close_at {
+                        self.is_refused = true;
                         self.pipeline.close();
                     }
                 }
                 Ok(_) => self.pipeline.close(),
-                Err(_) if bytes >= REST_BYTES => (bytes, until) = (0, time::now() + REST_INTERVAL),
-                Err(_) => break,
+                Err(_) if bytes < bytes_to_continue => break,
+                // A busy shared connection looks like an endless pipeline, and would be closed again and again.
+                Err(_) if has_waited && self.pipeline.has_lasting_refusal() => break,
+                Err(_) => {
+                    bytes = 0;
+                    bytes_to_continue = REST_BYTES;
+                    until = time::now() + REST_INTERVAL;
+                    has_waited = true;
+                }
             }
         }
+
         // A command that has arrived in part still belongs to the pipeline.
         if self.input.unused().is_empty() {
             self.pipeline.refusal = None;
-            self.pipeline.session.accept_context();
+            self.pipeline.session.end_pipeline();
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use super::blocks::{gather_replies, units};
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
-use kvorum_model::{Invariant, Reply};
+use kvorum_model::{Cause, Code, Invariant, Reply};
 use kvorum_node::{Interruption, Request};
 use std::io;
 
@@ -22,6 +22,17 @@ impl Pipeline {
         if self.refusal.is_none() {
             self.refusal = self.shared().node.interruption(&self.session.node, requests, &self.replies);
         }
+    }
+
+    /// Returns whether the pipeline is interrupted by an ordinary state, which the next ones will probably meet too: a
+    /// limit of its user, or the role of a standby.
+    pub(super) fn has_lasting_refusal(&self) -> bool {
+        let Some(interruption) = &self.refusal else { return false };
+        let node = &self.shared().node;
+        let error = interruption.error();
+        let is_standby =
+            error.cause() == Cause::Role && !node.is_writable(node.current(self.session.namespace));
+        is_standby || error.code() == Code::Limit
     }
 
     /// Returns the leading `requests` that may run.

@@ -99,8 +99,8 @@ impl Session {
         !self.failed_changes.is_empty()
     }
 
-    /// Ends the pipeline: the client sends its next commands in the knowledge of all failures, if it gets replies.
-    pub(crate) fn accept_context(&mut self) {
+    /// Forgets the failures at the end of a pipeline. The client knows of them from then on, if it gets replies.
+    pub(super) fn accept_context(&mut self) {
         if self.replies == Replies::On {
             self.failed_changes.clear();
         }

@@ -2,7 +2,7 @@
 
 use super::kinds::routes_writes;
 use super::{Admitted, Session};
-use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand, resolve};
+use kvorum_model::{Args, Code, CommandSpec, ErrorReply, Reply, Run, SessionCommand, resolve};
 use kvorum_node::Interruption;
 
 impl Session {
@@ -32,6 +32,12 @@ impl Session {
         }
     }
 
+    /// Lifts the refusals that hold until the end of a pipeline.
+    pub(crate) fn end_pipeline(&mut self) {
+        self.is_throttled = false;
+        self.accept_context();
+    }
+
     fn interrupt(&self, error: &ErrorReply, interruption: &mut Option<Interruption>) {
         if interruption.is_none() {
             *interruption = self.shared.node.interruption_by(&self.node, self.namespace, error);
@@ -55,6 +61,7 @@ impl Session {
                     self.queue.is_some() || matches!(spec.run, Run::Session(SessionCommand::Watch));
                 if spec.is_write() || is_in_transaction {
                     self.interrupt(error, interruption);
+                    self.is_throttled |= interruption.is_some() && error.code() == Code::Limit;
                 }
                 self.note_refusal(spec, error);
                 None

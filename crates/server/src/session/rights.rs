@@ -241,6 +241,9 @@ impl Session {
             self.login.seat = self.seat_for(&self.login.rights)?;
         }
         let rights = &self.login.rights;
+        if self.is_throttled {
+            return self.shared.acl.usages.refuse_request(rights.user(), rights.limits);
+        }
         self.shared.acl.usages.request(rights.user(), rights.limits, crate::base::time::now())
     }
 

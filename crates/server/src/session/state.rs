@@ -28,6 +28,8 @@ pub(crate) struct Session {
     pub(crate) closing: bool,
     /// The contexts that the current pipeline has failed to change, each at most once.
     pub(super) failed_changes: Vec<FailedChange>,
+    /// Whether a limit of the user has interrupted the current pipeline. The rest must not use up the user's rate.
+    pub(super) is_throttled: bool,
     pub(super) queue: Option<Queue>,
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     pub(super) tracking: Option<Box<Tracking>>,
@@ -53,6 +55,7 @@ impl Session {
             watched: Watched::new(),
             closing: false,
             failed_changes: Vec::new(),
+            is_throttled: false,
             queue: None,
             subscriptions: None,
             tracking: None,

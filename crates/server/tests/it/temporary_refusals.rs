@@ -126,6 +126,39 @@ fn no_write_follows_one_that_a_rate_limit_has_refused() {
     check_rate_limit(Cluster::new().server(1));
 }
 
+/// Sends writes for at least four seconds without waiting for replies, as the threads that share a connection do.
+/// Returns the number of those that have succeeded.
+fn stream_writes(server: &TestServer, setup: &str) -> usize {
+    const WRITES: usize = 400;
+    let mut client = server.connect();
+    client.script(&[(setup, "+OK|")]);
+
+    let write = encode_command(&["SET", "k", &"v".repeat(20_000)]);
+    let mut sent = 0;
+    until("all writes are sent", || {
+        client.send(&write);
+        sent += 1;
+        sent == WRITES
+    });
+    (0..WRITES).filter(|_| client.reply() == "+OK|").count()
+}
+
+fn check_busy_connection(server: &TestServer) {
+    server.connect().script(&[("ACL SETUSER slow on >secret ~* +@all max-requests=20", "+OK|")]);
+    let successes = stream_writes(server, "AUTH slow secret");
+    assert!(successes > 40, "refused commands use up the rate: {successes} have succeeded");
+
+    add_standby(server, "0", "copy");
+    assert_eq!(stream_writes(server, "SELECT copy"), 0);
+}
+
+/// Regression: steady traffic was taken for one endless pipeline, so its connection was closed after two seconds.
+#[test]
+fn a_lasting_refusal_does_not_close_a_busy_connection() {
+    check_busy_connection(&start());
+    check_busy_connection(Cluster::new().server(1));
+}
+
 fn check_script_errors(server: &TestServer, texts: &[&str]) {
     let mut client = server.connect();
     for text in texts {
