@@ -1,4 +1,4 @@
-//! Limits what a panic stops. See `docs/decisions/089-a-failed-assertion-stops-the-smallest-unit.md`.
+//! Limits what a panic stops. See `docs/decisions/088-a-failed-assertion-stops-the-smallest-unit.md`.
 
 use crate::error::{Cause, ErrorReply};
 use std::cell::Cell;

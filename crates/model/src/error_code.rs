@@ -127,7 +127,7 @@ impl Code {
 /// Who repeats a failed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Retry {
-    /// The request fails again until somebody changes it, the data or a setting.
+    /// The request fails again until it, the data or a setting has changed.
     Never,
     ByApplication,
     /// Some client libraries repeat the request, or its whole pipeline, without telling the application.

@@ -1,7 +1,7 @@
 //! Ends a pipeline at a write that has failed for a temporary reason.
 //!
 //! Later commands may rely on that write, as `LPUSH queue job` relies on `HSET job …`, and the reason may have passed
-//! when their turn comes. So whoever evaluates a list of commands stops after such a write, and the gateway node refuses
+//! when their turn comes. So the evaluation of a list of commands stops after such a write, and the gateway node refuses
 //! the rest. What takes effect of a pipeline is thus a prefix of it.
 
 use kvorum_model::{Cause, CommandSpec, ErrorReply, Flags, Reply};

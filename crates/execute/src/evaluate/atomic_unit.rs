@@ -8,7 +8,7 @@ use super::admission::Admission;
 use crate::base::request::{Request, TransactionMode, is_composite};
 use crate::local_store::LocalStore;
 use kvorum_catalog::NamespaceId;
-use kvorum_model::{Cause, CommandSpec, Effects, ErrorReply, Flags, Publication, Reply};
+use kvorum_model::{Cause, CommandSpec, Effects, ErrorReply, Flags, Publication, Reply, Run, SessionCommand};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,10 +25,12 @@ pub(super) struct AtomicUnit<'n> {
     local: &'n LocalStore,
     kind: Kind,
     admission: Admission,
-    /// Whether the unit has written or published anything.
+    /// Whether the unit has written or published anything, or has been kept from it.
     has_changes: bool,
     /// The first refusal that has not aborted the unit at once. It does so at the end, if there are changes.
     refusal: Option<ErrorReply>,
+    /// The last refusal that a script [may catch](may_catch). It aborts only a script that fails with it.
+    catchable: Option<ErrorReply>,
     reply_bytes: u64,
     message_bytes: u64,
     /// The bytes that the writes so far were charged under `max-size`. They are given back on drop, or else a
@@ -44,6 +46,7 @@ impl<'n> AtomicUnit<'n> {
             admission,
             has_changes: false,
             refusal: None,
+            catchable: None,
             reply_bytes: 0,
             message_bytes: 0,
             charged: BTreeMap::new(),
@@ -72,8 +75,7 @@ impl<'n> AtomicUnit<'n> {
     /// Exempts the rest of a script from `max-size`.
     pub(super) fn admit_script(&mut self) {
         self.admission = Admission::ScriptAdmitted;
-        // As in Redis, a script may catch the refusal of its first write, and do something else instead.
-        self.refusal.take_if(|refusal| refusal.cause() == Cause::NamespaceFull);
+        self.catchable.take_if(|refusal| refusal.cause() == Cause::NamespaceFull);
     }
 
     /// Takes the effects of a command.
@@ -119,11 +121,15 @@ impl<'n> AtomicUnit<'n> {
             return Err(error.clone());
         }
 
-        // A refusal for `max-size` may be forgotten later, so it must not hide another one.
-        if error.is_from_server()
-            && self.refusal.as_ref().is_none_or(|first| first.cause() == Cause::NamespaceFull)
-        {
-            self.refusal = Some(error.clone());
+        if !error.is_from_server() {
+            return Ok(());
+        }
+        if self.kind == Kind::Script && may_catch(spec, error) {
+            self.catchable = Some(error.clone());
+        } else {
+            self.refusal.get_or_insert_with(|| error.clone());
+            // A transaction around the script may rely on this write. At a standby, it cannot write either.
+            self.has_changes |= spec.is_write() && error.cause() != Cause::Role;
         }
         Ok(())
     }
@@ -169,14 +175,17 @@ impl<'n> AtomicUnit<'n> {
 
     /// Like [`AtomicUnit::finish`], for a script that has ended with `reply`.
     pub(super) fn finish_script(&self, reply: &Reply) -> Result<(), ErrorReply> {
-        match (reply, &self.refusal) {
+        let Reply::Error(error) = reply else { return self.finish() };
+        if error.is_from_server() {
             // The script has exceeded its Lua memory.
-            (Reply::Error(error), _) if error.is_from_server() => Err(error.clone()),
-            // In Lua, the refusal has lost its type, and may have got the script's position.
-            (Reply::Error(error), Some(refusal)) if error.first_word() == refusal.first_word() => {
-                Err(refusal.reworded(error.text().to_owned()))
-            }
-            _ => self.finish(),
+            return Err(error.clone());
+        }
+
+        // In Lua, a refusal has lost its type, and may have got the script's position.
+        let mut refusals = self.refusal.iter().chain(&self.catchable);
+        match refusals.find(|refusal| refusal.first_word() == error.first_word()) {
+            Some(refusal) => Err(refusal.reworded(error.text().to_owned())),
+            None => self.finish(),
         }
     }
 
@@ -193,6 +202,16 @@ impl Drop for AtomicUnit<'_> {
                 namespace.release_space(*bytes);
             }
         }
+    }
+}
+
+/// Returns whether scripts expect this refusal, because Redis has it too: that of their first write at the memory limit,
+/// or of a question about the server, such as `CLUSTER INFO`.
+fn may_catch(spec: &CommandSpec, error: &ErrorReply) -> bool {
+    match spec.run {
+        Run::Session(SessionCommand::Select) => false,
+        Run::Session(_) | Run::Container => !spec.is_write() && !spec.is_publish(),
+        Run::Data(_) | Run::Keyspace(_) | Run::Answer(_) => error.cause() == Cause::NamespaceFull,
     }
 }
 

@@ -29,6 +29,7 @@ const MISDIRECTED: &[&str] = &[
     "MULTI; SELECT misspelt; DEL k; EXEC",
     "MULTI; SELECT misspelt; EXEC; DEL k",
     "MULTI; SELECT 1; NONSENSE; EXEC; DEL k",
+    "MULTI; SELECT 1; EXEC now; DEL k; DISCARD",
     "WATCH w; SET w 1; MULTI; SELECT 1; GET w; EXEC; DEL k",
 ];
 

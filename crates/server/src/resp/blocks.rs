@@ -7,8 +7,8 @@
 use super::pipeline::Pipeline;
 use crate::session::publish;
 use kvorum_model::{
-    Args, CommandSpec, Invariant, Reply, Run, SessionCommand, as_block, can_be_block, cross_database_spec,
-    resolve,
+    Args, CommandSpec, Invariant, Reply, Run, SessionCommand, as_block, can_be_block, check_channel,
+    cross_database_spec, resolve,
 };
 use kvorum_node::{Interruption, Mode, Node, Request, transaction_replies};
 
@@ -117,7 +117,7 @@ impl Pipeline {
             let is_expected = match spec.run {
                 Run::Data(_) => at > 0 && cross_database_spec(spec, args).is_none(),
                 _ if at == 0 => is_multi(spec),
-                _ => is_exec(spec) || spec.is_publish(),
+                _ => is_exec(spec) || spec.is_publish() && check_channel(args.at(1)).is_ok(),
             };
             if !is_expected || !self.session.is_allowed(spec, args) {
                 break;

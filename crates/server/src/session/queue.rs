@@ -3,7 +3,7 @@
 use super::kinds::waits_for_replicas;
 use crate::observe::command_stats::CommandStats;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run, check_channel};
 use kvorum_node::NamespaceId;
 use std::time::Duration;
 
@@ -88,6 +88,12 @@ impl Queue {
     /// Whether a command of the transaction deletes all keys of a namespace.
     pub(crate) fn flushes(&self) -> bool {
         self.commands.iter().any(|queued| queued.spec.flags.has(Flags::FLUSHES))
+    }
+
+    /// Returns the error of a `PUBLISH` that would be refused. It runs after the commit, too late to abort.
+    pub(super) fn refused_publish(&self) -> Option<ErrorReply> {
+        let mut publishes = self.commands.iter().filter(|queued| queued.spec.is_publish());
+        publishes.find_map(|queued| check_channel(queued.words.get(1)?).err())
     }
 
     pub(super) fn asks_for_replicas(&self) -> bool {

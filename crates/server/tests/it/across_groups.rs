@@ -205,5 +205,6 @@ fn a_script_that_is_killed_in_the_dry_run_of_its_transaction_stays_killed() {
     client.send(&encode(&[b"EXEC"]));
     let mut killer = cluster.server(1).connect();
     while killer.call("FUNCTION KILL") != "+OK|" {}
-    assert_eq!(client.reply(), "*2|:1|-ERR Error running script: Script killed by user with SCRIPT KILL.|");
+    assert_eq!(client.reply(), "-ERR Error running script: Script killed by user with SCRIPT KILL.|");
+    client.script(&[("EXISTS c", ":0|")]);
 }

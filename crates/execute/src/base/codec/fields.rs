@@ -94,7 +94,7 @@ primitive!(Epoch, |epoch, to| to.put_u32_le(epoch.get()), |from| Epoch::new(from
 primitive!(Stamp, |stamp, to| to.put_u64_le(stamp.0), |from| from.number().map(Stamp));
 primitive!(String, |text, to| put_bytes(text.as_bytes(), to), Reader::text);
 primitive!(StoreId, |store, to| to.put_u64_le(store.0), |from| from.number().map(StoreId));
-// Whoever knows the cluster version chooses the format, and calls `reply::put` or `error::put` instead.
+// A caller that knows the cluster version chooses the format, and calls `reply::put` or `error::put` instead.
 primitive!(Reply, |reply, to| reply::put(reply, ErrorFormat::Untyped, to), reply::get);
 primitive!(ErrorReply, |error, to| error::put(error, ErrorFormat::Untyped, to), error::get_refusal);
 primitive!(Holders, put_holders, |from| Ok(Holders { leader: from.flag()?, others: from.byte()?.into() }));

@@ -87,7 +87,9 @@ impl Session {
 
     /// Ends the transaction, if there is one, because its `EXEC` is malformed. Returns the error for that `EXEC`.
     pub(crate) fn abort_transaction(&mut self, error: &ErrorReply) -> ErrorReply {
-        self.leave_multi();
+        if let Some(queue) = self.leave_multi() {
+            self.note_abandoned(&queue, &Reply::Error(error.clone()));
+        }
         self.watched.clear();
         let reason = error.text().trim_start_matches("ERR ");
         ErrorReply::new(format!("EXECABORT Transaction discarded because of: {reason}"))
@@ -137,7 +139,7 @@ impl Session {
             self.check_queue(queue);
         }
 
-        if let Some(error) = self.failing_select(queue) {
+        if let Some(error) = self.failing_select(queue).or_else(|| queue.refused_publish()) {
             self.node.request_id = None;
             return Err(self.abort_transaction(&error));
         }

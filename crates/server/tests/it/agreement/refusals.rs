@@ -151,6 +151,16 @@ fn check_limits(place: Place) {
     fixture.check_every_position(&SCRIPTS, "FLUSHALL", "not allowed");
     fixture.check_every_position(&TRANSACTIONS, "EVAL return(string.rep('x',400000000)) 1 a", "memory");
 
+    let long_channel = format!("PUBLISH {} x", "c".repeat(70_000));
+    fixture.check_every_position(&all_forms, &long_channel, "the channel name");
+    let ignored_copy = "EVAL redis.pcall('COPY','members','c','DB',1) 1 a";
+    fixture.check_every_position(&TRANSACTIONS, ignored_copy, "not allowed");
+
+    // A script may try out what the server offers, but keeps nothing if it fails at that.
+    fixture.check_every_position(&[Form::Script, Form::LongScript], "CLUSTER INFO", "not allowed");
+    assert_eq!(fixture.run(Form::ProtectedScript, &["SET probed 1", "CLUSTER INFO"]), ["nil"]);
+    fixture.client.script(&[("DEL probed", ":1|")]);
+
     add_standby(fixture.server, "0", "copy");
     let on_standby = format!("SELECT copy; SET c 1; SELECT {NAMESPACE}");
     fixture.check_every_position(&TRANSACTIONS, &on_standby, "READONLY");
@@ -190,7 +200,8 @@ fn check_max_size(place: Place) {
     let allowed = script("#!lua flags=allow-oom\n", "call", &["APPEND c ed"]);
     assert_eq!(pipeline(&mut fixture.client, &[allowed, words("GET c")]), [["nil"], ["locked"]]);
 
-    // As in Redis, a script can catch the refusal of its first write, and make space.
+    // As in Redis, a script can catch the refusal of its first write, and report it or make space.
+    assert_eq!(fixture.run(Form::ProtectedScript, &["SET c 1", "PUBLISH alarms full"]), ["nil"]);
     assert_eq!(fixture.run(Form::ProtectedScript, &["SET c 1", "DEL b", "SET c 2"]), ["nil"]);
     fixture.client.script(&[("MGET b c", "*2|$-1|$1|2|")]);
 }
