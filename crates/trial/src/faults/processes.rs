@@ -25,7 +25,7 @@ pub(super) async fn kill_and_restart(cluster: &Cluster, rng: &mut Rng, reserved:
 
 pub(super) async fn power_loss(cluster: &Cluster, mut rng: Rng) {
     let reserved = Reservation::of(&victims(cluster, &mut rng).await);
-    if rng.chance(0.3) {
+    if rng.chance(if cluster.setup.is_standalone() { 0.6 } else { 0.3 }) {
         // Slow syncs give clients the time to read what the power failure will undo.
         let _impaired = cluster.expectations.impair(&reserved.0);
         let set = |time| {

@@ -96,7 +96,9 @@ impl Strings {
 
     async fn write(&self, client: &mut Client<'_>) {
         let key = client.rng.usize(..KEYS.len());
-        match client.rng.u8(..4) {
+        // A standalone node prepares no transactions.
+        let first_kind = if client.cluster.setup.is_standalone() { 2 } else { 0 };
+        match client.rng.u8(first_kind..4) {
             // Some groups have only prepared a transaction when it is acknowledged.
             0 => _ = self.set_all(client).await,
             1 => {
