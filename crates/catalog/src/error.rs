@@ -65,8 +65,8 @@ pub enum Error {
     /// The control plane could not be reached in time, and nothing was executed.
     #[error("{0}")]
     TryAgain(String),
-    /// The namespace or replica that the request was reading has been replaced, dropped or moved.
-    #[error("the data was replaced or moved while it was read: nothing was executed")]
+    /// The namespace or replica that the request was using has been replaced, dropped or moved.
+    #[error("the data was replaced, dropped or moved meanwhile: nothing was executed")]
     Replaced,
     /// The request needs a part of the history that does not exist any more; the message says what does.
     #[error("{0}")]

@@ -109,8 +109,8 @@ pub enum Error {
     /// The call is invalid, for example because it names an unknown tree or uses a batch of another store.
     #[error("{0}")]
     Invalid(String),
-    /// A read cannot be answered, because its tree was dropped. See [`Tree::check_not_dropped`](crate::Tree::check_not_dropped).
-    #[error("the tree was dropped while it was read")]
+    /// The tree was dropped. See [`Tree::check_not_dropped`](crate::Tree::check_not_dropped).
+    #[error("the tree was dropped")]
     Dropped,
     /// The store was closed.
     #[error("the store is closed")]

@@ -75,7 +75,7 @@ impl Tree {
         if self.state.dropped.load(Acquire) { Err(Error::Dropped) } else { Ok(()) }
     }
 
-    /// Makes the lookups and scans of all handles fail with `Dropped` once the tree is dropped.
+    /// Makes the lookups, scans and writes of all handles fail with `Dropped` once the tree is dropped.
     pub fn fail_reads_when_dropped(&self) {
         self.state.fails_when_dropped.store(true, Release);
         if self.state.dropped.load(Acquire) {

@@ -250,6 +250,7 @@ impl TreeState {
 
     pub(crate) fn check_exists(&self) -> Result<()> {
         if self.dropped.load(Acquire) {
+            self.check_readable(Version::MAX)?;
             return Err(Error::Invalid(format!("tree {} ({}) was dropped", self.name.read(), self.id)));
         }
         Ok(())

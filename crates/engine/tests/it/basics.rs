@@ -151,13 +151,15 @@ fn trees_are_dropped_and_swap_names() {
     assert!(!store.drop_tree("two").unwrap());
     assert!(one.check_not_dropped().is_err() && two.check_not_dropped().is_ok());
     assert!(one.get(b"k", &View::newest()).unwrap().is_none());
-    one.fail_reads_when_dropped();
-    assert!(matches!(one.get(b"k", &View::newest()), Err(Error::Dropped)));
     let again = store.tree("two", TreeSettings::default()).expect("a tree");
     assert!(again.id() > two.id(), "ids are never reused");
     let mut batch = Batch::new();
     batch.put(&one, b"k", 2, b"", Attributes::default());
-    assert!(matches!(store.write(batch, Durability::Written), Err(Error::Invalid(_))));
+    assert!(matches!(store.write(&batch, Durability::Written), Err(Error::Invalid(_))));
+
+    one.fail_reads_when_dropped();
+    assert!(matches!(one.get(b"k", &View::newest()), Err(Error::Dropped)));
+    assert!(matches!(store.write(batch, Durability::Written), Err(Error::Dropped)));
 }
 
 #[test]
