@@ -50,6 +50,9 @@ pub trait Host {
         false
     }
 
+    /// Called if the script goes on after it has run out of memory.
+    fn note_caught_memory_error(&mut self) {}
+
     /// Returns the CPU time that the script has used, for `os.clock`.
     fn cpu_time(&self) -> Duration {
         Duration::ZERO

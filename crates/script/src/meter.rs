@@ -109,6 +109,7 @@ impl Meter {
         if with_host(|host| host.has_more_memory()) == Some(true) {
             return Err(self.end(Ended::OverBudget));
         }
+        with_host(|host| host.note_caught_memory_error());
         Ok(())
     }
 

@@ -127,11 +127,16 @@ impl<'n> AtomicUnit<'n> {
         if self.kind == Kind::Script && may_catch(spec, error) {
             self.catchable = Some(error.clone());
         } else {
-            self.refusal.get_or_insert_with(|| error.clone());
+            self.add_refusal(error.clone());
             // A transaction around the script may rely on this write. At a standby, it cannot write either.
             self.has_changes |= spec.is_write() && error.cause() != Cause::Role;
         }
         Ok(())
+    }
+
+    /// Takes a refusal after which the unit has gone on.
+    pub(super) fn add_refusal(&mut self, refusal: ErrorReply) {
+        self.refusal.get_or_insert(refusal);
     }
 
     /// Takes a message that a script publishes, or an event of one of its commands.

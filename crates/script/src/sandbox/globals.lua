@@ -119,6 +119,10 @@ end
 local function handled(fine, ...)
   if not fine then
     rust.check()
+    -- Lua calls no handler for this error.
+    if (...) == "not enough memory" then
+      rust.thrown((...))
+    end
   end
   return fine, ...
 end

@@ -382,6 +382,10 @@ impl Host for Running<'_, '_, '_> {
         self.bounds.instructions_max == LATCHED_INSTRUCTIONS_MAX
     }
 
+    fn note_caught_memory_error(&mut self) {
+        self.unit.add_refusal(aborted("it has run out of Lua memory"));
+    }
+
     fn cpu_time(&self) -> Duration {
         self.timer.used()
     }

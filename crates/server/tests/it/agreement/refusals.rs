@@ -156,6 +156,12 @@ fn check_limits(place: Place) {
     let ignored_copy = "EVAL redis.pcall('COPY','members','c','DB',1) 1 a";
     fixture.check_every_position(&TRANSACTIONS, ignored_copy, "not allowed");
 
+    for catching in ["pcall(f)", "xpcall(f,type)", "coroutine.resume(coroutine.create(f))"] {
+        let pop =
+            format!("EVAL local\tf=function()string.rep('x',4e8)end;redis.call('LPOP','a'){catching} 1 a");
+        fixture.check_refused(Form::Multi, &[&pop], "memory");
+    }
+
     // A script may try out what the server offers, but keeps nothing if it fails at that.
     fixture.check_every_position(&[Form::Script, Form::LongScript], "CLUSTER INFO", "not allowed");
     assert_eq!(fixture.run(Form::ProtectedScript, &["SET probed 1", "CLUSTER INFO"]), ["nil"]);
