@@ -3,7 +3,7 @@
 //! Regression tests: each command was judged alone, so a `DEL` behind a failed `SELECT` deleted a key of database 0.
 
 use crate::cluster::{Cluster, call_with_retry};
-use crate::process::{Client, Node, Reply, http};
+use crate::process::{Client, Node, Reply, encode, http};
 use crate::prompt::piped;
 
 /// Commands that must not delete the key `k` of database 0.
@@ -155,4 +155,19 @@ fn the_commands_behind_a_temporary_failure_may_be_retried() {
         let last = pipeline(&mut node.connect(), &format!("AUTH one secret; {commands}"));
         assert!(matches!(&last, Reply::Error(text) if text.starts_with("UNAVAILABLE")), "{last:?}");
     }
+}
+
+/// Regression test: the whole input was parsed under the limits for clients that have not logged in.
+#[test]
+fn a_long_command_can_follow_the_login_in_one_pipeline() {
+    on_one_node_and_on_three(|node| {
+        let protect = ["CONFIG", "SET", "requirepass", "secret"];
+        assert_eq!(call_with_retry(&mut node.connect(), &protect), Reply::ok());
+
+        let text = "x".repeat(50_000);
+        let mut client = node.connect();
+        client.send(&[encode(&["AUTH", "secret"]), encode(&["ECHO", &text])].concat()).unwrap();
+        assert_eq!(client.read().unwrap(), Reply::ok());
+        assert_eq!(client.read().unwrap(), Reply::bulk(&text));
+    });
 }

@@ -254,6 +254,11 @@ impl Connection {
                 break;
             }
             if let Some(error) = parsed.error {
+                // The command was parsed under the limits for clients that have not logged in.
+                let has_logged_in = !limits.authenticated && self.pipeline.is_authenticated();
+                if has_logged_in && parsed.consumed > 0 && self.input.unused().starts_with(b"*") {
+                    continue;
+                }
                 self.refuse(error.to_string());
                 break;
             }
