@@ -4,8 +4,12 @@ use crate::error::{Error, Result};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::Poll;
+use tokio::task::JoinHandle;
 
 /// A boxed future that can be sent to another thread.
+///
+/// An `async fn` is compiled again in each crate that awaits it, with everything that it awaits. Public functions
+/// that reach the router or the control plane return this type instead, so they are compiled once.
 pub type Boxed<'f, T> = Pin<Box<dyn Future<Output = T> + Send + 'f>>;
 
 /// Runs the futures concurrently and returns their results in input order. Intended for small numbers of
@@ -34,6 +38,14 @@ pub async fn first<T>(mut all: Vec<Boxed<'_, T>>) -> T {
         all.iter_mut().map(|one| one.as_mut().poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
     })
     .await
+}
+
+/// Starts a background task. Unlike with `tokio::spawn`, all such tasks share the code that runs them.
+pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    fn spawn_boxed(task: Boxed<'static, ()>) -> JoinHandle<()> {
+        tokio::spawn(task)
+    }
+    spawn_boxed(Box::pin(task))
 }
 
 /// Runs `work`, which may wait for the disk, on the blocking thread pool.

@@ -7,6 +7,7 @@ use super::{Control, ControlError, Inner};
 use crate::map::Map;
 use crate::message::{Call, decode, encode};
 use crate::newer_map::publish;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::StoreId;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -25,30 +26,32 @@ impl Control {
     ///
     /// # Errors
     /// [`ControlError::Unknown`] if no leader with a majority replies in time.
-    pub async fn current_map(&self) -> Result<Arc<Map>, ControlError> {
-        let (inner, reads) = (&self.0, &self.0.map_reads);
-        // A confirmation that has already begun may miss a change that precedes this call.
-        let needed = reads.begun.load(SeqCst) + 1;
-        let mut last_error = "there is no leader".to_owned();
-        let attempts = async {
-            let mut confirmed = reads.confirmed.lock().await;
-            let mut round = 0;
-            while *confirmed < needed {
-                let number = reads.begun.fetch_add(1, SeqCst) + 1;
-                round += 1;
-                match inner.confirm_map(Some(round)).await {
-                    Ok(()) => *confirmed = number,
-                    Err(error) => {
-                        last_error = error;
-                        tokio::time::sleep(PAUSE).await;
+    pub fn current_map(&self) -> Boxed<'_, Result<Arc<Map>, ControlError>> {
+        Box::pin(async move {
+            let (inner, reads) = (&self.0, &self.0.map_reads);
+            // A confirmation that has already begun may miss a change that precedes this call.
+            let needed = reads.begun.load(SeqCst) + 1;
+            let mut last_error = "there is no leader".to_owned();
+            let attempts = async {
+                let mut confirmed = reads.confirmed.lock().await;
+                let mut round = 0;
+                while *confirmed < needed {
+                    let number = reads.begun.fetch_add(1, SeqCst) + 1;
+                    round += 1;
+                    match inner.confirm_map(Some(round)).await {
+                        Ok(()) => *confirmed = number,
+                        Err(error) => {
+                            last_error = error;
+                            tokio::time::sleep(PAUSE).await;
+                        }
                     }
                 }
+            };
+            match tokio::time::timeout(inner.time_limit(DEADLINE), attempts).await {
+                Ok(()) => Ok(self.map()),
+                Err(_) => Err(ControlError::Unknown(last_error)),
             }
-        };
-        match tokio::time::timeout(inner.time_limit(DEADLINE), attempts).await {
-            Ok(()) => Ok(self.map()),
-            Err(_) => Err(ControlError::Unknown(last_error)),
-        }
+        })
     }
 
     /// Returns the nodes that have not reported that they use the namespaces of this version of the map.

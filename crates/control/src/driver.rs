@@ -22,6 +22,7 @@ use crate::raft::{self, Raft};
 use crate::received_claims::ReceivedClaims;
 use crate::state_machine::StateMachine;
 use crate::voters::DepartedNodes;
+use kvorum_catalog::tasks::spawn;
 use kvorum_sync::StoreId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,16 +202,16 @@ impl Inner {
         self.keep_pace();
         self.follow_map();
         let tasks = vec![
-            tokio::spawn(self.clone().arrive(bootstrap)),
-            tokio::spawn(self.clone().watch_map()),
-            tokio::spawn(self.clone().fetch_newer_maps()),
-            tokio::spawn(self.clone().send_heartbeats()),
-            tokio::spawn(self.log_tree.clone().probe_while_slow()),
-            tokio::spawn(self.clone().run_planner()),
-            tokio::spawn(self.clone().sync_own_row()),
-            tokio::spawn(self.clone().ask_unresponsive()),
-            tokio::spawn(Control(self.clone()).claim_absent_nodes()),
-            tokio::spawn(self.clone().probe_moved_nodes(given)),
+            spawn(self.clone().arrive(bootstrap)),
+            spawn(self.clone().watch_map()),
+            spawn(self.clone().fetch_newer_maps()),
+            spawn(self.clone().send_heartbeats()),
+            spawn(self.log_tree.clone().probe_while_slow()),
+            spawn(self.clone().run_planner()),
+            spawn(self.clone().sync_own_row()),
+            spawn(self.clone().ask_unresponsive()),
+            spawn(Control(self.clone()).claim_absent_nodes()),
+            spawn(self.clone().probe_moved_nodes(given)),
         ];
         *self.tasks.lock() = tasks;
     }

@@ -5,14 +5,15 @@ use crate::change::{Answers, Applied, Change};
 use crate::map::Map;
 use crate::pieces::PIECE_BYTES;
 use kvorum_catalog::functions::FunctionsChange;
+use kvorum_catalog::tasks::Boxed;
 
 impl Control {
     /// Changes the function libraries and returns their new version.
     ///
     /// # Errors
     /// As [`Control::change`].
-    pub async fn change_functions(&self, change: FunctionsChange) -> Result<u64, ControlError> {
-        self.0.change_functions(change).await
+    pub fn change_functions(&self, change: FunctionsChange) -> Boxed<'_, Result<u64, ControlError>> {
+        Box::pin(async move { self.0.change_functions(change).await })
     }
 }
 

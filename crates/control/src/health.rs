@@ -5,6 +5,7 @@ use crate::available::{AvailableReplicas, Fetching};
 use crate::planner::is_slow;
 use crate::replica_report::Transfer;
 use kvorum_catalog::ShardId;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::StoreId;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -109,8 +110,10 @@ impl Control {
     }
 
     /// The reasons why a node may not stop now; none if it may.
-    pub async fn obstacles_to_stopping(&self, store: StoreId) -> Vec<String> {
-        self.confirmed(|| safety::obstacles_to_stopping(&self.map(), &self.view(), store)).await
+    pub fn obstacles_to_stopping(&self, store: StoreId) -> Boxed<'_, Vec<String>> {
+        Box::pin(async move {
+            self.confirmed(|| safety::obstacles_to_stopping(&self.map(), &self.view(), store)).await
+        })
     }
 
     /// The reasons why a damaged store may not be replaced now, according to this node's map; none if it may.

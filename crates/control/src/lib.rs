@@ -106,6 +106,7 @@ use heartbeat::{Heartbeat, Reports};
 use kvorum_catalog::clock::Time;
 use kvorum_catalog::functions::Libraries;
 use kvorum_catalog::problem::Problem;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::users::Users;
 use kvorum_engine::{Clock, Store};
 use kvorum_sync::StoreId;
@@ -386,63 +387,67 @@ impl Control {
 
     /// Handles a control plane RPC, such as a Raft append or vote, from another node of the cluster. Returns
     /// the encoded reply.
-    pub async fn handle_call(&self, from: StoreId, body: &[u8]) -> Result<Bytes, String> {
-        if !self.0.accepts_calls_from(from) {
-            return Err(format!("{from} is not known here yet"));
-        }
-        let raft = &self.0.raft;
-        let call = decode_call(body)?;
-        self.0.check_history(&call)?;
-        match call {
-            Call::Append(request) => {
-                encode(&raft.append_entries(request).await.map_err(|error| error.to_string())?)
+    pub fn handle_call<'f>(&'f self, from: StoreId, body: &'f [u8]) -> Boxed<'f, Result<Bytes, String>> {
+        Box::pin(async move {
+            if !self.0.accepts_calls_from(from) {
+                return Err(format!("{from} is not known here yet"));
             }
-            Call::Vote(request) => encode(&raft.vote(request).await.map_err(|error| error.to_string())?),
-            Call::Snapshot(piece) => {
-                encode(&raft.install_snapshot(piece).await.map_err(|error| error.to_string())?)
+            let raft = &self.0.raft;
+            let call = decode_call(body)?;
+            self.0.check_history(&call)?;
+            match call {
+                Call::Append(request) => {
+                    encode(&raft.append_entries(request).await.map_err(|error| error.to_string())?)
+                }
+                Call::Vote(request) => encode(&raft.vote(request).await.map_err(|error| error.to_string())?),
+                Call::Snapshot(piece) => {
+                    encode(&raft.install_snapshot(piece).await.map_err(|error| error.to_string())?)
+                }
+                Call::Propose(proposal) => encode(&self.0.propose_here(&proposal).await),
+                Call::Relay(proposal) => encode(&self.0.propose_at(self.0.leader(), &proposal).await),
+                Call::Map => encode(&*self.map()),
+                Call::CurrentMap { known, may_relay } => {
+                    encode(&self.0.current_map_for(known, may_relay).await?.as_deref())
+                }
+                Call::LastEntry => encode(&self.0.last_entry()),
+                Call::TakeOver { term } => encode(&self.0.take_over(term).await?),
             }
-            Call::Propose(proposal) => encode(&self.0.propose_here(&proposal).await),
-            Call::Relay(proposal) => encode(&self.0.propose_at(self.0.leader(), &proposal).await),
-            Call::Map => encode(&*self.map()),
-            Call::CurrentMap { known, may_relay } => {
-                encode(&self.0.current_map_for(known, may_relay).await?.as_deref())
-            }
-            Call::LastEntry => encode(&self.0.last_entry()),
-            Call::TakeOver { term } => encode(&self.0.take_over(term).await?),
-        }
+        })
     }
 
     /// Handles a request, such as one to join, from a node that may not be a member of the cluster. Returns
     /// the encoded reply.
-    pub async fn handle_question(&self, body: &[u8]) -> Result<Bytes, String> {
-        match decode(body)? {
-            Question::MayReplace { name } => {
-                let store = self.map().named(&name).filter(|store| *store != self.0.me);
-                match store {
-                    Some(store) => encode(&self.confirmed(|| self.obstacles_to_replacing(store)).await),
-                    None => encode(&[format!("the cluster has no other node `{name}`")]),
+    pub fn handle_question<'f>(&'f self, body: &'f [u8]) -> Boxed<'f, Result<Bytes, String>> {
+        Box::pin(async move {
+            match decode(body)? {
+                Question::MayReplace { name } => {
+                    let store = self.map().named(&name).filter(|store| *store != self.0.me);
+                    match store {
+                        Some(store) => encode(&self.confirmed(|| self.obstacles_to_replacing(store)).await),
+                        None => encode(&[format!("the cluster has no other node `{name}`")]),
+                    }
+                }
+                Question::Claim(claim) => {
+                    self.0.receive_claim(claim);
+                    encode(&())
+                }
+                Question::Hello => encode(&self.0.introduce()),
+                Question::Join { store, info, cluster, replaces } => {
+                    encode(&self.0.welcome(store, info, cluster, replaces).await)
+                }
+                Question::Known { store, cluster } => {
+                    let map = self.map();
+                    let is_ours = map.is_founded() && map.cluster == cluster;
+                    encode(&if is_ours { self.0.known(store, &map) } else { Known::Unknown })
+                }
+                Question::InUse { store, cluster, lives, committed } => {
+                    let map = self.map();
+                    let of_others = StoreUsage::unknown(self.0.me);
+                    let is_ours = map.is_founded() && map.cluster == cluster;
+                    encode(&if is_ours { self.0.usage(store, &lives, committed, &map) } else { of_others })
                 }
             }
-            Question::Claim(claim) => {
-                self.0.receive_claim(claim);
-                encode(&())
-            }
-            Question::Hello => encode(&self.0.introduce()),
-            Question::Join { store, info, cluster, replaces } => {
-                encode(&self.0.welcome(store, info, cluster, replaces).await)
-            }
-            Question::Known { store, cluster } => {
-                let map = self.map();
-                let is_ours = map.is_founded() && map.cluster == cluster;
-                encode(&if is_ours { self.0.known(store, &map) } else { Known::Unknown })
-            }
-            Question::InUse { store, cluster, lives, committed } => {
-                let map = self.map();
-                let of_others = StoreUsage::unknown(self.0.me);
-                let is_ours = map.is_founded() && map.cluster == cluster;
-                encode(&if is_ours { self.0.usage(store, &lives, committed, &map) } else { of_others })
-            }
-        }
+        })
     }
 
     /// Returns the state of the control plane and of every node, as this node sees it.
@@ -485,17 +490,19 @@ impl Control {
     }
 
     /// Stops this node's instance of the control plane. The other nodes continue.
-    pub async fn shutdown(&self) {
-        let tasks = std::mem::take(&mut *self.0.tasks.lock());
-        tasks.iter().for_each(JoinHandle::abort);
-        drop(self.0.told.lock().take());
-        if let Err(error) = self.0.raft.shutdown().await {
-            tracing::warn!(%error, "the control plane did not shut down cleanly");
-        }
-        let row = self.map().nodes.get(&self.0.me).map(|row| row.info.life.number);
-        if let Err(error) = self.0.lives.record_shutdown(&self.0.log_tree, row == Some(self.0.boot)) {
-            tracing::debug!(%error, "could not record the clean shutdown");
-        }
+    pub fn shutdown(&self) -> Boxed<'_, ()> {
+        Box::pin(async move {
+            let tasks = std::mem::take(&mut *self.0.tasks.lock());
+            tasks.iter().for_each(JoinHandle::abort);
+            drop(self.0.told.lock().take());
+            if let Err(error) = self.0.raft.shutdown().await {
+                tracing::warn!(%error, "the control plane did not shut down cleanly");
+            }
+            let row = self.map().nodes.get(&self.0.me).map(|row| row.info.life.number);
+            if let Err(error) = self.0.lives.record_shutdown(&self.0.log_tree, row == Some(self.0.boot)) {
+                tracing::debug!(%error, "could not record the clean shutdown");
+            }
+        })
     }
 }
 

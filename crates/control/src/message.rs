@@ -12,6 +12,7 @@ use crate::map::{ClusterId, NodeInfo};
 use crate::network::Links;
 use crate::raft::Types;
 use bytes::Bytes;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::{Epoch, StoreId};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
@@ -197,11 +198,17 @@ impl StoreUsage {
 ///
 /// # Errors
 /// Returns the reasons why the store is still needed, or why the node did not reply.
-pub async fn may_be_replaced(links: &dyn Links, address: &str, name: &str) -> Result<(), String> {
-    let question = encode(&Question::MayReplace { name: name.to_owned() })?;
-    let answer = links.ask(address, question, Duration::from_secs(2)).await;
-    let obstacles: Vec<String> = decode(&answer.map_err(|_| format!("no answer from {address}"))?)?;
-    if obstacles.is_empty() { Ok(()) } else { Err(obstacles.join("; ")) }
+pub fn may_be_replaced<'f>(
+    links: &'f dyn Links,
+    address: &'f str,
+    name: &'f str,
+) -> Boxed<'f, Result<(), String>> {
+    Box::pin(async move {
+        let question = encode(&Question::MayReplace { name: name.to_owned() })?;
+        let answer = links.ask(address, question, Duration::from_secs(2)).await;
+        let obstacles: Vec<String> = decode(&answer.map_err(|_| format!("no answer from {address}"))?)?;
+        if obstacles.is_empty() { Ok(()) } else { Err(obstacles.join("; ")) }
+    })
 }
 
 /// A process from which a heartbeat was received.

@@ -7,6 +7,7 @@ use crate::change::{Answers, Applied, Change, Proposal, RequestId};
 use crate::decommission::name_of;
 use crate::message::{Call, ProposeReply, decode, encode_call};
 use crate::raft::Raft;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_sync::StoreId;
 use openraft::error::{ClientWriteError, RaftError};
 use std::sync::atomic::Ordering::Relaxed;
@@ -42,16 +43,19 @@ impl Control {
     /// # Errors
     /// [`ControlError::Refused`] if the change is invalid for the map at the time it is applied,
     /// [`ControlError::Unknown`] if no reply arrives in time.
-    pub async fn change(&self, change: Change) -> Result<Applied, ControlError> {
-        // A node of an earlier release could not read such a change from the log.
-        if let Some(Err(error)) = change.feature().map(|feature| feature.check(self.map().cluster_version()))
-        {
-            return Err(ControlError::Refused(error.to_string()));
-        }
-        let Answers(answers) = self.0.propose(vec![change]).await?;
-        let answer = answers.into_iter().next();
-        let answer = answer.ok_or_else(|| ControlError::Unknown("empty reply".to_owned()))?;
-        answer.map_err(|refused| ControlError::Refused(refused.0))
+    pub fn change(&self, change: Change) -> Boxed<'_, Result<Applied, ControlError>> {
+        Box::pin(async move {
+            // A node of an earlier release could not read such a change from the log.
+            if let Some(Err(error)) =
+                change.feature().map(|feature| feature.check(self.map().cluster_version()))
+            {
+                return Err(ControlError::Refused(error.to_string()));
+            }
+            let Answers(answers) = self.0.propose(vec![change]).await?;
+            let answer = answers.into_iter().next();
+            let answer = answer.ok_or_else(|| ControlError::Unknown("empty reply".to_owned()))?;
+            answer.map_err(|refused| ControlError::Refused(refused.0))
+        })
     }
 }
 

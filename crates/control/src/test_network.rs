@@ -391,7 +391,7 @@ impl Links for TestLinks {
                 let running = peer.filter(|_| network.lets_pass(&body));
                 let Running { control, ends, .. } =
                     running.ok_or_else(|| LinkError::NotSent("there is no way".into()))?;
-                answered(ends, Box::pin(control.handle_call(from, &body))).await
+                answered(ends, control.handle_call(from, &body)).await
             };
             network.carry(deadline, answer).await
         })

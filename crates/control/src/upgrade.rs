@@ -9,6 +9,7 @@ use crate::change::{Applied, Change};
 use crate::detector::{DEAD_AFTER_MICROS, HEARTBEAT_EVERY_MICROS, View};
 use crate::map::Map;
 use crate::{Control, ControlError};
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::{NEWEST, OLDEST};
 use kvorum_sync::StoreId;
 use serde::Serialize;
@@ -119,21 +120,23 @@ impl Control {
     ///
     /// # Errors
     /// Refuses unless every node is running and supports the version.
-    pub async fn finalize(&self) -> Result<(), ControlError> {
-        let map = self.map();
-        if map.finalizing >= NEWEST {
-            return Ok(());
-        }
-        self.await_new_heartbeats(&map).await;
-        if let Some(obstacle) = self.upgrade_of(&map).obstacle() {
-            return Err(ControlError::Refused(obstacle));
-        }
-        let nodes = map.addresses().into_iter().map(|(store, _)| store).collect();
-        match self.change(Change::Finalize { to: NEWEST, nodes }).await? {
-            Applied::Outdated if self.map().finalizing < NEWEST => {
-                Err(ControlError::Refused("the cluster has changed meanwhile: try again".to_owned()))
+    pub fn finalize(&self) -> Boxed<'_, Result<(), ControlError>> {
+        Box::pin(async move {
+            let map = self.map();
+            if map.finalizing >= NEWEST {
+                return Ok(());
             }
-            _ => Ok(()),
-        }
+            self.await_new_heartbeats(&map).await;
+            if let Some(obstacle) = self.upgrade_of(&map).obstacle() {
+                return Err(ControlError::Refused(obstacle));
+            }
+            let nodes = map.addresses().into_iter().map(|(store, _)| store).collect();
+            match self.change(Change::Finalize { to: NEWEST, nodes }).await? {
+                Applied::Outdated if self.map().finalizing < NEWEST => {
+                    Err(ControlError::Refused("the cluster has changed meanwhile: try again".to_owned()))
+                }
+                _ => Ok(()),
+            }
+        })
     }
 }

@@ -3,6 +3,7 @@
 use super::{Control, ControlError, Inner};
 use crate::change::{Answers, Applied, Change};
 use crate::pieces::{PIECE_BYTES, cut};
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::users::UsersChange;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,8 +14,8 @@ impl Control {
     /// # Errors
     /// As [`Control::change`]. Also fails while a live node runs a release without users, because that node
     /// could no longer apply the log.
-    pub async fn change_users(&self, change: UsersChange) -> Result<Option<u64>, ControlError> {
-        self.0.change_users(change).await
+    pub fn change_users(&self, change: UsersChange) -> Boxed<'_, Result<Option<u64>, ControlError>> {
+        Box::pin(async move { self.0.change_users(change).await })
     }
 }
 

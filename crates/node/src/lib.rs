@@ -58,6 +58,7 @@ pub use kvorum_catalog::problem::{Problem, Severity};
 pub use kvorum_catalog::settings::{
     Conflicts, MAX_SIZE_MIN_BYTES, NAMESPACES_MAX, NamespaceChange, NamespaceSettings, REPLICATION_MAX,
 };
+pub use kvorum_catalog::tasks::spawn;
 pub use kvorum_catalog::users::{Text, Users, UsersChange};
 pub use kvorum_catalog::words::{ReadMode, durability_name, parse_durability};
 pub use kvorum_catalog::{Commit, Error, Result};

@@ -7,6 +7,7 @@ use crate::site::{Result, Site, failure};
 use crate::watch::last_fork;
 use kvorum_catalog::link::{Access, Link, Role};
 use kvorum_catalog::namespace::database_number;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_node::{NamespaceId, NamespaceInfo, NamespaceSettings};
 use std::time::Duration;
@@ -51,99 +52,116 @@ impl Site {
     }
 
     /// Executes `STANDBY ADD`.
-    pub async fn add(&self, namespace: NamespaceId, standby: &str) -> Result<()> {
-        let info = self.latest(namespace).await?;
-        // Test the connection now: after a disaster, this namespace needs it to learn that it has been superseded.
-        let other = self.describe_other(&info, standby).await?;
-        let (known, lineage) = (info.settings.link(), other.history.lineage);
-        let mut link = known.next(match known.role {
-            Role::Primary => Role::Primary,
-            Role::Superseded { fork, .. } if fork.other.lineage == lineage => {
-                Role::Superseded { by: standby.to_owned(), fork }
+    pub fn add<'f>(&'f self, namespace: NamespaceId, standby: &'f str) -> Boxed<'f, Result<()>> {
+        Box::pin(async move {
+            let info = self.latest(namespace).await?;
+            // Test the connection now: after a disaster, this namespace needs it to learn that it has been superseded.
+            let other = self.describe_other(&info, standby).await?;
+            let (known, lineage) = (info.settings.link(), other.history.lineage);
+            let mut link = known.next(match known.role {
+                Role::Primary => Role::Primary,
+                Role::Superseded { fork, .. } if fork.other.lineage == lineage => {
+                    Role::Superseded { by: standby.to_owned(), fork }
+                }
+                _ => return Err(wrong_role(&info, "standbys are added at a primary")),
+            });
+            if !known.has_standby(lineage) && last_fork(self.point(&info, 0), known, &other).is_none() {
+                // Adopt the standby's term, so that its earlier promotions do not supersede this namespace.
+                link.term = link.term.max(other.link.term);
             }
-            _ => return Err(wrong_role(&info, "standbys are added at a primary")),
-        });
-        if !known.has_standby(lineage) && last_fork(self.point(&info, 0), known, &other).is_none() {
-            // Adopt the standby's term, so that its earlier promotions do not supersede this namespace.
-            link.term = link.term.max(other.link.term);
-        }
-        make_room(&mut link, standby, lineage)?;
-        link.standbys.insert(standby.to_owned(), lineage);
-        Ok(self.node.namespaces().set_link(&info, link, HISTORY_MS_DEFAULT).await?)
+            make_room(&mut link, standby, lineage)?;
+            link.standbys.insert(standby.to_owned(), lineage);
+            Ok(self.node.namespaces().set_link(&info, link, HISTORY_MS_DEFAULT).await?)
+        })
     }
 
     /// Executes `STANDBY REMOVE`.
-    pub async fn remove(&self, namespace: NamespaceId, standby: &str) -> Result<()> {
-        let info = self.latest(namespace).await?;
-        let mut link = info.settings.link().next(info.settings.link().role.clone());
-        if link.role.access().delays_writes() {
-            return Err(wrong_role(&info, "wait for the end of the switch"));
-        }
-        link.standbys.remove(standby).ok_or_else(|| not_registered(&info))?;
-        self.set_link(&info, link).await
+    pub fn remove<'f>(&'f self, namespace: NamespaceId, standby: &'f str) -> Boxed<'f, Result<()>> {
+        Box::pin(async move {
+            let info = self.latest(namespace).await?;
+            let mut link = info.settings.link().next(info.settings.link().role.clone());
+            if link.role.access().delays_writes() {
+                return Err(wrong_role(&info, "wait for the end of the switch"));
+            }
+            link.standbys.remove(standby).ok_or_else(|| not_registered(&info))?;
+            self.set_link(&info, link).await
+        })
     }
 
     /// Executes `STANDBY FOLLOW`.
-    pub async fn follow(&self, namespace: NamespaceId, source: &str, may_replace: bool) -> Result<()> {
-        let info = self.latest(namespace).await?;
-        let (other, position) =
-            (self.describe_other(&info, source).await?, self.position_of_standby(&info).await?);
-        let lineage = self.point(&info, 0).lineage;
-        if other.follows.is_some_and(|(point, _)| point.lineage == lineage) {
-            return Err(failure(format!(
-                "{source} follows this namespace: exchange their roles with STANDBY SWITCH"
-            )));
-        } else if !other.link.has_standby(lineage) {
-            return Err(failure(format!("register this standby at {source} first, with STANDBY ADD")));
-        }
-        let copying =
-            Role::Copying { source: source.to_owned(), seen: other.history, has_state: position.is_some() };
-        let role = match &info.settings.link().role {
-            role if role.access().delays_writes() || matches!(role, Role::Copy { .. }) => {
-                return Err(wrong_role(&info, "it cannot follow now"));
-            }
-            role if may_replace || role.access() == Access::Loading => copying,
-            _ if position.is_some_and(|position| position.source.has_history_of(other.history)) => {
-                Role::Standby { source: source.to_owned() }
-            }
-            _ if self.transact(info.id, &[vec![b"RANDOMKEY"]]).await? == [Reply::Nil] => copying,
-            _ => {
+    pub fn follow<'f>(
+        &'f self,
+        namespace: NamespaceId,
+        source: &'f str,
+        may_replace: bool,
+    ) -> Boxed<'f, Result<()>> {
+        Box::pin(async move {
+            let info = self.latest(namespace).await?;
+            let (other, position) =
+                (self.describe_other(&info, source).await?, self.position_of_standby(&info).await?);
+            let lineage = self.point(&info, 0).lineage;
+            if other.follows.is_some_and(|(point, _)| point.lineage == lineage) {
                 return Err(failure(format!(
-                    "namespace {} has keys, which a copy of {source} would replace: to discard them, add REPLACE",
-                    info.name
+                    "{source} follows this namespace: exchange their roles with STANDBY SWITCH"
                 )));
+            } else if !other.link.has_standby(lineage) {
+                return Err(failure(format!("register this standby at {source} first, with STANDBY ADD")));
             }
-        };
-        let mut link = info.settings.link().next(role);
-        make_room(&mut link, source, other.history.lineage)?;
-        self.set_link(&info, link).await
+            let copying = Role::Copying {
+                source: source.to_owned(),
+                seen: other.history,
+                has_state: position.is_some(),
+            };
+            let role = match &info.settings.link().role {
+                role if role.access().delays_writes() || matches!(role, Role::Copy { .. }) => {
+                    return Err(wrong_role(&info, "it cannot follow now"));
+                }
+                role if may_replace || role.access() == Access::Loading => copying,
+                _ if position.is_some_and(|position| position.source.has_history_of(other.history)) => {
+                    Role::Standby { source: source.to_owned() }
+                }
+                _ if self.transact(info.id, &[vec![b"RANDOMKEY"]]).await? == [Reply::Nil] => copying,
+                _ => {
+                    return Err(failure(format!(
+                        "namespace {} has keys, which a copy of {source} would replace: to discard them, add REPLACE",
+                        info.name
+                    )));
+                }
+            };
+            let mut link = info.settings.link().next(role);
+            make_room(&mut link, source, other.history.lineage)?;
+            self.set_link(&info, link).await
+        })
     }
 
     /// Executes `STANDBY SWITCH`.
-    pub async fn switch(&self, namespace: NamespaceId, standby: Option<&str>) -> Result<()> {
-        let info = self.latest(namespace).await?;
-        let link = info.settings.link();
-        if link.role != Role::Primary {
-            return Err(wrong_role(&info, "a switch begins at the primary"));
-        }
-        let is_chosen =
-            |known: &&String| standby.map_or(link.standbys.len() == 1, |standby| standby == *known);
-        let to = link.standbys.keys().find(is_chosen).ok_or_else(|| not_registered(&info))?;
-        let successor = self.check_successor(&info, to).await?;
-        self.set_role(&info, Role::Pausing { to: to.clone(), successor }).await?;
-        let after =
-            self.wait_for_role(&info, |role| matches!(role, Role::Primary | Role::Standby { .. })).await?;
-        match after.settings.link().role {
-            Role::Primary if after.id == info.id => {
-                Err(failure("the switch was given up with STANDBY PROMOTE"))
+    pub fn switch<'f>(&'f self, namespace: NamespaceId, standby: Option<&'f str>) -> Boxed<'f, Result<()>> {
+        Box::pin(async move {
+            let info = self.latest(namespace).await?;
+            let link = info.settings.link();
+            if link.role != Role::Primary {
+                return Err(wrong_role(&info, "a switch begins at the primary"));
             }
-            Role::Primary => self.recreate_as_standby(&info, to).await.map_err(|error| {
-                failure(format!(
-                    "the switch is complete, but {to} could not be recreated as a standby: {error}"
-                ))
-            }),
-            _ => Ok(()),
-        }
+            let is_chosen =
+                |known: &&String| standby.map_or(link.standbys.len() == 1, |standby| standby == *known);
+            let to = link.standbys.keys().find(is_chosen).ok_or_else(|| not_registered(&info))?;
+            let successor = self.check_successor(&info, to).await?;
+            self.set_role(&info, Role::Pausing { to: to.clone(), successor }).await?;
+            let after = self
+                .wait_for_role(&info, |role| matches!(role, Role::Primary | Role::Standby { .. }))
+                .await?;
+            match after.settings.link().role {
+                Role::Primary if after.id == info.id => {
+                    Err(failure("the switch was given up with STANDBY PROMOTE"))
+                }
+                Role::Primary => self.recreate_as_standby(&info, to).await.map_err(|error| {
+                    failure(format!(
+                        "the switch is complete, but {to} could not be recreated as a standby: {error}"
+                    ))
+                }),
+                _ => Ok(()),
+            }
+        })
     }
 
     /// Returns the origin of a standby that is ready to take over.
@@ -193,48 +211,57 @@ impl Site {
     }
 
     /// Executes `STANDBY PROMOTE`.
-    pub async fn promote(&self, namespace: NamespaceId) -> Result<()> {
-        let info = self.latest(namespace).await?;
-        let link = info.settings.link();
-        match (&link.role, self.position_of_standby(&info).await?) {
-            (Role::Primary, _) => return Ok(()),
-            (Role::Promoting | Role::Replacing, _) => {}
-            (Role::Standby { source } | Role::Copying { source, .. }, Some(position)) => {
-                let local_source = self.node.namespaces().get(source.as_bytes());
-                if local_source.is_some_and(|known| known.settings.link().standbys.contains_key(&info.name)) {
+    pub fn promote(&self, namespace: NamespaceId) -> Boxed<'_, Result<()>> {
+        Box::pin(async move {
+            let info = self.latest(namespace).await?;
+            let link = info.settings.link();
+            match (&link.role, self.position_of_standby(&info).await?) {
+                (Role::Primary, _) => return Ok(()),
+                (Role::Promoting | Role::Replacing, _) => {}
+                (Role::Standby { source } | Role::Copying { source, .. }, Some(position)) => {
+                    let local_source = self.node.namespaces().get(source.as_bytes());
+                    if local_source
+                        .is_some_and(|known| known.settings.link().standbys.contains_key(&info.name))
+                    {
+                        return Err(wrong_role(
+                            &info,
+                            "at its source, use STANDBY SWITCH, or first STANDBY REMOVE",
+                        ));
+                    }
+                    self.begin_promotion(&info, source, &position).await?;
+                }
+                // The standby may have taken the next term already.
+                (Role::Pausing { .. } | Role::HandingOver { .. } | Role::Superseded { .. }, _) => {
+                    self.set_link(
+                        &info,
+                        Link { term: self.new_term(link.term + 2), ..link.next(Role::Primary) },
+                    )
+                    .await?;
+                }
+                _ => {
                     return Err(wrong_role(
                         &info,
-                        "at its source, use STANDBY SWITCH, or first STANDBY REMOVE",
+                        "it has no complete copy of its source. NAMESPACE DROP gives up the copy, and deletes all keys",
                     ));
                 }
-                self.begin_promotion(&info, source, &position).await?;
             }
-            // The standby may have taken the next term already.
-            (Role::Pausing { .. } | Role::HandingOver { .. } | Role::Superseded { .. }, _) => {
-                self.set_link(&info, Link { term: self.new_term(link.term + 2), ..link.next(Role::Primary) })
-                    .await?;
-            }
-            _ => {
-                return Err(wrong_role(
-                    &info,
-                    "it has no complete copy of its source. NAMESPACE DROP gives up the copy, and deletes all keys",
-                ));
-            }
-        }
-        self.wait_for_role(&info, |role| *role == Role::Primary).await.map(drop)
+            self.wait_for_role(&info, |role| *role == Role::Primary).await.map(drop)
+        })
     }
 
     /// Executes `STANDBY REJOIN`.
-    pub async fn rejoin(&self, namespace: NamespaceId) -> Result<()> {
-        let info = self.latest(namespace).await?;
-        let Role::Superseded { by, fork } = &info.settings.link().role else {
-            return Err(wrong_role(&info, "only a superseded primary can rejoin"));
-        };
-        // Nothing is discarded unless the successor still exists.
-        if self.describe_other(&info, by).await?.history.lineage != fork.other.lineage {
-            return Err(failure(format!("{by} is no longer the namespace that was promoted")));
-        }
-        self.set_role(&info, Role::Rewinding { source: by.clone(), fork: *fork }).await
+    pub fn rejoin(&self, namespace: NamespaceId) -> Boxed<'_, Result<()>> {
+        Box::pin(async move {
+            let info = self.latest(namespace).await?;
+            let Role::Superseded { by, fork } = &info.settings.link().role else {
+                return Err(wrong_role(&info, "only a superseded primary can rejoin"));
+            };
+            // Nothing is discarded unless the successor still exists.
+            if self.describe_other(&info, by).await?.history.lineage != fork.other.lineage {
+                return Err(failure(format!("{by} is no longer the namespace that was promoted")));
+            }
+            self.set_role(&info, Role::Rewinding { source: by.clone(), fork: *fork }).await
+        })
     }
 
     /// Waits until the namespace, or its replacement, has a later link whose role satisfies the predicate.

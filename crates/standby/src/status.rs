@@ -14,8 +14,8 @@ fn time_of(point: Point) -> String {
 
 impl Site {
     /// Executes `STANDBY STATUS`.
-    pub async fn status(&self, namespace: NamespaceId) -> Result<LinkStatus> {
-        self.read_status(&self.latest(namespace).await?).await
+    pub fn status(&self, namespace: NamespaceId) -> Boxed<'_, Result<LinkStatus>> {
+        Box::pin(async move { self.read_status(&self.latest(namespace).await?).await })
     }
 
     fn status_of_role(&self, info: &NamespaceInfo) -> LinkStatus {

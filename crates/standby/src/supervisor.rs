@@ -4,6 +4,7 @@ use crate::address::is_remote;
 use crate::site::{Result, Site};
 use crate::task::Task;
 use kvorum_catalog::link::Role;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_model::Publication;
 use kvorum_node::{NamespaceId, NamespaceInfo};
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ async fn pause(changes: &mut watch::Receiver<()>, linked: &[NamespaceInfo], peri
 
 impl Site {
     /// Returns a future that runs until it is dropped. Call this before the node serves clients.
-    pub fn run(self) -> impl Future<Output = ()> {
+    pub fn run(self) -> Boxed<'static, ()> {
         let mut confirmations = JoinSet::new();
         for info in self.linked().into_iter().filter(|info| info.settings.link().role == Role::Primary) {
             if let Some(address) =
@@ -45,9 +46,9 @@ impl Site {
                     .spawn(async move { Task::new(&site, &info).confirm_role(&address, delay).await });
             }
         }
-        async move {
+        Box::pin(async move {
             tokio::join!(self.supervise(), self.observe(), confirmations.join_all());
-        }
+        })
     }
 
     fn linked(&self) -> Vec<NamespaceInfo> {

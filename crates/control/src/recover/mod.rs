@@ -19,6 +19,7 @@ use kvorum_catalog::is_mutated;
 use kvorum_catalog::link::Link;
 use kvorum_catalog::reach;
 use kvorum_catalog::settings::NamespaceChange;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
 use kvorum_sync::StoreId;
 use std::collections::BTreeSet;
@@ -46,30 +47,32 @@ impl Control {
     ///
     /// # Errors
     /// As [`Control::plan_recovery`]; [`ControlError::Unknown`] if it was not finished.
-    pub async fn recover(&self, lost: &[String]) -> Result<Recovery, ControlError> {
-        let survivors = self.survivors(lost)?;
-        let recovery = self.plan_recovery(lost)?;
-        // Resolve the names now. Once the control plane works again, empty replacement nodes can take them.
-        let lost: Vec<StoreId> = lost.iter().filter_map(|name| self.map().named(name)).collect();
-        if recovery.control_plane {
-            self.0.take_over_by_best(&survivors).await.map_err(ControlError::Unknown)?;
-        }
-        for _ in 0..ROUNDS_MAX {
-            let version = self.map().version;
-            let changes = self.next_recovery_changes(&survivors, &lost);
-            if changes.is_empty() {
-                return Ok(recovery);
+    pub fn recover<'f>(&'f self, lost: &'f [String]) -> Boxed<'f, Result<Recovery, ControlError>> {
+        Box::pin(async move {
+            let survivors = self.survivors(lost)?;
+            let recovery = self.plan_recovery(lost)?;
+            // Resolve the names now. Once the control plane works again, empty replacement nodes can take them.
+            let lost: Vec<StoreId> = lost.iter().filter_map(|name| self.map().named(name)).collect();
+            if recovery.control_plane {
+                self.0.take_over_by_best(&survivors).await.map_err(ControlError::Unknown)?;
             }
-            let answers = self.0.propose(changes).await?;
-            if let Some(refused) = answers.0.into_iter().find_map(Result::err) {
-                return Err(ControlError::Unknown(refused.0));
+            for _ in 0..ROUNDS_MAX {
+                let version = self.map().version;
+                let changes = self.next_recovery_changes(&survivors, &lost);
+                if changes.is_empty() {
+                    return Ok(recovery);
+                }
+                let answers = self.0.propose(changes).await?;
+                if let Some(refused) = answers.0.into_iter().find_map(Result::err) {
+                    return Err(ControlError::Unknown(refused.0));
+                }
+                let mut maps = self.changes();
+                // Wait until the local map has the changes. A timeout is harmless: the same changes are proposed
+                // again, and are found to be outdated.
+                let _ = tokio::time::timeout(SEEN_WITHIN, maps.wait_for(|map| map.version > version)).await;
             }
-            let mut maps = self.changes();
-            // Wait until the local map has the changes. A timeout is harmless: the same changes are proposed
-            // again, and are found to be outdated.
-            let _ = tokio::time::timeout(SEEN_WITHIN, maps.wait_for(|map| map.version > version)).await;
-        }
-        Err(ControlError::Unknown("the cluster map keeps changing; run the recovery again".to_owned()))
+            Err(ControlError::Unknown("the cluster map keeps changing; run the recovery again".to_owned()))
+        })
     }
 
     fn survivors(&self, lost: &[String]) -> Result<BTreeSet<StoreId>, ControlError> {

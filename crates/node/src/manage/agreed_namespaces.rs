@@ -2,6 +2,7 @@
 
 use super::namespaces::Namespaces;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::{Applied, Change, Control, ControlError, Map};
@@ -25,11 +26,13 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`Error::TryAgain`] if the control plane does not reply although a majority is running.
-    pub async fn refresh(&self) -> Result<()> {
-        match self.node.inner.cluster.get() {
-            Some(cluster) => cluster.unless_cut_off(cluster.current_namespaces()).await,
-            None => Ok(()),
-        }
+    pub fn refresh(&self) -> Boxed<'_, Result<()>> {
+        Box::pin(async move {
+            match self.node.inner.cluster.get() {
+                Some(cluster) => cluster.unless_cut_off(cluster.current_namespaces()).await,
+                None => Ok(()),
+            }
+        })
     }
 
     /// Like [`Namespaces::refresh`], but fails without a majority, because a change is about to be derived from the

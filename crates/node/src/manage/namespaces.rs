@@ -3,7 +3,7 @@
 use crate::node::Node;
 use kvorum_catalog::namespace::{DATABASES_MAX, Mode, NamespaceId, database_number};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings, check_name};
-use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::tasks::{Boxed, blocking};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_execute::{Consistency, EffectiveConsistency, NODES, Namespace, NamespaceInfo, Quorum, info};
@@ -83,9 +83,15 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`Error::Exists`]; [`Error::Invalid`] if the name or the settings are invalid, or a limit is reached.
-    pub async fn create(&self, name: &str, settings: NamespaceSettings) -> Result<NamespaceInfo> {
-        self.refresh_for_change().await?;
-        self.follow_history(self.store_new(name, settings).await?, false).await
+    pub fn create<'f>(
+        &'f self,
+        name: &'f str,
+        settings: NamespaceSettings,
+    ) -> Boxed<'f, Result<NamespaceInfo>> {
+        Box::pin(async move {
+            self.refresh_for_change().await?;
+            self.follow_history(self.store_new(name, settings).await?, false).await
+        })
     }
 
     /// Waits until a namespace has a history, or none, as its new settings say.
@@ -119,8 +125,12 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`Error::NoNamespace`]; [`Error::Invalid`] if the settings are invalid.
-    pub async fn set(&self, name: &str, changes: Vec<NamespaceChange>) -> Result<NamespaceInfo> {
-        self.set_unless_replaced(name, None, changes).await
+    pub fn set<'f>(
+        &'f self,
+        name: &'f str,
+        changes: Vec<NamespaceChange>,
+    ) -> Boxed<'f, Result<NamespaceInfo>> {
+        Box::pin(async move { self.set_unless_replaced(name, None, changes).await })
     }
 
     /// Like [`Namespaces::set`], but fails if the name no longer belongs to `expected_id`.
@@ -159,22 +169,25 @@ impl Namespaces {
     ///
     /// # Errors
     /// As [`Namespaces::create`].
-    pub async fn add_databases(&self, numbers: Range<u16>) -> Result<()> {
-        let shards = self.node.settings().database_shards;
-        for name in
-            numbers.map(|number| number.to_string()).filter(|name| self.get(name.as_bytes()).is_none())
-        {
-            self.refresh_for_change().await?;
-            Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
-            let added =
-                self.add(&name, NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) }).await;
-            if let Err(error) = added {
-                // Another node or connection may have been faster.
+    pub fn add_databases(&self, numbers: Range<u16>) -> Boxed<'_, Result<()>> {
+        Box::pin(async move {
+            let shards = self.node.settings().database_shards;
+            for name in
+                numbers.map(|number| number.to_string()).filter(|name| self.get(name.as_bytes()).is_none())
+            {
                 self.refresh_for_change().await?;
-                self.get(name.as_bytes()).ok_or(error)?;
+                Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
+                let added = self
+                    .add(&name, NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) })
+                    .await;
+                if let Err(error) = added {
+                    // Another node or connection may have been faster.
+                    self.refresh_for_change().await?;
+                    self.get(name.as_bytes()).ok_or(error)?;
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Returns the numbered databases in order.
@@ -223,16 +236,18 @@ impl Namespaces {
     ///
     /// # Errors
     /// [`Error::NoNamespace`]; [`Error::Invalid`] for the built-in available namespace.
-    pub async fn drop(&self, name: &str) -> Result<()> {
-        self.refresh_for_change().await?;
-        if self.get(name.as_bytes()).is_some_and(|info| info.id.number().is_some()) {
-            let emptied = self.recreate_database(name, None).await?;
-            return self.follow_history(emptied, false).await.map(drop);
-        }
-        if let Some(cluster) = self.node.inner.cluster.get() {
-            return self.agree_on_drop(&cluster.control, name).await;
-        }
-        let (node, name) = (self.node.clone(), name.to_owned());
-        blocking(move || node.inner.drop_namespace(&name)).await
+    pub fn drop<'f>(&'f self, name: &'f str) -> Boxed<'f, Result<()>> {
+        Box::pin(async move {
+            self.refresh_for_change().await?;
+            if self.get(name.as_bytes()).is_some_and(|info| info.id.number().is_some()) {
+                let emptied = self.recreate_database(name, None).await?;
+                return self.follow_history(emptied, false).await.map(drop);
+            }
+            if let Some(cluster) = self.node.inner.cluster.get() {
+                return self.agree_on_drop(&cluster.control, name).await;
+            }
+            let (node, name) = (self.node.clone(), name.to_owned());
+            blocking(move || node.inner.drop_namespace(&name)).await
+        })
     }
 }

@@ -136,34 +136,40 @@ impl Node {
     /// Executes requests wherever their keys are, and returns their replies in order once they may be sent.
     /// Returns at least one reply, but fewer than there are requests if the replies are large, or after an
     /// [interruption](Node::interruption). In that case, send them and call again with the requests that may still run.
-    pub async fn serve(&self, session: &mut Session, requests: &[Request<'_>]) -> Vec<Reply> {
-        let mut replies = Vec::new();
+    pub fn serve<'f>(
+        &'f self,
+        session: &'f mut Session,
+        requests: &'f [Request<'_>],
+    ) -> Boxed<'f, Vec<Reply>> {
+        Box::pin(async move {
+            let mut replies = Vec::new();
 
-        // Each further pass needs another replacement.
-        loop {
-            let request_id = session.request_id.clone();
-            let rest = self.in_copies(session, &requests[replies.len()..]);
-            // Nested calls get `rest`, in which they find nothing to replace.
-            let copies = std::mem::take(&mut session.copies);
-            let mut served = self.serve_once(session, &rest).await;
-            session.copies = copies;
+            // Each further pass needs another replacement.
+            loop {
+                let request_id = session.request_id.clone();
+                let rest = self.in_copies(session, &requests[replies.len()..]);
+                // Nested calls get `rest`, in which they find nothing to replace.
+                let copies = std::mem::take(&mut session.copies);
+                let mut served = self.serve_once(session, &rest).await;
+                session.copies = copies;
 
-            let refused = rest.iter().zip(&served).find_map(|(request, reply)| {
-                Some((request.namespace, reply.error().filter(|error| error.is_temporary_refusal())?))
-            });
-            if let Some((namespace, error)) = refused.filter(|_| session.follows_copies) {
-                self.copy_after(namespace, error).await;
+                let refused = rest.iter().zip(&served).find_map(|(request, reply)| {
+                    Some((request.namespace, reply.error().filter(|error| error.is_temporary_refusal())?))
+                });
+                if let Some((namespace, error)) = refused.filter(|_| session.follows_copies) {
+                    self.copy_after(namespace, error).await;
+                }
+
+                let from = self.repeat_from(session, &rest, &served);
+                served.truncate(from.unwrap_or(served.len()));
+                if replies.is_empty() {
+                    replies = served;
+                } else {
+                    replies.append(&mut served);
+                }
+                let Some(from) = from else { return replies };
+                session.rewind(request_id, &rest[..from]);
             }
-
-            let from = self.repeat_from(session, &rest, &served);
-            served.truncate(from.unwrap_or(served.len()));
-            if replies.is_empty() {
-                replies = served;
-            } else {
-                replies.append(&mut served);
-            }
-            let Some(from) = from else { return replies };
-            session.rewind(request_id, &rest[..from]);
-        }
+        })
     }
 }

@@ -48,7 +48,7 @@ impl Node {
         let (mut replies, mut commit) = (Vec::with_capacity(requests.len()), None);
         if let Some(moment) = caller.session().as_of {
             while let Some(rest) = unanswered(requests, &replies) {
-                replies.extend(Box::pin(self.read_past(moment, caller.session().rules.as_ref(), rest)).await);
+                replies.extend(self.read_past(moment, caller.session().rules.as_ref(), rest).await);
             }
             return Ok((replies, None));
         }
@@ -87,8 +87,7 @@ impl Node {
             offload::begin().await;
         }
         if let Some(moment) = caller.session().as_of {
-            let outcome =
-                Box::pin(self.transact_past(moment, caller.session().rules.as_ref(), requests)).await;
+            let outcome = self.transact_past(moment, caller.session().rules.as_ref(), requests).await;
             return Ok(Transaction { outcome, commit: None });
         }
 

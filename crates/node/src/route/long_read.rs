@@ -6,6 +6,7 @@ use super::key_list::KeyList;
 use crate::node::Node;
 use crate::route::RemoteRead;
 use bytes::Bytes;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{Commit, Error, Result};
 use kvorum_engine::{Durability, Sequence, Snapshot};
 use kvorum_execute::{LocalStore, LongRequest, Pages, Request, Session, State, TreeLease, blocking, commit};
@@ -38,33 +39,39 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the group's leader cannot produce the reply.
-    pub async fn read_long(&self, session: &Session, request: &Request<'_>) -> Result<Option<LongRead>> {
-        let copy = self.inner.namespaces.copy_of(request.namespace).filter(|_| session.follows_copies);
-        let request = &Request { namespace: copy.unwrap_or(request.namespace), ..*request };
-        let Some(lease) = self.inner.namespaces.lease_trees(request.namespace) else { return Ok(None) };
+    pub fn read_long<'f>(
+        &'f self,
+        session: &'f Session,
+        request: &'f Request<'_>,
+    ) -> Boxed<'f, Result<Option<LongRead>>> {
+        Box::pin(async move {
+            let copy = self.inner.namespaces.copy_of(request.namespace).filter(|_| session.follows_copies);
+            let request = &Request { namespace: copy.unwrap_or(request.namespace), ..*request };
+            let Some(lease) = self.inner.namespaces.lease_trees(request.namespace) else { return Ok(None) };
 
-        if self.lists_keys_by_pages(request) {
-            // If the arguments are invalid, normal execution reports the error.
-            let Ok(list) = KeyList::new(self, request) else { return Ok(None) };
-            return blocking(move || LongRead::of_keys(list, lease)).await?.map(Some);
-        }
-        let asked = LongRequest::of(request.namespace, request.spec, request.args);
-        let namespace_entry = self.inner.namespaces.get(request.namespace.id());
-        let (Some(asked), Some(namespace_entry)) = (asked, namespace_entry) else { return Ok(None) };
-        let guard = self.inner.standalone().filter(|guard| guard.covers(namespace_entry));
-        let Some(snapshot) = guard.map(|_guard| self.inner.store.snapshot()) else {
-            let begun = self.read_remotely(&asked).await?;
-            let remote = |(left, first, remote)| LongRead {
-                left,
-                first: Some(first),
-                source: Source::Leader(remote),
-                lease,
+            if self.lists_keys_by_pages(request) {
+                // If the arguments are invalid, normal execution reports the error.
+                let Ok(list) = KeyList::new(self, request) else { return Ok(None) };
+                return blocking(move || LongRead::of_keys(list, lease)).await?.map(Some);
+            }
+            let asked = LongRequest::of(request.namespace, request.spec, request.args);
+            let namespace_entry = self.inner.namespaces.get(request.namespace.id());
+            let (Some(asked), Some(namespace_entry)) = (asked, namespace_entry) else { return Ok(None) };
+            let guard = self.inner.standalone().filter(|guard| guard.covers(namespace_entry));
+            let Some(snapshot) = guard.map(|_guard| self.inner.store.snapshot()) else {
+                let begun = self.read_remotely(&asked).await?;
+                let remote = |(left, first, remote)| LongRead {
+                    left,
+                    first: Some(first),
+                    source: Source::Leader(remote),
+                    lease,
+                };
+                return Ok(begun.map(remote));
             };
-            return Ok(begun.map(remote));
-        };
-        let local = Arc::clone(&self.inner.local);
-        let durability = namespace_entry.durability(session.consistency.durability, local.durability());
-        blocking(move || LongRead::begin(&local, snapshot, &asked, durability, lease)).await?
+            let local = Arc::clone(&self.inner.local);
+            let durability = namespace_entry.durability(session.consistency.durability, local.durability());
+            blocking(move || LongRead::begin(&local, snapshot, &asked, durability, lease)).await?
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use super::gateway::detached::DetachedRouting;
 use super::gateway::single_member::ExecutionSite;
 use crate::node::Node;
 use bytes::Bytes;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{Mode, NamespaceId};
 use kvorum_execute::ScanPosition;
 use kvorum_model::ErrorReply;
@@ -25,16 +26,19 @@ impl ScanOrder {
 
 impl Node {
     /// Returns the order in which `SCAN` returns the keys of a namespace.
-    pub async fn scan_order(&self, namespace: NamespaceId) -> Result<ScanOrder, ErrorReply> {
-        let Some(cluster) = self.inner.cluster.get().filter(|_| namespace.mode() == Mode::Available) else {
-            return Ok(ScanOrder { namespace, is_merged: false });
-        };
-        let detached = DetachedRouting::default();
-        match detached.router(self, cluster).execution_site(namespace).await {
-            ExecutionSite::None(error) => Err(error),
-            ExecutionSite::Members => Ok(ScanOrder { namespace, is_merged: true }),
-            ExecutionSite::Standalone => Ok(ScanOrder { namespace, is_merged: false }),
-        }
+    pub fn scan_order(&self, namespace: NamespaceId) -> Boxed<'_, Result<ScanOrder, ErrorReply>> {
+        Box::pin(async move {
+            let Some(cluster) = self.inner.cluster.get().filter(|_| namespace.mode() == Mode::Available)
+            else {
+                return Ok(ScanOrder { namespace, is_merged: false });
+            };
+            let detached = DetachedRouting::default();
+            match detached.router(self, cluster).execution_site(namespace).await {
+                ExecutionSite::None(error) => Err(error),
+                ExecutionSite::Members => Ok(ScanOrder { namespace, is_merged: true }),
+                ExecutionSite::Standalone => Ok(ScanOrder { namespace, is_merged: false }),
+            }
+        })
     }
 
     /// Returns the cursor with which `SCAN` continues after `key`.

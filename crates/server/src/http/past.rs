@@ -20,5 +20,5 @@ pub(super) async fn moment(
         true => node.parse_cursor(namespace, at).map(HistoryPoint::Position),
         false => node.parse_past_time(at),
     };
-    Box::pin(node.past_moment(namespace, point.map_err(refusal)?)).await.map(Some).map_err(refusal)
+    node.past_moment(namespace, point.map_err(refusal)?).await.map(Some).map_err(refusal)
 }

@@ -16,8 +16,8 @@ use crate::session::execute_for_script;
 use crate::settings::ServerSettings;
 use crate::shared::{LiveSettings, Shared, ShutdownHandle};
 use crate::status::history;
-use kvorum_node::Node;
 use kvorum_node::certificates::Certificates;
+use kvorum_node::{Node, spawn};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
@@ -246,16 +246,16 @@ async fn accept_all(
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
     let mut next = 0;
     let mut probes = http::probes::Reserved::default();
-    let _expiry = AbortOnDrop(tokio::spawn(expiry::run(Arc::clone(shared))).abort_handle());
-    let _databases = AbortOnDrop(tokio::spawn(databases::run(Arc::clone(shared))).abort_handle());
-    let _standbys = AbortOnDrop(tokio::spawn(shared.site().run()).abort_handle());
-    let _eviction = AbortOnDrop(tokio::spawn(eviction::run(Arc::clone(shared))).abort_handle());
-    let _history = AbortOnDrop(tokio::spawn(history::run(Arc::clone(shared))).abort_handle());
-    let _staleness = AbortOnDrop(tokio::spawn(staleness::watch(Arc::clone(shared))).abort_handle());
-    let _users = AbortOnDrop(tokio::spawn(renewal::follow(Arc::clone(shared))).abort_handle());
-    let _compared = AbortOnDrop(tokio::spawn(credentials_of_nodes::watch(Arc::clone(shared))).abort_handle());
-    let _primaries = AbortOnDrop(tokio::spawn(crate::sentinel::watch(Arc::clone(shared))).abort_handle());
-    let followed = shared.certificates.clone().map(|certificates| tokio::spawn(certificates.follow()));
+    let _expiry = AbortOnDrop(spawn(expiry::run(Arc::clone(shared))).abort_handle());
+    let _databases = AbortOnDrop(spawn(databases::run(Arc::clone(shared))).abort_handle());
+    let _standbys = AbortOnDrop(spawn(shared.site().run()).abort_handle());
+    let _eviction = AbortOnDrop(spawn(eviction::run(Arc::clone(shared))).abort_handle());
+    let _history = AbortOnDrop(spawn(history::run(Arc::clone(shared))).abort_handle());
+    let _staleness = AbortOnDrop(spawn(staleness::watch(Arc::clone(shared))).abort_handle());
+    let _users = AbortOnDrop(spawn(renewal::follow(Arc::clone(shared))).abort_handle());
+    let _compared = AbortOnDrop(spawn(credentials_of_nodes::watch(Arc::clone(shared))).abort_handle());
+    let _primaries = AbortOnDrop(spawn(crate::sentinel::watch(Arc::clone(shared))).abort_handle());
+    let followed = shared.certificates.clone().map(|certificates| spawn(certificates.follow()));
     let _followed = followed.map(|task| AbortOnDrop(task.abort_handle()));
     loop {
         let (accepted, endpoint) = tokio::select! {

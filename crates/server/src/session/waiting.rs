@@ -33,7 +33,7 @@ impl Session {
             _ => false,
         };
         if needs_namespaces {
-            Box::pin(node.namespaces().refresh()).await?;
+            node.namespaces().refresh().await?;
         }
         if needs_namespaces && matches!(spec.run, Run::Session(SessionCommand::Select)) {
             Box::pin(crate::execute::databases::create_early(&self.shared, args.at(1))).await?;

@@ -7,6 +7,7 @@ use super::single_member::ExecutionSite;
 use crate::available;
 use crate::node::Node;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{Error, Mode, NamespaceId, Result};
 use kvorum_control::Map;
 use kvorum_engine::{Sequence, Snapshot};
@@ -20,41 +21,44 @@ impl Node {
     ///
     /// # Errors
     /// Fails like a read command.
-    pub async fn folders(
-        &self,
+    pub fn folders<'f>(
+        &'f self,
         namespace: NamespaceId,
-        query: &FolderQuery,
-    ) -> Result<FolderPage, ErrorReply> {
-        let Some(cluster) = self.inner.cluster.get() else {
-            return self.own_folders(namespace, query, self.inner.store.snapshot()).await;
-        };
-        let is_unused =
-            |map: &Map| map.namespaces.get(&namespace.id()).is_some_and(|row| !row.active && !row.dropped);
-        if namespace.mode() == Mode::Strong
-            && is_unused(&cluster.control.map())
-            && is_unused(&*cluster.current_map().await.map_err(|error| error.error_reply())?)
-        {
-            // The namespace has no shards yet, and a listing should not create them.
-            return Ok(FolderPage::default());
-        }
-        let detached = DetachedRouting::default();
-        let router = detached.router(self, cluster);
-        loop {
-            match router.execution_site(namespace).await {
-                ExecutionSite::None(error) => return Err(error),
-                ExecutionSite::Members if namespace.mode() == Mode::Available => {
-                    let found = available::folders(self, &cluster.available, namespace, query).await;
-                    return found.map_err(|error| error.error_reply());
-                }
-                ExecutionSite::Members => return router.folders(namespace, query).await,
-                ExecutionSite::Standalone => {
-                    let snapshot = self.inner.standalone().map(|_guard| self.inner.store.snapshot());
-                    if let Some(snapshot) = snapshot {
-                        return self.own_folders(namespace, query, snapshot).await;
+        query: &'f FolderQuery,
+    ) -> Boxed<'f, Result<FolderPage, ErrorReply>> {
+        Box::pin(async move {
+            let Some(cluster) = self.inner.cluster.get() else {
+                return self.own_folders(namespace, query, self.inner.store.snapshot()).await;
+            };
+            let is_unused = |map: &Map| {
+                map.namespaces.get(&namespace.id()).is_some_and(|row| !row.active && !row.dropped)
+            };
+            if namespace.mode() == Mode::Strong
+                && is_unused(&cluster.control.map())
+                && is_unused(&*cluster.current_map().await.map_err(|error| error.error_reply())?)
+            {
+                // The namespace has no shards yet, and a listing should not create them.
+                return Ok(FolderPage::default());
+            }
+            let detached = DetachedRouting::default();
+            let router = detached.router(self, cluster);
+            loop {
+                match router.execution_site(namespace).await {
+                    ExecutionSite::None(error) => return Err(error),
+                    ExecutionSite::Members if namespace.mode() == Mode::Available => {
+                        let found = available::folders(self, &cluster.available, namespace, query).await;
+                        return found.map_err(|error| error.error_reply());
+                    }
+                    ExecutionSite::Members => return router.folders(namespace, query).await,
+                    ExecutionSite::Standalone => {
+                        let snapshot = self.inner.standalone().map(|_guard| self.inner.store.snapshot());
+                        if let Some(snapshot) = snapshot {
+                            return self.own_folders(namespace, query, snapshot).await;
+                        }
                     }
                 }
             }
-        }
+        })
     }
 
     /// Lists a namespace in standalone mode.

@@ -29,36 +29,38 @@ const WATCHED_AT_ONCE_MAX: usize = 256;
 
 impl Node {
     /// Executes requests atomically wherever their keys are, unless a watched key has changed.
-    pub async fn serve_transaction(
-        &self,
-        session: &mut Session,
-        requests: &[Request<'_>],
-        watched: &Watched,
-    ) -> TransactionOutcome {
-        let Some(cluster) = self.inner.cluster.get() else {
-            return TransactionOutcome::Error(ErrorReply::new("ERR this node is not part of a cluster"));
-        };
-        if let Some(namespace) = self.namespace_of_block(session, requests).filter(|_| watched.is_empty()) {
-            let (spec, words) = as_block(&requests.iter().map(Request::command));
-            let block = [Request { namespace, spec, args: Args::new(&words) }];
-            let serving: Boxed<'_, _> = Box::pin(self.serve(session, &block));
-            let reply = serving.await.pop().unwrap_or(Reply::Nil);
-            return outcome_of(reply, requests.len());
-        }
-        self.count_for_leader(session, requests, Some(watched));
-        let resolved_scripts = self.resolve_scripts(requests);
-        let words = resolved_scripts.as_ref().map(|resolved_scripts| resolved_scripts.words(requests));
-        let resolved_scripts = resolved_scripts.as_ref().zip(words.as_ref());
-        let resolved_scripts =
-            resolved_scripts.map(|(resolved_scripts, words)| resolved_scripts.requests(requests, words));
-        let requests = resolved_scripts.as_deref().unwrap_or(requests);
-        let rules = session.rules.clone();
-        let bound = RestrictedRequests::of(rules.as_ref(), requests);
-        let bound = bound.as_ref().map(|bound| bound.requests(requests));
-        let requests = bound.as_deref().unwrap_or(requests);
-        let serving: Boxed<'_, _> =
-            Box::pin(self.serve_transaction_clustered(cluster, session, requests, watched));
-        serving.await
+    pub fn serve_transaction<'f>(
+        &'f self,
+        session: &'f mut Session,
+        requests: &'f [Request<'_>],
+        watched: &'f Watched,
+    ) -> Boxed<'f, TransactionOutcome> {
+        Box::pin(async move {
+            let Some(cluster) = self.inner.cluster.get() else {
+                return TransactionOutcome::Error(ErrorReply::new("ERR this node is not part of a cluster"));
+            };
+            if let Some(namespace) = self.namespace_of_block(session, requests).filter(|_| watched.is_empty())
+            {
+                let (spec, words) = as_block(&requests.iter().map(Request::command));
+                let block = [Request { namespace, spec, args: Args::new(&words) }];
+                let reply = self.serve(session, &block).await.pop().unwrap_or(Reply::Nil);
+                return outcome_of(reply, requests.len());
+            }
+            self.count_for_leader(session, requests, Some(watched));
+            let resolved_scripts = self.resolve_scripts(requests);
+            let words = resolved_scripts.as_ref().map(|resolved_scripts| resolved_scripts.words(requests));
+            let resolved_scripts = resolved_scripts.as_ref().zip(words.as_ref());
+            let resolved_scripts =
+                resolved_scripts.map(|(resolved_scripts, words)| resolved_scripts.requests(requests, words));
+            let requests = resolved_scripts.as_deref().unwrap_or(requests);
+            let rules = session.rules.clone();
+            let bound = RestrictedRequests::of(rules.as_ref(), requests);
+            let bound = bound.as_ref().map(|bound| bound.requests(requests));
+            let requests = bound.as_deref().unwrap_or(requests);
+            let serving: Boxed<'_, _> =
+                Box::pin(self.serve_transaction_clustered(cluster, session, requests, watched));
+            serving.await
+        })
     }
 
     /// Returns the namespace of a transaction that can be sent as one command, which shares a log item with others.
@@ -109,34 +111,36 @@ impl Node {
     ///
     /// # Errors
     /// Fails if a group cannot be reached or too many keys are watched.
-    pub async fn serve_watch(
-        &self,
+    pub fn serve_watch<'f>(
+        &'f self,
         namespace: NamespaceId,
-        keys: &[&[u8]],
-        watched: &mut Watched,
-    ) -> Result<(), ErrorReply> {
-        let Some(cluster) = self.inner.cluster.get() else {
-            return Err(ErrorReply::new("ERR this node is not part of a cluster"));
-        };
-        if namespace.mode() == Mode::Available {
-            return Err(ErrorReply::needs_strong());
-        }
-        watched.check_capacity(keys.len()).map_err(|error| error.error_reply())?;
-        let detached = DetachedRouting::default();
-        let router = detached.router(self, cluster);
-        let mut session = Session::new();
-        loop {
-            let done = drive(&mut session, |session| self.watch(session, namespace, keys, watched)).await;
-            if let Some(done) = done.transpose() {
-                return done.flatten().map_err(|error| error.error_reply());
+        keys: &'f [&'f [u8]],
+        watched: &'f mut Watched,
+    ) -> Boxed<'f, Result<(), ErrorReply>> {
+        Box::pin(async move {
+            let Some(cluster) = self.inner.cluster.get() else {
+                return Err(ErrorReply::new("ERR this node is not part of a cluster"));
+            };
+            if namespace.mode() == Mode::Available {
+                return Err(ErrorReply::needs_strong());
             }
-            match router.execution_site(namespace).await {
-                ExecutionSite::Members => break,
-                ExecutionSite::Standalone => {}
-                ExecutionSite::None(error) => return Err(error),
+            watched.check_capacity(keys.len()).map_err(|error| error.error_reply())?;
+            let detached = DetachedRouting::default();
+            let router = detached.router(self, cluster);
+            let mut session = Session::new();
+            loop {
+                let done = drive(&mut session, |session| self.watch(session, namespace, keys, watched)).await;
+                if let Some(done) = done.transpose() {
+                    return done.flatten().map_err(|error| error.error_reply());
+                }
+                match router.execution_site(namespace).await {
+                    ExecutionSite::Members => break,
+                    ExecutionSite::Standalone => {}
+                    ExecutionSite::None(error) => return Err(error),
+                }
             }
-        }
-        router.watch(namespace, keys.iter().copied().collect(), watched).await
+            router.watch(namespace, keys.iter().copied().collect(), watched).await
+        })
     }
 }
 

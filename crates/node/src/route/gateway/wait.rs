@@ -69,9 +69,11 @@ impl Node {
     }
 
     /// The replicas that have the connection's writes now.
-    pub async fn held_now(&self, session: &Session) -> Held {
-        // No replicas are required, so this waits only for the leaders to report which ones have the writes.
-        self.held(session, Held::default(), Some(Duration::from_millis(TIMEOUT_MS))).await
+    pub fn held_now<'f>(&'f self, session: &'f Session) -> Boxed<'f, Held> {
+        Box::pin(async move {
+            // No replicas are required, so this waits only for the leaders to report which ones have the writes.
+            self.held(session, Held::default(), Some(Duration::from_millis(TIMEOUT_MS))).await
+        })
     }
 
     /// Whether a standalone node has the connection's writes on its device now.

@@ -53,40 +53,43 @@ impl Node {
     }
 
     /// Sends a request. Returns `None` if it must be repeated for the current [groups](Node::history_groups).
-    pub(super) async fn ask_history(
+    pub(super) fn ask_history(
         &self,
         namespace: NamespaceId,
         request: HistoryRequest,
-    ) -> Result<Option<HistoryReply>, ErrorReply> {
-        kvorum_catalog::reach!("path/history");
-        if request.work != HistoryWork::Stop {
-            self.check_history(namespace)?;
-        }
-        if let Some(cluster) = self.inner.cluster.get() {
-            let detached = DetachedRouting::default();
-            let router = detached.router(self, cluster);
-            match router.execution_site(namespace).await {
-                ExecutionSite::Standalone => {}
-                ExecutionSite::None(error) => return Err(error),
-                ExecutionSite::Members => {
-                    let (shards, work) = (request.shards, Work::History(Box::new(request)));
-                    return match Box::pin(router.ask(shards, namespace, RetrySafety::Read, &work, None)).await
-                    {
-                        ShardResponse::Reply(ForwardReply::History(reply)) => Ok(Some(*reply)),
-                        ShardResponse::SeveralGroups { .. } => Ok(None),
-                        other => router.read(shards.first, other).and_then(|_| Err(unexpected())),
-                    };
+    ) -> Boxed<'_, Result<Option<HistoryReply>, ErrorReply>> {
+        Box::pin(async move {
+            kvorum_catalog::reach!("path/history");
+            if request.work != HistoryWork::Stop {
+                self.check_history(namespace)?;
+            }
+            if let Some(cluster) = self.inner.cluster.get() {
+                let detached = DetachedRouting::default();
+                let router = detached.router(self, cluster);
+                match router.execution_site(namespace).await {
+                    ExecutionSite::Standalone => {}
+                    ExecutionSite::None(error) => return Err(error),
+                    ExecutionSite::Members => {
+                        let (shards, work) = (request.shards, Work::History(Box::new(request)));
+                        return match Box::pin(router.ask(shards, namespace, RetrySafety::Read, &work, None))
+                            .await
+                        {
+                            ShardResponse::Reply(ForwardReply::History(reply)) => Ok(Some(*reply)),
+                            ShardResponse::SeveralGroups { .. } => Ok(None),
+                            other => router.read(shards.first, other).and_then(|_| Err(unexpected())),
+                        };
+                    }
                 }
             }
-        }
-        let known = self.inner.namespaces.get(namespace.id()).ok_or_else(unexpected)?;
-        if known.settings().history_ms == 0 && request.work != HistoryWork::Stop {
-            return Err(no_history(&known.name()));
-        }
-        standalone::answer(&self.inner.local, known, request).await.map_err(|error| match error {
-            // `UNKNOWN` would be misleading, because this request has written none of the client's data.
-            Error::Unknown(text) => Error::Storage(text).error_reply(),
-            error => error.error_reply(),
+            let known = self.inner.namespaces.get(namespace.id()).ok_or_else(unexpected)?;
+            if known.settings().history_ms == 0 && request.work != HistoryWork::Stop {
+                return Err(no_history(&known.name()));
+            }
+            standalone::answer(&self.inner.local, known, request).await.map_err(|error| match error {
+                // `UNKNOWN` would be misleading, because this request has written none of the client's data.
+                Error::Unknown(text) => Error::Storage(text).error_reply(),
+                error => error.error_reply(),
+            })
         })
     }
 

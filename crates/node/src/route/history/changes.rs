@@ -167,14 +167,21 @@ impl Node {
     }
 
     /// Waits until there may be a change after `position`, but for at most about a second.
-    pub async fn await_changes(&self, namespace: NamespaceId, position: Position) -> Result<(), ErrorReply> {
-        let wait = |shards| -> Boxed<'_, _> {
-            let request = HistoryRequest { shards, stamp: position.completed(), work: HistoryWork::Await };
-            Box::pin(self.ask_history(namespace, request))
-        };
-        first(self.history_groups(ShardRange::all_of(namespace)).into_iter().map(wait).collect())
-            .await
-            .map(drop)
+    pub fn await_changes(
+        &self,
+        namespace: NamespaceId,
+        position: Position,
+    ) -> Boxed<'_, Result<(), ErrorReply>> {
+        Box::pin(async move {
+            let wait = |shards| -> Boxed<'_, _> {
+                let request =
+                    HistoryRequest { shards, stamp: position.completed(), work: HistoryWork::Await };
+                Box::pin(self.ask_history(namespace, request))
+            };
+            first(self.history_groups(ShardRange::all_of(namespace)).into_iter().map(wait).collect())
+                .await
+                .map(drop)
+        })
     }
 
     /// Returns the last changes of a key, or those before a position, newest first.

@@ -7,6 +7,7 @@ use super::calls::{ANY_AGE, ATTEMPTS_MAX, keeps_changing, unexpected};
 use super::points::HistoryPoint;
 use crate::node::Node;
 use bytes::Bytes;
+use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::{GrantId, Scope};
 use kvorum_execute::{
@@ -42,48 +43,56 @@ fn without_events(mut reply: Reply) -> Reply {
 
 impl Node {
     /// Resolves a time or cursor to a state that can no longer change. A cursor within a commit stands for the whole commit.
-    pub async fn past_moment(
+    pub fn past_moment(
         &self,
         namespace: NamespaceId,
         point: HistoryPoint,
-    ) -> Result<PastMoment, ErrorReply> {
-        let shards = ShardRange::all_of(namespace);
-        let max_age_ms = if point == HistoryPoint::Now { 0 } else { ANY_AGE };
-        let stamp = point.within(self.extent(namespace, shards, Stamp::default(), max_age_ms).await?)?.stamp;
-        if self.history_groups(shards).len() > 1 {
-            // Otherwise a group whose clock is behind could still add a later write to this state.
-            self.extent(namespace, shards, stamp, ANY_AGE).await?;
-        }
-        let time_ms = if let HistoryPoint::Time(time_ms) = point { time_ms } else { stamp.time_ms() };
-        Ok(PastMoment { namespace, stamp, time_ms })
+    ) -> Boxed<'_, Result<PastMoment, ErrorReply>> {
+        Box::pin(async move {
+            let shards = ShardRange::all_of(namespace);
+            let max_age_ms = if point == HistoryPoint::Now { 0 } else { ANY_AGE };
+            let stamp =
+                point.within(self.extent(namespace, shards, Stamp::default(), max_age_ms).await?)?.stamp;
+            if self.history_groups(shards).len() > 1 {
+                // Otherwise a group whose clock is behind could still add a later write to this state.
+                self.extent(namespace, shards, stamp, ANY_AGE).await?;
+            }
+            let time_ms = if let HistoryPoint::Time(time_ms) = point { time_ms } else { stamp.time_ms() };
+            Ok(PastMoment { namespace, stamp, time_ms })
+        })
     }
 
     /// Executes some or all of `requests` in the past, and returns at least one reply. `rules` restrict scripts.
-    pub async fn read_past(
-        &self,
+    pub fn read_past<'f>(
+        &'f self,
         moment: PastMoment,
-        rules: Option<&Bytes>,
-        requests: &[Request<'_>],
-    ) -> Vec<Reply> {
-        if requests.is_empty() {
-            return Vec::new();
-        }
-        // A script is evaluated by itself, because it is known only afterwards whether it writes.
-        let is_plain = |request: &&Request<'_>| moment.check(request).is_ok() && !request.spec.runs_scripts();
-        let count = requests.iter().take(COMMANDS_MAX).take_while(is_plain).count().max(1);
-        let replies = self.evaluate_past(moment, rules, &requests[..count], false).await;
-        replies.unwrap_or_else(|error| vec![Reply::Error(error)])
+        rules: Option<&'f Bytes>,
+        requests: &'f [Request<'_>],
+    ) -> Boxed<'f, Vec<Reply>> {
+        Box::pin(async move {
+            if requests.is_empty() {
+                return Vec::new();
+            }
+            // A script is evaluated by itself, because it is known only afterwards whether it writes.
+            let is_plain =
+                |request: &&Request<'_>| moment.check(request).is_ok() && !request.spec.runs_scripts();
+            let count = requests.iter().take(COMMANDS_MAX).take_while(is_plain).count().max(1);
+            let replies = self.evaluate_past(moment, rules, &requests[..count], false).await;
+            replies.unwrap_or_else(|error| vec![Reply::Error(error)])
+        })
     }
 
     /// Executes a transaction in the past.
-    pub(crate) async fn transact_past(
-        &self,
+    pub(crate) fn transact_past<'f>(
+        &'f self,
         moment: PastMoment,
-        rules: Option<&Bytes>,
-        requests: &[Request<'_>],
-    ) -> TransactionOutcome {
-        let replies = self.evaluate_past(moment, rules, requests, true).await;
-        replies.map_or_else(TransactionOutcome::Error, TransactionOutcome::Done)
+        rules: Option<&'f Bytes>,
+        requests: &'f [Request<'_>],
+    ) -> Boxed<'f, TransactionOutcome> {
+        Box::pin(async move {
+            let replies = self.evaluate_past(moment, rules, requests, true).await;
+            replies.map_or_else(TransactionOutcome::Error, TransactionOutcome::Done)
+        })
     }
 
     async fn evaluate_past(

@@ -157,7 +157,7 @@ async fn admit(caller: &Caller<'_>, head: &Parts) -> Result<Target, ShortRespons
     let is_listing =
         matches!(route.to, Handler::Namespaces | Handler::Namespace) && head.method == Method::GET;
     if is_listing || name.is_some_and(|name| node.namespace(name).is_none()) {
-        Box::pin(node.namespaces().refresh()).await.map_err(|error| ShortResponse::of(&error))?;
+        node.namespaces().refresh().await.map_err(|error| ShortResponse::of(&error))?;
     }
     caller.permit(route.to, &head.method, &names, &query)?;
     if matches!(

@@ -119,7 +119,7 @@ impl Session {
         if self.tracking.is_some() || !self.watched.is_empty() {
             return Err(ErrorReply::new("ERR ASOF cannot be combined with CLIENT TRACKING or WATCH"));
         }
-        self.node.as_of = Some(Box::pin(node.past_moment(self.namespace, point)).await?);
+        self.node.as_of = Some(node.past_moment(self.namespace, point).await?);
         Ok(Reply::Ok)
     }
 
