@@ -1,28 +1,18 @@
 //! Helpers for the tests of several crates.
 #![forbid(unsafe_code)]
 
+mod waiting;
+
+pub use waiting::{until, until_async, until_some};
+
 use fastrand::Rng;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// Returns the seeds of a randomized test: the one in `SEED`, or else as many as `SEEDS` or `default` says.
 pub fn seeds(default: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     number("SEED").map_or_else(|| 0..number("SEEDS").unwrap_or(default), |seed| seed..seed + 1)
-}
-
-/// Checks `condition` every 10 ms until it holds. Panics, naming `what` was awaited, after at least three minutes.
-#[track_caller]
-#[expect(clippy::disallowed_methods, reason = "the pause only keeps the loop from occupying a core")]
-pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    for _ in 0..18_000 {
-        if condition() {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    panic!("timed out waiting until {what}");
 }
 
 /// Copies a directory with all that it contains.

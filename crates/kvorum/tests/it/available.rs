@@ -3,7 +3,8 @@
 use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::{get, kvorum, until, wait_healthy};
+use crate::repair::{get, kvorum, wait_healthy};
+use kvorum_testkit::until;
 
 /// Enough keys that a node takes several seconds to fetch them.
 const KEYS: usize = 12_000;

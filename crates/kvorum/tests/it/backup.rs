@@ -1,6 +1,7 @@
 //! Backup, restore and check, with real processes.
 
 use crate::process::{Client, Node, Reply, command, encode, http, run};
+use kvorum_testkit::until;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -512,7 +513,7 @@ fn bgsave_keeps_the_last_checkpoint() {
     assert_eq!(client.call(&["SET", "key:0", "after the first"]), Reply::ok());
     assert_ne!(info(&mut client, "persistence", "rdb_changes_since_last_save"), "0");
     assert_eq!(client.call(&["BGSAVE"]), Reply::Simple("Background saving started".into()));
-    while info(&mut client, "persistence", "rdb_bgsave_in_progress") == "1" {}
+    until("the checkpoint is complete", || info(&mut client, "persistence", "rdb_bgsave_in_progress") != "1");
     assert_eq!(info(&mut client, "persistence", "rdb_last_bgsave_status"), "ok");
     assert_eq!(info(&mut client, "persistence", "rdb_saves"), "2");
     assert!(matches!(client.call(&["BGSAVE", "NOW"]), Reply::Error(text) if text == "ERR syntax error"));

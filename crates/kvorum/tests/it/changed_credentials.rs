@@ -4,7 +4,8 @@
 
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply, http, program, run};
-use crate::repair::{stop, until};
+use crate::repair::stop;
+use kvorum_testkit::until;
 use std::path::PathBuf;
 
 /// A standalone node or a cluster. Each node has its own settings file and users file.

@@ -2,8 +2,9 @@
 
 use crate::backup::{backup, restore, succeeded};
 use crate::process::{Client, Log, Node, Reply, command_that_logs};
-use crate::repair::{get, until};
+use crate::repair::get;
 use kvorum_engine::{Clock as _, SystemClock};
+use kvorum_testkit::{until, until_some};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -95,13 +96,12 @@ pub(crate) fn wait_formed(nodes: &[Node]) {
 }
 
 /// Retries a command until it is not refused. A node waits for a leader by itself, but not indefinitely.
+#[track_caller]
 pub(crate) fn call_with_retry(client: &mut Client, words: &[&str]) -> Reply {
-    loop {
-        match client.call(words) {
-            Reply::Error(text) if refused(&text) => {}
-            reply => return reply,
-        }
-    }
+    until_some("the command is accepted", || match client.call(words) {
+        Reply::Error(text) if refused(&text) => None,
+        reply => Some(reply),
+    })
 }
 
 /// Returns whether an error means that the command was definitely not executed, for lack of a leader.
@@ -320,7 +320,9 @@ fn a_partial_backup_lists_what_it_lacks_and_restores_the_rest() {
     for key in 0..60 {
         assert_eq!(call_with_retry(&mut client, &["SET", &format!("key:{key}"), "v"]), Reply::ok());
     }
-    while nodes[0].http("PUT /v0/entity?id=x&ack=3&from=3", b"v").status != 201 {}
+    until("all replicas accept a write", || {
+        nodes[0].http("PUT /v0/entity?id=x&ack=3&from=3", b"v").status == 201
+    });
     nodes.drain(1..).for_each(Node::kill);
     let (target, data) = (cluster.dir.path().join("backup"), cluster.dir.path().join("restored"));
     let taken = succeeded(&backup(&nodes[0], &target, &["--partial"]));
@@ -367,15 +369,13 @@ fn wait_whole(node: &Node) {
         let members = list("members").iter().filter(is_node).count();
         shard["led"] == true && (members, list("members").len()) == (3, 3) && list("learners").is_empty()
     };
-    loop {
+    until("all shards have three replicas", || {
         let status: serde_json::Value =
             serde_json::from_slice(&node.http("GET /v1/cluster", b"").raw).expect("JSON");
         let shards = status["shards"].as_array().expect("shards");
         let nodes = status["nodes"].as_array().expect("nodes");
-        if !shards.is_empty() && shards.iter().all(|shard| is_whole(nodes, shard)) {
-            return;
-        }
-    }
+        !shards.is_empty() && shards.iter().all(|shard| is_whole(nodes, shard))
+    });
 }
 
 #[test]

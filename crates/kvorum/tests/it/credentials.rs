@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::Reply;
-use crate::repair::{kvorum, problem, stop, until};
+use crate::repair::{kvorum, problem, stop};
+use kvorum_testkit::until;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 fn write_file(cluster: &Cluster, name: &str, text: &str) -> String {

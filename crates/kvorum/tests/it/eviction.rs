@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Client, Node, Reply};
-use crate::repair::{get, kvorum, until};
+use crate::repair::{get, kvorum};
+use kvorum_testkit::until;
 use std::ops::Range;
 
 /// The number of values that reach the `max-size` of 2 MiB.

@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::{get, until};
+use crate::repair::get;
+use kvorum_testkit::until;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 /// The number of times that a pipeline repeats its commands.

@@ -3,6 +3,7 @@
 use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply};
+use kvorum_testkit::until;
 
 const LIBRARY: &str = "#!lua name=lib
 redis.register_function('put', function(keys, args) return redis.call('SET', keys[1], args[1]) end)
@@ -80,7 +81,7 @@ fn scripts_read_and_flush_a_namespace_of_one_group() {
     for node in &nodes {
         let mut client = node.connect();
         assert_eq!(call_with_retry(&mut client, &["MOVE", "absent", "3"]), Reply::Integer(0));
-        crate::repair::until("the namespaces are known", || client.call(&["SELECT", "one"]) == Reply::ok());
+        until("the namespaces are known", || client.call(&["SELECT", "one"]) == Reply::ok());
         assert_eq!(client.call(&["SELECT", "two"]), Reply::ok());
         let all = call_with_retry(&mut client, &["EVAL", "return redis.call('KEYS', '*')", "0"]);
         assert_eq!(all, Reply::Array(Vec::new()));

@@ -1,6 +1,7 @@
 //! `SIGHUP`, and limits that the system sets.
 
 use crate::process::{Client, Node, Reply, command};
+use kvorum_testkit::until;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -30,7 +31,7 @@ fn sighup_reloads_the_settings_without_stopping_the_node() {
         replace(&file, text);
         node.signal("HUP");
         let wanted = Reply::Array(vec![Reply::bulk("timeout"), Reply::bulk(seconds)]);
-        while client.call(&["CONFIG", "GET", "timeout"]) != wanted {}
+        until("the setting is applied", || client.call(&["CONFIG", "GET", "timeout"]) == wanted);
     };
     read_again("timeout = 1000\nmax_clients = 50\n", "1000");
     // An invalid file changes nothing, and the process is still alive for the next signal.
@@ -70,7 +71,7 @@ fn sighup_stops_a_server_only_once_its_terminal_is_closed() {
         replace(&file, &format!("timeout = {seconds}\n"));
         assert!(Command::new("kill").args(["-s", "HUP", &process]).status().unwrap().success());
         let wanted = Reply::Array(vec![Reply::bulk("timeout"), Reply::bulk(seconds)]);
-        while client.call(&["CONFIG", "GET", "timeout"]) != wanted {}
+        until("the setting is applied", || client.call(&["CONFIG", "GET", "timeout"]) == wanted);
     }
     terminal.kill();
     assert!(client.read().is_err(), "the server has ended");

@@ -3,6 +3,7 @@
 
 use crate::cluster::Cluster;
 use crate::process::{Node, Reply, command_that_logs};
+use kvorum_testkit::until;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -76,7 +77,7 @@ fn a_node_is_ready_only_while_it_serves() {
     nodes.start();
     nodes.start();
     for node in &nodes.running {
-        while readiness(node) != (200, "ok\n".to_owned()) {}
+        until("the node is ready", || readiness(node) == (200, "ok\n".to_owned()));
     }
     let all = wait_for(&nodes.running[0], "REPLICAS  COMING");
     assert!(all.starts_with("node n0 serves reads and writes\n"), "{all}");

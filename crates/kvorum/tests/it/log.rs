@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use crate::process::{Client, Node, Reply, command, command_that_logs, http, run};
 use crate::tidy::{root, sources};
+use kvorum_testkit::until;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
@@ -149,7 +150,7 @@ fn any_node_serves_the_logs_of_all_nodes_to_users_with_slowlog_access() {
     for (query, other) in [("", "n1"), ("?node=n0", "n1"), ("?node=n1&limit=1000", "n0")] {
         let is_it = |(event, text): &(String, String)| event == "peer_connected" && text.contains(other);
         // Poll, because an event reaches `/v1/log` only after the logging thread has handled it.
-        while !last_events(&nodes[0], query).iter().any(is_it) {}
+        until("the event is logged", || last_events(&nodes[0], query).iter().any(is_it));
     }
     assert_eq!(nodes[0].http("GET /v1/log?node=n7", b"").status, 404);
     let mut client = nodes[0].connect();

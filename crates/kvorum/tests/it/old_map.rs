@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::{get, until};
+use crate::repair::get;
+use kvorum_testkit::until;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 

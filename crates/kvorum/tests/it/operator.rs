@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply};
-use crate::repair::{get, kvorum, problem, until, wait_healthy};
+use crate::repair::{get, kvorum, problem, wait_healthy};
+use kvorum_testkit::until;
 use std::net::TcpStream;
 
 /// Writes so much that an operation at the lowest rate takes minutes.

@@ -1,7 +1,7 @@
 //! `kvorum playground`: a cluster in one process, tested through all of its listeners.
 
 use crate::process::{Client, Reply, http};
-use crate::repair::until;
+use kvorum_testkit::until;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::SocketAddr;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -155,7 +155,7 @@ fn namespace_changes_reach_all_nodes() {
     assert_eq!(clients[0].call(&["SET", "k", "v"]), Reply::ok());
     // The other nodes receive the new cluster map after an unspecified delay.
     for client in &mut clients[1..] {
-        while client.call(&["SELECT", "users"]) != Reply::ok() {}
+        until("the node knows the namespace", || client.call(&["SELECT", "users"]) == Reply::ok());
         assert_eq!(client.call(&["GET", "k"]), Reply::bulk("v"));
     }
     assert_eq!(clients[1].call(&["NAMESPACE", "SET", "users", "read", "follower"]), Reply::ok());

@@ -2,7 +2,7 @@
 
 use crate::process::{Client, Node, Reply};
 use crate::prompt::{Terminal, piped};
-use crate::repair::until;
+use kvorum_testkit::until;
 use tempfile::TempDir;
 
 /// A node, a client of it, and a terminal that is connected to it.

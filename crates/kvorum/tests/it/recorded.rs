@@ -9,6 +9,7 @@ use crate::released::call_with_retry;
 use kvorum_engine::{Clock, SystemClock};
 use kvorum_node::{Bootstrap, ClusterSettings, Node, NodeParts, NodeSettings, PeerListener, version};
 use kvorum_server::{Server, ServerSettings, ShutdownHandle};
+use kvorum_testkit::until;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -62,7 +63,7 @@ impl Release {
                 .map(|peer| scope.spawn(move || start(peer)))
                 .map(|start| start.join().expect("a node"))
         });
-        crate::repair::until("all nodes are ready", || {
+        until("all nodes are ready", || {
             let is_ready = |node: &Running| {
                 text(&call(&mut Client::connect(node.resp), "INFO cluster")).contains("kvorum_ready:1")
             };
@@ -122,7 +123,7 @@ impl Running {
     pub(crate) fn finalize(&self, from: &Release) {
         assert_eq!(self.node.upgrade().version, from.version, "opening a store leaves its version alone");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        crate::repair::until("the upgrade is finalized", || {
+        until("the upgrade is finalized", || {
             runtime.block_on(self.node.finalize_upgrade()).is_ok_and(|state| state.version == version::NEWEST)
         });
     }

@@ -5,7 +5,7 @@ use crate::backup::succeeded;
 use crate::format_2::unpack_from;
 use crate::process::{Client, Node, Reply, program};
 use crate::recorded::{Release, Running, assert_replies, assert_writes_work, call, text};
-use crate::repair::until;
+use kvorum_testkit::until;
 use std::fs::File;
 use tempfile::TempDir;
 

@@ -3,21 +3,14 @@
 
 use crate::cluster::{Cluster, call_with_retry, check, wait_formed, write_all};
 use crate::process::{Client, Node, Reply, encode, run};
+use kvorum_testkit::until;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::mpsc;
 use std::time::Duration;
-
-/// Checks a condition ten times a second. The limit only ends a hang.
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let (_never, pause) = mpsc::channel::<()>();
-    let mut checks = (0..1800).map(|_| condition() || pause.recv_timeout(Duration::from_millis(100)).is_ok());
-    assert!(checks.any(|holds| holds), "not within three minutes: {what}");
-}
 
 /// Runs `kvorum WORDS` against a node. Returns what it printed, as an error if it failed.
 pub(crate) fn kvorum(node: &Node, words: &str) -> Result<String, String> {

@@ -2,9 +2,10 @@
 
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply, program, run};
-use crate::repair::{kvorum, until, wait_healthy};
+use crate::repair::{kvorum, wait_healthy};
 use age::secrecy::ExposeSecret as _;
 use kvorum_engine::{Clock as _, SystemClock};
+use kvorum_testkit::until;
 
 fn call(node: &Node, line: &str) -> Reply {
     call_with_retry(&mut node.connect(), &Vec::from_iter(line.split(' ')))

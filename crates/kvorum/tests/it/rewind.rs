@@ -6,6 +6,7 @@ mod max_size;
 use crate::process::{Client, Reply};
 use crate::proxy::{Action, Proxy};
 use crate::rig::Rig;
+use kvorum_testkit::until;
 use std::process::Stdio;
 use std::sync::mpsc;
 
@@ -59,7 +60,7 @@ impl Rig {
     /// Returns a time that is after all earlier writes and before all later ones.
     fn time(&mut self) -> u64 {
         let time_ms = self.now_ms();
-        while self.now_ms() == time_ms {}
+        until("the clock advances", || self.now_ms() != time_ms);
         time_ms
     }
 
@@ -249,7 +250,7 @@ fn keys_whose_time_to_live_has_ended_stay_gone() {
         }
     };
     let deadline = rig.now_ms() + 200;
-    while rig.now_ms() <= deadline {}
+    until("the deadline has passed", || rig.now_ms() > deadline);
     rig.rewind(&format!("--to {to} --expire --yes"), 0, "restored 1 key and deleted 1; 1 has expired since");
     assert_eq!((rig.run("KEYS *"), rig.run("HKEYS hash")), ("hash".to_owned(), "long".to_owned()));
 }

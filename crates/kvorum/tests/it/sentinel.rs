@@ -2,7 +2,8 @@
 
 use crate::cluster::{Cluster, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::{get, until};
+use crate::repair::get;
+use kvorum_testkit::until;
 use std::net::SocketAddr;
 
 fn start_node(cluster: &Cluster, number: usize) -> Node {

@@ -2,6 +2,7 @@
 
 use crate::certificates::{Authority, Secured, Signed};
 use crate::process::{Client, Node, Reply, command, encode, http, run};
+use kvorum_testkit::until;
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -117,7 +118,7 @@ fn a_handshake_counts_as_a_connection_and_delays_no_others() {
     );
     drop(near);
     drop(stalled);
-    while ping(authority.connect(node.resp, None)).is_err() {}
+    until("the node accepts the handshake", || ping(authority.connect(node.resp, None)).is_ok());
     assert_eq!(client.call(&["PING"]), pong());
 }
 
@@ -152,15 +153,15 @@ fn certificates_are_replaced_under_load() {
         for year in [3000, LATER].repeat(8) {
             authority.sign("server", year);
             node.signal("HUP");
-            while expires_late() != (year == 3000) {}
+            until("the certificate is loaded", || expires_late() == (year == 3000));
         }
         std::fs::write(dir.path().join("server.pem"), "nothing").unwrap();
         node.signal("HUP");
-        while metric("tls_certificate_refused") != 1 {}
+        until("the certificate is refused", || metric("tls_certificate_refused") == 1);
         assert_eq!(ping(authority.connect(node.resp, None)).unwrap(), pong(), "those before are in use");
         // Changed certificate files are also reloaded without `SIGHUP`.
         authority.sign("server", 3000);
-        while !expires_late() {}
+        until("the certificate is loaded", || expires_late());
         assert_eq!(metric("tls_certificate_refused"), 0);
         ended.store(true, Ordering::Relaxed);
         assert!(loads.join().unwrap() > 0);

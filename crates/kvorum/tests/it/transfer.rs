@@ -8,6 +8,7 @@ mod unusual_files;
 use crate::process::{Client, Node, Reply, encode};
 use crate::proxy::{Action, Proxy};
 use crate::rig::Rig;
+use kvorum_testkit::until;
 use kvorum_transfer::{Endpoint, Error, Silent, copy_namespace};
 use std::fs;
 use tempfile::tempdir;
@@ -29,7 +30,7 @@ impl Rig {
     fn await_expiry(&mut self) {
         self.call("SELECT 9");
         self.call("SET clock 1 PX 5");
-        while self.call("EXISTS clock") == Reply::Integer(1) {}
+        until("the key has expired", || self.call("EXISTS clock") != Reply::Integer(1));
         self.call("SELECT 0");
     }
 }

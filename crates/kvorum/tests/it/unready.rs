@@ -3,7 +3,7 @@
 
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
-use crate::repair::until;
+use kvorum_testkit::until;
 
 const INCREMENT: &[&str] = &["INCR", "count"];
 

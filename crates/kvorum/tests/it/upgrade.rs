@@ -4,8 +4,9 @@
 use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Node, Reply};
-use crate::repair::{get, kvorum, until};
+use crate::repair::{get, kvorum};
 use kvorum_node::version::NEWEST;
+use kvorum_testkit::until;
 use serde_json::Value;
 
 fn version(node: &Node) -> u64 {

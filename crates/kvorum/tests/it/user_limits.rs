@@ -1,7 +1,7 @@
 //! The limits of a user's connections and requests.
 
 use crate::process::{Node, Reply, http};
-use crate::repair::until;
+use kvorum_testkit::until;
 
 fn is_limit(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.starts_with("LIMIT "))

@@ -25,7 +25,7 @@ mod unreached_writers;
 
 use crate::node::{Node, NodeParts};
 use crate::runtime::ClusterStatus;
-use cluster_fixture::{World, settings, within, within_timeout};
+use cluster_fixture::{TIMEOUT, World, settings, within};
 use kvorum_catalog::keys::{shard_of, user_key};
 use kvorum_catalog::version::OLDEST;
 use kvorum_catalog::{NamespaceId, boot_time};
@@ -35,9 +35,14 @@ use kvorum_execute::{Bootstrap, NodeSettings, PeerListener, Request, Session};
 use kvorum_model::Args;
 use kvorum_replica::{Done, Draft, Outbox, WriteSet};
 use kvorum_sync::Refusal;
+use kvorum_testkit::until_async;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+fn within_timeout(begun: kvorum_sync::Moment) -> bool {
+    u128::from(boot_time::now().micros_since(begun)) < TIMEOUT.as_micros()
+}
 
 impl World {
     fn new(nodes: usize) -> World {
@@ -227,11 +232,9 @@ fn shards_become_idle_although_a_node_is_dead() {
         for node in world.running() {
             let cluster = node.inner.cluster.get().unwrap();
             let is_ticked = |shard| node.inner.shard(shard).unwrap().is_ticked();
-            let rests = async {
-                while cluster.open_shards().into_iter().any(is_ticked) {
-                    tokio::task::yield_now().await;
-                }
-            };
+            let rests = until_async("the shards are idle", async || {
+                !cluster.open_shards().into_iter().any(is_ticked)
+            });
             within("no shard is ticked any more", node, rests).await;
         }
     });

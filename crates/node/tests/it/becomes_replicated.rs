@@ -9,6 +9,7 @@ use kvorum_node::{
     Bootstrap, ClusterStatus, Durability, Held, Mode, NamespaceId, NamespaceSettings, Node, PeerListener,
     Progress, Request, Session, TransactionOutcome, Watched,
 };
+use kvorum_testkit::until_async;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
@@ -84,7 +85,7 @@ fn no_write_is_lost_or_duplicated_when_nodes_join_under_load() {
         assert_ne!(shard("x:a"), shard("x:b"));
         let both = client.exec("SET x:a 0 · SET x:b 0 · SET old 1 · SET e v PX 1", &Watched::new()).await;
         assert!(matches!(both, TransactionOutcome::Done(_)), "{both:?}");
-        while client.call("GET e").await != Reply::Nil {}
+        until_async("the key has expired", async || client.call("GET e").await == Reply::Nil).await;
         let versions = [text(&client.call("SETV v 1").await), text(&client.call("SETV u 1").await)];
         let (kept, changed) = (client.watch("old").await, client.watch("v").await);
         let stop = Arc::new(AtomicBool::new(false));
@@ -93,13 +94,13 @@ fn no_write_is_lost_or_duplicated_when_nodes_join_under_load() {
         let shifting: Vec<_> =
             (0..2).map(|_| tokio::spawn(shift(world.client(0), Arc::clone(&stop)))).collect();
         let naming = tokio::spawn(once(world.client(0), Arc::clone(&stop)));
-        while number_at(&mut client, "n0").await < 50 {}
+        until_async("the counter rises", async || number_at(&mut client, "n0").await >= 50).await;
         world.grow();
-        while number_at(&mut client, "n0").await < 100 {}
+        until_async("the counter rises", async || number_at(&mut client, "n0").await >= 100).await;
         world.grow();
         world.members(3).await;
         let before = number_at(&mut client, "n3").await;
-        while number_at(&mut client, "n3").await < before + 20 {}
+        until_async("the counter rises", async || number_at(&mut client, "n3").await >= before + 20).await;
         stop.store(true, SeqCst);
         let mut outcomes = [(0, 0); 4];
         for counting in counting {
@@ -174,7 +175,8 @@ fn a_store_that_was_replicated_once_stays_replicated() {
             drop(client);
             world.restart(round % 2);
             client = world.client(0);
-            while client.call("GET k0").await != Reply::bulk("new") {}
+            until_async("the write is visible", async || client.call("GET k0").await == Reply::bulk("new"))
+                .await;
         }
         for at in 0..2 {
             let mut client = world.client(at);

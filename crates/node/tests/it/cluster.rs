@@ -3,6 +3,7 @@
 use crate::world::{Client, TIMEOUT, World, code, list, number, request, run, text, words};
 use kvorum_model::Reply;
 use kvorum_node::{Held, NamespaceId, ReadMode, STALE_AGE_MAX_MS, TransactionOutcome, Watched};
+use kvorum_testkit::until_async;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -78,7 +79,7 @@ async fn strings(here: &mut Client, there: &mut Client) {
     assert!(number(&here.call("PTTL k").await) > 0);
     assert_eq!(here.call("PERSIST k").await, Reply::Integer(1));
     assert_eq!(there.call("PEXPIRE k 1").await, Reply::Integer(1));
-    while here.call("GET k").await != Reply::Nil {}
+    until_async("the key has expired", async || here.call("GET k").await == Reply::Nil).await;
     assert_eq!(there.call("EXISTS k").await, Reply::Integer(0), "what has expired for one has for all");
     assert_eq!(there.call("TYPE k").await, Reply::Simple("none".into()));
 }
@@ -264,7 +265,7 @@ async fn reads(here: &mut Client, there: &mut Client) {
         assert_eq!(client.call("GET e").await, Reply::bulk("v"));
         assert!(number(&client.call("PTTL e").await) > 4_000_000);
         client.call("PEXPIRE e 1").await;
-        while client.call("GET e").await != Reply::Nil {}
+        until_async("the key has expired", async || client.call("GET e").await == Reply::Nil).await;
         client.session.consistency.read = None;
         assert_eq!(client.call("EXISTS e").await, Reply::Integer(0), "gone for one is gone for all");
     }
@@ -351,7 +352,7 @@ fn acknowledged_increments_survive_the_death_of_a_leader() {
             .map(|client| tokio::spawn(count(client, Arc::clone(&stop))))
             .collect();
         let mut watcher = world.client(0);
-        while number_at(&mut watcher, "n0").await < 100 {}
+        until_async("the counter rises", async || number_at(&mut watcher, "n0").await >= 100).await;
         // Kill a node that has no clients. It leads a third of all shards, including those of some counters.
         drop(world.nodes[2].take());
         let mut seen = Vec::new();
@@ -359,7 +360,10 @@ fn acknowledged_increments_survive_the_death_of_a_leader() {
             seen.push(number_at(&mut watcher, &format!("n{counter}")).await);
         }
         for (counter, before) in seen.into_iter().enumerate() {
-            while number_at(&mut watcher, &format!("n{counter}")).await < before + 50 {}
+            until_async("the counter rises", async || {
+                number_at(&mut watcher, &format!("n{counter}")).await >= before + 50
+            })
+            .await;
         }
         stop.store(true, SeqCst);
         let mut outcomes = [(0, 0); 4];
@@ -503,9 +507,7 @@ fn the_next_leader_knows_the_outcome_of_a_request_with_an_idempotency_key() {
             };
             let writing: Vec<_> = (0..24).map(begin).collect();
             let until = async |count| {
-                while done.load(SeqCst) < count {
-                    tokio::task::yield_now().await;
-                }
+                until_async("the clients go on", async || done.load(SeqCst) >= count).await;
             };
             until(100).await;
             drop(world.nodes[ends].take());

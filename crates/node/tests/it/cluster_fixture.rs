@@ -1,13 +1,13 @@
 //! The nodes of a cluster in one process, with real sockets between them. The unit tests of the cluster
 //! runtime include this file too, so it uses only the crate's public API.
 
-use kvorum_catalog::boot_time;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Clock, Parts, SystemClock};
 use kvorum_node::{
     Bootstrap, ClusterSettings, ClusterStatus, NamespaceChange, Node, NodeParts, NodeSettings, PeerListener,
     SHARDS_DEFAULT, ShardStatus,
 };
+use kvorum_testkit::until_some;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
@@ -157,22 +157,15 @@ impl World {
     }
 }
 
-pub(crate) fn within_timeout(begun: kvorum_sync::Moment) -> bool {
-    u128::from(boot_time::now().micros_since(begun)) < TIMEOUT.as_micros()
-}
-
 /// Retries `attempt` while it fails with an error that `is_transient` accepts.
 fn retry_transient<T, E: Debug>(
     mut attempt: impl FnMut() -> Result<T, E>,
     is_transient: impl Fn(&E) -> bool,
 ) -> T {
-    let begun = boot_time::now();
-    loop {
-        match attempt() {
-            Err(error) if is_transient(&error) && within_timeout(begun) => std::thread::yield_now(),
-            done => return done.unwrap(),
-        }
-    }
+    until_some("the port or directory is free", || match attempt() {
+        Err(error) if is_transient(&error) => None,
+        done => Some(done.unwrap()),
+    })
 }
 
 pub(crate) async fn within<T>(what: &str, node: &Node, future: impl Future<Output = T>) -> T {

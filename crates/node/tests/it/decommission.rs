@@ -6,6 +6,7 @@ use kvorum_model::Reply;
 use kvorum_node::{
     Bootstrap, ClusterSettings, ClusterStatus, Error, Node, NodeSettings, NodeStatus, PeerListener, Quorum,
 };
+use kvorum_testkit::until_async;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -190,8 +191,8 @@ fn removing_a_node_under_load_loses_no_data() {
             "left",
             "again: that changes nothing"
         );
-        let both = async { while copies(&world).await.values().filter(|count| **count == 2).count() < 60 {} };
-        tokio::time::timeout(TIMEOUT, both).await.expect("two nodes have each entity");
+        let copied = async || copies(&world).await.values().filter(|count| **count == 2).count();
+        until_async("two nodes have each entity", async || copied().await >= 60).await;
         for number in 0..60 {
             let key = format!("e{number}");
             let read = async {

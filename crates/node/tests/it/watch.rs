@@ -5,6 +5,7 @@ use crate::support::{self, World};
 use crate::world::{self, Client, run};
 use kvorum_model::Reply;
 use kvorum_node::{Node, TransactionOutcome, Watched};
+use kvorum_testkit::until_async;
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -195,7 +196,7 @@ fn every_node_detects_a_watched_key_that_was_created_and_deleted() {
 async fn create_and_delete(client: &mut Client, deletion: &str) {
     client.call("SET {w}k v").await;
     client.call(deletion).await;
-    while client.call("GET {w}k").await != Reply::Nil {}
+    until_async("the key has expired", async || client.call("GET {w}k").await == Reply::Nil).await;
 }
 
 /// Regression test: `BITFIELD` counted every `SET` as a change, even one that stored the same bits.

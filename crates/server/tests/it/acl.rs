@@ -3,6 +3,7 @@
 use crate::blocking::until_blocked;
 use crate::client::{Client, TestServer, encode, start, start_in, start_with};
 use crate::http::ask;
+use kvorum_testkit::until;
 use std::sync::Arc;
 
 fn log_in(server: &TestServer, user: &str, password: &str) -> Client {
@@ -314,7 +315,7 @@ fn a_subscriber_is_disconnected_when_its_channel_is_revoked() {
     assert_eq!(one.reply(), "*3|$7|message|$3|a:1|$2|hi|");
     // A blocked client is also disconnected when its user is deleted.
     three.send(&encode(&[b"BLPOP", b"list", b"0"]));
-    while !admin.call("CLIENT LIST").contains(" flags=b ") {}
+    until("the client is blocked", || admin.call("CLIENT LIST").contains(" flags=b "));
     assert_eq!(admin.call("ACL DELUSER u"), ":1|");
     one.is_closed();
     three.is_closed();

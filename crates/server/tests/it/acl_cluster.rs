@@ -4,6 +4,7 @@ use crate::acl::Reads;
 use crate::client::{Client, TestServer, encode, start_in, start_on};
 use crate::pubsub_cluster::{Cluster, wait_for_leaders};
 use kvorum_node::{Bootstrap, ClusterSettings, Node, NodeSettings, PeerListener};
+use kvorum_testkit::until;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -89,7 +90,7 @@ fn config_set_requirepass_applies_to_all_nodes() {
     admin.send(&encode(&[b"CONFIG", b"SET", b"requirepass", b""]));
     assert_eq!(admin.reply(), "+OK|");
     for at in 0..3 {
-        while cluster.connect(at).call("PING") != "+PONG|" {}
+        until("the node needs no password", || cluster.connect(at).call("PING") == "+PONG|");
     }
 }
 

@@ -3,6 +3,7 @@
 
 use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::until;
 
 fn four_groups() -> (Cluster, Client) {
     in_four_groups(Cluster::new())
@@ -172,7 +173,7 @@ fn an_endless_script_with_undeclared_keys_blocks_no_writer_and_any_node_can_kill
     assert_eq!(client.reply(), "$1|l|");
     client.send(&encode(&[b"FCALL", b"endless", b"1", b"a"]));
     let mut same_node = cluster.server(1).connect();
-    while same_node.call("FUNCTION STATS").contains("running_script|$-1|") {}
+    until("the function runs", || !same_node.call("FUNCTION STATS").contains("running_script|$-1|"));
     cluster.server(2).connect().script(&[
         ("MSET b 1 c 1", "+OK|"),
         ("SET {a}other 1", "+OK|"),
@@ -204,7 +205,7 @@ fn a_script_that_is_killed_in_the_dry_run_of_its_transaction_stays_killed() {
     pipeline(&mut client, &["MULTI", first, "FCALL endless 0"]);
     client.send(&encode(&[b"EXEC"]));
     let mut killer = cluster.server(1).connect();
-    while killer.call("FUNCTION KILL") != "+OK|" {}
+    until("the function is killed", || killer.call("FUNCTION KILL") == "+OK|");
     assert_eq!(client.reply(), "-ERR Error running script: Script killed by user with SCRIPT KILL.|");
     client.script(&[("EXISTS c", ":0|")]);
 }

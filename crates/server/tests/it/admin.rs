@@ -2,6 +2,7 @@
 
 use crate::client::{Client, encode, start, start_on, start_with};
 use kvorum_node::{Node, NodeSettings};
+use kvorum_testkit::until;
 use std::sync::Arc;
 
 fn id(client: &mut Client) -> String {
@@ -41,7 +42,7 @@ fn client_kill_supports_every_filter() {
     let old_id = id(&mut old);
     assert_eq!(admin.call("CLIENT KILL MAXAGE 0"), "-ERR maxage should be greater than 0|");
     assert_eq!(admin.call("CLIENT KILL MAXAGE 100000"), ":0|");
-    while admin.call(&format!("CLIENT KILL ID {old_id} MAXAGE 1")) == ":0|" {}
+    until("the client is old enough", || admin.call(&format!("CLIENT KILL ID {old_id} MAXAGE 1")) != ":0|");
     old.is_closed();
     let own = id(&mut admin);
     assert_eq!(admin.call(&format!("CLIENT KILL ID {own}")), ":0|");
@@ -81,7 +82,7 @@ fn a_pause_of_writes_delays_only_scripts_that_may_write() {
     assert_eq!(client.reply(), ":1|");
     client.script(&[("MULTI", "+OK|"), ("FCALL f 0", "+QUEUED|"), ("EXEC", "*1|:2|")]);
     client.send(&encode(&[b"EVAL", b"return 3", b"0"]));
-    while !admin.call("INFO clients").contains("|blocked_clients:1|") {}
+    until("the client is blocked", || admin.call("INFO clients").contains("|blocked_clients:1|"));
     assert!(admin.call("CLIENT LIST").contains(" flags=b "));
     assert_eq!(admin.call("CLIENT UNPAUSE"), "+OK|");
     assert_eq!(client.reply(), ":3|");

@@ -3,6 +3,7 @@
 use crate::client::TestServer;
 use crate::http::ask;
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::until;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -13,7 +14,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 #[test]
 fn a_request_waits_for_a_replica_that_is_reconnecting() {
     let mut cluster = Cluster::new();
-    while ask(cluster.server(0), "PUT /v0/entity?id=x&ack=3&from=3", "", b"v").0 != 201 {}
+    until("all replicas accept a write", || {
+        ask(cluster.server(0), "PUT /v0/entity?id=x&ack=3&from=3", "", b"v").0 == 201
+    });
     cluster.stop(2);
     let address = cluster.server(0).http;
     let read = move || {

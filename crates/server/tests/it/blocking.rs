@@ -1,13 +1,16 @@
 //! Commands that wait for elements. The expected replies are those of Redis.
 
 use crate::client::{Client, TestServer, encode, start};
+use kvorum_testkit::until;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// Waits until this many clients of a server wait for elements.
 pub(crate) fn until_blocked(server: &TestServer, count: usize) {
     let mut client = server.connect();
-    while !client.call("INFO clients").contains(&format!("|blocked_clients:{count}|")) {}
+    until("the clients are blocked", || {
+        client.call("INFO clients").contains(&format!("|blocked_clients:{count}|"))
+    });
 }
 
 pub(crate) fn ask(client: &mut Client, words: &str) {
@@ -272,9 +275,7 @@ fn every_element_is_consumed_exactly_once() {
         let consumers: Vec<_> = (0..6).map(|at| scope.spawn(move || consume(at))).collect();
         let producers: Vec<_> = (0..PRODUCERS).map(|at| scope.spawn(move || produce(at))).collect();
         producers.into_iter().for_each(|producer| producer.join().unwrap());
-        while taken.load(Relaxed) < PRODUCERS * EACH {
-            std::thread::yield_now();
-        }
+        until("all elements are taken", || taken.load(Relaxed) >= PRODUCERS * EACH);
         assert_eq!(server.connect().call("RPUSH q1 end end end end end end"), ":6|");
         consumers.into_iter().flat_map(|consumer| consumer.join().unwrap()).collect()
     });

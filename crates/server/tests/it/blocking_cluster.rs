@@ -4,6 +4,7 @@ use crate::acl_cluster::call_until;
 use crate::blocking::{ask, until_blocked};
 use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::until;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -58,14 +59,10 @@ fn clients_wait_at_any_node_and_lose_no_job_when_a_node_stops() {
             for number in 0..JOBS {
                 push(&mut producer, ["jobs:a", "jobs:b", "jobs:c"][number % 3], &format!("job{number}"));
             }
-            while done.load(Relaxed) < JOBS {
-                std::thread::yield_now();
-            }
+            until("the jobs are done", || done.load(Relaxed) >= JOBS);
             (0..4).for_each(|number| push(&mut producer, "jobs:a", &format!("end{number}")));
         });
-        while done.load(Relaxed) < JOBS / 4 {
-            std::thread::yield_now();
-        }
+        until("some jobs are done", || done.load(Relaxed) >= JOBS / 4);
         cluster.stop(2);
         producing.join().unwrap();
         workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
@@ -93,13 +90,13 @@ fn a_pop_that_commits_after_its_client_has_gone_is_undone() {
         ask(consumer, &format!("BRPOP {queue} 0"));
     }
     let count_consumers = |admin: &mut Client| admin.call("CLIENT LIST").matches("cmd=brpop").count();
-    while count_consumers(&mut admin) < queues.len() {}
+    until("the consumers exist", || count_consumers(&mut admin) >= queues.len());
     // `WAIT` serves as a sleep: it times out after the grace period in which a new command still gets a reply
     // on a closed connection.
     admin.call("WAIT 3 300");
     drop(consumers);
     cluster.start(1);
-    while count_consumers(&mut admin) > 0 {}
+    until("the consumers are gone", || count_consumers(&mut admin) == 0);
     for (queue, content) in queues.iter().zip(&contents) {
         call_until(&mut admin, &format!("LRANGE {queue} 0 -1"), content);
     }
@@ -142,9 +139,7 @@ fn forwarded_plain_writes_have_a_definite_outcome_when_a_node_stops() {
             scope.spawn(move || beat(client, number, stop, done));
         }
         let until = |count| {
-            while done.load(Relaxed) < count {
-                std::thread::yield_now();
-            }
+            until("the clients go on", || done.load(Relaxed) >= count);
         };
         until(100);
         cluster.stop(2);

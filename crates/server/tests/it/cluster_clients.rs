@@ -2,6 +2,7 @@
 
 use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::until;
 
 fn connect_all(cluster: &Cluster) -> [Client; 3] {
     [0, 1, 2].map(|at| cluster.server(at).connect_cluster())
@@ -42,7 +43,9 @@ fn each_node_reports_its_own_subscribers_and_events() {
         (connect_all(&cluster), connect_all(&cluster), cluster.connect(0));
     assert_eq!(writer.call("CONFIG SET notify-keyspace-events E$"), "+OK|");
     for client in &mut clients {
-        while !client.call("CONFIG GET notify-keyspace-events").ends_with("|$E|") {}
+        until("the node knows the setting", || {
+            client.call("CONFIG GET notify-keyspace-events").ends_with("|$E|")
+        });
     }
     listeners[0].call("SUBSCRIBE c");
     assert_eq!(
@@ -56,7 +59,9 @@ fn each_node_reports_its_own_subscribers_and_events() {
     broadcast(&mut listeners, &[b"SUBSCRIBE", b"__keyevent@0__:set"]);
     broadcast(&mut witnesses, &[b"PSUBSCRIBE", b"__keyevent@0__:*"]);
     for at in 0..3 {
-        while !cluster.connect(at).call("PUBSUB NUMSUB __keyevent@0__:set").ends_with(":3|") {}
+        until("the node knows the subscribers", || {
+            cluster.connect(at).call("PUBSUB NUMSUB __keyevent@0__:set").ends_with(":3|")
+        });
     }
     // Repeat if the leader changes meanwhile.
     let is_delivered_once = (0..20).any(|_| {

@@ -3,6 +3,7 @@
 use crate::client::{TestServer, start};
 use crate::http::ask;
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::until;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -87,9 +88,9 @@ fn pops_and_scripts_over_http_get_their_reply_when_a_leader_stops() {
             |number: usize| scope.spawn(move || work(cluster.server(number % 2), format!("queue:{number}")));
         let workers: Vec<_> = (0..24).map(spawn).collect();
         let until = |count| {
-            while done.load(Relaxed) < count && !workers.iter().any(|worker| worker.is_finished()) {
-                std::thread::yield_now();
-            }
+            until("the workers go on", || {
+                done.load(Relaxed) >= count || workers.iter().any(|worker| worker.is_finished())
+            });
         };
         until(100);
         drop(stopped);

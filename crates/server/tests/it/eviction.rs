@@ -3,6 +3,7 @@
 use crate::client::{Client, TestServer, encode, start, start_in, start_on};
 use crate::http::ask;
 use kvorum_node::{Node, NodeSettings, version};
+use kvorum_testkit::until;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -65,7 +66,7 @@ fn a_value_that_is_larger_than_the_cache_is_evicted_alone() {
     let mut client = cache(&server, "allkeys-lru");
     write(&mut client, 0..CAPACITY / 2, "", |_| ());
     assert_eq!(client.call(&format!("SET large {}", "v".repeat(LIMIT))), "+OK|");
-    while client.call("EXISTS large") != ":0|" {}
+    until("the key is evicted", || client.call("EXISTS large") == ":0|");
     assert_eq!(number(&mut client, "DBSIZE"), CAPACITY / 2);
 }
 
@@ -92,7 +93,9 @@ fn a_cache_takes_ten_times_its_size_and_keeps_the_keys_that_are_read() {
         assert!((least..=CAPACITY + PIPELINE).contains(&keys), "{keys} keys after {rounds} pipelines");
     });
     client.script(&[("EXISTS inspected", ":0|"), (&format!("EXISTS key:{}", 10 * CAPACITY - 1), ":1|")]);
-    while info(&mut client, "evicted_keys") + number(&mut client, "DBSIZE") != 10 * CAPACITY + 6 {}
+    until("all evictions are counted", || {
+        info(&mut client, "evicted_keys") + number(&mut client, "DBSIZE") == 10 * CAPACITY + 6
+    });
     assert!((LIMIT * 7 / 10..LIMIT * 11 / 10).contains(&info(&mut client, "maxmemory_used")));
     let metrics = String::from_utf8(ask(&server, "GET /metrics", "", b"").2).unwrap();
     let evicted =
@@ -189,7 +192,7 @@ fn data_that_is_overwritten_deleted_or_expired_causes_no_eviction() {
     (0..3).for_each(|_| write(&mut client, 0..keys, "", |_| {}));
     assert_eq!(client.call("FLUSHDB"), "+OK|");
     write(&mut client, keys..2 * keys, " PX 1", |_| {});
-    while number(&mut client, "DBSIZE") > 0 {}
+    until("all keys are gone", || number(&mut client, "DBSIZE") == 0);
     write(&mut client, 0..keys, "", |_| {});
     assert_eq!((number(&mut client, "DBSIZE"), info(&mut client, "evicted_keys")), (keys, 0));
 }
@@ -203,11 +206,11 @@ fn a_cache_keeps_evicting_after_a_restart_and_shrinks_to_a_lower_limit() {
     let server = start_in(folder, |_| {});
     let mut client = server.connect();
     assert!(client.call("CONFIG GET maxmemory*").ends_with("|2097152|$16|maxmemory-policy|$11|allkeys-lru|"));
-    while info(&mut client, "maxmemory_used") == 0 {}
+    until("the size is measured", || info(&mut client, "maxmemory_used") != 0);
     write(&mut client, 2 * CAPACITY..4 * CAPACITY, "", |_| {});
     assert!((CAPACITY * 7 / 10..=CAPACITY + PIPELINE).contains(&number(&mut client, "DBSIZE")));
     assert_eq!(client.call("CONFIG SET maxmemory 1mb"), "+OK|");
-    while number(&mut client, "DBSIZE") > CAPACITY / 2 {}
+    until("keys are evicted", || number(&mut client, "DBSIZE") <= CAPACITY / 2);
 }
 
 #[test]
@@ -221,7 +224,7 @@ fn nothing_is_evicted_without_a_policy_or_while_expiry_is_held() {
         assert_eq!((taken, number(&mut client, "DBSIZE")), (8, 8), "{setting}");
         client
             .script(&[("NAMESPACE SET 0 eviction allkeys-lru expiry active", "+OK|"), ("SET new 1", "+OK|")]);
-        while info(&mut client, "evicted_keys") == 0 {}
+        until("a key is evicted", || info(&mut client, "evicted_keys") != 0);
     }
 }
 

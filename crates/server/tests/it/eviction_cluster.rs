@@ -2,6 +2,7 @@
 
 use crate::eviction::{CAPACITY, LIMIT, cache, info, number, pipeline, value, write};
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::until;
 
 #[test]
 fn the_leaders_of_several_groups_share_the_limit_and_keep_the_keys_of_transactions() {
@@ -12,7 +13,7 @@ fn the_leaders_of_several_groups_share_the_limit_and_keep_the_keys_of_transactio
         .script(&[("MSET a 0 b 0 c 0 d 0 idle 0", "+OK|"), ("CONFIG SET notify-keyspace-events Ke", "+OK|")]);
     cluster.regroup(4);
     let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
-    while clients.iter_mut().any(|client| info(client, "maxmemory") != LIMIT) {}
+    until("all nodes know the limit", || clients.iter_mut().all(|client| info(client, "maxmemory") == LIMIT));
     let mut subscriber = cluster.connect(2);
     assert!(subscriber.call("SUBSCRIBE __keyspace@0__:idle").ends_with(":1|"));
     let mut rounds = 0;
@@ -30,9 +31,9 @@ fn the_leaders_of_several_groups_share_the_limit_and_keep_the_keys_of_transactio
     }
     let keys = number(&mut client, "DBSIZE");
     assert!(keys >= CAPACITY / 8 * 7 / 10, "{keys} keys");
-    while number(&mut client, "DBSIZE") > CAPACITY / 8 {}
+    until("keys are evicted", || number(&mut client, "DBSIZE") <= CAPACITY / 8);
     assert!(subscriber.reply().ends_with("|evicted|"));
     let written = 5 + 4 * CAPACITY + CAPACITY / 2;
     let mut evicted = || clients.iter_mut().map(|client| info(client, "evicted_keys")).sum::<usize>();
-    while evicted() + number(&mut client, "DBSIZE") != written {}
+    until("all evictions are counted", || evicted() + number(&mut client, "DBSIZE") == written);
 }

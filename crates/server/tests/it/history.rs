@@ -2,6 +2,7 @@
 
 use crate::client::{Client, encode, start};
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::until;
 
 const READ_ONLY: &str = "-READONLY the past cannot be changed: return to the present with ASOF NOW|";
 
@@ -149,10 +150,12 @@ fn a_blocked_consumer_is_woken(writer: &mut Client, reader: &mut Client) {
 /// Regression: the cursor stayed at the last change, so it showed expired keys and finally left the history.
 fn the_cursor_of_an_idle_namespace_advances(writer: &mut Client, reader: &mut Client) {
     writer.script(&[("SET b brief PX 20", "+OK|")]);
-    while writer.call("EXISTS b") != ":0|" {}
+    until("the key has expired", || writer.call("EXISTS b") == ":0|");
     let cursor = present(reader);
     reader.script(&[(&format!("ASOF CURSOR {cursor}"), "+OK|"), ("GET b", "$-1|")]);
-    while cursor_of(&reader.call(&format!("CHANGES {cursor} BLOCK 100"))) == cursor {}
+    until("the cursor advances", || {
+        cursor_of(&reader.call(&format!("CHANGES {cursor} BLOCK 100"))) != cursor
+    });
 }
 
 fn permissions_apply(writer: &mut Client, reader: &mut Client) {
@@ -160,7 +163,7 @@ fn permissions_apply(writer: &mut Client, reader: &mut Client) {
         ("ACL SETUSER limited reset on >secret %R~a* +@read +eval", "+OK|"),
         ("MSET a 1 b 1", "+OK|"),
     ]);
-    while reader.call("AUTH limited secret") != "+OK|" {}
+    until("the node knows the user", || reader.call("AUTH limited secret") == "+OK|");
     assert_eq!(fields(&follow(reader, "0", "COUNT 1"), "key"), ["a"]);
     assert!(reader.call("HISTORY b").starts_with("-NOPERM"));
     reader.script(&[("ASOF -0s", "+OK|"), ("GET a", "$1|1|")]);

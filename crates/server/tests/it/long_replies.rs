@@ -3,6 +3,7 @@
 use crate::client::{Client, TestServer, encode, start_on};
 use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
+use kvorum_testkit::until;
 use std::sync::Arc;
 
 /// Starts a server with so little memory that an unpaged reply is limited to 8 MiB.
@@ -57,7 +58,7 @@ fn a_paged_reply_equals_the_unpaged_reply() {
         send(&mut client, &words);
         assert!(client.reply().starts_with("*250|:1|"));
     }
-    while client.call("HLEN due") != format!(":{}|", MANY / 2) {}
+    until("the fields have expired", || client.call("HLEN due") == format!(":{}|", MANY / 2));
     let commands = [
         "SMEMBERS set",
         "HGETALL hash",

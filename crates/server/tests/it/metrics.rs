@@ -2,6 +2,7 @@
 
 use crate::client::{TestServer, start};
 use crate::http::ask;
+use kvorum_testkit::until;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -56,7 +57,7 @@ fn keys_that_expire_and_connections_are_counted() {
     let server = start();
     let mut client = server.connect();
     client.script(&[("SET a x PX 1", "+OK|"), ("SELECT 3", "+OK|"), ("SET b x PX 1", "+OK|")]);
-    while client.call("GET b") != "$-1|" {}
+    until("the key has expired", || client.call("GET b") == "$-1|");
     client.script(&[("GET b", "$-1|"), ("SELECT 0", "+OK|"), ("EXISTS a", ":0|")]);
     assert!(client.call("INFO stats").contains("|expired_keys:2|"));
     let text = scrape(&server, "GET /metrics", "");

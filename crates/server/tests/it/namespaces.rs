@@ -3,6 +3,7 @@
 use crate::client::{Client, encode, start};
 use crate::http::ask;
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::until;
 
 fn list(client: &mut Client, name: &str) -> String {
     let all = client.call("NAMESPACE LIST");
@@ -146,7 +147,7 @@ fn a_full_namespace_accepts_deletes_and_does_not_affect_others() {
     for key in 0..taken {
         assert_eq!(client.call(&format!("DEL {key}")), ":1|");
     }
-    while is_full(&client.call("SET new 1")) {}
+    until("writes are accepted", || !is_full(&client.call("SET new 1")));
     assert!(fill(&mut client) > 0);
     assert_eq!(client.call("NAMESPACE SET users max-size off"), "+OK|");
     assert_eq!(fill(&mut client), 100);
@@ -159,7 +160,7 @@ fn every_node_of_a_cluster_enforces_the_size_limit() {
     assert_eq!(admin.call("NAMESPACE CREATE users max-size 4MiB shards 12"), "+OK|");
     for at in 0..3 {
         let mut client = cluster.connect(at);
-        while client.call("SELECT users") != "+OK|" {}
+        until("the node knows the namespace", || client.call("SELECT users") == "+OK|");
         let taken = fill(&mut client);
         // The 4 MiB limit holds although the namespace's shards are led by different nodes, because each node
         // learns immediately of the others' writes.
@@ -174,7 +175,7 @@ fn every_node_of_a_cluster_enforces_the_size_limit() {
 /// Writes 64 MiB to keys that hold 4 MiB together, in a namespace that is limited to 20 MiB.
 fn overwrite_within_the_limit(client: &mut Client, value_bytes: usize) {
     assert_eq!(client.call("NAMESPACE CREATE cache max-size 20MiB shards 4"), "+OK|");
-    while client.call("SELECT cache") != "+OK|" {}
+    until("the node knows the namespace", || client.call("SELECT cache") == "+OK|");
     let keys: Vec<String> = (0..(4 << 20) / value_bytes).map(|key| key.to_string()).collect();
     let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(value_bytes).collect();
     for round in 0..16 {
@@ -213,7 +214,7 @@ fn values_in_blob_files_count_towards_the_limit() {
     // `SAVE` flushes the values to blob files. After the deletion, a write succeeds as soon as the
     // namespace's size has been measured again.
     client.script(&[("SAVE", "+OK|"), ("DEL 0 1", ":2|")]);
-    while is_full(&client.call("SET new 1")) {}
+    until("writes are accepted", || !is_full(&client.call("SET new 1")));
     let taken = fill(&mut client);
     assert!(taken <= 4, "{taken} values of 256 KiB");
 }
@@ -236,10 +237,10 @@ fn a_namespace_that_its_history_keeps_full_says_so_and_warns_against_shortening_
     assert!(!refusal.contains("history 0"), "{refusal}");
     // The keys of a namespace that is small enough to be counted stop counting with the flush.
     assert_eq!(client.call("FLUSHDB"), "+OK|");
-    while client.call("SET new 1").contains(advice) {}
+    until("the advice has ended", || !client.call("SET new 1").contains(advice));
     // So do the elements of a deleted collection.
     assert!(fill(&mut client).contains(advice));
     assert_eq!(client.call("DEL hash"), ":1|");
-    while is_full(&client.call("SET new 2")) {}
+    until("writes are accepted", || !is_full(&client.call("SET new 2")));
     assert_eq!(client.call("GET new"), "$1|2|");
 }

@@ -21,7 +21,7 @@ fn subscriber(server: &TestServer, channel: &str) -> Client {
 /// Repeats a command until it gets this reply, which shows that something asynchronous has
 /// happened.
 fn until(client: &mut Client, words: &str, answer: &str) {
-    while client.call(words) != answer {}
+    kvorum_testkit::until(&format!("{words} returns {answer}"), || client.call(words) == answer);
 }
 
 #[test]

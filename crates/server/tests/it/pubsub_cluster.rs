@@ -2,6 +2,7 @@
 
 use crate::client::{Client, TestServer, encode, start_on};
 use kvorum_node::{Bootstrap, ClusterSettings, ClusterStatus, Node, NodeSettings, PeerListener};
+use kvorum_testkit::{until, until_some};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,13 +58,11 @@ impl Cluster {
         cluster.resp_cluster = format!("n{at}.invalid:1");
         settings.cluster = Some(cluster);
         (self.change)(&mut settings);
-        loop {
-            match Node::open(settings.clone()) {
-                // Retry while a thread of the stopped node that used this directory still holds its lock.
-                Err(error) if error.to_string().contains("is in use") => std::thread::yield_now(),
-                opened => return opened.unwrap(),
-            }
-        }
+        until_some("the directory is free", || match Node::open(settings.clone()) {
+            // Retry while a thread of the stopped node that used this directory still holds its lock.
+            Err(error) if error.to_string().contains("is in use") => None,
+            opened => Some(opened.unwrap()),
+        })
     }
 
     /// Divides database 0 into this many replica groups, and waits until every running node sees their
@@ -85,12 +84,10 @@ impl Cluster {
 
     /// Starts a node on its port, which an outgoing connection may occupy for a moment.
     pub(crate) fn start(&mut self, at: usize) {
-        let listener = loop {
-            match PeerListener::bind(self.peers[at]) {
-                Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => std::thread::yield_now(),
-                bound => break bound.unwrap(),
-            }
-        };
+        let listener = until_some("the port is free", || match PeerListener::bind(self.peers[at]) {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => None,
+            bound => Some(bound.unwrap()),
+        });
         let node = self.open(at, listener);
         wait_for_leaders(&node);
         self.servers[at] = Some(start_on(node, Arc::clone(&self.folder), listen_for_cluster_clients));
@@ -113,7 +110,7 @@ impl Cluster {
     fn until_patterns(&self, count: usize) {
         for server in self.servers.iter().flatten() {
             let mut client = server.connect();
-            while client.call("PUBSUB NUMPAT") != format!(":{count}|") {}
+            until("the node knows the patterns", || client.call("PUBSUB NUMPAT") == format!(":{count}|"));
         }
     }
 }
@@ -236,7 +233,9 @@ fn invalidations_and_expiry_events_reach_every_node() {
     assert_eq!(writer.call("CONFIG SET notify-keyspace-events Ex$"), "+OK|");
     for at in 0..3 {
         let wanted = "*2|$22|notify-keyspace-events|$3|$xE|";
-        while cluster.connect(at).call("CONFIG GET notify-keyspace-events") != wanted {}
+        until("the node knows the setting", || {
+            cluster.connect(at).call("CONFIG GET notify-keyspace-events") == wanted
+        });
     }
     listen(&mut listener, "PSUBSCRIBE", "__keyevent@0__:*");
     for key in &keys {

@@ -3,6 +3,7 @@
 use crate::client::{Client, encode, start, start_in, start_on};
 use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
+use kvorum_testkit::until;
 use std::sync::Arc;
 
 /// The script with which redis-py releases locks.
@@ -137,7 +138,7 @@ fn a_long_running_script_blocks_no_other_client() {
     one.script(&[("MGET k elsewhere", "*2|$11|45000150001|$1|1|")]);
     // An endless script blocks no other client, and can be killed.
     one.send(&encode(&[b"EVAL", b"redis.call('DEL', KEYS[1]) while true do end", b"1", b"k"]));
-    while two.call("SCRIPT KILL").starts_with("-NOTBUSY") {}
+    until("the script runs", || !two.call("SCRIPT KILL").starts_with("-NOTBUSY"));
     two.script(&[("GET k", "$11|45000150001|")]);
     assert_eq!(one.reply(), "-ERR Error running script: Script killed by user with SCRIPT KILL.|");
     one.script(&[("EXISTS k", ":1|")]);

@@ -134,12 +134,14 @@ fn stream_writes(server: &TestServer, setup: &str) -> usize {
     client.script(&[(setup, "+OK|")]);
 
     let write = encode_command(&["SET", "k", &"v".repeat(20_000)]);
-    let mut sent = 0;
-    until("all writes are sent", || {
+    for _ in 0..WRITES {
         client.send(&write);
-        sent += 1;
-        sent == WRITES
-    });
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the pause shapes the traffic, and synchronizes nothing"
+        )]
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
     (0..WRITES).filter(|_| client.reply() == "+OK|").count()
 }
 

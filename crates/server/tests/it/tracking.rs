@@ -1,6 +1,7 @@
 //! Client-side caching: clients receive an invalidation when a key that they have read is written.
 
 use crate::client::{Client, TestServer, start};
+use kvorum_testkit::until;
 use std::collections::BTreeSet;
 
 fn connect_resp3(server: &TestServer) -> Client {
@@ -135,7 +136,7 @@ fn invalidations_can_be_redirected_to_another_connection() {
     assert_eq!(listener.reply(), "*3|$7|message|$20|__redis__:invalidate|*1|$1|a|");
     assert_eq!(reader.call("GET a"), "$1|1|");
     drop(listener);
-    while !reader.call("CLIENT TRACKINGINFO").contains("broken_redirect") {}
+    until("the redirection is broken", || reader.call("CLIENT TRACKINGINFO").contains("broken_redirect"));
     assert_eq!(writer.call("SET a 2"), "+OK|");
     assert_eq!(reader.reply(), format!(">2|$21|tracking-redir-broken|:{id}|"));
     // A RESP3 connection receives redirected invalidations without subscribing to a channel.
@@ -215,7 +216,7 @@ fn a_writer_that_disconnects_before_its_reply_invalidates_only_its_keys() {
     reader.script(&[("CLIENT TRACKING ON", "+OK|"), ("GET a", "$1|0|")]);
     // Each failed login delays the replies of the pipeline.
     writer.send(format!("SET a 1\r\n{}", "AUTH unknown wrong\r\n".repeat(100)).as_bytes());
-    while admin.call("GET a") != "$1|1|" {}
+    until("the write is executed", || admin.call("GET a") == "$1|1|");
     assert_eq!(admin.call(&format!("CLIENT KILL ID {id}")), ":1|");
     assert_eq!(reader.reply(), written("a"));
 }

@@ -1,4 +1,5 @@
 use super::*;
+use kvorum_testkit::until;
 
 #[test]
 fn messages_of_a_lane_keep_their_order() {
@@ -100,9 +101,9 @@ fn nodes_disconnect_when_they_join_different_clusters() {
     nodes[0].sees_up(&nodes[1]);
     nodes[1].sees_up(&nodes[0]);
     nodes[0].transport.set_identity(Identity { cluster: Some(7), map_version: 3, ..none(1) });
-    while nodes[1].transport.identity_of(StoreId(1)).is_some_and(|identity| identity.cluster != Some(7)) {
-        std::thread::yield_now();
-    }
+    until("the new identity is known", || {
+        nodes[1].transport.identity_of(StoreId(1)).is_none_or(|identity| identity.cluster == Some(7))
+    });
     assert!(nodes[1].transport.is_up(StoreId(1)), "one cluster and none speak");
     nodes[1].transport.set_identity(Identity { cluster: Some(8), ..none(2) });
     for (node, other) in [(0, 2), (1, 1)] {

@@ -1,6 +1,7 @@
 use super::*;
 use crate::certificates::FromFiles;
 use crate::tls::Tls;
+use kvorum_testkit::until;
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -100,9 +101,7 @@ fn renewed_certificates_are_used_and_broken_ones_are_not() {
     two.sees_up(&one);
     let waits = |wanted: &dyn Fn(CertificateStatus) -> bool| {
         for node in [&one, &two] {
-            while !wanted(node.transport.certificates().unwrap()) {
-                std::thread::yield_now();
-            }
+            until("the certificates are loaded", || wanted(node.transport.certificates().unwrap()));
         }
     };
     std::fs::write(&tls.certificate_file, "nothing").unwrap();
