@@ -30,7 +30,7 @@ use kvorum_catalog::{Mode, NamespaceId};
 use kvorum_engine::fs::sim::{Dice, SimFs};
 use kvorum_engine::{Durability, Parts, Store, TreeSettings};
 use kvorum_sync::StoreId;
-use kvorum_testkit::seeds;
+use kvorum_testkit::{sampled, seeds};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use world::World;
@@ -172,7 +172,7 @@ fn each_mutation_is_caught() {
     let only = std::env::var("FAULT").ok();
     let is_tried = |fault: &Mutation| only.as_ref().is_none_or(|only| *only == format!("{fault:?}"));
     let missed: Vec<Mutation> =
-        Mutation::ALL.into_iter().filter(is_tried).filter(|fault| !is_caught(*fault)).collect();
+        sampled(4, Mutation::ALL.into_iter().filter(is_tried)).filter(|fault| !is_caught(*fault)).collect();
     assert!(missed.is_empty(), "nothing shows {missed:?}");
 }
 

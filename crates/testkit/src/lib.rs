@@ -1,8 +1,10 @@
 //! Helpers for the tests of several crates.
 #![forbid(unsafe_code)]
 
+mod sizes;
 mod waiting;
 
+pub use sizes::{sampled, sized};
 pub use waiting::{until, until_async, until_some};
 
 use fastrand::Rng;

@@ -13,6 +13,7 @@ use super::{Planner, PlannerConfig};
 use kvorum_catalog::Mode;
 use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_sync::{Ask, Epoch, Members, OpId, StepDown, StoreId};
+use kvorum_testkit::sized;
 use std::collections::{BTreeMap, BTreeSet};
 
 const TICK: u64 = 50_000;
@@ -465,7 +466,7 @@ fn every_shard_eventually_has_a_leader_after_random_faults() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let seeds = match number("SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(10),
+        None => 0..number("SEEDS").unwrap_or(sized(2, 10)),
     };
     for seed in seeds {
         let life = std::panic::catch_unwind(|| World::new(seed).run());

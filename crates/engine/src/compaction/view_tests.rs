@@ -82,7 +82,7 @@ fn mutations_are_caught() {
         Mutation::PurgeMarkerBeforeTables,
         Mutation::PurgeOverstated,
     ];
-    let caught = bugs.map(|bug| {
+    let caught = kvorum_testkit::sampled(4, bugs).map(|bug| {
         let config = ProptestConfig {
             cases: 2000,
             failure_persistence: None,
@@ -98,6 +98,7 @@ fn mutations_are_caught() {
         });
         (bug, played.is_err())
     });
+    let caught: Vec<_> = caught.collect();
     mutate(None);
     assert!(caught.iter().all(|(_, caught)| *caught), "not caught: {caught:?}");
 }

@@ -6,6 +6,7 @@ use kvorum_engine::{
     Attributes, Batch, Checked, Direction, Durability, Error, FoundKind, Parts, Result, Settings, Store,
     SystemClock, Tree, TreeSettings, View,
 };
+use kvorum_testkit::sized;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
@@ -109,7 +110,7 @@ pub(crate) fn places(bytes: &[u8]) -> impl Iterator<Item = u64> {
 
 /// The distance between the bytes that a test damages. `STRIDE=1` tries all of them.
 fn stride() -> usize {
-    std::env::var("STRIDE").map_or(7, |text| text.parse().expect("STRIDE is a number"))
+    std::env::var("STRIDE").map_or(sized(31, 7), |text| text.parse().expect("STRIDE is a number"))
 }
 
 #[test]

@@ -6,6 +6,7 @@ use kvorum_engine::{
     Attributes, Batch, Durability, Error, Found, Parts, Settings, Store, SystemClock, Tree, TreeSettings,
     View,
 };
+use kvorum_testkit::sized;
 use std::sync::Arc;
 
 fn settings() -> Settings {
@@ -178,7 +179,9 @@ fn many_rarely_written_trees_need_few_flushes_and_a_bounded_log() {
         if i % 64 == 0 {
             store.run_background().expect("background work");
         }
-        assert!(store.stats().wal_bytes <= 8 << 20, "the log is bounded");
+        if i % sized(50, 1) == 0 {
+            assert!(store.stats().wal_bytes <= 8 << 20, "the log is bounded");
+        }
     }
     let flushes = store.stats().flushes;
     assert!(flushes < 60, "{flushes} flushes: the small trees go in one job");

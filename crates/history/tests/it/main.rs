@@ -9,6 +9,7 @@ mod namespace;
 
 use checks::Consumer;
 use kvorum_history::ShardHistory;
+use kvorum_testkit::sized;
 use namespace::Namespace;
 
 const STEPS: usize = 250;
@@ -48,7 +49,7 @@ fn past_states_versions_and_the_feed_equal_the_model() {
 fn a_state_before_a_flush_is_found_without_reading_the_records_in_between() {
     let mut namespace = Namespace::new(1);
     let write_many = |namespace: &mut Namespace| {
-        for _ in 0..10 {
+        for _ in 0..sized(3, 10) {
             (0..1000).for_each(|_| namespace.write());
             namespace.store.flush().unwrap();
             namespace.store.compact().unwrap();

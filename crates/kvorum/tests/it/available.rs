@@ -4,10 +4,13 @@ use crate::backup::{backup, restore, succeeded};
 use crate::cluster::{Cluster, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
 use crate::repair::{get, kvorum, wait_healthy};
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 
-/// Enough keys that a node takes several seconds to fetch them.
-const KEYS: usize = 12_000;
+/// In the whole form, so many keys that a node takes several seconds to fetch them.
+fn key_count() -> usize {
+    sized(1_000, 12_000)
+}
+
 const PIPELINE: usize = 100;
 
 fn select(node: &Node, namespace: &str) -> Client {
@@ -73,13 +76,13 @@ fn assert_backup_has_all(cluster: &Cluster, node: &Node, namespace: &str, keys: 
 fn replacing_all_nodes_in_turn_loses_no_key() {
     let cluster = Cluster::new(3);
     let mut nodes = cluster.start_all();
-    fill(&nodes[0], "carts", KEYS);
+    fill(&nodes[0], "carts", key_count());
     for number in 0..3 {
         kvorum(&nodes[number], &format!("cluster may-stop n{number} --wait 180")).expect("it may stop");
         replace(&cluster, &mut nodes, number);
         until("it is ready", || nodes[number].http("GET /readyz", b"").status == 200);
     }
-    assert_has_all(&nodes[0], "carts", KEYS);
+    assert_has_all(&nodes[0], "carts", key_count());
 }
 
 /// Regression test: each of these reported that all was well while a replaced node still lacked entries.
@@ -87,7 +90,7 @@ fn replacing_all_nodes_in_turn_loses_no_key() {
 fn no_safeguard_gives_the_all_clear_while_a_node_lacks_entries() {
     let cluster = Cluster::new(3);
     let mut nodes = cluster.start_all();
-    fill(&nodes[0], "entity", KEYS);
+    fill(&nodes[0], "entity", key_count());
     let old = get(&nodes[0], "/v1/cluster")["me"].clone();
     replace(&cluster, &mut nodes, 0);
     for node in &nodes {
@@ -110,10 +113,10 @@ fn no_safeguard_gives_the_all_clear_while_a_node_lacks_entries() {
         let new = &nodes[0];
         let watch = |(name, is_clear): (&'static str, &(dyn Fn() -> bool + Sync))| {
             until(name, is_clear);
-            Some((name, stored_entities(new))).filter(|(_, stored)| *stored < KEYS)
+            Some((name, stored_entities(new))).filter(|(_, stored)| *stored < key_count())
         };
         let watchers = safeguards.map(|safeguard| scope.spawn(move || watch(safeguard)));
-        assert_backup_has_all(&cluster, new, "entity", KEYS);
+        assert_backup_has_all(&cluster, new, "entity", key_count());
         watchers.into_iter().filter_map(|watcher| watcher.join().expect("a watcher")).collect()
     });
     assert_eq!(early, []);
@@ -123,14 +126,14 @@ fn no_safeguard_gives_the_all_clear_while_a_node_lacks_entries() {
 fn a_node_that_is_removed_while_another_is_replaced_takes_no_key_with_it() {
     let cluster = Cluster::new(4);
     let mut nodes = cluster.start_all();
-    fill(&nodes[0], "carts", KEYS);
+    fill(&nodes[0], "carts", key_count());
     replace(&cluster, &mut nodes, 0);
     until("the removal completes", || kvorum(&nodes[1], "cluster remove n3").is_ok());
     nodes.truncate(3);
     kvorum(&nodes[1], "cluster may-stop n1 --wait 180").expect("it may stop");
     replace(&cluster, &mut nodes, 1);
     until("it is ready", || nodes[1].http("GET /readyz", b"").status == 200);
-    assert_has_all(&nodes[2], "carts", KEYS);
+    assert_has_all(&nodes[2], "carts", key_count());
 }
 
 /// Regression test: available namespaces ignored zones, so the loss of one left many keys without a quorum, and no

@@ -4,7 +4,7 @@ use crate::backup::{backup, restore, succeeded};
 use crate::process::{Client, Log, Node, Reply, command_that_logs};
 use crate::repair::get;
 use kvorum_engine::{Clock as _, SystemClock};
-use kvorum_testkit::{until, until_some};
+use kvorum_testkit::{sampled, sized, until, until_some};
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -18,7 +18,9 @@ use std::sync::mpsc;
 use tempfile::TempDir;
 
 /// The number of acknowledged writes between two steps of the test.
-const WRITES: usize = 300;
+fn write_count() -> usize {
+    sized(60, 300)
+}
 
 pub(crate) struct Cluster {
     dir: TempDir,
@@ -153,9 +155,9 @@ fn every_node_may_be_killed_under_load_and_nothing_is_lost() {
                 // Give each writer in each round its own range of keys.
                 scope.spawn(move || write(*address, victim * 1_000_000 + at, stop, &sender));
             }
-            acknowledged.extend(written.iter().take(WRITES));
+            acknowledged.extend(written.iter().take(write_count()));
             nodes[victim].take().expect("it runs").kill();
-            acknowledged.extend(written.iter().take(WRITES));
+            acknowledged.extend(written.iter().take(write_count()));
             stop.store(true, SeqCst);
         });
         drop(sender);
@@ -164,7 +166,7 @@ fn every_node_may_be_killed_under_load_and_nothing_is_lost() {
         check(&mut back.connect(), &acknowledged);
         nodes[victim] = Some(back);
     }
-    assert!(acknowledged.len() >= 6 * WRITES);
+    assert!(acknowledged.len() >= 6 * write_count());
 }
 
 #[test]
@@ -222,8 +224,8 @@ pub(crate) fn write_all(address: SocketAddr) -> BTreeSet<usize> {
             reply => break assert_eq!(reply, Reply::ok()),
         }
     };
-    (0..WRITES).for_each(&mut write);
-    (0..WRITES).collect()
+    (0..write_count()).for_each(&mut write);
+    (0..write_count()).collect()
 }
 
 /// Regression test: a backup held only the data of the node that was asked, which may be a subset.
@@ -239,7 +241,7 @@ fn a_cluster_backup_is_complete_through_any_node() {
         let reply = call_with_retry(&mut client, &["SET", &format!("key:{key}"), &key.to_string()]);
         assert_eq!(reply, Reply::ok());
     }
-    for (number, node) in nodes.iter().enumerate() {
+    for (number, node) in sampled(3, nodes.iter().enumerate()) {
         let target = cluster.dir.path().join(format!("backup-{number}"));
         let text = succeeded(&backup(node, &target, &[]));
         assert!(text.contains("of 3 nodes"), "{text}");

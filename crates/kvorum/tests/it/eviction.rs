@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, call_with_retry};
 use crate::process::{Client, Node, Reply};
 use crate::repair::{get, kvorum};
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 use std::ops::Range;
 
 /// The number of values that reach the `max-size` of 2 MiB.
@@ -53,13 +53,14 @@ fn a_new_leader_continues_to_evict_and_the_replicas_stay_equal() {
     let settings = "max-size=2MiB eviction=allkeys-lru durability=written groups=1";
     kvorum(&nodes[0], &format!("namespace create cache {settings}")).expect("a namespace");
     assert!(kvorum(&nodes[0], "namespace list").expect("a list").contains("eviction=allkeys-lru"));
-    write(&mut connect_to_cache(&nodes[0]), 0..5 * CAPACITY);
+    let keys = sized(2, 5) * CAPACITY;
+    write(&mut connect_to_cache(&nodes[0]), 0..keys);
 
     let killed = leader(&nodes[0]).expect("a leader");
     nodes.remove(killed).kill();
     let mut client = connect_to_cache(&nodes[0]);
-    write(&mut client, 5 * CAPACITY..10 * CAPACITY);
-    let newest = format!("key:{}", 10 * CAPACITY - 1);
+    write(&mut client, keys..2 * keys);
+    let newest = format!("key:{}", 2 * keys - 1);
     assert_eq!(call_with_retry(&mut client, &["EXISTS", "key:0", &newest]), Reply::Integer(1));
 
     nodes.push(cluster.start(killed));

@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, call_with_retry, wait_formed};
 use crate::process::{Client, Node, Reply, encode};
 use crate::repair::get;
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 /// The number of times that a pipeline repeats its commands.
@@ -67,7 +67,7 @@ fn deep_pipelines_run_exactly_once_while_leaders_are_killed() {
     let cluster = Cluster::new(3);
     let mut nodes = cluster.start_all();
     assert_eq!(call_with_retry(&mut nodes[0].connect(), &["SET", "first", "1"]), Reply::ok());
-    for kill in 0..3 {
+    for kill in 0..sized(1, 3) {
         let mut victim = None;
         until("the group has three replicas", || {
             victim = leader(&nodes[0]);

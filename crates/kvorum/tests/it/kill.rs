@@ -1,6 +1,7 @@
 //! Repeats `kill -9` under pipelined load, and checks that every acknowledged write survives the restart.
 
 use crate::process::{Client, Node, Reply, encode};
+use kvorum_testkit::sized;
 use std::path::Path;
 use std::sync::mpsc;
 
@@ -8,7 +9,9 @@ const LIVES: u64 = 3;
 const WRITERS: u64 = 4;
 const PIPELINE: u64 = 16;
 /// The number of acknowledgements, over all writers, after which the process is killed.
-const ACKNOWLEDGED_PER_LIFE: u64 = 2_000;
+fn acknowledged_per_life() -> u64 {
+    sized(300, 2_000)
+}
 
 /// The progress of one writer, whose rounds of writes are numbered: the last round that was acknowledged, and
 /// the last that was sent.
@@ -43,7 +46,7 @@ fn kill_in_a_loop(durability: &str) {
             })
             .collect();
         drop(acknowledge);
-        for _ in 0..ACKNOWLEDGED_PER_LIFE {
+        for _ in 0..acknowledged_per_life() {
             acknowledged.recv().expect("writers go on until the node dies");
         }
         node.kill();

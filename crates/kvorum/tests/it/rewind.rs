@@ -6,7 +6,7 @@ mod max_size;
 use crate::process::{Client, Reply};
 use crate::proxy::{Action, Proxy};
 use crate::rig::Rig;
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 use std::process::Stdio;
 use std::sync::mpsc;
 
@@ -173,7 +173,7 @@ fn a_period_can_end_between_changes_of_one_millisecond() {
     let to = rig.cursor();
     let cursors: Vec<_> =
         (0..200).map(|n| (rig.run(&format!("SET k{n} 1; SET common {n}")), rig.cursor()).1).collect();
-    for last in (0..199).step_by(18) {
+    for last in (0..199).step_by(sized(99, 18)) {
         let expected = format!("would restore 0 keys and delete {}; 1 was written", last + 1);
         rig.rewind(&format!("--to {to} --until {}", cursors[last]), 0, &expected);
     }

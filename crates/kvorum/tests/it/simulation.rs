@@ -1,6 +1,7 @@
 //! Runs a few seeds of the simulation of whole nodes. `scripts/simulate` runs many more with an optimized build.
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 
+use kvorum_testkit::sized;
 use kvorum_trial::{Choices, Extent, Programs, Summary, search};
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -29,7 +30,7 @@ fn the_same_seed_gives_the_same_trace_and_no_violation() {
     let choices = Choices {
         workloads: Some(names("bank available")),
         faults: Some(names("kill power-loss partition regroup backup crash-at-step")),
-        keep: Some(vec![1, 2, 3, 4]),
+        keep: Some(sized(vec![1], vec![1, 2, 3, 4])),
         ..Choices::default()
     };
     let Some(summary) = simulate(2..3, &choices, true) else {

@@ -3,7 +3,7 @@
 use crate::world::{Client, TIMEOUT, World, code, list, number, request, run, text, words};
 use kvorum_model::Reply;
 use kvorum_node::{Held, NamespaceId, ReadMode, STALE_AGE_MAX_MS, TransactionOutcome, Watched};
-use kvorum_testkit::until_async;
+use kvorum_testkit::{sized, until_async};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -13,7 +13,7 @@ use std::time::Duration;
 fn any_node_accepts_any_command() {
     run(async {
         let world = World::new().await.split().await;
-        for at in 0..3 {
+        for at in 0..sized(1, 3) {
             let (mut here, mut there) = (world.client(at), world.client((at + 1) % 3));
             strings(&mut here, &mut there).await;
             many_keys(&mut here, &mut there).await;
@@ -401,7 +401,7 @@ fn transactions_through_any_node_are_atomic() {
             (0..3).map(|at| tokio::spawn(shift(world.client(at), Arc::clone(&stop)))).collect();
         let mut watcher = world.client(1);
         assert_eq!(watcher.call("MSET {x}a 0 {x}b 0").await, Reply::Ok);
-        for _ in 0..300 {
+        for _ in 0..sized(100, 300) {
             let both = watcher.call("MGET {x}a {x}b").await;
             let both: Vec<i64> = list(&both).iter().map(|each| text(each).parse().unwrap()).collect();
             assert_eq!(both[0] + both[1], 0, "neither without the other");

@@ -5,7 +5,7 @@ use crate::support::{self, World};
 use crate::world::{self, Client, run};
 use kvorum_model::Reply;
 use kvorum_node::{Node, TransactionOutcome, Watched};
-use kvorum_testkit::until_async;
+use kvorum_testkit::{sized, until_async};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -106,7 +106,7 @@ impl History {
 #[test]
 fn a_transaction_runs_if_and_only_if_its_watched_keys_are_unchanged() {
     let mut ran = [0; 2];
-    for seed in 0..40 {
+    for seed in 0..sized(8, 40) {
         let world = World::new();
         let node = world.open();
         let (mut client, other) = (support::Client::new(&node), support::Client::new(&node));
@@ -133,7 +133,7 @@ fn a_transaction_runs_if_and_only_if_its_watched_keys_are_unchanged() {
             ran[usize::from(has_run)] += 1;
         }
     }
-    assert!(ran.iter().all(|times| *times > 300), "{ran:?}");
+    assert!(ran.iter().all(|times| *times > sized(60, 300)), "{ran:?}");
 }
 
 /// A transaction that watches an absent, unwritten key must not be aborted repeatedly because compaction

@@ -11,6 +11,7 @@ use kvorum_engine::Snapshot;
 use kvorum_history::{Change, FeedQuery, Position, Retention, ShardHistory, Stamp, WindowChange, feed};
 use kvorum_replica::{Draft, Outbox, RecoveredHistory, ReplicaMutations, ReplicaRule, ShardReplica};
 use kvorum_sync::{Moment, OpId, StoreId};
+use kvorum_testkit::sized;
 use std::collections::BTreeMap;
 
 const FAULTS: [Faults; 3] = [
@@ -233,7 +234,7 @@ fn run(seed: u64, bug: Option<Bug>) -> usize {
 
 #[test]
 fn a_consumer_misses_and_repeats_nothing_and_all_replicas_keep_the_history() {
-    assert!(seeds(12).map(|seed| run(seed, None)).sum::<usize>() > 0);
+    assert!(seeds(sized(3, 12)).map(|seed| run(seed, None)).sum::<usize>() > 0);
 }
 
 #[test]

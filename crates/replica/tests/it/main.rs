@@ -13,7 +13,7 @@ mod node;
 mod regroup;
 
 use group::{Coverage, Group};
-use kvorum_testkit::seeds;
+use kvorum_testkit::{seeds, sized};
 use node::Shown;
 
 /// The default number of seeds, which is enough to exercise every kind of transfer.
@@ -122,7 +122,7 @@ fn run_all(name: &str, seeds: &[u64], faults: Faults) -> [Coverage; 2] {
 /// They deleted the entries that the first source had already sent at the same version as such a tombstone.
 #[test]
 fn leaders_change_and_machines_crash() {
-    let mut seeds = Vec::from_iter(seeds(SEEDS));
+    let mut seeds = Vec::from_iter(seeds(sized(6, SEEDS)));
     if seeds.len() as u64 == SEEDS {
         // Few runs cancel a write. This one does so in a group of three shards.
         seeds.push(49);
@@ -137,7 +137,7 @@ fn leaders_change_and_machines_crash() {
 
 #[test]
 fn a_replica_that_was_away_for_long_is_caught_up() {
-    let seeds = Vec::from_iter(seeds(SEEDS));
+    let seeds = Vec::from_iter(seeds(sized(6, SEEDS)));
     let faults = Faults { crash: 500, unsettle: 900, wipe: 0, down_max: 400_000 };
     let met = run_all("a_replica_that_was_away_for_long_is_caught_up", &seeds, faults);
     if seeds.len() as u64 >= SEEDS {
@@ -148,7 +148,7 @@ fn a_replica_that_was_away_for_long_is_caught_up() {
 
 #[test]
 fn a_wiped_machine_comes_back_as_a_learner() {
-    let seeds = Vec::from_iter(seeds(SEEDS));
+    let seeds = Vec::from_iter(seeds(sized(6, SEEDS)));
     let faults = Faults { crash: 900, unsettle: 1500, wipe: 900, down_max: 60_000 };
     let met = run_all("a_wiped_machine_comes_back_as_a_learner", &seeds, faults);
     if seeds.len() as u64 >= SEEDS {

@@ -15,6 +15,7 @@ use kvorum_replica::{
     WriteSet,
 };
 use kvorum_sync::{Epoch, Membership, Moment, OpId, StoreId};
+use kvorum_testkit::sized;
 use std::ops::Range;
 
 type Identity = kvorum_replica::Group;
@@ -140,7 +141,7 @@ impl Cluster {
 
 #[test]
 fn splits_and_merges_keep_all_data_through_power_losses() {
-    for seed in seeds(6) {
+    for seed in seeds(sized(2, 6)) {
         let mut cluster = Cluster::new(seed);
         let (mut groups, mut data) = (vec![identity(0..3, Epoch::ZERO)], Shown::new());
         for step in 0..4 {

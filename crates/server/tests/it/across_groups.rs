@@ -3,7 +3,7 @@
 
 use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 
 fn four_groups() -> (Cluster, Client) {
     in_four_groups(Cluster::new())
@@ -27,13 +27,18 @@ fn numbers(reply: &str) -> Vec<i64> {
     reply.split('|').filter_map(|part| part.parse().ok()).collect()
 }
 
+/// Returns how often each writer repeats its commands.
+fn rounds() -> i64 {
+    sized(10, 60)
+}
+
 /// Runs each pipeline repeatedly on a connection of its own, and `check` on all nodes until they are done.
 fn check_during(cluster: &Cluster, writes: &[&[&str]], check: impl Fn(&mut Client)) {
     std::thread::scope(|scope| {
         let write = |(at, lines)| {
             let mut client = cluster.server(at % 3).connect();
             scope.spawn(move || {
-                for reply in (0..60).flat_map(|_| pipeline(&mut client, lines)) {
+                for reply in (0..rounds()).flat_map(|_| pipeline(&mut client, lines)) {
                     assert!(!reply.starts_with('-'), "{lines:?}: {reply}");
                 }
             })
@@ -62,7 +67,7 @@ fn no_client_sees_half_of_a_transaction_and_no_update_is_lost() {
         let reply = reader.call("MGET a b c d {a}2");
         assert_eq!((numbers(&reply).len(), numbers(&reply).iter().sum()), (5, 0), "{reply}");
     });
-    assert_eq!(numbers(&client.call("MGET a b c d {a}2")), [-180, 0, 0, 120, 60]);
+    assert_eq!(numbers(&client.call("MGET a b c d {a}2")), [-3, 0, 0, 2, 1].map(|change| change * rounds()));
 }
 
 #[test]
@@ -81,7 +86,7 @@ fn a_pipeline_takes_effect_in_order() {
     // The leader returns the script unexecuted, and must not execute the next command either.
     let replies =
         pipeline(&mut client, &["SET a 1", "EVAL redis.call('SET','a',redis.call('GET','b')) 1 a", "INCR a"]);
-    assert_eq!(replies[2], ":361|");
+    assert_eq!(replies[2], format!(":{}|", 6 * rounds() + 1));
     client.script(&[("NAMESPACE SET 0 pipelines unordered", "+OK|")]);
     let replies = pipeline(&mut client, &["SET a 1", "SET b 2", "RENAME a c", "INCR c", "GET a"]);
     assert_eq!(replies.concat(), "+OK|+OK|+OK|:2|$-1|");
@@ -190,7 +195,8 @@ fn scripts_whose_keys_change_with_each_attempt_finish() {
     check_during(&cluster, &[&[add], &[add], &[add], &[add, add]], |reader| {
         assert!(reader.call("DBSIZE").starts_with(':'));
     });
-    client.script(&[("GET a", "$3|300|"), ("DBSIZE", ":301|")]);
+    assert_eq!(numbers(&client.call("GET a")), [5 * rounds()]);
+    assert_eq!(client.call("DBSIZE"), format!(":{}|", 5 * rounds() + 1));
 }
 
 /// Regression: the kill was discarded together with the dry run that an earlier command had begun.

@@ -3,6 +3,7 @@
 use crate::client::{TestServer, start};
 use crate::http::ask;
 use crate::pubsub_cluster::Cluster;
+use kvorum_testkit::sized;
 use serde_json::{Map, Value, json};
 
 fn post(server: &TestServer, path: &str, id: Option<&str>, body: &Value) -> (u16, String) {
@@ -49,9 +50,9 @@ fn a_refused_write_aborts_a_batch_on_one_node() {
 #[test]
 fn a_refused_write_aborts_a_batch_in_one_group_and_across_groups() {
     let cluster = Cluster::new();
-    (0..3).for_each(|at| check_refusals(cluster.server(at), &format!("one-group-{at}-")));
+    (0..sized(1, 3)).for_each(|at| check_refusals(cluster.server(at), &format!("one-group-{at}-")));
     cluster.regroup(4);
-    (0..3).for_each(|at| check_refusals(cluster.server(at), &format!("four-groups-{at}-")));
+    (0..sized(1, 3)).for_each(|at| check_refusals(cluster.server(at), &format!("four-groups-{at}-")));
 }
 
 /// The claim of an idempotency key is a transaction in database 0, whose write may be refused.

@@ -4,7 +4,7 @@ use crate::acl_cluster::call_until;
 use crate::blocking::{ask, until_blocked};
 use crate::client::{Client, encode};
 use crate::pubsub_cluster::Cluster;
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -196,7 +196,7 @@ fn the_retry_of_a_blocking_pop_never_reports_that_it_took_nothing() {
 #[test]
 fn a_client_stays_blocked_while_its_key_briefly_has_another_type() {
     let cluster = Cluster::new();
-    for round in 0..30 {
+    for round in 0..sized(6, 30) {
         let (mut waiter, mut writer) = (cluster.connect(round % 3), cluster.connect(round % 3));
         ask(&mut waiter, "BLPOP list 0");
         until_blocked(cluster.server(round % 3), 1);

@@ -1,6 +1,7 @@
 //! Function libraries, and payloads in Redis' format.
 
 use crate::client::{Client, encode, start, start_in};
+use kvorum_testkit::sized;
 use std::sync::Arc;
 
 const COUNTERS: &str = "#!lua name=counters
@@ -163,7 +164,7 @@ fn many_copies_to_another_database_all_complete() {
     let server = crate::client::start_on(kvorum_node::Node::open(settings).unwrap(), folder, |_| {});
     let push = format!("RPUSH list {}", vec!["x".repeat(1000); 1000].join(" "));
     server.connect().script(&[(&push, ":1000|"), (&push, ":2000|"), (&push, ":3000|")]);
-    let mut clients: Vec<_> = (0..70).map(|_| server.connect()).collect();
+    let mut clients: Vec<_> = (0..sized(10, 70)).map(|_| server.connect()).collect();
     for (at, client) in clients.iter_mut().enumerate() {
         client.send(format!("COPY list copy{at} DB 1\r\n").as_bytes());
     }

@@ -3,7 +3,7 @@
 use crate::client::{Client, encode, start};
 use crate::http::ask;
 use crate::pubsub_cluster::Cluster;
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 
 fn list(client: &mut Client, name: &str) -> String {
     let all = client.call("NAMESPACE LIST");
@@ -178,7 +178,7 @@ fn overwrite_within_the_limit(client: &mut Client, value_bytes: usize) {
     until("the node knows the namespace", || client.call("SELECT cache") == "+OK|");
     let keys: Vec<String> = (0..(4 << 20) / value_bytes).map(|key| key.to_string()).collect();
     let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(value_bytes).collect();
-    for round in 0..16 {
+    for round in 0..sized(7, 16) {
         for batch in keys.chunks((256 << 10) / value_bytes) {
             let commands = batch.iter().map(|key| encode(&[b"SET", key.as_bytes(), &value]));
             client.send(&commands.collect::<Vec<_>>().concat());

@@ -8,6 +8,7 @@ use crate::client::start;
 use crate::pubsub_cluster::Cluster;
 use kvorum_model::Reply;
 use kvorum_node::{NamespaceId, Node, Request, Session, StringEncoding, TransactionOutcome, Watched};
+use kvorum_testkit::sized;
 use std::sync::Barrier;
 use tokio::runtime::Runtime;
 
@@ -190,7 +191,7 @@ fn check_all_pairs(node: &Node, pipelines: usize) {
 /// Regression: a read took no latch, and so ran before the batch with the earlier writes of its pipeline was stored.
 #[test]
 fn parallel_pipelines_take_effect_in_order_on_one_node() {
-    check_all_pairs(&start().node, 80);
+    check_all_pairs(&start().node, sized(20, 80));
 }
 
 #[test]
@@ -200,5 +201,5 @@ fn parallel_pipelines_take_effect_in_order_at_a_leader() {
     let groups = cluster.server(0).node.cluster_status().unwrap().groups;
     let leader = groups.into_iter().find(|group| group.namespace == "0").unwrap().leader.unwrap();
 
-    check_all_pairs(&cluster.server(leader[1..].parse().unwrap()).node, 6);
+    check_all_pairs(&cluster.server(leader[1..].parse().unwrap()).node, sized(1, 6));
 }

@@ -3,6 +3,7 @@
 use crate::client::{Client, TestServer, encode, start};
 use crate::pubsub_cluster::Cluster;
 use kvorum_node::{NamespaceId, Request, Session};
+use kvorum_testkit::sampled;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -150,7 +151,7 @@ fn a_scan_across_a_change_of_shards_misses_no_key() {
 
             switch(server, &add_standby(server, shards));
 
-            for (mut cursor, mut found) in scans {
+            for (mut cursor, mut found) in sampled(8, scans) {
                 while cursor != 0 {
                     assert!(cursor < 10_u64.pow(14), "Lua rounds {cursor}");
                     cursor = scan(&mut client, cursor, 150, &mut found);

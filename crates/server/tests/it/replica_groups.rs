@@ -5,6 +5,7 @@ use crate::client::{Client, encode, start};
 use crate::compare::redis;
 use crate::pubsub_cluster::Cluster;
 use fastrand::Rng;
+use kvorum_testkit::sized;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 /// Commands over several keys. `s`, `l`, `e` and `z` stand for a random key of a string, list, set and sorted
@@ -112,13 +113,13 @@ fn compare_with(reference: &mut Client, seed: u64, steps: usize, groups: usize) 
 #[test]
 fn a_default_cluster_combines_any_keys_like_a_single_node() {
     let standalone = start();
-    compare_with(&mut standalone.connect(), 1, 400, 1);
+    compare_with(&mut standalone.connect(), 1, sized(80, 400), 1);
 }
 
 #[test]
 fn four_groups_combine_any_keys_like_a_single_node() {
     let standalone = start();
-    compare_with(&mut standalone.connect(), 2, 600, 4);
+    compare_with(&mut standalone.connect(), 2, sized(80, 600), 4);
 }
 
 #[test]

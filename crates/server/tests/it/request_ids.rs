@@ -3,6 +3,7 @@
 use crate::client::{Client, TestServer, encode, start};
 use crate::pubsub_cluster::Cluster;
 use kvorum_model::{Args, Run, resolve, table};
+use kvorum_testkit::sampled;
 use std::collections::BTreeSet;
 
 /// Commands that each change something when they run in this order. `DUMPED` and `SHA` stand for a serialized
@@ -88,7 +89,7 @@ fn check_retries(first: &TestServer, second: &TestServer, place: &str) {
         let replies: Vec<_> =
             all().map(|(at, words)| call_once(&mut client, &id(at), is_multi, words)).collect();
         client.script(&[("FLUSHALL", "+OK|"), ("SET kept 1", "+OK|")]);
-        for ((at, words), reply) in all().zip(replies) {
+        for ((at, words), reply) in sampled(8, all().zip(replies)) {
             let context = format!("{}: {}", id(at), words.join(&b' ').escape_ascii());
             assert!(!reply.trim_start_matches("*1|").starts_with('-'), "{context}: {reply}");
             assert_eq!(call_once(&mut other, &id(at), is_multi, words), reply, "{context}");

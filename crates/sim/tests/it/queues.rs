@@ -6,13 +6,14 @@
 use kvorum_sim::plan::{Fault, Plan, Profile, TimedFault};
 use kvorum_sim::run::{config_of, run, run_with};
 use kvorum_sync::{Mutations, Rule};
+use kvorum_testkit::sized;
 
 /// The maximum number of seeds tried to detect an injected bug.
 const SEEDS_MAX: u64 = 300;
 
 #[test]
 fn a_queue_neither_loses_nor_duplicates_elements() {
-    let seeds = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(60);
+    let seeds = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(sized(15, 60));
     let (mut operations, mut epochs) = (0, 0);
     for seed in 1..=seeds {
         let outcome = run(&Plan::queues(seed), false);

@@ -7,6 +7,7 @@ use crate::backup::{self, Held, Page};
 use kvorum_engine::fs::StdFs;
 use kvorum_execute::Quorum;
 use kvorum_model::Reply;
+use kvorum_testkit::sized;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -65,19 +66,23 @@ async fn get(node: &Node, key: &str) -> Option<String> {
     }
 }
 
+fn key_count() -> usize {
+    sized(30, 100)
+}
+
 /// Starts five nodes with data that is replicated three times, so that no node has all of it.
 async fn five_nodes_with_data() -> World {
     let world = World::with_spread_shards(5);
     world.wait_for_leaders().await;
     available::wait_until_connected(&world, 5).await;
-    for number in 0..100 {
+    for number in 0..key_count() {
         let line = format!("SET key:{number} {number}");
         assert_eq!(run_line(world.node(number % 5), &line).await, Reply::Ok, "{line}");
         let (key, value) = (format!("e{number}"), format!("entity {number}"));
         let node = world.node(number % 5);
         node.entity().put(key.as_bytes(), value.as_bytes(), Quorum::default()).await.unwrap();
     }
-    for number in (0..100).step_by(10) {
+    for number in (0..key_count()).step_by(10) {
         run_line(world.node(1), &format!("DEL key:{number}")).await;
         world.node(2).entity().delete(format!("e{number}").as_bytes(), Quorum::default()).await.unwrap();
     }
@@ -85,7 +90,7 @@ async fn five_nodes_with_data() -> World {
 }
 
 async fn assert_has_all_data(node: &Node) {
-    for number in 0..100 {
+    for number in 0..key_count() {
         let is_there = number % 10 != 0;
         assert_eq!(get(node, &format!("key:{number}")).await, is_there.then(|| number.to_string()));
         let entity = node.entity().get(format!("e{number}").as_bytes(), Quorum::default()).await.unwrap();
@@ -119,7 +124,7 @@ fn a_backup_through_any_node_is_a_consistent_snapshot_of_the_cluster() {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let load = tokio::spawn(write_in_turn(world.node(3).clone(), Arc::clone(&stop), Arc::clone(&done)));
         let target = world.dir.path().join("backup");
-        for taker in 0..3 {
+        for taker in 0..sized(2, 3) {
             let begun = done.load(SeqCst);
             until("the client goes on", world.node(3), || done.load(SeqCst) > begun).await;
             let before = done.load(SeqCst);

@@ -11,6 +11,7 @@ use crate::client::{Client, TestServer, encode, start_with};
 use crate::http::ask;
 use base64::Engine as _;
 use kvorum_model::{Categories, CommandSpec, Flags, Group, Run, find};
+use kvorum_testkit::{sampled, sized};
 use serde_json::json;
 
 /// What is meant to reveal or change more, with the words that say so in `docs/operations/security.md`. These are not sent.
@@ -342,7 +343,7 @@ impl Comparison {
         targets.dedup();
         for line in targets
             .iter()
-            .flat_map(|target| QUERIES.iter().map(move |query| format!("{method} {target}?{query}")))
+            .flat_map(|target| sampled(4, QUERIES).map(move |query| format!("{method} {target}?{query}")))
         {
             let has_scan_cursor = path.ends_with("/keys") && !line.contains("details");
             let body = if matches!(method, "PUT" | "POST") { body.to_string() } else { String::new() };
@@ -373,14 +374,14 @@ fn leaks_to(tenant: Tenant) -> Vec<String> {
         (spec.name.starts_with("namespace|"), !spec.flags.has(Flags::READONLY), spec.name.ends_with("reset"))
     });
     let hidden = if tenant.has_all_keys() { OWN_KEY } else { HIDDEN_KEY };
-    for spec in all {
+    for spec in sampled(7, all) {
         // The choice of `RANDOMKEY` is among the user's own keys, if it is allowed at all.
         let is_random = spec.name == "randomkey" && tenant.selects == "1";
         for words in invocations::of(spec, OWN_KEY, hidden).iter().filter(|_| !is_random) {
             comparison.command(spec, words);
         }
     }
-    assert!(comparison.count > 3_000, "only {} requests", comparison.count);
+    assert!(comparison.count > sized(400, 3_000), "only {} requests", comparison.count);
     for (before, after) in before.iter().zip(comparison.worlds.each_ref().map(World::hidden_state)) {
         if *before != after {
             comparison.differences.push(format!("the hidden state has changed\n    {before}\n    {after}"));

@@ -1,8 +1,8 @@
 //! Every command has the same reply, events, stored data and reply to a retry, however and wherever it runs.
 //!
 //! The calls are drawn from the command table, so a new command is covered without an edit. Each path is compared
-//! with plain commands on a standalone node. By default, each command takes each way in one of the four main places.
-//! `AGREEMENT_ROUNDS=10` tries all combinations.
+//! with plain commands on a standalone node. With `SLOW_TESTS=1`, each command takes each way in one of the four main
+//! places. `AGREEMENT_ROUNDS=10` tries all combinations.
 
 mod cases;
 mod differences;
@@ -21,6 +21,7 @@ use differences::{is_accepted, remove_differences};
 use fastrand::Rng;
 use kvorum_model::{CommandSpec, Group};
 use kvorum_node::{ExecutionPath, NamespaceChange};
+use kvorum_testkit::sampled;
 use places::{AVAILABLE, EVENTS, HISTORY, Nodes, Path, Place, SETTINGS};
 use ways::Way;
 
@@ -105,7 +106,9 @@ fn check(place: Place) {
     let rounds = std::env::var("AGREEMENT_ROUNDS").ok().map(|rounds| rounds.parse().unwrap());
     let mut comparison = Comparison::start(place);
     let mut disagreements = Vec::new();
-    for (number, path) in (0..rounds.unwrap_or(1)).flat_map(|round| paths(place, round)).enumerate() {
+    let all = (0..rounds.unwrap_or(1)).flat_map(|round| paths(place, round)).enumerate();
+    let step = if rounds.is_some() || place == Place::Standalone { 1 } else { 3 };
+    for (number, path) in sampled(step, all) {
         let commands = cases::commands_on_keys().zip(number + place as usize..).filter(|(spec, turn)| {
             let is_aimed_at = path.settings == AVAILABLE && spec.group == Group::String
                 || path.way == Way::Strings && cases::has_fast_path(spec)

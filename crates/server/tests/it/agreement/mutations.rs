@@ -5,6 +5,7 @@ use super::ways::Way;
 use super::{Comparison, cases, paths};
 use kvorum_model::Group;
 use kvorum_node::ExecutionPath;
+use kvorum_testkit::sampled;
 
 const PLAIN: &str = SETTINGS[0];
 
@@ -30,7 +31,8 @@ const SEARCHES: [(ExecutionPath, Place, Way, &str); 16] = [
 
 #[test]
 fn a_difference_on_any_execution_path_is_noticed() {
-    for searches in SEARCHES.chunk_by(|first, second| first.1 == second.1) {
+    let all = Vec::from_iter(sampled(4, SEARCHES));
+    for searches in all.chunk_by(|first, second| first.1 == second.1) {
         let mut comparison = Comparison::start(searches[0].1);
         for &(mutation, place, way, settings) in searches {
             let retries = matches!(way, Way::Plain | Way::WideMulti);

@@ -7,7 +7,7 @@ use super::places::{Nodes, Path, Place};
 use super::values::{Values, is_error, pipeline, post};
 use crate::client::{Client, TestServer};
 use crate::temporary_refusals::add_standby;
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 
 const NAMESPACE: &str = "units";
 
@@ -128,7 +128,7 @@ impl<'s> Fixture<'s> {
 
     fn check_every_position(&mut self, forms: &[Form], refused: &str, expected: &str) {
         for form in forms {
-            for position in 0..=OTHER_WRITES.len() {
+            for position in sized(1..=1, 0..=OTHER_WRITES.len()) {
                 let mut lines = OTHER_WRITES.to_vec();
                 lines.insert(position, refused);
                 self.check_refused(*form, &lines, expected);
