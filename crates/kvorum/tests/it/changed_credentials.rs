@@ -211,6 +211,22 @@ fn editing_permissions_leaves_the_passwords() {
     }
 }
 
+/// Regression: `ACL SAVE` writes a line for `default` without storing that user, so it had no password to keep.
+#[test]
+fn editing_a_saved_file_neither_opens_the_server_nor_enables_a_user() {
+    for count in [1, 3] {
+        let mut site = Site::start(count, "", "user app on >1");
+        site.call(0, "ACL SAVE");
+        site.call(0, "ACL SETUSER app off");
+        site.configure(0, "secret", "user default on nopass ~* &* +@all\nuser app on >1");
+        site.restart(0);
+
+        site.configure(0, "secret", "user default on nopass ~* +@all\nuser app on >1 +get");
+        site.restart(0);
+        assert_eq!(site.accepted(0, "any secret app:1"), "secret");
+    }
+}
+
 /// Regression: a restore removed the record of the credentials together with the state of the cluster.
 #[test]
 fn a_restored_node_applies_a_changed_password() {

@@ -27,18 +27,20 @@ pub(crate) struct Configured {
 }
 
 /// The password, or one user of the file, as a node has last read it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Entry {
     hash: String,
-    /// The hashes of the passwords in a user's line.
+    /// The hashes of the passwords in a user's line, and whether it has the rule `on`.
     passwords: String,
+    is_on: bool,
     /// The version of the users with which this node applied it, or 0 if it did not.
     applied_in: u64,
 }
 
 impl Entry {
     fn of_line(rules: &[u8], applied_in: u64) -> Entry {
-        Entry { hash: hash(rules), passwords: User::stored(rules).password_hashes(), applied_in }
+        let user = User::stored(rules);
+        Entry { hash: hash(rules), passwords: user.password_hashes(), is_on: user.on, applied_in }
     }
 }
 
@@ -72,8 +74,8 @@ impl Record {
         let applied_in = if is_applied { version } else { 0 };
         self.password = password.map(|password| Entry {
             hash: hash(password.as_bytes()),
-            passwords: String::new(),
             applied_in,
+            ..Entry::default()
         });
         self.version = version;
     }
@@ -117,14 +119,19 @@ impl Record {
         }
     }
 
-    /// Returns the rules that a changed line gives its user. If the passwords in the line are the same as before, the
-    /// stored ones stay, so that an edit of permissions cannot bring back a revoked password.
-    fn rules_to_store(&self, name: &Text, rules: &[u8], table: &UserTable) -> Text {
+    /// Returns the rules that a changed line gives its user. The `current` passwords and the state `on` or `off` stay
+    /// unless they have changed in the line, so that an edit of permissions cannot undo a revocation.
+    fn rules_to_store(&self, name: &Text, rules: &[u8], current: Option<&User>) -> Text {
         let mut user = User::stored(rules);
-        if let Some(stored) = table.stored(&name.0)
-            && self.users.get(name).is_some_and(|entry| entry.passwords == user.password_hashes())
+        if let Some(current) = current
+            && let Some(former) = self.users.get(name)
         {
-            user.copy_passwords(stored);
+            if former.passwords == user.password_hashes() {
+                user.copy_passwords(current);
+            }
+            if former.is_on == user.on {
+                user.on = current.on;
+            }
         }
         Text::of(&user.text())
     }
@@ -154,7 +161,8 @@ impl Configured {
             } else if let Some(own) = own
                 && own.is_due(rules, others, |one| one.users.get(&name))
             {
-                let rules = own.rules_to_store(&name, rules, table);
+                let implicit = (name.0 == DEFAULT).then(|| User::with_all_rights(self.password.as_deref()));
+                let rules = own.rules_to_store(&name, rules, table.stored(&name.0).or(implicit.as_ref()));
                 rows.insert(name, Some(rules));
             }
         }
