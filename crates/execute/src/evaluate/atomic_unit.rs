@@ -188,7 +188,9 @@ impl<'n> AtomicUnit<'n> {
 
         // In Lua, a refusal has lost its type, and may have got the script's position.
         let mut refusals = self.refusal.iter().chain(&self.catchable);
-        match refusals.find(|refusal| refusal.first_word() == error.first_word()) {
+        match refusals.find(|refusal| {
+            refusal.first_word() == error.first_word() && error.text().contains(refusal.message())
+        }) {
             Some(refusal) => Err(refusal.reworded(error.text().to_owned())),
             None => self.finish(),
         }

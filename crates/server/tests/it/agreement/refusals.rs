@@ -165,7 +165,8 @@ fn check_limits(place: Place) {
     // A script may try out what the server offers, but keeps nothing if it fails at that.
     fixture.check_every_position(&[Form::Script, Form::LongScript], "CLUSTER INFO", "not allowed");
     assert_eq!(fixture.run(Form::ProtectedScript, &["SET probed 1", "CLUSTER INFO"]), ["nil"]);
-    fixture.client.script(&[("DEL probed", ":1|")]);
+    let own_error = "EVAL redis.pcall('CLUSTER','INFO')redis.call('INCR','probed')return{err='ERR\\32own'} 0";
+    fixture.client.script(&[(own_error, "-ERR own|"), ("GETDEL probed", "$1|2|")]);
 
     add_standby(fixture.server, "0", "copy");
     let on_standby = format!("SELECT copy; SET c 1; SELECT {NAMESPACE}");
