@@ -193,10 +193,14 @@ impl Connection {
         // The first interval only takes what has already arrived.
         let mut until = time::now() + Duration::from_millis(1);
         let mut bytes_to_continue = FIRST_PIECE_BYTES;
-        let mut has_waited = false;
+        let mut idle_time = Duration::ZERO;
 
         while !self.pipeline.is_closing() {
-            match timeout_at(until, self.input.receive(wire)).await {
+            let start = time::now();
+            let received = timeout_at(until, self.input.receive(wire)).await;
+            idle_time += start.elapsed();
+
+            match received {
                 Ok(Ok(received @ 1..)) => {
                     bytes += received;
                     self.serve_input(wire).await?;
@@ -211,13 +215,14 @@ impl Connection {
                 }
                 Ok(_) => self.pipeline.close(),
                 Err(_) if bytes < bytes_to_continue => break,
-                // A busy shared connection looks like an endless pipeline, and would be closed again and again.
-                Err(_) if has_waited && self.pipeline.has_lasting_refusal() => break,
+                // A busy shared connection looks like an endless pipeline, and would be closed again and again. But
+                // it leaves the server waiting, which a pipeline does only on a slow network.
+                Err(_) if idle_time >= REST_INTERVAL / 2 && self.pipeline.has_lasting_refusal() => break,
                 Err(_) => {
                     bytes = 0;
                     bytes_to_continue = REST_BYTES;
                     until = time::now() + REST_INTERVAL;
-                    has_waited = true;
+                    idle_time = Duration::ZERO;
                 }
             }
         }

@@ -25,9 +25,9 @@ impl Pipeline {
     }
 
     /// Returns whether the pipeline is interrupted by an ordinary state, which the next ones will probably meet too: a
-    /// limit of its user, or the role of a standby.
+    /// limit of its user, the role of a standby, or a `WATCH` that fails.
     pub(super) fn has_lasting_refusal(&self) -> bool {
-        let Some(interruption) = &self.refusal else { return false };
+        let Some(interruption) = &self.refusal else { return self.session.lacks_only_condition() };
         let node = &self.shared().node;
         let error = interruption.error();
         let is_standby =

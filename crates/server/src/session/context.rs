@@ -99,6 +99,11 @@ impl Session {
         !self.failed_changes.is_empty()
     }
 
+    /// Returns whether nothing but `WATCH` has failed in the current pipeline.
+    pub(crate) fn lacks_only_condition(&self) -> bool {
+        self.failed_changes.iter().all(|failed| failed.context == Context::Condition)
+    }
+
     /// Forgets the failures at the end of a pipeline. The client knows of them from then on, if it gets replies.
     pub(super) fn accept_context(&mut self) {
         if self.replies == Replies::On {
