@@ -1,5 +1,5 @@
 //! Checks of the source tree that the compiler does not make: the allowed dependencies between crates, their
-//! licences, and the project's conventions.
+//! licences, and rules for safety. `scripts/lint` checks wording and length.
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::BTreeMap;
@@ -95,54 +95,6 @@ const LICENCES: &[&str] = &[
     "MIT-0",
 ];
 
-const LINES_PER_FILE_MAX: usize = 600;
-
-/// Retired words, each with its standard replacement (`docs/reference/glossary.md`). They are refused in identifiers,
-/// comments and strings alike.
-const RETIRED: &[(&str, &str)] = &[
-    ("reign", "epoch"),
-    ("reigns", "epochs"),
-    ("heir", "transfer target"),
-    ("stranger", "unauthenticated peer"),
-    ("strangers", "unauthenticated peers"),
-    ("whoever", "the caller, the leader, the node …"),
-    ("nobody", "no caller, no node …"),
-    ("somebody", "a caller, a node …"),
-    ("anybody", "any caller, any node …"),
-    ("planted", "mutation"),
-    ("doubt", "stale"),
-    ("doubts", "is stale"),
-    ("awake", "holds its liveness lease"),
-    ("asleep", "suspended"),
-    ("in touch", "holds its liveness lease"),
-    ("out of touch", "isolated"),
-    ("mend", "repair"),
-    ("mends", "repairs"),
-    ("mending", "repair"),
-    ("company", "a second node"),
-    ("hand over", "transfer leadership, hand off entries"),
-    ("hands over", "transfers leadership, hands off entries"),
-    ("handed over", "transferred, handed off"),
-    ("lets go", "drops, releases"),
-    ("let go", "drop, release"),
-    ("stands still", "is halted, is paused"),
-    ("standing still", "halted, paused"),
-    ("fenced", "quarantined"),
-    ("commit point", "commit index"),
-    ("tiny log", "log index"),
-    ("under way", "in flight"),
-    ("losers", "siblings"),
-    ("patience", "timeout"),
-];
-
-/// Files and directories that may use a retired word, with the word; `*` for all of them. The list may only
-/// become shorter.
-const RETIRED_STILL_USED: &[(&str, &str)] = &[
-    ("crates/kvorum/tests/it/tidy.rs", "*"),
-    // This banned word is the key of a row stored on disk, so it cannot be renamed.
-    ("crates/leaderless/src/rebuild_state.rs", "awake"),
-];
-
 fn metadata() -> Metadata {
     MetadataCommand::new().manifest_path(root().join("Cargo.toml")).exec().expect("cargo metadata")
 }
@@ -204,20 +156,6 @@ fn every_direct_dependency_is_explained() {
     }
 }
 
-#[test]
-fn files_are_small_and_hold_no_unfinished_work() {
-    let words =
-        [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("FIX", "ME"), concat!("XX", "X:")];
-    for file in sources(&root().join("crates")) {
-        let text = std::fs::read_to_string(&file).expect("a source file");
-        let lines = text.lines().count();
-        assert!(lines <= LINES_PER_FILE_MAX, "{} has {lines} lines", file.display());
-        for word in words {
-            assert!(!text.contains(word), "{} contains {word}", file.display());
-        }
-    }
-}
-
 /// Regression: `ACL SAVE` and `CONFIG REWRITE` renamed their files without syncing the directory.
 #[test]
 fn files_are_replaced_only_through_the_engine() {
@@ -233,48 +171,6 @@ fn files_are_replaced_only_through_the_engine() {
         let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         assert!(!product.contains("fs::rename("), "{}: use `replace_file`, which is durable", file.display());
     }
-}
-
-/// Returns the words of a text in lower case, with a space around each. Identifiers are split into their
-/// words.
-fn words(text: &str) -> String {
-    let mut words = String::from(" ");
-    let mut before = ' ';
-    for char in text.chars() {
-        let begins = char.is_ascii_uppercase() && before.is_ascii_lowercase();
-        if (begins || !char.is_ascii_alphabetic()) && !words.ends_with(' ') {
-            words.push(' ');
-        }
-        if char.is_ascii_alphabetic() {
-            words.push(char.to_ascii_lowercase());
-        }
-        before = char;
-    }
-    words + " "
-}
-
-#[test]
-fn retired_words_stay_retired() {
-    let mut found = Vec::new();
-    for file in sources(&root().join("crates")) {
-        let name = file.strip_prefix(root()).expect("a file of the workspace");
-        let exceptions: Vec<&str> = RETIRED_STILL_USED
-            .iter()
-            .filter(|(path, _)| name.starts_with(path))
-            .map(|(_, word)| *word)
-            .collect();
-        let text = std::fs::read_to_string(&file).expect("a source file");
-        for (line, text) in (1..).zip(text.lines()) {
-            let words = words(text);
-            for (word, instead) in RETIRED {
-                let is_used = words.contains(&format!(" {word} "));
-                if is_used && !exceptions.contains(word) && !exceptions.contains(&"*") {
-                    found.push(format!("{}:{line}: `{word}`: {instead}", name.display()));
-                }
-            }
-        }
-    }
-    assert!(found.is_empty(), "retired words:\n{}", found.join("\n"));
 }
 
 pub(crate) fn sources(folder: &Path) -> Vec<PathBuf> {
@@ -318,7 +214,6 @@ fn the_console_never_turns_text_into_markup() {
         }
         files += 1;
         let text = std::fs::read_to_string(&path).expect("a source file");
-        assert!(text.lines().count() <= LINES_PER_FILE_MAX, "{} is too long", path.display());
         for word in MARKUP {
             assert!(!text.contains(word), "{} contains {word}", path.display());
         }
