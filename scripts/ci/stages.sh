@@ -1,10 +1,10 @@
 # Sourced by .ci/run and scripts/ci/extended. Runs stages, each with a time limit, and prints a summary.
 
-export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0
+export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 SLOW_TESTS=1
 target=${CARGO_TARGET_DIR:-$PWD/target}
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
-# One line for each stage: its name, exit status, passed and failed tests, and seconds.
+# One line for each stage: its name, exit status, passed and failed tests, elapsed seconds and CPU seconds.
 results=$folder/results failures=$folder/failures
 touch "$results" "$failures"
 # Lines that report a failure in the output of cargo and of our scripts.
@@ -15,11 +15,12 @@ not_run=77
 # stage NAME MINUTES COMMAND…: runs the command and counts the tests that it reports. The time limit only
 # guards against hangs.
 stage() {
-  local name=$1 minutes=$2 began=$SECONDS log=$folder/$1.log status passed failed
+  local name=$1 minutes=$2 began=$SECONDS log=$folder/$1.log status passed failed cpu TIMEFORMAT='%0U %0S'
   shift 2
   echo "== $name (limit ${minutes} min)"
-  timeout --kill-after=30 "${minutes}m" "$@" 2>&1 | tee "$log"
+  { time timeout --kill-after=30 "${minutes}m" "$@" 2>&1; } 2>"$log.time" | tee "$log"
   status=${PIPESTATUS[0]}
+  cpu=$(awk 'END {print $1 + $2}' "$log.time")
   passed=$(sed -nE 's/^(test result: [a-zA-Z]+\. |checks: )([0-9]+) passed.*/\2/p' "$log" | awk '{s+=$1} END {print s+0}')
   failed=$(sed -nE 's/^(test result: [a-zA-Z]+\. |checks: )[0-9]+ passed[;,] ([0-9]+) failed.*/\2/p' "$log" | awk '{s+=$1} END {print s+0}')
   if [ "$status" -eq $not_run ]; then
@@ -29,7 +30,7 @@ stage() {
     [ "$status" -eq 124 ] && echo "== $name: over its limit of ${minutes} min"
     { echo "== what failed in $name"; grep -aE -A3 "$failing" "$log" | head -80; echo "== its last lines"; tail -n 15 "$log"; } >>"$failures"
   fi
-  echo "$name $status $passed $failed $((SECONDS - began))" >>"$results"
+  echo "$name $status $passed $failed $((SECONDS - began)) $cpu" >>"$results"
   echo "== $name: exit $status, $((SECONDS - began)) s"
 }
 
@@ -46,17 +47,20 @@ join_lanes() {
   for entry in "${lanes[@]}"; do
     read -r pid name <<<"$entry"
     [[ $# -eq 0 || " $* " == *" $name "* ]] || { others+=("$entry"); continue; }
-    wait "$pid" || echo "$name $? 0 1 0" >>"$results"
+    wait "$pid" || echo "$name $? 0 1 0 0" >>"$results"
     cat "$folder/lane-$name"
   done
   lanes=("${others[@]}")
 }
 
-# Prints the failures again, then the time of each stage and the number of tests. Fails if a stage has failed.
+# Prints the slowest tests and stages, the failures again, and the number of tests. Fails if a stage has failed.
 summary() {
   local broken skipped
+  sed -sn '/^== the slowest of/,$p' "$folder"/*.log
+  echo "== all stages have taken $SECONDS s, and $(awk '{sum += $6} END {print sum + 0}' "$results") CPU seconds"
+  printf '%7s %7s  %s\n' 'CPU s' elapsed stage
+  sort -k6,6nr "$results" | awk '{printf "%7d %7d  %s\n", $6, $5, $1}'
   cat "$failures"
-  echo "== seconds:$(awk '{printf " %s %s,", $1, $5}' "$results") all stages $SECONDS"
   broken=$(awk -v skip=$not_run '$2 != 0 && $2 != skip {printf " %s", $1}' "$results")
   skipped=$(awk -v skip=$not_run '$2 == skip {printf " %s", $1}' "$results")
   [ -n "$skipped" ] && echo "== stages that this machine cannot run:$skipped"
