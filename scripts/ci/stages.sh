@@ -13,12 +13,15 @@ failing='FAILED|VIOLATION|OVER THE LIMIT|panicked at|^error|^warning: unused|Err
 not_run=77
 
 # stage NAME MINUTES COMMAND…: runs the command and counts the tests that it reports. The time limit only
-# guards against hangs.
+# guards against hangs. At a low priority the elapsed time depends on the other stages, so there it limits the CPU time
+# of each process.
 stage() {
   local name=$1 minutes=$2 began=$SECONDS log=$folder/$1.log status passed failed cpu TIMEFORMAT='%0U %0S'
   shift 2
+  local limit=(timeout --kill-after=30 "${minutes}m")
+  [ "${lane_niceness:-0}" -gt 0 ] && limit=(prlimit --cpu=$((minutes * 60)))
   echo "== $name (limit ${minutes} min)"
-  { time timeout --kill-after=30 "${minutes}m" "$@" 2>&1; } 2>"$log.time" | tee "$log"
+  { time "${limit[@]}" "$@" 2>&1; } 2>"$log.time" | tee "$log"
   status=${PIPESTATUS[0]}
   cpu=$(awk 'END {print $1 + $2}' "$log.time")
   passed=$(sed -nE 's/^(test result: [a-zA-Z]+\. |checks: )([0-9]+) passed.*/\2/p' "$log" | awk '{s+=$1} END {print s+0}')
@@ -37,7 +40,7 @@ stage() {
 # lane NICENESS FUNCTION: runs the function's stages in the background. `join_lanes` prints their output.
 lanes=()
 lane() {
-  { renice -n "$1" -p "$BASHPID" >/dev/null; "$2"; } >"$folder/lane-$2" 2>&1 &
+  { renice -n "$1" -p "$BASHPID" >/dev/null; lane_niceness=$1; "$2"; } >"$folder/lane-$2" 2>&1 &
   lanes+=("$! $2")
 }
 
