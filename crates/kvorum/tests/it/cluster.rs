@@ -10,10 +10,10 @@ use rcgen::{
 };
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc;
 use tempfile::TempDir;
 
@@ -25,24 +25,31 @@ fn write_count() -> usize {
 pub(crate) struct Cluster {
     dir: TempDir,
     pub(crate) peers: Vec<SocketAddr>,
+    _reservations: Vec<UdpSocket>,
     /// The flags passed to every node.
     pub(crate) flags: Vec<String>,
 }
 
 /// Returns an address that stays free until its node binds it, and while that node is down. Its port is below
 /// the ephemeral range, because the system may give an ephemeral port to any other socket.
-fn unused_address() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Several runs of the tests on one machine start at different ports.
-    let port = || 20_000 + (std::process::id() % 100 * 100 + NEXT.fetch_add(1, SeqCst)) % 10_000;
-    let addresses = std::iter::repeat_with(|| SocketAddr::from(([127, 0, 0, 1], port() as u16)));
-    addresses.take(10_000).find(|address| TcpListener::bind(address).is_ok()).expect("a free port")
+///
+/// The UDP socket reserves the port's number against other tests, also in other processes.
+fn unused_address() -> (SocketAddr, UdpSocket) {
+    for _ in 0..10_000 {
+        let address = SocketAddr::from(([127, 0, 0, 1], rand::random_range(20_000..30_000)));
+        if let Ok(reservation) = UdpSocket::bind(address)
+            && TcpListener::bind(address).is_ok()
+        {
+            return (address, reservation);
+        }
+    }
+    panic!("no port is free");
 }
 
 impl Cluster {
     pub(crate) fn new(nodes: usize) -> Cluster {
-        let peers = (0..nodes).map(|_| unused_address()).collect();
-        Cluster { dir: TempDir::new().expect("a folder"), peers, flags: Vec::new() }
+        let (peers, _reservations) = (0..nodes).map(|_| unused_address()).unzip();
+        Cluster { dir: TempDir::new().expect("a folder"), peers, _reservations, flags: Vec::new() }
     }
 
     pub(crate) fn data(&self, number: usize) -> PathBuf {
