@@ -63,4 +63,5 @@ mod streams;
 mod temporary_refusals;
 mod tracking;
 mod transaction;
+mod twin_collections;
 mod types;

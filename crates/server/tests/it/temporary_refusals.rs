@@ -6,7 +6,7 @@ use crate::pubsub_cluster::Cluster;
 use kvorum_testkit::{encode_command, until};
 use serde_json::{Value, json};
 
-fn pipeline(client: &mut Client, lines: &[impl AsRef<str>]) -> Vec<String> {
+pub(crate) fn pipeline(client: &mut Client, lines: &[impl AsRef<str>]) -> Vec<String> {
     let encoded = lines.iter().flat_map(|line| encode_command(&Vec::from_iter(line.as_ref().split(' '))));
     client.send(&Vec::from_iter(encoded));
     lines.iter().map(|_| client.reply()).collect()

@@ -6,7 +6,7 @@ use crate::cache::ranks::version_in;
 use crate::evaluate::site::Site;
 use crate::evaluate::view::BufferView;
 use bytes::Bytes;
-use kvorum_engine::Version;
+use kvorum_engine::{Tree, TreeId, Version};
 use kvorum_model::{ElementRange, Stop, TreeKey, Visit};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -22,6 +22,8 @@ const ELEMENT_BYTES_MAX: usize = 1 << 10;
 
 /// The first elements of a range, as a tree has them.
 pub(crate) struct ReadAhead {
+    /// The keys of elements and the versions are unique only within one tree.
+    tree: TreeId,
     low: TreeKey,
     high: TreeKey,
     is_backward: bool,
@@ -34,10 +36,18 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
-    fn of(range: &ElementRange<'_>, version: Version) -> ReadAhead {
+    fn of(tree: TreeId, range: &ElementRange<'_>, version: Version) -> ReadAhead {
         let ((low, high), is_backward) = (range.bounds(), range.is_backward());
         let elements = Vec::with_capacity(AHEAD_ELEMENTS_MIN);
-        ReadAhead { low: low.into(), high: high.into(), is_backward, version, elements, is_whole: false }
+        ReadAhead {
+            tree,
+            low: low.into(),
+            high: high.into(),
+            is_backward,
+            version,
+            elements,
+            is_whole: false,
+        }
     }
 
     /// Returns the cached elements for `range`, if it is the same range or only starts later. After many pops, a
@@ -92,13 +102,14 @@ impl<S: Site> BufferView<'_, '_, S> {
         else {
             return self.visit_tree(range, each);
         };
+        let known = known.filter(|known| known.tree == tree.id());
         let known = known.and_then(|known| known.continued_at(range, version));
         let is_again = known.is_some();
         if !is_again && !is_kept {
             return self.visit_tree(range, each);
         }
         self.check_latched(range.owner())?;
-        let mut known = known.unwrap_or_else(|| ReadAhead::of(range, version));
+        let mut known = known.unwrap_or_else(|| ReadAhead::of(tree.id(), range, version));
         let mut left = range.elements_max();
         let mut show = |rest: &[u8], value: &Bytes| {
             left = left.saturating_sub(1);
@@ -129,12 +140,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Reads further elements ahead, as far as they are in memory.
-    fn read_on(
-        &self,
-        tree: &kvorum_engine::Tree,
-        range: &ElementRange<'_>,
-        known: &mut ReadAhead,
-    ) -> Result<(), Stop> {
+    fn read_on(&self, tree: &Tree, range: &ElementRange<'_>, known: &mut ReadAhead) -> Result<(), Stop> {
         let count = known.elements.len().clamp(AHEAD_ELEMENTS_MIN, AHEAD_ELEMENTS_MAX);
         let behind = known.behind(range).limit(count);
         let seen = self.visit_entries(tree, &behind, &mut |rest, value| {
@@ -150,6 +156,8 @@ impl<S: Site> BufferView<'_, '_, S> {
         let known = self.read_ahead.take();
         let (low, high) = range.bounds();
         let part = known.as_ref().filter(|known| low <= &known.low[..] && &known.high[..] <= high);
+        let tree = || self.site.tree(self.namespace, range.owner()).map(Tree::id);
+        let part = part.filter(|known| Some(known.tree) == tree());
         let part = part.map(|known| (known.low.clone(), known.high.clone()));
         self.read_ahead.set(known);
         part
