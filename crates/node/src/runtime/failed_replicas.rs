@@ -1,6 +1,6 @@
 //! Closes the replicas that have failed an assertion, and opens them again from the store after a pause.
 
-use super::Cluster;
+use super::{Cluster, ReplicaFailure};
 use kvorum_catalog::{Result, ShardId};
 use kvorum_control::{GroupRow, Report};
 use kvorum_engine::{Durability, Sequence};
@@ -14,22 +14,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long a failure is listed as a problem, and prolongs the next pause.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3_600);
 
-/// The latest failure of a group's replica.
-#[derive(Default)]
-pub(super) struct Failure {
-    time: Duration,
-    pause: Duration,
-    is_paused: bool,
-    /// The sequence of the replica's last batch in the write-ahead log.
-    last_write: Sequence,
-}
-
 impl Cluster {
     /// Records that the replica of the group which begins with `first` has failed an assertion.
     pub(super) fn note_failure(&self, first: ShardId, last_write: Sequence) {
         let mut failed = self.replicas.failed.lock();
         let failure = failed.entry(first).or_default();
-        *failure = Failure {
+        *failure = ReplicaFailure {
             time: self.clock.monotonic(),
             pause: (failure.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
             is_paused: true,

@@ -69,8 +69,8 @@ use group_commit::GroupCommit;
 use jobs::Jobs;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::Control;
-use kvorum_engine::Store;
 use kvorum_engine::fs::Fs;
+use kvorum_engine::{Sequence, Store};
 use kvorum_execute::{PubSub, StandaloneMode, Table};
 use kvorum_leaderless::LeaderlessService;
 use kvorum_replica::{Done, Group, HardStates, JobDone, ReplicaConfig, RunningJobs};
@@ -82,6 +82,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::JoinHandle;
+use std::time::Duration;
 use ticks::Ticks;
 use tokio::sync::{Notify, watch};
 
@@ -137,7 +138,7 @@ pub(crate) struct LocalReplicas {
     halted: Mutex<BTreeSet<ShardId>>,
     reopening: Mutex<halt::Reopening>,
     /// The groups whose replicas have recently failed an assertion.
-    failed: Mutex<BTreeMap<ShardId, failed_replicas::Failure>>,
+    failed: Mutex<BTreeMap<ShardId, ReplicaFailure>>,
     /// The disk jobs of closed replicas that may still be running.
     closed_jobs: Mutex<Vec<(ShardRange, RunningJobs)>>,
     /// For shards without an open replica, the op id after which their trees have every tombstone. Without it,
@@ -150,6 +151,16 @@ pub(crate) struct LocalReplicas {
     refused_jobs: Mutex<Vec<(ShardId, Box<JobDone>)>>,
     /// The last op id that each shard wrote in standalone mode. Set once the shards have become replicated.
     pub(crate) standalone_ends: OnceLock<BTreeMap<ShardId, OpId>>,
+}
+
+/// The latest failure of a group's replica.
+#[derive(Default)]
+struct ReplicaFailure {
+    time: Duration,
+    pause: Duration,
+    is_paused: bool,
+    /// The sequence of the replica's last batch in the write-ahead log.
+    last_write: Sequence,
 }
 
 /// The events for which requests and background tasks wait.
