@@ -91,7 +91,9 @@ fn the_logins_of_a_tenant_do_not_end_those_of_others() {
 fn a_tenant_cannot_change_the_password_of_the_default_user() {
     let cluster = Cluster::new(3);
     for nodes in [vec![Node::start(&cluster.data(9), &[])], cluster.start_all()] {
-        let mut client = tenant(&nodes[0], "db=0 ~* +@all -acl");
-        assert_error(&call(&mut client, "CONFIG SET timeout 0 RequirePass mine"), "NOPERM");
+        for rules in ["db=0 ~* +@all -acl", "~app:* +@all -acl"] {
+            let mut client = tenant(&nodes[0], rules);
+            assert_error(&call(&mut client, "CONFIG SET timeout 0 RequirePass mine"), "NOPERM");
+        }
     }
 }

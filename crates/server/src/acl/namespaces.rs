@@ -6,7 +6,7 @@ use super::rights::{CompiledSelector, Rights};
 use crate::base::key_event::KeyEvent;
 use kvorum_model::{Args, CommandSpec, Run, SessionCommand, find, resolve};
 
-/// Whether a command reveals, replaces or stops the code or the password that the clients of all namespaces share.
+/// Whether a command reveals, replaces or stops code that the clients of all namespaces share.
 pub(super) fn affects_all_namespaces(spec: &CommandSpec, args: Args<'_>) -> bool {
     use SessionCommand as C;
     let Run::Session(command) = spec.run else { return false };
@@ -17,7 +17,6 @@ pub(super) fn affects_all_namespaces(spec: &CommandSpec, args: Args<'_>) -> bool
         | C::FunctionStats
         | C::ScriptFlush
         | C::ScriptKill => true,
-        C::ConfigSet => args.from(2).iter().step_by(2).any(|name| name.eq_ignore_ascii_case(b"requirepass")),
         // The only option is `REPLACE`.
         C::FunctionLoad => args.len() > 3,
         C::FunctionRestore => args.get(3).is_some_and(|policy| !policy.eq_ignore_ascii_case(b"APPEND")),

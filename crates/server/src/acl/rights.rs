@@ -170,6 +170,11 @@ fn named_databases<'r>(spec: &CommandSpec, args: Args<'r>) -> Option<&'r [u8]> {
     }
 }
 
+fn sets_default_password(spec: &CommandSpec, args: Args<'_>) -> bool {
+    matches!(spec.run, Run::Session(SessionCommand::ConfigSet))
+        && args.from(2).iter().step_by(2).any(|name| name.eq_ignore_ascii_case(b"requirepass"))
+}
+
 impl CompiledSelector {
     fn of(selector: &Selector) -> Option<CompiledSelector> {
         let keys = selector.keys.iter().map(|(access, pattern)| (*access, Pattern::new(pattern)));
@@ -207,6 +212,12 @@ impl CompiledSelector {
         self.channels.as_ref().is_none_or(|channels| channels.iter().any(fits))
     }
 
+    /// Whether the selector is confined to a part of the data. One without any key pattern is meant for an operator's tool.
+    fn is_tenant(&self) -> bool {
+        let has_patterns = self.keys.as_ref().is_some_and(|patterns| !patterns.is_empty());
+        self.databases.is_some() || has_patterns && !self.may_access_all_keys(READ | WRITE)
+    }
+
     /// Whether the selector covers all data and may manage users, so that no credential would give it more.
     fn is_administrator(&self) -> bool {
         self.databases.is_none()
@@ -225,6 +236,10 @@ impl CompiledSelector {
         }
         // The node logs in at this address with its own credentials.
         if linked_address(spec, args).is_some_and(is_remote) && !self.is_administrator() {
+            return Err(Denied::Command);
+        }
+        // The user could log in with that password.
+        if sets_default_password(spec, args) && self.is_tenant() {
             return Err(Denied::Command);
         }
         if let Some(databases) = &self.databases {
