@@ -26,4 +26,4 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with: { persist-credentials: false }
-      - run: rustup update stable && cargo +stable test --workspace
+      - run: rustup update stable && SLOW_TESTS=1 cargo +stable test --workspace

@@ -11,6 +11,10 @@ touch "$results" "$failures"
 failing='FAILED|VIOLATION|OVER THE LIMIT|panicked at|^error|^warning: unused|Error:|: failed'
 # The exit status of a stage that this machine cannot run.
 not_run=77
+# The exit status after SIGXCPU.
+out_of_cpu=152
+# The elapsed time after which a stage with a low priority is taken to be blocked.
+starved_minutes=70
 
 # stage NAME MINUTES COMMAND…: runs the command and counts the tests that it reports. The time limit only
 # guards against hangs. At a low priority the elapsed time depends on the other stages, so there it limits the CPU time
@@ -19,7 +23,8 @@ stage() {
   local name=$1 minutes=$2 began=$SECONDS log=$folder/$1.log status passed failed cpu TIMEFORMAT='%0U %0S'
   shift 2
   local limit=(timeout --kill-after=30 "${minutes}m")
-  [ "${lane_niceness:-0}" -gt 0 ] && limit=(prlimit --cpu=$((minutes * 60)))
+  [ "${lane_niceness:-0}" -gt 0 ] &&
+    limit=(timeout --kill-after=30 "${starved_minutes}m" prlimit --cpu=$((minutes * 60)):$((minutes * 60 + 30)))
   echo "== $name (limit ${minutes} min)"
   { time "${limit[@]}" "$@" 2>&1; } 2>"$log.time" | tee "$log"
   status=${PIPESTATUS[0]}
@@ -30,7 +35,7 @@ stage() {
     echo "== $name: $(grep -a -m1 'NOT RUN' "$log")" >>"$failures"
   elif [ "$status" -ne 0 ]; then
     [ "$failed" -eq 0 ] && failed=1
-    [ "$status" -eq 124 ] && echo "== $name: over its limit of ${minutes} min"
+    [[ $status -eq 124 || $status -eq $out_of_cpu ]] && echo "== $name: OVER THE LIMIT of its time" | tee -a "$log"
     { echo "== what failed in $name"; grep -aE -A3 "$failing" "$log" | head -80; echo "== its last lines"; tail -n 15 "$log"; } >>"$failures"
   fi
   echo "$name $status $passed $failed $((SECONDS - began)) $cpu" >>"$results"

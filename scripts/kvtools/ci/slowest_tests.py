@@ -9,6 +9,7 @@ the nodes that it has started and waited for. Doctests, and test programs that a
 import argparse
 import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -23,6 +24,9 @@ from kvtools.harness.options import argument_parser
 # Names the file to which the runner appends its results.
 RESULTS_VARIABLE = "SLOWEST_TESTS_RESULTS"
 RUNNER_FLAG = "--as-runner"
+
+# A test that takes longer is killed, so that its output is shown and the others still run.
+TEST_SECONDS_MAX = 900
 
 
 class Result(NamedTuple):
@@ -41,17 +45,25 @@ def run_test(program: str, name: str) -> Result:
     # A pipe would stay open if the test left a node running.
     with tempfile.TemporaryFile("w+", errors="replace") as output:
         start = time.monotonic()
-        process = subprocess.Popen([program, "--exact", name], stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-        warning = threading.Timer(60, print, [f"test {name} has been running for over 60 seconds"], {"flush": True})
-        warning.start()
+        command = [program, "--nocapture", "--exact", name]
+        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+
+        def end_hang() -> None:
+            print(f"test {name} is OVER THE LIMIT of {TEST_SECONDS_MAX} s", flush=True)
+            os.kill(process.pid, signal.SIGKILL)
+
+        timer = threading.Timer(TEST_SECONDS_MAX, end_hang)
+        timer.start()
         _, status, usage = os.wait4(process.pid, 0)
-        warning.cancel()
+        timer.cancel()
         process.returncode = os.waitstatus_to_exitcode(status)
 
         output.seek(0)
-        details, _, totals = output.read().partition("\ntest result: ")
+        text = output.read()
 
-    has_passed = process.returncode == 0 and totals.startswith("ok. 1 passed")
+    # The test's nodes write to the same file, possibly in the middle of a line.
+    has_passed = process.returncode == 0 and "test result: " in text
+    details = text.partition("test result: ")[0]
     verdict = "ok" if has_passed else f"FAILED with status {process.returncode}\n{details}"
     print(f"test {name} ... {verdict}\n", end="", flush=True)
     return Result(usage.ru_utime + usage.ru_stime, time.monotonic() - start, f"{Path.cwd().name} {name}", has_passed)
