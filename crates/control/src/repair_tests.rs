@@ -5,7 +5,6 @@ use super::map::NodeState;
 use super::test_network::{Machine, TestNetwork};
 use super::tests::{create, has, leader, three};
 use super::{Bootstrap, RolledBack};
-use kvorum_testkit::sized;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -90,7 +89,7 @@ async fn a_stale_map_does_not_reject_a_node_that_has_restarted_often() {
     let b = machines[1].store_id;
     machines[2].sees("the first start of b", |map| map.nodes[&b].info.life.number != 0).await;
     machines[2].stop().await;
-    for _ in 0..sized(5, 67) {
+    for _ in 0..67 {
         machines[1].stop().await;
         start_again(&mut machines[1]).await;
     }

@@ -9,7 +9,6 @@ use kvorum_catalog::clock::HybridClock;
 use kvorum_engine::fs::sim::Dice;
 use kvorum_model::slot;
 use kvorum_sync::StoreId;
-use kvorum_testkit::sampled;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
@@ -204,7 +203,7 @@ impl Model {
 fn table() -> Vec<String> {
     let mut lines = Vec::new();
     for (nodes, ack, from, is_cut) in [(3, 2, 3, false), (5, 2, 3, false), (3, 1, 3, true), (5, 1, 3, true)] {
-        for skew_ms in sampled(3, [0, 10, 100, 1000]) {
+        for skew_ms in [0, 10, 100, 1000] {
             let measured = Model::new(Setup { nodes, ack, from, skew_ms, is_cut }).run();
             let share = |count: u64| format!("{:.2} %", 100.0 * count as f64 / measured.acknowledged as f64);
             lines.push(format!(

@@ -81,7 +81,7 @@ fn check_retries(first: &TestServer, second: &TestServer, place: &str) {
         b"SHA" => &sha[..],
         word => word,
     };
-    for is_multi in [false, true] {
+    for is_multi in sampled(2, [false, true]) {
         let can_run = |words: &Vec<&[u8]>| !is_multi || words[0] != b"MOVE" && !words.contains(&&b"DB"[..]);
         let all: Vec<Vec<&[u8]>> = examples().map(|words| words.into_iter().map(fill).collect()).collect();
         let all = || all.iter().filter(|words| can_run(words)).enumerate();
@@ -89,7 +89,7 @@ fn check_retries(first: &TestServer, second: &TestServer, place: &str) {
         let replies: Vec<_> =
             all().map(|(at, words)| call_once(&mut client, &id(at), is_multi, words)).collect();
         client.script(&[("FLUSHALL", "+OK|"), ("SET kept 1", "+OK|")]);
-        for ((at, words), reply) in sampled(8, all().zip(replies)) {
+        for ((at, words), reply) in all().zip(replies) {
             let context = format!("{}: {}", id(at), words.join(&b' ').escape_ascii());
             assert!(!reply.trim_start_matches("*1|").starts_with('-'), "{context}: {reply}");
             assert_eq!(call_once(&mut other, &id(at), is_multi, words), reply, "{context}");

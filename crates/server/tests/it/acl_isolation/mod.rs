@@ -2,7 +2,7 @@
 //!
 //! Two servers differ only in what the user may not access. The user sends every command of the command table and every
 //! route to both. The replies must be equal, and the hidden data and settings must stay as they were. A new command or
-//! route is covered without an edit, unless it is added to the exceptions.
+//! route is covered without an edit, unless it is added to the exceptions. Without `SLOW_TESTS=1`, only a sample is sent.
 
 mod invocations;
 

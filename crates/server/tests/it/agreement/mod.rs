@@ -107,7 +107,8 @@ fn check(place: Place) {
     let mut comparison = Comparison::start(place);
     let mut disagreements = Vec::new();
     let all = (0..rounds.unwrap_or(1)).flat_map(|round| paths(place, round)).enumerate();
-    let step = if rounds.is_some() || place == Place::Standalone { 1 } else { 3 };
+    let step =
+        if rounds.is_some() || matches!(place, Place::Standalone | Place::SoleReplica) { 1 } else { 3 };
     for (number, path) in sampled(step, all) {
         let commands = cases::commands_on_keys().zip(number + place as usize..).filter(|(spec, turn)| {
             let is_aimed_at = path.settings == AVAILABLE && spec.group == Group::String
