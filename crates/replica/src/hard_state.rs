@@ -156,7 +156,7 @@ impl HardState {
     pub(super) fn assert_advances(&self, record: &Record) {
         match record {
             Record::Promise(promise) => {
-                assert!(promise.epoch >= self.promise.epoch, "the promised epoch never falls")
+                assert!(promise.epoch >= self.promise.epoch, "the promised epoch never falls");
             }
             Record::Adopt(adoption) => {
                 assert!(
@@ -170,7 +170,7 @@ impl HardState {
                 );
             }
             Record::Applied(applied) => {
-                assert!(applied.op >= self.applied.op, "the applied index never falls")
+                assert!(applied.op >= self.applied.op, "the applied index never falls");
             }
             Record::Item(_) | Record::Rebuild | Record::ReplicaState(_) => {}
         }
