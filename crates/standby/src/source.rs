@@ -6,7 +6,6 @@ use crate::peer::is_gone;
 use crate::site::{Result, Site, failure};
 use bytes::Bytes;
 use kvorum_catalog::link::{Access, Point, Role};
-use kvorum_catalog::tasks::Boxed;
 use kvorum_history::{Position, Stamp, StoredPage, StoredPlace};
 use kvorum_model::ErrorReply;
 use kvorum_node::ReplyMemory;
@@ -19,16 +18,14 @@ pub(crate) const WAIT: Duration = Duration::from_millis(300);
 
 impl Site {
     /// Executes `STANDBY READ`.
-    pub fn read<'f>(
-        &'f self,
+    pub async fn read(
+        &self,
         namespace: NamespaceId,
-        request: &'f [u8],
-        memory: &'f mut impl ReplyMemory,
-    ) -> Boxed<'f, Result<Bytes>> {
-        Box::pin(async move {
-            let unknown = |_| failure("this node does not know the request of the standby: upgrade it");
-            self.answer(namespace, serde_json::from_slice(request).map_err(unknown)?, false, memory).await
-        })
+        request: &[u8],
+        memory: &mut impl ReplyMemory,
+    ) -> Result<Bytes> {
+        let unknown = |_| failure("this node does not know the request of the standby: upgrade it");
+        self.answer(namespace, serde_json::from_slice(request).map_err(unknown)?, false, memory).await
     }
 
     /// `is_own` is set if a namespace reads its own past, which is complete even while its present is not.

@@ -66,44 +66,48 @@ impl Node {
     ///
     /// # Errors
     /// [`Error::Invalid`] for a node without a cluster, which has nothing to compare; [`Error::NotNow`] if it is cancelled.
-    pub async fn verify_cluster(&self) -> Result<Verified> {
-        let cluster = self.inner.cluster.get();
-        let cluster = cluster.ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
-        self.namespaces().refresh().await?;
-        let verifying = Verifier { node: self, cluster, map: cluster.control.map() };
-        let mut available = Vec::new();
-        for namespace in self.namespaces().list().iter().filter(|info| info.id.mode() == Mode::Available) {
-            // This node's own trees prove nothing, because it may have an empty disk.
-            let statuses = verifying.statuses(namespace.id.id()).await;
-            if statuses.iter().any(|(_, status)| !status.is_unused) {
-                available.extend(ShardId::all_of(namespace.id));
-            }
-        }
-        let strong = verifying.map.shards().map(|(shard, _)| (shard, Mode::Strong));
-        let all = strong.chain(available.into_iter().map(|shard| (shard, Mode::Available)));
-        let mut checks: Vec<ShardCheck> = all.map(|(shard, mode)| ShardCheck::at(shard, mode)).collect();
-        let operation = self.operations().begin(OperationKind::Verify, "all replicas");
-        let (mut done, total) = (0, checks.len() as u64);
-        for round in 0..ROUNDS {
-            if checks.iter().all(|check| check.is_over) {
-                break;
-            }
-            if round > 0 {
-                tokio::time::sleep(PAUSE).await;
-            }
-            for check in &mut checks {
-                if !check.is_over {
-                    operation.show(done, total);
-                    verifying.pace(check.shard, &operation).await?;
-                    check.latest = Some(match check.mode {
-                        Mode::Strong => verifying.strong(check).await,
-                        Mode::Available => verifying.available(check).await,
-                    });
-                    done += u64::from(check.is_over);
+    pub fn verify_cluster(&self) -> Boxed<'_, Result<Verified>> {
+        Box::pin(async move {
+            let cluster = self.inner.cluster.get();
+            let cluster =
+                cluster.ok_or_else(|| Error::Invalid("this node is not part of a cluster".into()))?;
+            self.namespaces().refresh().await?;
+            let verifying = Verifier { node: self, cluster, map: cluster.control.map() };
+            let mut available = Vec::new();
+            for namespace in self.namespaces().list().iter().filter(|info| info.id.mode() == Mode::Available)
+            {
+                // This node's own trees prove nothing, because it may have an empty disk.
+                let statuses = verifying.statuses(namespace.id.id()).await;
+                if statuses.iter().any(|(_, status)| !status.is_unused) {
+                    available.extend(ShardId::all_of(namespace.id));
                 }
             }
-        }
-        Ok(Verified { shards: checks.into_iter().filter_map(|check| check.latest).collect() })
+            let strong = verifying.map.shards().map(|(shard, _)| (shard, Mode::Strong));
+            let all = strong.chain(available.into_iter().map(|shard| (shard, Mode::Available)));
+            let mut checks: Vec<ShardCheck> = all.map(|(shard, mode)| ShardCheck::at(shard, mode)).collect();
+            let operation = self.operations().begin(OperationKind::Verify, "all replicas");
+            let (mut done, total) = (0, checks.len() as u64);
+            for round in 0..ROUNDS {
+                if checks.iter().all(|check| check.is_over) {
+                    break;
+                }
+                if round > 0 {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                for check in &mut checks {
+                    if !check.is_over {
+                        operation.show(done, total);
+                        verifying.pace(check.shard, &operation).await?;
+                        check.latest = Some(match check.mode {
+                            Mode::Strong => verifying.strong(check).await,
+                            Mode::Available => verifying.available(check).await,
+                        });
+                        done += u64::from(check.is_over);
+                    }
+                }
+            }
+            Ok(Verified { shards: checks.into_iter().filter_map(|check| check.latest).collect() })
+        })
     }
 }
 

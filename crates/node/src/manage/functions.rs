@@ -7,7 +7,7 @@ use kvorum_catalog::Error;
 use kvorum_catalog::functions::{
     FunctionRow, FunctionsChange, LIBRARIES_BYTES_MAX, Libraries, LibraryRow, RestorePolicy,
 };
-use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::tasks::{Boxed, blocking};
 use kvorum_catalog::version::Feature;
 use kvorum_control::{Control, ControlError};
 use kvorum_execute::SentTo;
@@ -94,13 +94,19 @@ impl Node {
         owner.filter(|_| Feature::LibraryOwners.is_in(self.inner.cluster_version()))
     }
 
-    async fn change_libraries(&self, change: FunctionsChange, sent_to: SentTo) -> Result<(), ErrorReply> {
-        if let Some(cluster) = self.inner.cluster.get() {
-            return self.agree_on_libraries(&cluster.control, change, sent_to).await;
-        }
-        let node = self.clone();
-        let changed = blocking(move || node.inner.change_libraries(&change)).await;
-        changed.map_err(|error| error.error_reply())
+    fn change_libraries(
+        &self,
+        change: FunctionsChange,
+        sent_to: SentTo,
+    ) -> Boxed<'_, Result<(), ErrorReply>> {
+        Box::pin(async move {
+            if let Some(cluster) = self.inner.cluster.get() {
+                return self.agree_on_libraries(&cluster.control, change, sent_to).await;
+            }
+            let node = self.clone();
+            let changed = blocking(move || node.inner.change_libraries(&change)).await;
+            changed.map_err(|error| error.error_reply())
+        })
     }
 
     /// Returns whether a refused change is this node's copy of one that another node has already made.

@@ -127,52 +127,55 @@ impl LongRead {
     ///
     /// # Errors
     /// After an error the rest of the reply is lost.
-    pub async fn next_page(mut self) -> Result<(Reply, LongRead)> {
-        if let Some(first) = self.first.take() {
-            self.left = match (&self.source, &first) {
-                (Source::Leader(remote), _) => remote.left(),
-                (_, Reply::Array(keys)) => self.left - keys.len(),
-                _ => self.left,
-            };
-            return Ok((first, self));
-        }
-        match self.source {
-            Source::Here { mut pages, depends_on } => {
-                let (page, pages) = blocking(move || (pages.next_page(), pages)).await?;
-                let left = pages.left();
-                Ok((
-                    page?,
-                    LongRead {
-                        left,
-                        first: None,
-                        lease: self.lease,
-                        source: Source::Here { pages, depends_on },
-                    },
-                ))
+    pub fn next_page(mut self) -> Boxed<'static, Result<(Reply, LongRead)>> {
+        Box::pin(async move {
+            if let Some(first) = self.first.take() {
+                self.left = match (&self.source, &first) {
+                    (Source::Leader(remote), _) => remote.left(),
+                    (_, Reply::Array(keys)) => self.left - keys.len(),
+                    _ => self.left,
+                };
+                return Ok((first, self));
             }
-            Source::Keys(mut list) => {
-                let (keys, list) = blocking(move || (list.next_page(), list)).await?;
-                let keys = keys?;
-                let left = self.left.checked_sub(keys.len()).filter(|_| !keys.is_empty());
-                let left = left.ok_or_else(|| Error::Storage("the keys differ from those counted".into()))?;
-                Ok((
-                    key_page(keys),
-                    LongRead { left, first: None, lease: self.lease, source: Source::Keys(list) },
-                ))
+            match self.source {
+                Source::Here { mut pages, depends_on } => {
+                    let (page, pages) = blocking(move || (pages.next_page(), pages)).await?;
+                    let left = pages.left();
+                    Ok((
+                        page?,
+                        LongRead {
+                            left,
+                            first: None,
+                            lease: self.lease,
+                            source: Source::Here { pages, depends_on },
+                        },
+                    ))
+                }
+                Source::Keys(mut list) => {
+                    let (keys, list) = blocking(move || (list.next_page(), list)).await?;
+                    let keys = keys?;
+                    let left = self.left.checked_sub(keys.len()).filter(|_| !keys.is_empty());
+                    let left =
+                        left.ok_or_else(|| Error::Storage("the keys differ from those counted".into()))?;
+                    Ok((
+                        key_page(keys),
+                        LongRead { left, first: None, lease: self.lease, source: Source::Keys(list) },
+                    ))
+                }
+                Source::Leader(mut remote) => {
+                    let page = remote.next().await?;
+                    Ok((
+                        page,
+                        LongRead {
+                            left: remote.left(),
+                            first: None,
+                            lease: self.lease,
+                            source: Source::Leader(remote),
+                        },
+                    ))
+                }
             }
-            Source::Leader(mut remote) => {
-                let page = remote.next().await?;
-                Ok((
-                    page,
-                    LongRead {
-                        left: remote.left(),
-                        first: None,
-                        lease: self.lease,
-                        source: Source::Leader(remote),
-                    },
-                ))
-            }
-        }
+        })
     }
 }
 

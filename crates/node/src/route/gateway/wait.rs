@@ -30,18 +30,26 @@ pub struct Held {
 impl Node {
     /// Waits until the `wanted` replicas have the connection's writes or `within` has elapsed (`None` for no
     /// limit), and returns the replicas that have them. A standalone node has no replicas and waits for none.
-    pub async fn held(&self, session: &Session, wanted: Held, within: Option<Duration>) -> Held {
-        let Some(cluster) = self.inner.cluster.get() else {
-            return self.held_standalone(session, wanted.local, within).await;
-        };
-        let deadline = within
-            .map(|within| millis().saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)));
-        if session.written.sequence > 0
-            && let Some(held) = self.held_until_replicated(cluster, session, wanted, within, deadline).await
-        {
-            return held;
-        }
-        self.held_by_all(cluster, session, wanted, deadline).await
+    pub fn held<'f>(
+        &'f self,
+        session: &'f Session,
+        wanted: Held,
+        within: Option<Duration>,
+    ) -> Boxed<'f, Held> {
+        Box::pin(async move {
+            let Some(cluster) = self.inner.cluster.get() else {
+                return self.held_standalone(session, wanted.local, within).await;
+            };
+            let deadline = within
+                .map(|within| millis().saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)));
+            if session.written.sequence > 0
+                && let Some(held) =
+                    self.held_until_replicated(cluster, session, wanted, within, deadline).await
+            {
+                return held;
+            }
+            self.held_by_all(cluster, session, wanted, deadline).await
+        })
     }
 
     /// Handles a connection that wrote while this node was standalone. While the shards are not replicated,
