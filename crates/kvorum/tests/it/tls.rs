@@ -161,7 +161,7 @@ fn certificates_are_replaced_under_load() {
         assert_eq!(ping(authority.connect(node.resp, None)).unwrap(), pong(), "those before are in use");
         // Changed certificate files are also reloaded without `SIGHUP`.
         authority.sign("server", 3000);
-        until("the certificate is loaded", || expires_late());
+        until("the certificate is loaded", expires_late);
         assert_eq!(metric("tls_certificate_refused"), 0);
         ended.store(true, Ordering::Relaxed);
         assert!(loads.join().unwrap() > 0);

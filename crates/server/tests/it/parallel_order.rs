@@ -132,7 +132,7 @@ async fn run_pipeline(node: &Node, session: &mut Session, requests: &[Request<'_
         drop(node.read_strings_as_leader(session, requests, &mut buffer, &ONE_PER_LINE).await);
     }
     let lines = String::from_utf8(buffer).unwrap();
-    let mut replies: Vec<Reply> = lines.lines().map(|line| Reply::bulk(line.to_owned())).collect();
+    let mut replies: Vec<Reply> = lines.lines().map(Reply::bulk).collect();
 
     replies.extend(node.run(session, &requests[replies.len()..]).await.unwrap().0);
     replies

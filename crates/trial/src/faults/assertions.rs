@@ -17,7 +17,7 @@ const INCREMENT_BOTH: &str = "for _, key in ipairs(KEYS) do pcall(redis.pcall, '
 fn set_panics(nodes: &[&Node], panics: Option<(&str, f64)>) {
     for node in nodes {
         node.machine.change(|conditions| {
-            conditions.panics = panics.map(|(place, probability)| (place.to_owned(), probability))
+            conditions.panics = panics.map(|(place, probability)| (place.to_owned(), probability));
         });
     }
 }

@@ -105,7 +105,10 @@ async fn insist(client: &mut Client<'_>, command: Command, is_done: fn(&Reply) -
 async fn read(mut client: Client<'_>, keys: &[String], by_script: bool, is_switching: &Cell<bool>) {
     while is_switching.get() {
         let (command, expected) = match by_script {
-            true => ([&words!["EVAL_RO", COUNT, keys.len()], keys, &words![100]].concat(), keys.len().into()),
+            true => (
+                [words!["EVAL_RO", COUNT, keys.len()], keys.to_vec(), words![100]].concat(),
+                keys.len().into(),
+            ),
             false => (words!["GET", client.rng.pick(keys)], Reply::from("resting")),
         };
         if let Some(replies) = client.succeed(&[command]).await {
