@@ -249,6 +249,8 @@ impl Machine {
         self.boots += 1;
         let mut settings = store_settings();
         settings.memory_bytes = 16 << 20;
+        // Each start reads a whole segment.
+        settings.wal_segment_bytes = 1 << 20;
         let store = loop {
             match Store::open(self.dir.path(), settings.clone(), Parts::real()) {
                 // openraft has shut down without waiting for its tasks, which still hold the store.
