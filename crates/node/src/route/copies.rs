@@ -5,12 +5,32 @@
 
 use crate::node::Node;
 use kvorum_catalog::NamespaceId;
-use kvorum_catalog::link::Role;
+use kvorum_catalog::link::{Access, Role};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_execute::{Fetched, Request, Session, Watched};
-use kvorum_model::{ErrorReply, Reply};
+use kvorum_model::{Code, ErrorReply, Reply};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const MAP_PAUSE: Duration = Duration::from_millis(20);
+const MAP_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Bounds the attempts of a request that waits for another node to receive the newest map.
+#[derive(Default)]
+pub(super) struct MapWait {
+    start: Option<Instant>,
+}
+
+impl MapWait {
+    /// Pauses, and returns whether another attempt is allowed.
+    pub(super) async fn pause(&mut self) -> bool {
+        let start = *self.start.get_or_insert_with(Instant::now);
+        tokio::time::sleep(MAP_PAUSE).await;
+        start.elapsed() < MAP_WAIT_MAX
+    }
+}
 
 /// Returns whether a request with this reply has certainly changed nothing.
 fn had_no_effect(request: &Request<'_>, reply: &Reply) -> bool {
@@ -70,9 +90,19 @@ impl Node {
                 && self.inner.namespaces.copy_of(request.namespace).is_some()
         };
         let from = requests.iter().zip(replies).position(is_interrupted)?;
+        self.can_repeat(session, requests, replies, from).then_some(from)
+    }
+
+    fn can_repeat(
+        &self,
+        session: &Session,
+        requests: &[Request<'_>],
+        replies: &[Reply],
+        from: usize,
+    ) -> bool {
         // An earlier write that cannot be repeated has ended the pipeline.
         if self.interruption(session, requests, &replies[..from]).is_some() {
-            return None;
+            return false;
         }
 
         // To keep their order, all later requests run again too.
@@ -80,7 +110,18 @@ impl Node {
             Some(reply) => had_no_effect(request, reply),
             None => !request.spec.is_write() || !session.has_partial_replies(),
         };
-        (session.follows_copies && requests.iter().enumerate().skip(from).all(can_repeat)).then_some(from)
+        session.follows_copies && requests.iter().enumerate().skip(from).all(can_repeat)
+    }
+
+    /// Returns whether a leader has refused to read a namespace that this node knows to be complete. One of the two
+    /// has an old map, which lasts only a moment.
+    pub(super) fn is_loading_elsewhere(&self, namespace: NamespaceId, reply: &Reply) -> bool {
+        reply.error().is_some_and(|error| error.code() == Code::Loading && error.is_temporary_refusal())
+            && self
+                .inner
+                .namespaces
+                .get(namespace.id())
+                .is_some_and(|known| known.access() != Access::Loading)
     }
 
     /// Returns the copy that has replaced a namespace in which a request has failed with `error`, if there is one.
@@ -143,8 +184,9 @@ impl Node {
     ) -> Boxed<'f, Vec<Reply>> {
         Box::pin(async move {
             let mut replies = Vec::new();
+            let mut map_wait = MapWait::default();
 
-            // Each further pass needs another replacement.
+            // Each further pass needs another replacement, or a pause.
             loop {
                 let request_id = session.request_id.clone();
                 let rest = self.in_copies(session, &requests[replies.len()..]);
@@ -160,7 +202,17 @@ impl Node {
                     self.copy_after(namespace, error).await;
                 }
 
-                let from = self.repeat_from(session, &rest, &served);
+                let mut from = self.repeat_from(session, &rest, &served);
+                if from.is_none()
+                    && refused.is_some()
+                    && let Some(first) = (0..served.len())
+                        .find(|at| self.is_loading_elsewhere(rest[*at].namespace, &served[*at]))
+                    && self.can_repeat(session, &rest, &served, first)
+                    && map_wait.pause().await
+                {
+                    from = Some(first);
+                }
+
                 served.truncate(from.unwrap_or(served.len()));
                 if replies.is_empty() {
                     replies = served;

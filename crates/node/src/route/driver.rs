@@ -5,6 +5,7 @@
 //! inlines the same steps for speed. The driver returns the pending [`Commit`] and never awaits it, because a
 //! connection goes on with its next commands in the meantime.
 
+use super::copies::MapWait;
 use super::gateway::interruption::refuse_next;
 use crate::node::Node;
 use crate::runtime::now;
@@ -91,14 +92,24 @@ impl Node {
             return Ok(Transaction { outcome, commit: None });
         }
 
-        // Each further pass needs another replacement.
+        // Each further pass needs another replacement, or a pause.
+        let mut map_wait = MapWait::default();
         loop {
             let request_id = caller.session().request_id.clone();
             let requests = self.in_copies(caller.session(), requests);
             let done = self.try_transaction(caller, &requests, watched).await?;
 
             let TransactionOutcome::Error(error) = &done.outcome else { return Ok(done) };
-            if !caller.session().follows_copies || !self.is_replaced_after(&requests, watched, error).await {
+            if !caller.session().follows_copies {
+                return Ok(done);
+            }
+
+            let refusal = Reply::Error(error.clone());
+            let is_loading =
+                requests.iter().all(|request| self.is_loading_elsewhere(request.namespace, &refusal));
+            let may_repeat = self.is_replaced_after(&requests, watched, error).await
+                || is_loading && !requests.is_empty() && map_wait.pause().await;
+            if !may_repeat {
                 return Ok(done);
             }
             caller.session().rewind(request_id, &[]);

@@ -16,6 +16,7 @@ mod full;
 mod history;
 mod hung_syncs;
 mod interrupted_commits;
+mod lagging_role;
 mod long_replies;
 mod lost_outcome;
 mod one_group;
