@@ -13,8 +13,8 @@ failing='FAILED|VIOLATION|OVER THE LIMIT|panicked at|^error|^warning: unused|Err
 not_run=77
 # The exit status after SIGXCPU.
 out_of_cpu=152
-# The elapsed time after which a stage with a low priority is taken to be blocked.
-starved_minutes=70
+# The time since the start of the run at which a stage with a low priority is taken to be blocked.
+run_seconds_max=$((87 * 60))
 
 # stage NAME MINUTES COMMAND…: runs the command and counts the tests that it reports. The time limit only
 # guards against hangs. At a low priority the elapsed time depends on the other stages, so there it limits the CPU time
@@ -22,9 +22,10 @@ starved_minutes=70
 stage() {
   local name=$1 minutes=$2 began=$SECONDS log=$folder/$1.log status passed failed cpu TIMEFORMAT='%0U %0S'
   shift 2
+  local seconds_left=$((run_seconds_max > SECONDS ? run_seconds_max - SECONDS : 1))
   local limit=(timeout --kill-after=30 "${minutes}m")
   [ "${lane_niceness:-0}" -gt 0 ] &&
-    limit=(timeout --kill-after=30 "${starved_minutes}m" prlimit --cpu=$((minutes * 60)):$((minutes * 60 + 30)))
+    limit=(timeout --kill-after=30 "$seconds_left" prlimit --cpu=$((minutes * 60)):$((minutes * 60 + 30)))
   echo "== $name (limit ${minutes} min)"
   { time "${limit[@]}" "$@" 2>&1; } 2>"$log.time" | tee "$log"
   status=${PIPESTATUS[0]}

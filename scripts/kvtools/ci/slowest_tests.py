@@ -16,6 +16,7 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -41,6 +42,20 @@ def list_tests(program: str, arguments: list[str]) -> list[str]:
     return [line.removesuffix(": test") for line in listing.splitlines()]
 
 
+def kill_with_descendants(pid: int) -> None:
+    """Kills a test and its nodes. A process group of their own would keep Ctrl-C from reaching them."""
+    children = []
+    for file in Path("/proc").glob("[0-9]*/status"):
+        with suppress(OSError):
+            if f"\nPPid:\t{pid}\n" in file.read_text(errors="replace"):
+                children.append(int(file.parent.name))
+
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGKILL)
+    for child in children:
+        kill_with_descendants(child)
+
+
 def run_test(program: str, name: str) -> Result:
     # A pipe would stay open if the test left a node running.
     with tempfile.TemporaryFile("w+", errors="replace") as output:
@@ -50,7 +65,7 @@ def run_test(program: str, name: str) -> Result:
 
         def end_hang() -> None:
             print(f"test {name} is OVER THE LIMIT of {TEST_SECONDS_MAX} s", flush=True)
-            os.kill(process.pid, signal.SIGKILL)
+            kill_with_descendants(process.pid)
 
         timer = threading.Timer(TEST_SECONDS_MAX, end_hang)
         timer.start()
