@@ -8,7 +8,7 @@ use kvorum_catalog::NamespaceId;
 use kvorum_catalog::link::{Access, Role};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_execute::{Fetched, Request, Session, Watched};
-use kvorum_model::{Code, ErrorReply, Reply};
+use kvorum_model::{Cause, Code, ErrorReply, Flags, Reply};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 const MAP_PAUSE: Duration = Duration::from_millis(20);
 const MAP_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Bounds the attempts of a request that waits for another node to receive the newest map.
+/// Bounds the attempts of a request that waits for a change of roles to reach all nodes.
 #[derive(Default)]
 pub(super) struct MapWait {
     start: Option<Instant>,
@@ -113,15 +113,20 @@ impl Node {
         session.follows_copies && requests.iter().enumerate().skip(from).all(can_repeat)
     }
 
-    /// Returns whether a leader has refused to read a namespace that this node knows to be complete. One of the two
-    /// has an old map, which lasts only a moment.
-    pub(super) fn is_loading_elsewhere(&self, namespace: NamespaceId, reply: &Reply) -> bool {
-        reply.error().is_some_and(|error| error.code() == Code::Loading && error.is_temporary_refusal())
-            && self
-                .inner
-                .namespaces
-                .get(namespace.id())
-                .is_some_and(|known| known.access() != Access::Loading)
+    /// Returns whether a request was refused for a role that is about to end: the namespace is being switched, or this
+    /// node knows it in another role than the leader does.
+    pub(super) fn is_role_changing(&self, request: &Request<'_>, error: &ErrorReply) -> bool {
+        let Some(known) = self.inner.namespaces.get(request.namespace.id()) else { return false };
+        // A flush may have been refused by another namespace.
+        if !error.is_temporary_refusal() || request.spec.flags.has(Flags::FLUSHES) {
+            return false;
+        }
+
+        if error.code() == Code::Loading {
+            return known.access() != Access::Loading;
+        }
+        let is_switching = self.delays_writes(request.namespace);
+        error.cause() == Cause::Role && (known.access().allows_writes() || is_switching)
     }
 
     /// Returns the copy that has replaced a namespace in which a request has failed with `error`, if there is one.
@@ -205,8 +210,9 @@ impl Node {
                 let mut from = self.repeat_from(session, &rest, &served);
                 if from.is_none()
                     && refused.is_some()
-                    && let Some(first) = (0..served.len())
-                        .find(|at| self.is_loading_elsewhere(rest[*at].namespace, &served[*at]))
+                    && let Some(first) = rest.iter().zip(&served).position(|(request, reply)| {
+                        reply.error().is_some_and(|error| self.is_role_changing(request, error))
+                    })
                     && self.can_repeat(session, &rest, &served, first)
                     && map_wait.pause().await
                 {

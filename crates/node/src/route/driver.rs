@@ -104,11 +104,9 @@ impl Node {
                 return Ok(done);
             }
 
-            let refusal = Reply::Error(error.clone());
-            let is_loading =
-                requests.iter().all(|request| self.is_loading_elsewhere(request.namespace, &refusal));
+            let is_changing = requests.iter().all(|request| self.is_role_changing(request, error));
             let may_repeat = self.is_replaced_after(&requests, watched, error).await
-                || is_loading && !requests.is_empty() && map_wait.pause().await;
+                || is_changing && !requests.is_empty() && map_wait.pause().await;
             if !may_repeat {
                 return Ok(done);
             }
