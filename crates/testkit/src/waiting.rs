@@ -1,5 +1,6 @@
 //! Waits for a condition without occupying a core, and names it if it never holds.
 
+use std::io::Write;
 use std::time::Duration;
 
 /// The pause between checks begins short, because most conditions hold at once, and doubles up to its maximum.
@@ -27,6 +28,9 @@ pub fn until_some<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         }
         std::thread::sleep(pause);
     }
+
+    // The test runner holds back the message of a panic until the test ends, which its scoped threads may prevent.
+    _ = writeln!(std::io::stderr(), "timed out waiting until {what}");
     panic!("timed out waiting until {what}");
 }
 
