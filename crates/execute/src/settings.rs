@@ -1,5 +1,6 @@
 //! The settings of a node: plain data.
 
+use crate::base::thresholds::{Thresholds, draw_packed_limits, pick};
 use crate::cache::ranks::RankSettings;
 use kvorum_catalog::namespace::SHARDS_DEFAULT;
 use kvorum_catalog::operations::Rates;
@@ -68,6 +69,9 @@ pub struct NodeSettings {
     /// Settings of the caches for large sorted sets.
     #[doc(hidden)]
     pub ranks: RankSettings,
+    /// The other budgets and page sizes of execution.
+    #[doc(hidden)]
+    pub thresholds: Thresholds,
     /// The cluster settings, or `None` for a node without a cluster.
     pub cluster: Option<ClusterSettings>,
 }
@@ -97,8 +101,20 @@ impl NodeSettings {
             packed: Some(PackedLimits::default()),
             short_elements_max: 8_192,
             ranks: RankSettings::default(),
+            thresholds: Thresholds::default(),
             cluster: None,
         }
+    }
+
+    /// For tests: chooses a tiny, a small or the usual value for each budget, page size, packing limit and cache.
+    #[doc(hidden)]
+    pub fn draw_thresholds(&mut self, seed: u64) {
+        let rng = &mut fastrand::Rng::with_seed(seed);
+        self.thresholds = Thresholds::draw(rng);
+        self.packed = Some(draw_packed_limits(rng));
+        self.short_elements_max = pick(rng, [3, 30, self.short_elements_max]);
+        self.ranks.every = pick(rng, [2, 8, self.ranks.every]);
+        self.ranks.bytes_max = pick(rng, [Some(1_000), Some(20_000), None]);
     }
 }
 

@@ -204,6 +204,9 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     if settings.stress {
         node.short_elements_max = 100;
     }
+    if settings.threshold_seed > 0 {
+        node.draw_thresholds(settings.threshold_seed as u64);
+    }
     node.durability = settings.durability;
     node.entity_namespace.clone_from(&settings.entity_namespace);
     node.initial_version = settings.initial_version as u16;

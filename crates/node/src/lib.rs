@@ -68,7 +68,7 @@ pub use kvorum_catalog::{offload, operations, version, zone};
 pub use kvorum_control::{NodeRelease, Recovery, Upgrade};
 pub use kvorum_engine::{LevelStats, StoreStats};
 #[doc(hidden)]
-pub use kvorum_execute::ExecutionPath;
+pub use kvorum_execute::{Attempts, ExecutionPath};
 pub use kvorum_execute::{
     Bootstrap, COMPOSITE_PREFIX, ClusterSettings, Consistency, Durability, DurationCounter, Durations,
     EffectiveConsistency, Fetched, FolderEntry, FolderPage, FolderQuery, Interruption, KeyMetadata,

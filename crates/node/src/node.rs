@@ -15,7 +15,7 @@ use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_control as control;
 use kvorum_engine::{Batch, Store};
 use kvorum_execute::{
-    Durability, ExecutionPath, Fetched, LocalStore, NodeSettings, OpenReads, Progress, Request,
+    Attempts, Durability, ExecutionPath, Fetched, LocalStore, NodeSettings, OpenReads, Progress, Request,
     RestrictedRequests, Session, Step, StringEncoding, StringsRead, Timings, Transaction, Watched, Worker,
     execute, read_strings, store_settings, transaction,
 };
@@ -374,6 +374,12 @@ impl Node {
     /// hybrid timestamps.
     pub fn upkeep(&self) -> Result<()> {
         self.inner.upkeep()
+    }
+
+    /// Returns the counters of repeated evaluations, for tests.
+    #[doc(hidden)]
+    pub fn attempts(&self) -> Arc<Attempts> {
+        Arc::clone(&self.inner.timings.attempts)
     }
 
     /// Switches on the deliberate bug of one path, for tests. Has no effect in a build without debug assertions.

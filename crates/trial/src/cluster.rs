@@ -186,6 +186,7 @@ impl Cluster {
         let mut words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         if node.is_member() {
             words.extend(setup.flags.iter().map(|&flag| flag.to_owned()));
+            words.extend(["--threshold-seed".to_owned(), setup.threshold_seed.to_string()]);
             words.extend(node.bootstrap.borrow().iter().cloned());
         }
         let process = node.machine.start(&self.programs.kvorum, &words).expect("the program can be started");

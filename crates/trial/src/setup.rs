@@ -21,6 +21,8 @@ pub(crate) struct Setup {
     /// The number of replica groups of database 0, or `auto`.
     pub(crate) groups: &'static str,
     pub(crate) flags: Vec<&'static str>,
+    /// The seed of the nodes' budgets and page sizes, or 0 for the usual ones.
+    pub(crate) threshold_seed: u64,
     /// The factor for the pauses of the clients. Under a light load groups become idle between requests, and a
     /// fault takes less real time.
     pub(crate) pause_factor: u32,
@@ -97,6 +99,7 @@ pub(crate) fn draw_setup(seed: u64) -> Setup {
         is_upgrading: rng.chance(0.5),
         groups,
         flags,
+        threshold_seed: if rng_for(seed, "thresholds").chance(0.7) { seed } else { 0 },
         pause_factor: rng.pick(&[1, 2, 4, 8]),
         hardware: draw_hardware(&mut rng_for(seed, "hardware")),
     }

@@ -3,6 +3,7 @@
 //! leader starts its epoch with, or as a chunk of a transfer. Nodes of one cluster may have different memory
 //! settings, so a replica accepts data from other replicas regardless of its own settings.
 
+use crate::base::thresholds::Thresholds;
 use crate::settings::NodeSettings;
 use kvorum_catalog::Error;
 use kvorum_catalog::keys::USER_KEY_BYTES_MAX;
@@ -46,10 +47,6 @@ pub const REPLIES_BYTES: u64 = 1 << 20;
 /// batch.
 pub const ATOMIC_KEYS_MAX: usize = 10_000;
 
-/// The maximum number of keys of a long-running script that are compared one by one under the latches, which takes
-/// about a microsecond each. A script that reads more is repeated after any write.
-pub(crate) const LONG_SCRIPT_KEYS_MAX: usize = 100_000;
-
 /// The maximum total size of the scripts cached for `EVALSHA`.
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 8 << 20;
 
@@ -89,6 +86,7 @@ pub struct Limits {
     pub(crate) packed: Option<PackedLimits>,
     /// A command that reads or writes more elements than this is a long command.
     pub(crate) short_elements_max: usize,
+    pub thresholds: Thresholds,
 }
 
 impl Limits {
@@ -101,6 +99,7 @@ impl Limits {
             reply_bytes_max: (settings.memory_bytes / 4).max(REPLY_BYTES_MIN),
             packed: settings.packed,
             short_elements_max: settings.short_elements_max,
+            thresholds: settings.thresholds,
         };
         match settings.cluster {
             Some(_) => by_memory.among_nodes(),

@@ -10,6 +10,7 @@ pub(crate) mod limits;
 pub(crate) mod node_parts;
 pub(crate) mod paths;
 pub(crate) mod request;
+pub(crate) mod thresholds;
 pub(crate) mod waits;
 pub(crate) mod watched;
 pub(crate) mod worker;

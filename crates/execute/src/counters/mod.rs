@@ -1,5 +1,6 @@
 //! Counters and timings that are updated while commands run.
 
+pub(crate) mod attempts;
 pub(crate) mod expired;
 pub(crate) mod hot_keys;
 pub(crate) mod lag;

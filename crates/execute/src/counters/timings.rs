@@ -1,6 +1,7 @@
 //! The measurements that a node collects while it runs.
 
 use crate::base::durations::{DurationCounter, WaitTime};
+use crate::counters::attempts::Attempts;
 use crate::counters::expired::ExpiredKeys;
 use crate::counters::lag::Lags;
 use crate::counters::measured_fs::{MeasuredFs, RunningSyncs};
@@ -10,6 +11,8 @@ use std::sync::Arc;
 
 #[derive(Default)]
 pub struct Timings {
+    /// How often requests were evaluated again.
+    pub attempts: Arc<Attempts>,
     /// How long writes took to reach the requested durability.
     pub commits: DurationCounter,
     /// How long requests waited for keys that were not in memory.

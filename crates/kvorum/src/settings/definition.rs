@@ -37,6 +37,7 @@ pub(crate) struct Settings {
     pub(crate) rates: kvorum_node::operations::Rates,
     pub(crate) shutdown_delay_seconds: usize,
     pub(crate) stress: bool,
+    pub(crate) threshold_seed: usize,
     pub(crate) eager_planner: bool,
     pub(crate) keep_whole_wal: bool,
     /// The password, which is read from `requirepass_file` if that is set.

@@ -93,6 +93,7 @@ impl Settings {
             rates: Default::default(),
             shutdown_delay_seconds: 0,
             stress: false,
+            threshold_seed: 0,
             eager_planner: false,
             keep_whole_wal: false,
             requirepass: None,

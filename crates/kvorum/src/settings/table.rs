@@ -320,6 +320,15 @@ pub(crate) const TABLE: &[Setting] = &[
         quoted: true,
     },
     Setting {
+        name: "threshold_seed",
+        value: "NUMBER",
+        default: "0",
+        help: "For tests only. Unless it is 0, draws tiny budgets, page sizes and packing limits for commands from this seed.",
+        set: |settings, text| count(text, 0, usize::MAX).map(|seed| settings.threshold_seed = seed),
+        get: |settings| settings.threshold_seed.to_string(),
+        quoted: false,
+    },
+    Setting {
         name: "eager_planner",
         value: "yes|no",
         default: "no",

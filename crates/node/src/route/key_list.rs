@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvorum_catalog::keys::range;
 use kvorum_catalog::{Commit, Result, ShardId};
 use kvorum_engine::{Sequence, Snapshot};
-use kvorum_execute::{KEY_OVERHEAD_BYTES, KeyspaceCommand, PAGE_BYTES, Request, commit};
+use kvorum_execute::{KEY_OVERHEAD_BYTES, KeyspaceCommand, Request, commit};
 use kvorum_model::{ErrorReply, Invariant, Keyspace, literal_prefix, pattern_matches};
 use std::ops::ControlFlow;
 
@@ -76,11 +76,12 @@ impl KeyList {
 
     fn read(&mut self) -> Result<(Vec<Bytes>, Option<u64>)> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
+        let page_bytes = self.node.inner.limits.thresholds.page_bytes;
         let mut index = std::mem::take(&mut self.index);
         let expired = self.walk(&mut index, |key| {
             bytes += key.len() + KEY_OVERHEAD_BYTES;
             keys.push(Bytes::copy_from_slice(key));
-            if bytes < PAGE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if (bytes as u64) < page_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         self.index = index;
         Ok((keys, expired))

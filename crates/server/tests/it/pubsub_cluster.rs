@@ -14,7 +14,7 @@ pub(crate) struct Cluster {
     folder: Arc<TempDir>,
     peers: Vec<SocketAddr>,
     servers: Vec<Option<TestServer>>,
-    change: fn(&mut NodeSettings),
+    open: Box<dyn Fn(NodeSettings) -> kvorum_node::Result<Node> + Send + Sync>,
 }
 
 impl Cluster {
@@ -23,13 +23,22 @@ impl Cluster {
     }
 
     pub(crate) fn with_settings(change: fn(&mut NodeSettings)) -> Cluster {
+        Cluster::opened_by(move |mut settings| {
+            change(&mut settings);
+            Node::open(settings)
+        })
+    }
+
+    pub(crate) fn opened_by(
+        open: impl Fn(NodeSettings) -> kvorum_node::Result<Node> + Send + Sync + 'static,
+    ) -> Cluster {
         let listeners: Vec<_> =
             (0..3).map(|_| PeerListener::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap()).collect();
         let mut cluster = Cluster {
             folder: Arc::new(tempfile::tempdir().unwrap()),
             peers: listeners.iter().map(PeerListener::address).collect(),
             servers: Vec::new(),
-            change,
+            open: Box::new(open),
         };
         let nodes: Vec<Node> =
             listeners.into_iter().enumerate().map(|(at, listener)| cluster.open(at, listener)).collect();
@@ -57,8 +66,7 @@ impl Cluster {
         // The real port is not known yet, and no test follows a redirection.
         cluster.resp_cluster = format!("n{at}.invalid:1");
         settings.cluster = Some(cluster);
-        (self.change)(&mut settings);
-        until_some("the directory is free", || match Node::open(settings.clone()) {
+        until_some("the directory is free", || match (self.open)(settings.clone()) {
             // Retry while a thread of the stopped node that used this directory still holds its lock.
             Err(error) if error.to_string().contains("is in use") => None,
             opened => Some(opened.unwrap()),

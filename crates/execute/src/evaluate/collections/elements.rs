@@ -5,6 +5,7 @@
 //! that entry is written.
 
 use super::tree_elements::{WantedElements, direction};
+use crate::base::thresholds::Thresholds;
 use crate::cache::ranks::{EmptyRange, successor};
 use crate::evaluate::disk::cache_miss::Needs;
 use crate::evaluate::disk::fetched::FetchedElements;
@@ -18,11 +19,6 @@ use kvorum_model::{
 };
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
-
-/// The maximum number of entries that a range read examines on a network thread. Longer ranges are read on a
-/// thread that may block.
-const LOOKED_AT_MAX: u64 = 4_096;
-const LOOKED_AT_BYTES_MAX: u64 = 1 << 20;
 
 /// Each time a command's read is invalidated by concurrent writes, its limits under the latch grow by this
 /// factor. Otherwise it might never finish.
@@ -171,8 +167,17 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         let times = MORE_AFTER_LOSS.saturating_pow(lost_reads);
         let mut scan = tree.scan_cached(low..high, &TreeView::newest(), way, STEP).map_err(stop)?;
-        let mut passing =
-            RangeVisitor { range, each, seen, times, looked_at: 0, bytes: 0, crossed: 0, last: None };
+        let mut passing = RangeVisitor {
+            range,
+            each,
+            seen,
+            thresholds: &self.local.limits.thresholds,
+            times,
+            looked_at: 0,
+            bytes: 0,
+            crossed: 0,
+            last: None,
+        };
         while !passing.seen.is_enough && passing.seen.cut.is_none() {
             let visited = scan.visit(STEP.entries, &mut |key, found| passing.show(key, &found.value));
             match visited.map_err(stop)? {
@@ -229,6 +234,7 @@ struct RangeVisitor<'p, 'k> {
     range: &'p ElementRange<'k>,
     each: Visit<'p>,
     seen: VisitSummary,
+    thresholds: &'p Thresholds,
     /// The factor by which the limits on the entries and bytes examined are raised, because concurrent writes
     /// have invalidated earlier reads of the command.
     times: u64,
@@ -243,7 +249,8 @@ struct RangeVisitor<'p, 'k> {
 
 impl RangeVisitor<'_, '_> {
     fn may_continue(&self) -> bool {
-        self.looked_at / LOOKED_AT_MAX < self.times && self.bytes / LOOKED_AT_BYTES_MAX < self.times
+        self.looked_at / self.thresholds.latched_entries < self.times
+            && self.bytes / self.thresholds.latched_bytes < self.times
     }
 
     fn show(&mut self, key: &[u8], value: &Bytes) -> ControlFlow<()> {

@@ -22,9 +22,6 @@ const LOOKAHEAD_BYTES_MAX: u64 = 1 << 20;
 /// cached discards about three reads.
 const LOST_REPLIES_MAX: u64 = 8;
 
-/// The maximum size of the elements that one read fetches for a command that is not a long command.
-const SHORT_READ_BYTES_MAX: u64 = 4 << 20;
-
 /// The maximum size of a value that is copied out of the block it was read from. Longer values are stored
 /// separately and do not share a block with others.
 const SHARED_BYTES_MAX: usize = 4 << 10;
@@ -65,6 +62,8 @@ impl WantedKey {
 /// The result of a `Prefetch`, for `Session::resume`.
 #[derive(Default)]
 pub struct Fetched {
+    /// The number of attempts of the request after its first.
+    pub(crate) attempts: u64,
     /// The keys that were read from disk, sorted by namespace and key.
     keys: Vec<FetchedKey>,
     /// The fetched elements of collections that store each element as a separate entry. They are sorted by
@@ -147,6 +146,7 @@ impl Fetched {
     /// Returns a shared instance that holds no prefetched data.
     pub fn none() -> &'static Fetched {
         static NONE: Fetched = Fetched {
+            attempts: 0,
             keys: Vec::new(),
             elements: Vec::new(),
             lost_reads: 0,
@@ -282,7 +282,11 @@ impl Fetched {
         // The first read that is too large for a short command is abandoned, so that the command can become a
         // long one. If it cannot, it asks again.
         let may_become_long = local.has(Feature::LongCommands) && !self.long.has_read_too_much;
-        let bytes_max = if may_become_long { bytes_max.min(bytes + SHORT_READ_BYTES_MAX) } else { bytes_max };
+        let bytes_max = if may_become_long {
+            bytes_max.min(bytes + local.limits.thresholds.prefetch_bytes)
+        } else {
+            bytes_max
+        };
         let (mut is_given_up, mut is_lost, mut new) = (false, false, Vec::with_capacity(all.len()));
         for (wanted, (tree, pending_read)) in all {
             let shard = shard_of(wanted.namespace, &wanted.owner);

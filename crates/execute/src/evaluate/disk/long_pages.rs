@@ -13,9 +13,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size of a page in bytes, including per-element overhead. A single element may exceed it.
-pub const PAGE_BYTES: usize = 256 << 10;
-
 /// The maximum number of replies that other nodes may be fetching at once.
 const OPEN_MAX: usize = 1_024;
 
@@ -80,7 +77,7 @@ impl Pages {
     pub fn next_page(&mut self) -> Result<Reply> {
         let view = self.state.view(self.namespace);
         kvorum_catalog::reach!("path/paged");
-        let page = self.reply.next(&view, self.state.now_ms, PAGE_BYTES as u64);
+        let page = self.reply.next(&view, self.state.now_ms, self.state.local.limits.thresholds.page_bytes);
         page.map(|page| self.state.local.mutation.apply(ExecutionPath::Paged, page)).map_err(
             |stop| match stop {
                 Stop::Error(error) => Error::Storage(error.text().to_owned()),

@@ -81,6 +81,11 @@ pub enum Work {
 impl Prefetch {
     /// Creates a prefetch. `had` is data fetched earlier that the same request still needs.
     pub fn new(local: &Arc<LocalStore>, mut work: Work, mut had: Fetched) -> Prefetch {
+        if !matches!(work, Work::Capacity(_) | Work::Space(_) | Work::Turn(_) | Work::Yield) {
+            had.attempts += 1;
+            local.timings.attempts.note(had.attempts);
+        }
+
         match &mut work {
             Work::Long(job) => {
                 had.long.add_hold(job.call.hold.take());

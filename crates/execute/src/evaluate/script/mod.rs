@@ -33,11 +33,6 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The instruction budget of a script that runs while holding the latches of its shards, worth a few
-/// milliseconds. A longer script is executed speculatively: without latches, with its reads validated
-/// afterwards.
-const LATCHED_INSTRUCTIONS_MAX: u64 = 100_000;
-
 /// The CPU budget of a script that runs while holding the latches of its shards. It stops a script whose
 /// instructions are too slow for the instruction budget to do so in time.
 const LATCHED_CPU_TIME_MAX: Duration = Duration::from_millis(10);
@@ -98,7 +93,7 @@ pub(super) fn run_briefly(
     effects: &mut Effects<'_>,
 ) -> Result<Option<Reply>, Stop> {
     let bounds = ScriptBudget {
-        instructions_max: LATCHED_INSTRUCTIONS_MAX,
+        instructions_max: env.local.limits.thresholds.latched_instructions,
         cpu_time_max: LATCHED_CPU_TIME_MAX,
         is_killed: &|| false,
     };
@@ -379,7 +374,7 @@ impl Host for Running<'_, '_, '_> {
     }
 
     fn has_more_memory(&self) -> bool {
-        self.bounds.instructions_max == LATCHED_INSTRUCTIONS_MAX
+        self.bounds.instructions_max != u64::MAX
     }
 
     fn note_caught_memory_error(&mut self) {

@@ -1,7 +1,7 @@
 //! The view of a speculative script, which records the keys that are read.
 
 use super::speculation::LongScript;
-use crate::base::limits::{LONG_SCRIPT_KEYS_MAX, Limits};
+use crate::base::limits::Limits;
 use crate::evaluate::snapshot_view::SnapshotView;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
@@ -45,7 +45,7 @@ impl Reads {
         }
         self.versions.insert(key.to_vec(), version);
         self.key_bytes += key.len() as u64;
-        if self.versions.len() > LONG_SCRIPT_KEYS_MAX || self.key_bytes > limits.batch_bytes_max {
+        if self.versions.len() > limits.thresholds.validated_keys || self.key_bytes > limits.batch_bytes_max {
             *self = Reads { is_incomplete: true, ..Reads::default() };
         }
     }

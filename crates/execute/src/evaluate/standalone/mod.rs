@@ -29,10 +29,6 @@ use plan::Plan;
 use std::sync::Arc;
 use strings::{BufferSink, StringEncoding, StringsRead};
 
-/// The maximum number of requests evaluated under one acquisition of the latches. More take several rounds,
-/// so that other connections can proceed.
-const ROUND_REQUESTS_MAX: usize = 512;
-
 /// The size of values after which `read_strings` returns to its caller.
 pub const STRINGS_BYTES: u64 = 128 << 10;
 
@@ -99,7 +95,7 @@ pub(crate) fn execute_by(
         // A request with an idempotency key gets a round of its own.
         let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(rest)) {
             Some(before) => before.max(1),
-            None => ROUND_REQUESTS_MAX,
+            None => local.limits.thresholds.round_requests,
         };
         let round = rest.get(..requests_max).unwrap_or(rest);
         let round = if session.wide_rounds > 0 { round } else { rounds::around_script(round) };

@@ -4,6 +4,7 @@
 //! with plain commands on a standalone node. With `SLOW_TESTS=1`, each command takes each way in one of the four main
 //! places. `AGREEMENT_ROUNDS=10` tries all combinations.
 
+mod aged;
 mod cases;
 mod differences;
 mod fixtures;
