@@ -58,10 +58,7 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
 fn compile(lua: &Lua, text: &[u8], name: &[u8]) -> mlua::Result<MultiValue> {
     let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
     let name = String::from_utf8_lossy(name).into_owned();
-    // Lua 5.1 does not keep the chunk name alive while it compiles, so hold a reference to it.
-    let held = lua.create_string(&name)?;
     let compiled = lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
-    drop(held);
     let failed =
         |text: &str| Ok(MultiValue::from_vec(vec![Value::Nil, Value::String(lua.create_string(text)?)]));
     match compiled {

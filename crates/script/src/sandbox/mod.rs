@@ -55,8 +55,6 @@ pub(crate) struct Sandbox {
     /// The read-only proxies that scripts see instead of the real tables. They are empty unless one of Lua's
     /// built-in functions has written into them.
     views: RegistryKey,
-    /// Keeps the chunk names alive, which Lua 5.1 could otherwise free while it still uses them.
-    _names: Vec<LuaString>,
 }
 
 impl Sandbox {
@@ -80,8 +78,6 @@ impl Sandbox {
             .for_each(|name: Value, value: Value| coroutine.raw_set(name, value))?;
         globals.raw_set("coroutine", coroutine)?;
         let redis = add_libraries(&lua, &meter, &globals, native.raw_get("pcall")?)?;
-        let names = ["@user_script", "@user_function", SANDBOX_CHUNK].map(|name| lua.create_string(name));
-        let names = names.into_iter().collect::<mlua::Result<Vec<_>>>()?;
 
         let registering = Library::new(&lua, &meter)?;
         functions::open(&registering, &redis)?;
@@ -105,7 +101,7 @@ impl Sandbox {
         let main = MainThread::of(&lua)?;
         lua.gc_collect()?;
         lua.set_memory_limit(memory_bytes_max)?;
-        Ok(Sandbox { lua, main, meter, globals, run, raised, library_globals, views, _names: names })
+        Ok(Sandbox { lua, main, meter, globals, run, raised, library_globals, views })
     }
 
     /// Returns whether the state can still create the handles that every script needs.

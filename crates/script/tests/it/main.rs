@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a helper of tests may fail as a test does")]
 
 mod compare;
+mod corrections;
 mod functions;
 mod guards;
 mod host;
