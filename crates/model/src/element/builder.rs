@@ -59,21 +59,21 @@ impl<'r> Builder<'r> {
         context.check_staging()
     }
 
-    /// Adds the elements in a range of another collection for whose names `is_wanted` returns true. Returns
+    /// Adds the elements in a range of another collection for which `is_wanted` returns true. Returns
     /// the number of elements in the range.
     pub(super) fn add_range(
         &mut self,
         context: &mut Context<'_, 'r>,
         source: &Members<'_>,
         range: &ElementRange<'_>,
-        is_wanted: impl Fn(&[u8]) -> bool,
+        is_wanted: impl Fn(&Member) -> bool,
     ) -> Result<u64, Stop> {
         let (mut cursor, mut count) = (Cursor::new(range.clone()), 0);
         while let Some((rest, stored)) = cursor.next(context)? {
             let element =
                 source.read(range, &rest, &stored).ok_or_else(|| damaged(source.key, "is damaged"))?;
             count += 1;
-            if is_wanted(&element.0) {
+            if is_wanted(&element) {
                 self.add(context, element)?;
             }
         }

@@ -6,11 +6,12 @@
 use super::members::{Members, Shape};
 use super::name::{HASH_BYTES, NAME_BYTES_MAX, SCORE_BYTES, score, split};
 use super::range::Selection;
+use super::ties::tied_prefix;
 use super::{ElementRange, Expanded, Part, TreeKey};
 use crate::args::Args;
 use crate::context::{Context, damaged};
 use crate::effects::Effects;
-use crate::error::{Cause, ErrorReply, Stop};
+use crate::error::Stop;
 use crate::reply::Reply;
 use crate::room::ITEM_BYTES;
 use crate::view::{TAG_SORTED_SET, View};
@@ -29,6 +30,10 @@ const SKIPPED_MIN: usize = 10_000;
 /// A paged reply with a range of a sorted set may scan past this many preceding members for each member that
 /// it returns. For a few members deep inside the set, the in-memory index of ranks is used instead.
 const SKIPPED_PER_RETURNED: usize = 16;
+
+/// A page that ends among tied members has to read all of them. To avoid that, it may grow until it has the
+/// size limit of a reply divided by this number.
+const TIED_PAGE_DIVISOR: u64 = 4;
 
 /// The parts of each element that a reply contains.
 #[derive(Debug, Clone, Copy)]
@@ -187,9 +192,9 @@ impl LongReply {
             limit: most.saturating_add(*passed),
         };
         view.elements(&range, &mut |rest, stored| {
-            if bytes > reply_bytes_max
-                || bytes >= bytes_max && !(is_sorted && have_same_key_prefix(&last, rest))
-            {
+            let is_tied = is_sorted && tied_prefix(rest).is_some() && tied_prefix(rest) == tied_prefix(&last);
+            let may_grow = is_tied && bytes < reply_bytes_max / TIED_PAGE_DIVISOR;
+            if bytes > reply_bytes_max || bytes >= bytes_max && !may_grow {
                 return ControlFlow::Break(());
             }
             last.clear();
@@ -202,10 +207,6 @@ impl LongReply {
             found.push((Bytes::copy_from_slice(rest), stored.clone()));
             ControlFlow::Continue(())
         })?;
-        if bytes > reply_bytes_max && found.len() > 1 {
-            let text = "ERR cannot sort the reply: too many members with long names have the same score";
-            return Err(ErrorReply::new(text).because_of(Cause::TooLarge).into());
-        }
         if !last.is_empty() {
             range = if self.is_backward { range.before(&last) } else { range.after(&last) };
             (self.low, self.high) = (range.low, range.high);
@@ -223,7 +224,10 @@ impl LongReply {
                 let all = found.iter().map(|(rest, value)| tell(rest, value));
                 Reply::Array(all.collect::<Option<_>>().ok_or_else(wrong)?)
             }
-            PageItems::Sorted { has_scores } => self.sorted(&found, has_scores).ok_or_else(wrong)?,
+            PageItems::Sorted { has_scores } => {
+                let found = self.resolve_ties(view, now_ms, found)?;
+                self.sorted(&found, has_scores).ok_or_else(wrong)?
+            }
             PageItems::Members | PageItems::Fields | PageItems::FieldNames | PageItems::FieldValues => {
                 let named = found.iter().map(|(rest, stored)| named(rest, stored, HASH_BYTES));
                 let mut all: Vec<(Bytes, Bytes)> = named.collect::<Option<_>>().ok_or_else(wrong)?;
@@ -254,6 +258,28 @@ impl LongReply {
         let due = context.expired_field_names(&members, all, Some(&names))?;
         fields.retain(|(name, _)| !due.contains(name.as_ref()));
         Ok(())
+    }
+
+    /// Replaces the adjacent entries `found` with those of the members that have their ranks.
+    fn resolve_ties(
+        &self,
+        view: &dyn View,
+        now_ms: u64,
+        mut found: Vec<(Bytes, Bytes)>,
+    ) -> Result<Vec<(Bytes, Bytes)>, Stop> {
+        let Some(((first, _), (last, _))) = found.first().zip(found.last()) else { return Ok(found) };
+        let mut effects = Effects::new();
+        let context = Context::reading(view, now_ms, &mut effects);
+        let set = ElementRange::between(&self.key, &self.low, &self.high, false);
+
+        let slice = context.slice(&set, first, last)?;
+        if slice.splits_run() {
+            found.clear();
+            context.visit_slice(&slice, |entry| {
+                found.push((Bytes::copy_from_slice(entry.rest), entry.stored.clone()));
+            })?;
+        }
+        Ok(found)
     }
 
     fn sorted(&self, found: &[(Bytes, Bytes)], has_scores: bool) -> Option<Reply> {
@@ -296,13 +322,4 @@ fn named(rest: &Bytes, stored: &Bytes, before: usize) -> Option<(Bytes, Bytes)> 
     let (name, value) = split(in_key, stored)?;
     let name = if in_key.len() > NAME_BYTES_MAX { stored.slice_ref(name) } else { rest.slice(before..) };
     Some((name, stored.slice_ref(value)))
-}
-
-/// Returns whether two members have the same score and long names with the same prefix, so that their keys do
-/// not determine their order. Such members must be in the same page.
-fn have_same_key_prefix(one: &[u8], other: &[u8]) -> bool {
-    const KEY_PREFIX_BYTES: usize = SCORE_BYTES + NAME_BYTES_MAX;
-    one.len() > KEY_PREFIX_BYTES
-        && other.len() > KEY_PREFIX_BYTES
-        && one.get(..KEY_PREFIX_BYTES) == other.get(..KEY_PREFIX_BYTES)
 }

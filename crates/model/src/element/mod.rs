@@ -37,6 +37,7 @@ mod set_merge;
 mod small;
 mod span;
 mod sparse;
+mod ties;
 mod whole;
 
 pub(crate) use builder::Builder;

@@ -11,7 +11,7 @@
 //! The hash is the low half of XXH3-64, and serves as the cursor of `HSCAN`, `SSCAN` and `ZSCAN`. Scores are
 //! encoded so that byte order equals numeric order. For a name longer than 256 bytes, the key contains the
 //! first 256 bytes and 16 bytes of its SHA-256; the value then begins with the full name, prefixed with its
-//! length.
+//! length. See [`ties`](super::ties) for the order of such names.
 
 use super::expanded::{put_varint, varint};
 use super::{ElementKey, Incarnation, Space};
@@ -24,7 +24,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The maximum length of a field or member name that is stored in full in the element's storage key.
 pub(super) const NAME_BYTES_MAX: usize = 256;
 
-const DIGEST_BYTES: usize = 16;
+/// The size in bytes of the digest that follows the beginning of a long name.
+pub(super) const DIGEST_BYTES: usize = 16;
 
 /// The size of a name's hash in bytes.
 pub(super) const HASH_BYTES: usize = 4;

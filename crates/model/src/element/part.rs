@@ -6,7 +6,7 @@
 use super::builder::Builder;
 use super::entry_size::expanded_bytes_min;
 use super::members::{Member, Members, Shape};
-use super::name::{HASH_BYTES, SCORE_BYTES, by_score, hash, ordered};
+use super::name::{HASH_BYTES, SCORE_BYTES, hash, ordered};
 use super::range::{NameRange, Selection};
 use super::small::SHORT_BYTES_MAX;
 use super::{ElementRange, Expanded, Incarnation, rest_of};
@@ -185,8 +185,8 @@ impl<'r> Context<'_, 'r> {
     pub(crate) fn rank(&self, key: &[u8], score: f64, name: &[u8]) -> Result<(usize, usize), Stop> {
         let Some((_, incarnation, count)) = self.part_of(key) else { return Ok((0, 0)) };
         let members = Members { key, shape: Shape::Sorted, incarnation };
-        let own = by_score(key, incarnation, score, name);
-        let below = self.view().count(&members.by_score().before(rest_of(own.tree_key())))?;
+        let own = self.boundary(&members, score, name, false)?;
+        let below = self.view().count(&members.by_score().before(&own))?;
         let size = |count| usize::try_from(count).unwrap_or(usize::MAX);
         Ok((size(below), size(count)))
     }
@@ -399,7 +399,7 @@ impl<'r> Context<'_, 'r> {
         new: &Packed,
     ) -> Result<(), Stop> {
         let mut builder = Builder::new(members.key, members.shape);
-        if builder.add_range(self, members, &members.by_name(), is_kept)? != count {
+        if builder.add_range(self, members, &members.by_name(), |(name, _)| is_kept(name))? != count {
             return Err(damaged(members.key, "has lost elements"));
         }
         for (name, value) in members.shape.unpack(new) {

@@ -3,7 +3,6 @@
 //! without reading the preceding ones.
 
 use super::members::{Member, Members, Shape};
-use super::name::{NAME_BYTES_MAX, ordered};
 use super::{ElementRange, Expanded, Part, ScoreRange};
 use crate::context::Context;
 use crate::error::Stop;
@@ -26,17 +25,6 @@ pub(crate) enum NameLimit<'p> {
     Open,
     With(&'p [u8]),
     Without(&'p [u8]),
-}
-
-impl NameLimit<'_> {
-    /// Whether key order agrees with name order at this bound. It may not for a long name, of which keys
-    /// contain only a prefix.
-    fn is_exact(&self) -> bool {
-        match self {
-            NameLimit::Open => true,
-            NameLimit::With(name) | NameLimit::Without(name) => name.len() <= NAME_BYTES_MAX,
-        }
-    }
 }
 
 /// The offset and number of the members to select from a range.
@@ -90,16 +78,13 @@ impl Context<'_, '_> {
         })
     }
 
-    /// Returns the key range of the members with names in `names`. Returns `None` if the scores differ, or if
-    /// a bound is too long to be compared with keys.
+    /// Returns the key range of the members with names in `names`. Returns `None` if the scores differ. Among
+    /// [tied](super::ties) members, the range has the keys with their ranks.
     pub(super) fn of_names<'k>(
         &self,
         members: &Members<'k>,
         names: &NameRange<'_>,
     ) -> Result<Option<ElementRange<'k>>, Stop> {
-        if !names.min.is_exact() || !names.max.is_exact() {
-            return Ok(None);
-        }
         let all = members.by_score();
         let lowest = self.members(members, &all, 0, 1)?;
         let highest = self.members(members, &all.clone().backward(), 0, 1)?;
@@ -107,17 +92,17 @@ impl Context<'_, '_> {
         if first != last {
             return Ok(None);
         }
-        let place = ordered(score(first));
-        let key = |name: &[u8]| [&place[..], name].concat();
+
+        let boundary = |name, includes_name| self.boundary(members, score(first), name, includes_name);
         let range = match names.min {
             NameLimit::Open => all,
-            NameLimit::With(name) => all.from(&key(name)),
-            NameLimit::Without(name) => all.after(&key(name)),
+            NameLimit::With(name) => all.from(&boundary(name, false)?),
+            NameLimit::Without(name) => all.from(&boundary(name, true)?),
         };
         Ok(Some(match names.max {
             NameLimit::Open => range,
-            NameLimit::With(name) => range.up_to(&key(name)),
-            NameLimit::Without(name) => range.before(&key(name)),
+            NameLimit::With(name) => range.before(&boundary(name, true)?),
+            NameLimit::Without(name) => range.before(&boundary(name, false)?),
         }))
     }
 
@@ -154,7 +139,7 @@ impl Context<'_, '_> {
     ) -> Result<Vec<Member>, Stop> {
         if !self.is_far(skip) {
             let range = if is_reversed { range.backward() } else { range };
-            return self.members(members, &range, skip, count);
+            return self.adjacent(members, &range, skip, count);
         }
         let (whole, (low, _)) = (members.by_score(), range.bounds());
         let before = size(self.view().count(&whole.within(whole.bounds().0, low))?);
@@ -184,13 +169,24 @@ impl Context<'_, '_> {
             && let Some((from, before)) = self.view().anchor(&range, ranks.start as u64)?
         {
             let skip = ranks.start.saturating_sub(size(before));
-            return self.members(members, &range.from(&from), skip, ranks.len());
+            return self.adjacent(members, &range.from(&from), skip, ranks.len());
         }
         if ranks.start <= behind {
-            self.members(members, &range, ranks.start, ranks.len())
+            self.adjacent(members, &range, ranks.start, ranks.len())
         } else {
-            self.members(members, &range.backward(), behind, ranks.len())
+            self.adjacent(members, &range.backward(), behind, ranks.len())
         }
+    }
+
+    /// Returns up to `count` members of a by-score range after the first `skip`, in no particular order.
+    fn adjacent(
+        &self,
+        members: &Members<'_>,
+        range: &ElementRange<'_>,
+        skip: usize,
+        count: usize,
+    ) -> Result<Vec<Member>, Stop> {
+        self.resolve_ties(members, self.members(members, range, skip, count)?)
     }
 
     /// Returns whether looking a rank up in the in-memory index of a sorted set's ranks is cheaper than

@@ -5,7 +5,8 @@ use super::cursor::Cursor;
 use super::entry_size::SORTED_MEMBER_BYTES;
 use super::members::{Members, Shape};
 use super::range::Selection;
-use super::{ElementRange, Expanded, Part};
+use super::ties::Slice;
+use super::{Expanded, Part};
 use crate::context::{Context, damaged};
 use crate::error::Stop;
 use crate::view::TAG_SORTED_SET;
@@ -14,8 +15,7 @@ use crate::view::TAG_SORTED_SET;
 pub(crate) struct Span<'r> {
     members: Members<'r>,
     all: Expanded,
-    /// The keys of the members, in the order of scores.
-    range: ElementRange<'r>,
+    slice: Slice<'r>,
     count: u64,
     /// The size of their keys and values in bytes.
     bytes: u64,
@@ -54,8 +54,8 @@ impl<'r> Context<'_, 'r> {
             }
         }
         let (Some(first), Some(last)) = (first, last) else { return Ok(None) };
-        let range = members.by_score().from((&first).min(&last)).up_to((&first).max(&last));
-        Ok(Some(Span { members, all, range, count, bytes }))
+        let slice = self.slice(&members.by_score(), &first, &last)?;
+        Ok(Some(Span { members, all, slice, count, bytes }))
     }
 }
 
@@ -63,7 +63,7 @@ impl<'r> Span<'r> {
     /// Stores the members as a new sorted set under `key`, and returns their number.
     pub(crate) fn store(&self, context: &mut Context<'_, 'r>, key: &'r [u8]) -> Result<usize, Stop> {
         let mut builder = Builder::sorted_set(key);
-        builder.add_range(context, &self.members, &self.range, |_| true)?;
+        builder.add_range(context, &self.members, &self.slice.range, |member| self.slice.contains(member))?;
         builder.finish(context, None)
     }
 
@@ -75,8 +75,13 @@ impl<'r> Span<'r> {
             return Ok(None);
         }
         let (whole, mut builder) = (self.members.by_score(), Builder::sorted_set(self.members.key));
-        let ((lowest, highest), (low, high)) = (whole.bounds(), self.range.bounds());
-        let mut count = self.count;
+        let ((lowest, highest), (low, high)) = (whole.bounds(), self.slice.range.bounds());
+        let mut count = if self.slice.splits_run() {
+            let is_kept = |member: &_| !self.slice.contains(member);
+            builder.add_range(context, &self.members, &self.slice.range, is_kept)?
+        } else {
+            self.count
+        };
         for range in [whole.within(lowest, low), whole.within(high, highest)] {
             count += builder.add_range(context, &self.members, &range, |_| true)?;
         }

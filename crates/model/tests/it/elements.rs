@@ -20,6 +20,10 @@ pub(crate) struct Elements {
     cold: RefCell<BTreeSet<Vec<u8>>>,
     /// The number of entries looked up or visited.
     pub(crate) looked_at: Cell<usize>,
+    /// The keys of deleted entries, which a storage engine keeps as tombstones.
+    deleted: BTreeSet<Vec<u8>>,
+    /// The number of tombstones within the bounds of the ranges that were read.
+    pub(crate) tombstones: Cell<usize>,
 }
 
 impl Elements {
@@ -40,6 +44,8 @@ impl Elements {
         if low >= high {
             return Ok(());
         }
+        self.tombstones.update(|count| count + self.deleted.range(low.to_vec()..high.to_vec()).count());
+
         let found = self.entries.range(low.to_vec()..high.to_vec());
         let found: Vec<_> = if range.is_backward() { found.rev().collect() } else { found.collect() };
         for (key, value) in found.into_iter().take(range.elements_max()) {
@@ -69,7 +75,10 @@ impl Elements {
         for (key, change) in changes.iter().filter(|(key, _)| key.first() != Some(&PURGE_KIND)) {
             match change.value.as_ref().map(Value::to_bytes) {
                 Some(value) => self.entries.insert(key.to_vec(), value),
-                None => self.entries.remove(key),
+                None => {
+                    self.deleted.insert(key.to_vec());
+                    self.entries.remove(key)
+                }
             };
         }
     }

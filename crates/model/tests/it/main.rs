@@ -24,4 +24,5 @@ mod sorted_sets;
 mod sparse_lists;
 mod store;
 mod table;
+mod tied_members;
 mod words;

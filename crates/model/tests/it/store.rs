@@ -2,9 +2,10 @@
 
 use crate::elements::Elements;
 use kvorum_model::{
-    Args, DataFn, Effect, Effects, ElementKey, ElementRange, Hints, Label, LongReply, LongReplyFn, Meta,
-    PackedLimits, Record, Reply, Run, ScriptCall, StagedView, Stop, StringWrite, TAG_STRING, Value, View,
-    ViewSettings, Visit, WRITE_OVERHEAD_BYTES, WriteLimits, evaluate, no_scripts, resolve, slot,
+    Args, DataFn, Effect, Effects, ElementChanges, ElementKey, ElementRange, Hints, Incarnation, Label,
+    LongReply, LongReplyFn, Meta, Pace, PackedLimits, Record, Reply, Run, ScriptCall, StagedView, Staging,
+    Stop, StringWrite, TAG_STRING, Value, View, ViewSettings, Visit, WRITE_OVERHEAD_BYTES, WriteLimits,
+    evaluate_at, no_scripts, resolve, slot,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,10 @@ pub(crate) struct Store {
     pub(crate) limits: Option<PackedLimits>,
     /// The limits that commands see. The store itself accepts effects of any size.
     pub(crate) write_limits: Option<WriteLimits>,
+    /// Whether commands are evaluated as long commands. The collections that they create must be packed.
+    pub(crate) is_long: bool,
+    /// The number of evaluations that have stopped at a cache miss.
+    pub(crate) prefetches: Cell<usize>,
 }
 
 impl View for Store {
@@ -110,6 +115,20 @@ impl View for Store {
 
 impl Hints for Store {}
 
+impl Staging for Store {
+    fn short_elements_max(&self) -> usize {
+        0
+    }
+
+    fn begin(&self, _owner: &[u8]) -> Result<Incarnation, Stop> {
+        panic!("the test store cannot stage elements")
+    }
+
+    fn write(&self, _owner: &[u8], _piece: &ElementChanges<'_>) -> Result<(), Stop> {
+        panic!("the test store cannot stage elements")
+    }
+}
+
 /// The reply of a command, and its effects as text.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Outcome {
@@ -134,6 +153,17 @@ impl Store {
     /// Returns the number of element entries read since the last call.
     pub(crate) fn take_looked_at(&self) -> usize {
         self.elements.looked_at.take()
+    }
+
+    /// Returns the number of tombstones within the ranges read since the last call.
+    pub(crate) fn take_tombstones(&self) -> usize {
+        self.elements.tombstones.take()
+    }
+
+    /// Runs a command whose words are separated by spaces, and returns its reply.
+    pub(crate) fn call(&mut self, line: &str) -> Reply {
+        let words: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
+        self.run(&words).reply
     }
 
     /// Inserts a record of any type directly.
@@ -260,7 +290,8 @@ impl Store {
     fn settle<'r>(&self, run: DataFn, args: Args<'r>, view: &dyn View) -> (Reply, Effects<'r>) {
         let mut effects = Effects::new();
         loop {
-            let outcome = evaluate(run, args, view, self.now_ms, &mut effects);
+            let pace = if self.is_long { Pace::Long(self) } else { Pace::Unlimited };
+            let outcome = evaluate_at(pace, run, args, view, self.now_ms, &mut effects);
             match outcome {
                 Ok(Reply::Strings(strings)) => return (strings.unpack(), effects),
                 Ok(reply) => {
@@ -272,6 +303,7 @@ impl Store {
                     if let Stop::Error(error) = stop {
                         return (Reply::Error(error), effects);
                     }
+                    self.prefetches.update(|count| count + 1);
                 }
             }
         }
