@@ -1,6 +1,6 @@
 //! Random selection, shared by `SPOP`, `SRANDMEMBER`, `HRANDFIELD` and `ZRANDMEMBER`.
 
-use crate::element::Part;
+use crate::element::Choice;
 use crate::error::ErrorReply;
 use crate::number;
 use crate::room::ReplyBudget;
@@ -15,11 +15,10 @@ pub(super) enum Count {
 }
 
 impl Count {
-    /// Describes which elements to read from a large collection: `count` random ones, among which the command
-    /// then chooses.
-    pub(super) fn part(self) -> Part<'static> {
+    /// Returns the number of elements.
+    pub(super) fn size(self) -> usize {
         match self {
-            Count::Different(count) | Count::Any(count) => Part::Random(count),
+            Count::Different(count) | Count::Any(count) => count,
         }
     }
 
@@ -53,35 +52,12 @@ pub(super) fn count_of_pairs(words: &[&[u8]], option: &[u8]) -> Result<(Count, b
     Ok((wanted, has_both))
 }
 
-/// Selects a fixed number of elements from a sequence of known length in one pass. Every selection is equally
-/// likely.
-pub(super) struct Choice {
-    random: fastrand::Rng,
-    wanted: usize,
-    coming: usize,
-}
-
-impl Choice {
-    pub(super) fn new(random: fastrand::Rng, wanted: usize, of: usize) -> Choice {
-        Choice { random, wanted, coming: of }
-    }
-
-    /// Whether the next element is chosen.
-    pub(super) fn takes_next(&mut self) -> bool {
-        if self.coming == 0 || self.wanted == 0 {
-            return false;
-        }
-        let is_taken = self.wanted >= self.coming || self.random.usize(..self.coming) < self.wanted;
-        self.coming -= 1;
-        self.wanted -= usize::from(is_taken);
-        is_taken
-    }
-}
-
-/// Randomly chooses the requested number of elements from `all`. A selection with repeats is first charged to
-/// the reply's size budget `room`; otherwise a small collection could exhaust memory.
+/// Randomly chooses the requested number of elements from `all`, a sample of a collection of `population`
+/// elements. A selection with repeats is first charged to the reply's size budget `room`; otherwise a small
+/// collection could exhaust memory.
 pub(super) fn chosen<T: Copy>(
     all: Vec<T>,
+    population: usize,
     wanted: Count,
     mut random: fastrand::Rng,
     room: &mut ReplyBudget,
@@ -94,27 +70,28 @@ pub(super) fn chosen<T: Copy>(
         }
         Count::Any(count) => {
             room.take_items(count)?;
+            if all.len() < population {
+                return Ok(with_repeats(all, population, count, random));
+            }
             (0..count).filter_map(|_| random.choice(&all).copied()).collect()
         }
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_selections_are_equally_likely() {
-        let mut seen = std::collections::BTreeMap::new();
-        for seed in 0..6_000 {
-            let mut choice = Choice::new(fastrand::Rng::with_seed(seed), 2, 4);
-            let chosen: Vec<bool> = (0..4).map(|_| choice.takes_next()).collect();
-            assert_eq!(chosen.iter().filter(|is_taken| **is_taken).count(), 2);
-            *seen.entry(chosen).or_insert(0) += 1;
-        }
-        assert_eq!(seen.len(), 6);
-        assert!(seen.values().all(|times| (850..1_150).contains(times)), "{seen:?}");
-        let mut all = Choice::new(fastrand::Rng::with_seed(1), 9, 3);
-        assert_eq!([(); 4].map(|()| all.takes_next()), [true, true, true, false]);
-    }
+/// Draws `count` of `population` elements with replacement, given at least `count` distinct random ones.
+fn with_repeats<T: Copy>(
+    mut sample: Vec<T>,
+    population: usize,
+    count: usize,
+    mut random: fastrand::Rng,
+) -> Vec<T> {
+    random.shuffle(&mut sample);
+    let mut used = 0;
+    let draw = |_| {
+        // A draw hits either an element that was drawn before, or any other, for which the next one stands.
+        let at = random.usize(..population).min(used);
+        used += usize::from(at == used);
+        sample.get(at).copied()
+    };
+    (0..count).filter_map(draw).collect()
 }

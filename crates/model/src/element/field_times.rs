@@ -13,7 +13,7 @@
 //! decremented, by one of the next writes or by the expiry sweep. If all fields have an expiry time, the
 //! metadata entry expires with the last of them; the state keeps the key's own expiry, which `TTL` reports.
 
-use super::members::{Members, Shape};
+use super::members::{Member, Members, Shape};
 use super::{
     ElementKey, ElementRange, Expanded, Incarnation, Space, merge_changes, name, put_varint, varint,
 };
@@ -185,6 +185,19 @@ impl<'r> Context<'_, 'r> {
         }
         let due = self.due_fields(members.key, all.incarnation, usize::MAX)?;
         Ok(due.into_iter().map(|(name, _)| name).collect())
+    }
+
+    /// Removes the expired hash fields from `found`, without reading about any other field.
+    pub(super) fn retain_unexpired(
+        &self,
+        members: &Members<'_>,
+        all: &Expanded,
+        found: &mut Vec<Member>,
+    ) -> Result<(), Stop> {
+        let names: Vec<&[u8]> = found.iter().map(|(name, _)| name.as_slice()).collect();
+        let gone = self.expired_field_names(members, all, Some(&names))?;
+        found.retain(|(name, _)| !gone.contains(name));
+        Ok(())
     }
 
     /// Returns the number of fields of a hash that have expired but are still stored.

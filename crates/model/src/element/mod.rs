@@ -13,6 +13,7 @@
 mod access;
 mod builder;
 mod changes;
+mod choice;
 mod copy;
 mod cursor;
 pub(crate) mod difference;
@@ -33,6 +34,7 @@ mod part;
 pub(crate) mod patch;
 mod range;
 mod runs;
+mod sample;
 mod set_merge;
 mod small;
 mod span;
@@ -42,6 +44,7 @@ mod whole;
 
 pub(crate) use builder::Builder;
 pub use changes::{ElementChange, ElementChanges, covered};
+pub(crate) use choice::Choice;
 pub(crate) use entry_size::expanded_bytes_min;
 pub(crate) use expanded::{Expanded, put_varint, varint};
 pub(crate) use field_times::{Due, DueTimes, FIELD_TIME_MAX};
@@ -58,6 +61,7 @@ pub(crate) use pages::pages_of;
 pub use pages::string_bytes;
 pub(crate) use part::{INDEPENDENT_POPS_MEMBERS_MAX, Part, ScoreRange};
 pub(crate) use range::{NameLimit, NameRange};
+pub(crate) use sample::Sample;
 pub(crate) use set_merge::{MergedMember, SetMerge};
 pub(crate) use small::{INTEGERS_MAX, SHORT_BYTES_MAX, in_reply_order, sort_if_intset};
 

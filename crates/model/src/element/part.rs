@@ -8,6 +8,7 @@ use super::entry_size::expanded_bytes_min;
 use super::members::{Member, Members, Shape};
 use super::name::{HASH_BYTES, SCORE_BYTES, hash, ordered};
 use super::range::{NameRange, Selection};
+use super::sample::HASHES;
 use super::small::SHORT_BYTES_MAX;
 use super::{ElementRange, Expanded, Incarnation, rest_of};
 use crate::context::{Context, damaged};
@@ -23,11 +24,10 @@ use std::ops::ControlFlow;
 /// commands, regardless of `COUNT`. Applications rely on this.
 const SCANNED_WHOLE_MAX: u64 = 128;
 
-/// The number of distinct name hashes.
-const HASHES: u64 = 1 << 32;
-/// The number of extra elements that a random window (a range of name hashes to pick elements from) is sized
-/// for when commands are pipelined.
-const TOGETHER: usize = 8;
+/// The number of members that the random window (a range of name hashes) of a single pop is sized for.
+const WINDOW_MEMBERS: usize = 3;
+/// The same when commands are pipelined, and share the window.
+const SHARED_WINDOW_MEMBERS: usize = 9;
 /// In sets with more members than this, pops in quick succession pick their members from one shared random
 /// range of name hashes.
 pub(crate) const INDEPENDENT_POPS_MEMBERS_MAX: u64 = 4_096;
@@ -43,7 +43,7 @@ const RUN_MAX: usize = 256;
 pub(crate) enum Part<'p> {
     /// Elements with these names.
     Named(&'p [&'p [u8]]),
-    /// At least this many random elements.
+    /// At least this many random members of a set, for a pop.
     Random(usize),
     /// Members of a sorted set, by first and last rank. Negative ranks count from the end. If `is_reversed`,
     /// ranks count from the highest score.
@@ -93,7 +93,8 @@ impl<'r> Context<'_, 'r> {
         let gone = self.expired_field_names(&members, &all, named)?;
         let mut elements = match part {
             Part::Named(names) => self.named(&members, names)?,
-            Part::Random(count) => self.some(&members, count.saturating_add(gone.len()), all.count)?,
+            Part::Random(1) => self.pop_window(&members, all.count)?,
+            Part::Random(count) => self.draw(&members, *count, all.count)?,
             Part::Ranks { start, stop, is_reversed } => {
                 let size = usize::try_from(all.count).unwrap_or(usize::MAX);
                 let ranks = places(*start, *stop, size);
@@ -227,20 +228,18 @@ impl<'r> Context<'_, 'r> {
         if is_cold { Err(Stop::WouldRead) } else { Ok(found) }
     }
 
-    /// Returns at least `count` random members of a collection, if that many exist: those whose name hashes
+    /// Returns the members of a set among which a single pop chooses: those whose name hashes
     /// fall in a random range. Taking the successors of a random hash instead would make most pops hit the
     /// end of the longest gap left by earlier pops, and lengthen it.
-    fn some(&self, members: &Members<'_>, count: usize, all: u64) -> Result<Vec<Member>, Stop> {
-        if count == 1
-            && members.shape == Shape::Set
-            && all > INDEPENDENT_POPS_MEMBERS_MAX
+    fn pop_window(&self, members: &Members<'_>, all: u64) -> Result<Vec<Member>, Stop> {
+        if all > INDEPENDENT_POPS_MEMBERS_MAX
             && let Some(name) = self.candidate(members, all)?
         {
             return Ok(vec![(name, Vec::new())]);
         }
         let (by_name, mut random) = (|| members.by_name(), self.random());
         let before = self.view().read_part(&by_name());
-        let expected = count.saturating_add(if before.is_some() { TOGETHER } else { 2 * count.isqrt() });
+        let expected = if before.is_some() { SHARED_WINDOW_MEMBERS } else { WINDOW_MEMBERS };
         let Ok(mut width) = u32::try_from((HASHES / all.max(1)).saturating_mul(expected as u64)) else {
             return self.members(members, &by_name(), 0, usize::MAX);
         };
@@ -249,7 +248,7 @@ impl<'r> Context<'_, 'r> {
         let mut most = expected.saturating_mul(8);
         if let Some((low, high)) = before {
             let found = self.members(members, &by_name().within(&low, &high), 0, most)?;
-            if found.len() >= count {
+            if !found.is_empty() {
                 return Ok(found);
             }
         }
@@ -261,7 +260,7 @@ impl<'r> Context<'_, 'r> {
             if is_cut {
                 found.extend(self.members(members, &by_name().before(&to), 0, most)?);
             }
-            if found.len() >= count {
+            if !found.is_empty() {
                 return Ok(found);
             }
             if tried >= NARROW_WINDOWS {
@@ -302,17 +301,19 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<Vec<Member>, Stop> {
         let range = range.clone().limit(skip.saturating_add(count).min(range.elements_max()));
         let mut found = Vec::new();
-        self.visit_members(members, &range, skip, size_of::<Member>(), &mut |member| found.push(member))?;
+        self.visit_members(members, &range, |at| at >= skip, size_of::<Member>(), &mut |member| {
+            found.push(member)
+        })?;
         Ok(found)
     }
 
-    /// Calls `each` with the name and value of the fields or members in `range`, after skipping the first
-    /// `skip`. Each counts against the limit on reads with its size plus `overhead_bytes`.
+    /// Calls `each` with the name and value of the fields or members in `range` whose index
+    /// `is_wanted`. Each counts against the limit on reads with its size plus `overhead_bytes`.
     pub(super) fn visit_members(
         &self,
         members: &Members<'_>,
         range: &ElementRange<'_>,
-        skip: usize,
+        mut is_wanted: impl FnMut(usize) -> bool,
         overhead_bytes: usize,
         each: &mut dyn FnMut(Member),
     ) -> Result<(), Stop> {
@@ -320,7 +321,7 @@ impl<'r> Context<'_, 'r> {
         let bytes_max = self.reply_bytes_max();
         self.elements(range, &mut |rest, value| {
             seen += 1;
-            if seen > skip {
+            if is_wanted(seen - 1) {
                 match members.read(range, rest, value) {
                     Some((name, value)) => {
                         bytes += (name.len() + value.len() + overhead_bytes) as u64;

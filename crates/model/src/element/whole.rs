@@ -41,7 +41,7 @@ impl<'r> Context<'_, 'r> {
     fn gather_members(&self, members: &Members<'_>, all: &Expanded) -> Result<Packed, Stop> {
         let (gone, range) = (self.expired_field_names(members, all, None)?, members.in_order());
         let (mut packer, mut count, mut has_long_names) = (Packer::new(0), 0, false);
-        self.visit_members(members, &range, 0, 0, &mut |member| {
+        self.visit_members(members, &range, |_| true, 0, &mut |member| {
             count += 1;
             has_long_names |= member.0.len() > NAME_BYTES_MAX;
             if gone.is_empty() || !gone.contains(&member.0) {

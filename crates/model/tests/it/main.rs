@@ -20,6 +20,7 @@ mod lists;
 mod long_strings;
 mod page;
 mod random;
+mod random_members;
 mod sorted_sets;
 mod sparse_lists;
 mod store;

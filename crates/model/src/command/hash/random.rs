@@ -3,23 +3,23 @@
 use super::super::pick::{chosen, count_of_pairs};
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::Part;
+use crate::element::Sample;
 use crate::error::Stop;
 use crate::reply::Reply;
 use crate::view::TAG_HASH;
 
 pub(super) fn hrandfield<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() == 2 {
-        let hash = context.part(args.at(1), TAG_HASH, &Part::Random(1))?;
+        let hash = context.sample(args.at(1), TAG_HASH, 1)?.elements;
         let fields = hash.len() / 2;
         let place = if fields == 0 { 0 } else { context.random().usize(..fields) };
         let field = hash.pairs().nth(place);
         return Ok(field.map_or(Reply::Nil, |(field, _)| Reply::Bulk(hash.share(field))));
     }
     let (wanted, with_values) = count_of_pairs(args.from(2), b"WITHVALUES")?;
-    let hash = context.part(args.at(1), TAG_HASH, &wanted.part())?;
+    let Sample { elements: hash, population } = context.sample(args.at(1), TAG_HASH, wanted.size())?;
     let mut room = context.room();
-    let chosen = chosen(hash.pairs().collect(), wanted, context.random(), &mut room)?;
+    let chosen = chosen(hash.pairs().collect(), population, wanted, context.random(), &mut room)?;
     for (field, value) in &chosen {
         room.take(field.len() + if with_values { value.len() } else { 0 })?;
     }

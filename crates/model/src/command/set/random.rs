@@ -1,10 +1,10 @@
 //! Sets: random members.
 
 use super::super::distinct::without;
-use super::super::pick::{Choice, Count, chosen};
+use super::super::pick::{Count, chosen};
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{INDEPENDENT_POPS_MEMBERS_MAX, Part};
+use crate::element::{Choice, INDEPENDENT_POPS_MEMBERS_MAX, Part, Sample};
 use crate::error::{ErrorReply, Stop};
 use crate::hints::WholeRead;
 use crate::number::at_least;
@@ -30,15 +30,15 @@ pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> 
         [count] => Some(Count::parse(count)?),
         _ => return Err(ErrorReply::syntax().into()),
     };
-    let part = wanted.unwrap_or(Count::Different(1)).part();
-    let set = context.part(args.at(1), TAG_SET, &part)?;
+    let count = wanted.map_or(1, Count::size);
+    let Sample { elements: set, population } = context.sample(args.at(1), TAG_SET, count)?;
     let share = |member| Reply::Bulk(set.share(member));
     let Some(wanted) = wanted else {
         let place = if set.is_empty() { 0 } else { context.random().usize(..set.len()) };
         return Ok(set.iter().nth(place).map_or(Reply::Nil, share));
     };
     let mut room = context.room();
-    let chosen = chosen(set.iter().collect(), wanted, context.random(), &mut room)?;
+    let chosen = chosen(set.iter().collect(), population, wanted, context.random(), &mut room)?;
     for member in &chosen {
         room.take(member.len())?;
     }

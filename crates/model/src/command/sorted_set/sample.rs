@@ -7,7 +7,7 @@ use crate::command::access::RO_ACCESS;
 use crate::command::pick::{Count, chosen, count_of_pairs};
 use crate::command::scan;
 use crate::context::Context;
-use crate::element::Part;
+use crate::element::Sample;
 use crate::error::Stop;
 use crate::float::double_text;
 use crate::reply::Reply;
@@ -42,23 +42,19 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 
 fn zrandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() == 2 {
-        let set = context.part(args.at(1), TAG_SORTED_SET, &Part::Random(1))?;
+        let set = context.sample(args.at(1), TAG_SORTED_SET, 1)?.elements;
         let place = if set.is_empty() { 0 } else { context.random().usize(..count(&set)) };
         let found = entries(&set).nth(place);
         return Ok(found.map_or(Reply::Nil, |entry| Reply::Bulk(set.share(entry.member))));
     }
     let (wanted, has_scores) = count_of_pairs(args.from(2), b"WITHSCORES")?;
-    let set = context.part(args.at(1), TAG_SORTED_SET, &wanted.part())?;
+    let Sample { elements: set, population } = context.sample(args.at(1), TAG_SORTED_SET, wanted.size())?;
     let mut room = context.room();
-    let mut chosen = chosen(entries(&set).collect(), wanted, context.random(), &mut room)?;
+    let mut chosen = chosen(entries(&set).collect(), population, wanted, context.random(), &mut room)?;
     for entry in &chosen {
         room.take(entry.member.len())?;
     }
-    let size = match context.part_of(args.at(1)) {
-        Some((.., size)) => usize::try_from(size).unwrap_or(usize::MAX),
-        None => count(&set),
-    };
-    if matches!(wanted, Count::Different(wanted) if wanted >= chosen.len() && chosen.len() == size) {
+    if matches!(wanted, Count::Different(wanted) if wanted >= chosen.len() && chosen.len() == population) {
         // As in Redis, a whole set is returned in descending order of score.
         chosen.reverse();
     }
