@@ -3,6 +3,7 @@
 use super::keyspace::{ScanOptions, cursor};
 use crate::args::Args;
 use crate::context::Context;
+use crate::element::Expanded;
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
 use crate::reply::Reply;
@@ -42,7 +43,7 @@ pub(super) fn scan(
     items: fn(&Packed, &ScanOptions<'_>) -> Vec<Reply>,
 ) -> Result<Reply, Stop> {
     let from = read_cursor(args.at(2))?;
-    if context.size(args.at(1), tag)?.1 {
+    if context.record(args.at(1))?.is_some_and(|record| record.tag == tag && Expanded::is(&record.value)) {
         let options = ScanOptions::parse_inside(args, tag)?;
         let count = usize::try_from(options.count.min(COUNT_MAX)).unwrap_or(1);
         if let Some((part, next)) = context.scanned(args.at(1), tag, from, count)? {

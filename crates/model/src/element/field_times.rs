@@ -13,18 +13,18 @@
 //! decremented, by one of the next writes or by the expiry sweep. If all fields have an expiry time, the
 //! metadata entry expires with the last of them; the state keeps the key's own expiry, which `TTL` reports.
 
+mod timed_hash;
+
 use super::members::{Member, Members, Shape};
-use super::{
-    ElementKey, ElementRange, Expanded, Incarnation, Space, merge_changes, name, put_varint, varint,
-};
+use super::{ElementRange, Expanded, Incarnation, Space, name, put_varint, varint};
 use crate::context::{Context, damaged};
-use crate::effects::Value;
 use crate::error::Stop;
 use crate::packed::{Packed, Packer};
 use crate::view::{Record, TAG_HASH};
 use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
+use timed_hash::TimedHash;
 
 const TIME_BYTES: usize = 8;
 
@@ -117,9 +117,10 @@ fn time_in(name: &[u8], stored: &Bytes) -> Option<u64> {
     time(name::split(name, stored)?.1)
 }
 
-/// Returns the range of the fields that have expired at `now_ms`, ordered by expiry time.
-fn due_range<'k>(key: &'k [u8], incarnation: Incarnation, now_ms: u64) -> ElementRange<'k> {
-    ElementRange::all(key, incarnation, Space::DUE_FIELDS).before(&now_ms.to_be_bytes())
+/// Returns the range of the fields by expiry time. It begins at the `earliest` time, because all fields that
+/// expired before it have left tombstones.
+fn by_time_from(key: &[u8], incarnation: Incarnation, earliest: u64) -> ElementRange<'_> {
+    ElementRange::all(key, incarnation, Space::DUE_FIELDS).from(&earliest.to_be_bytes())
 }
 
 impl<'r> Context<'_, 'r> {
@@ -132,9 +133,9 @@ impl<'r> Context<'_, 'r> {
         FieldTimes::read(&all.state).map(Some).ok_or_else(|| damaged(key, "is damaged"))
     }
 
-    /// Returns whether the hash with the metadata `all` may contain expired fields.
-    fn may_have_due(&self, key: &[u8], all: &Expanded) -> Result<bool, Stop> {
-        Ok(self.field_times(key, all)?.is_some_and(|times| times.earliest < self.expiry_ms()))
+    /// Returns the earliest expiry time in the hash with the metadata `all`, if that time has passed.
+    fn due_since(&self, key: &[u8], all: &Expanded) -> Result<Option<u64>, Stop> {
+        Ok(self.field_times(key, all)?.map(|times| times.earliest).filter(|at| *at < self.expiry_ms()))
     }
 
     /// Returns up to `limit` fields that have expired but are still stored, ordered by expiry time.
@@ -142,10 +143,12 @@ impl<'r> Context<'_, 'r> {
         &self,
         key: &[u8],
         incarnation: Incarnation,
+        earliest: u64,
         limit: usize,
     ) -> Result<Vec<(Vec<u8>, u64)>, Stop> {
         let (mut found, mut is_damaged) = (Vec::new(), false);
-        let range = due_range(key, incarnation, self.expiry_ms()).limit(limit);
+        let range =
+            by_time_from(key, incarnation, earliest).before(&self.expiry_ms().to_be_bytes()).limit(limit);
         self.elements(&range, &mut |rest, value| {
             let parts = rest.split_at_checked(TIME_BYTES);
             let field =
@@ -169,9 +172,11 @@ impl<'r> Context<'_, 'r> {
         all: &Expanded,
         named: Option<&[&[u8]]>,
     ) -> Result<HashSet<Vec<u8>>, Stop> {
-        if members.shape != Shape::Hash || !self.may_have_due(members.key, all)? {
+        if members.shape != Shape::Hash {
             return Ok(HashSet::new());
         }
+        let Some(earliest) = self.due_since(members.key, all)? else { return Ok(HashSet::new()) };
+
         let now_ms = self.expiry_ms();
         if let Some(names) = named {
             let times = self.times_of(members, names.iter().copied())?;
@@ -183,7 +188,7 @@ impl<'r> Context<'_, 'r> {
                 })
                 .collect());
         }
-        let due = self.due_fields(members.key, all.incarnation, usize::MAX)?;
+        let due = self.due_fields(members.key, all.incarnation, earliest, usize::MAX)?;
         Ok(due.into_iter().map(|(name, _)| name).collect())
     }
 
@@ -203,8 +208,11 @@ impl<'r> Context<'_, 'r> {
     /// Returns the number of fields of a hash that have expired but are still stored.
     pub(super) fn count_expired_fields(&self, key: &[u8], tag: u8, all: &Expanded) -> Result<u64, Stop> {
         let (mut count, mut last) = (0, None);
-        if tag == TAG_HASH && self.may_have_due(key, all)? {
-            self.elements(&due_range(key, all.incarnation, self.expiry_ms()), &mut |rest, _| {
+        if tag == TAG_HASH
+            && let Some(earliest) = self.due_since(key, all)?
+        {
+            let due = by_time_from(key, all.incarnation, earliest).before(&self.expiry_ms().to_be_bytes());
+            self.elements(&due, &mut |rest, _| {
                 count += 1;
                 last = rest.get(..TIME_BYTES).and_then(time);
                 ControlFlow::Continue(())
@@ -290,9 +298,13 @@ impl<'r> Context<'_, 'r> {
         }
         let new = fields.into_packed(expires_at)?;
         if let Some((old, incarnation, count)) = self.part_of(key) {
-            let times = seen.map_or(Ok(None), |all| self.field_times(key, &all))?;
-            let times = times.unwrap_or(FieldTimes::none(expires_at));
-            let hash = TimedHash::new(key, incarnation, count, times);
+            let hash = if let Some(all) = &seen
+                && let Some(times) = self.field_times(key, all)?
+            {
+                TimedHash::stored(key, all, times)
+            } else {
+                TimedHash::new(key, incarnation, count, FieldTimes::none(expires_at))
+            };
             return hash.write(self, &old, &new, due, REMOVED_MAX);
         }
         if new.is_empty() {
@@ -320,8 +332,9 @@ impl<'r> Context<'_, 'r> {
         expires_at: Option<u64>,
     ) -> Result<(), Stop> {
         let Some(times) = self.field_times(key, all)? else { return Ok(()) };
-        let times = FieldTimes { key_expires_at: expires_at, ..times };
-        TimedHash::new(key, all.incarnation, all.count, times).save(self)
+        let mut hash = TimedHash::stored(key, all, times);
+        hash.times.key_expires_at = expires_at;
+        hash.save(self)
     }
 
     /// Returns whether a hash that has expired but is still stored expired with its last field, rather than
@@ -342,158 +355,10 @@ impl<'r> Context<'_, 'r> {
         else {
             return Ok(0);
         };
-        let gone = self.due_fields(key, all.incarnation, limit)?.len();
-        let (hash, none) = (TimedHash::new(key, all.incarnation, all.count, times), Packed::default());
-        hash.write(self, &none, &none, &Due::Kept, limit)?;
+        let gone = self.due_fields(key, all.incarnation, times.earliest, limit)?.len();
+        let none = Packed::default();
+        TimedHash::stored(key, &all, times).write(self, &none, &none, &Due::Kept, limit)?;
         Ok(gone)
-    }
-}
-
-/// A hash being written in which some fields have, or are given, an expiry time.
-struct TimedHash<'r> {
-    members: Members<'r>,
-    /// The number of fields, including those that have expired but are still stored.
-    count: u64,
-    times: FieldTimes,
-}
-
-impl<'r> TimedHash<'r> {
-    fn new(key: &'r [u8], incarnation: Incarnation, count: u64, times: FieldTimes) -> TimedHash<'r> {
-        TimedHash { members: Members { key, shape: Shape::Hash, incarnation }, count, times }
-    }
-
-    /// Stores the difference between the fields that the command read (`old`) and those that it produced
-    /// (`new`), and removes up to `removed_max` expired fields.
-    fn write(
-        mut self,
-        context: &mut Context<'_, 'r>,
-        old: &Packed,
-        new: &Packed,
-        due: &Due<'_>,
-        removed_max: usize,
-    ) -> Result<(), Stop> {
-        let mut former: HashMap<&[u8], &[u8]> = old.pairs().collect();
-        let (mut times, mut gone) = (DueTimes::new(), Vec::new());
-        if self.times.count > 0 {
-            let names = old.pairs().chain(new.pairs()).map(|(name, _)| name);
-            times = context.times_of(&self.members, names)?;
-        }
-        if self.times.earliest < context.expiry_ms() {
-            gone = context.due_fields(self.members.key, self.members.incarnation, removed_max)?;
-        }
-        for (name, value) in new.pairs() {
-            let (before, mut at) = (former.remove(name), times.remove(name));
-            if before.is_none() {
-                // A hash field that has expired but is still stored is already in the field count. When it is
-                // set again, only its old expiry time must be removed.
-                match at.take() {
-                    Some(due_at) => self.set_time(context, name, Some(due_at), None),
-                    None => self.count += 1,
-                }
-            }
-            if before != Some(value) {
-                self.members.set(context, new, name, value, before);
-            }
-            let wanted = match due {
-                Due::Kept => at,
-                Due::Never => None,
-                Due::Each(time) => time(name).or(at),
-            };
-            self.set_time(context, name, at, wanted);
-            gone.retain(|(other, _)| other != name);
-        }
-        for name in former.into_keys() {
-            self.remove(context, name, times.get(name).copied());
-        }
-        if !gone.is_empty() {
-            context.record_event(self.members.key, "hexpired");
-        }
-        for (name, at) in &gone {
-            self.remove(context, name, Some(*at));
-        }
-        self.save(context)
-    }
-
-    fn remove(&mut self, context: &mut Context<'_, 'r>, name: &[u8], at: Option<u64>) {
-        self.members.delete(context, name, &[]);
-        self.set_time(context, name, at, None);
-        self.count = self.count.saturating_sub(1);
-    }
-
-    fn by_time(&self, at: u64, name: &[u8]) -> ElementKey<'r> {
-        name::with_name(
-            self.members.key,
-            self.members.incarnation,
-            Space::DUE_FIELDS,
-            &at.to_be_bytes(),
-            name,
-        )
-    }
-
-    fn set_time(
-        &mut self,
-        context: &mut Context<'_, 'r>,
-        name: &[u8],
-        before: Option<u64>,
-        after: Option<u64>,
-    ) {
-        if before == after {
-            return;
-        }
-        let by_name = name::by_name(self.members.key, self.members.incarnation, Space::FIELD_TIMES, name);
-        if let Some(at) = before {
-            context.delete_element(&self.by_time(at, name));
-            self.times.count = self.times.count.saturating_sub(1);
-        }
-        match after {
-            None => context.delete_element(&by_name),
-            Some(at) => {
-                let stored = Value::Owned(Bytes::copy_from_slice(&at.to_be_bytes()));
-                context.set_element(&by_name, name::value(name, stored));
-                context.set_element(&self.by_time(at, name), name::value(name, Value::Borrowed(&[])));
-                self.times.count += 1;
-            }
-        }
-    }
-
-    /// Returns the earliest expiry time, or the latest if `is_backward`, including this command's changes.
-    fn first_time(&self, context: &Context<'_, 'r>, is_backward: bool) -> Result<u64, Stop> {
-        let Members { key, incarnation, .. } = self.members;
-        let range = ElementRange::all(key, incarnation, Space::DUE_FIELDS).limit(1);
-        let range = if is_backward { range.backward() } else { range };
-        let mut found = None;
-        let mut note = |rest: &[u8], _: &Bytes| {
-            found = rest.get(..TIME_BYTES).and_then(time);
-            ControlFlow::Break(())
-        };
-        merge_changes(
-            context.view().shard(key),
-            &range,
-            context.changed_elements(),
-            &mut note,
-            |range, each| context.elements(range, each),
-        )?;
-        found.ok_or_else(|| damaged(key, "is damaged"))
-    }
-
-    /// Writes the hash's metadata under its key, or deletes the key if no fields remain.
-    fn save(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {
-        let Members { key, incarnation, .. } = self.members;
-        if self.count == 0 {
-            context.delete(key);
-            return Ok(());
-        }
-        let (mut expires_at, mut state) = (self.times.key_expires_at, Bytes::new());
-        if self.times.count > 0 {
-            self.times.earliest = self.first_time(context, false)?;
-            if self.times.count == self.count {
-                let last = self.first_time(context, true)?;
-                expires_at = Some(expires_at.map_or(last, |at| at.min(last)));
-            }
-            state = self.times.to_bytes();
-        }
-        context.put_expanded(key, TAG_HASH, &Expanded { incarnation, count: self.count, state, expires_at });
-        Ok(())
     }
 }
 

@@ -164,8 +164,7 @@ impl<'r> Context<'_, 'r> {
             found.extend(self.members(&members, &range, 0, usize::MAX)?);
             next = behind.unwrap_or(0);
         }
-        let gone = self.expired_field_names(&members, &all, None)?;
-        found.retain(|(name, _)| !gone.contains(name));
+        self.retain_unexpired(&members, &all, &mut found)?;
         Ok(Some((shape.pack(found).into_packed(all.expires_at)?, next.into())))
     }
 

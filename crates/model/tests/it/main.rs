@@ -15,6 +15,7 @@ mod compare_strings;
 mod elements;
 mod encodings;
 mod field_expiry;
+mod field_expiry_cost;
 mod limits;
 mod lists;
 mod long_strings;
