@@ -1,54 +1,74 @@
-//! Picks a random key from a tree, by taking the next key after a random position between its first and last
-//! keys.
+//! Picks a random key from a tree. The tree's landmarks split it into segments with similar numbers of entries,
+//! whatever the names of the keys, and the key is chosen among all keys of a few random segments.
 
 use crate::error::Result;
-use crate::keys::{USER_KEYS_END, range_in, user_key};
+use crate::keys::{KeyKind, USER_KEYS_END, keys_estimate};
 use bytes::Bytes;
 use kvorum_engine::{Direction, Found, Tree, View};
-use kvorum_model::Invariant;
 
-/// Returns a random key for which `exists` returns true, or `None` if there is none. Blocks, but for long
-/// only if many consecutive keys have expired.
+/// A tree with at most this many entries for keys is a single segment.
+const UNSPLIT_ENTRIES_MAX: u64 = 128;
+/// The minimum number of segments with keys that are read. With only one, small segments would be favoured.
+const SEGMENTS_MIN: usize = 4;
+/// Further segments are read until this many keys were seen, so that lone keys among tombstones are not favoured.
+const KEYS_MIN: u64 = 64;
+/// Once a key has been found, no more than this many segments are read in total.
+const SEGMENTS_MAX: usize = 128;
+
+/// Returns a random key for which `exists` returns true, or `None` if there is none. Blocks for a time
+/// proportional to the square root of the tree's size, or longer if most keys are deleted or have expired.
 pub fn random_key(
     tree: &Tree,
     view: &View<'_>,
     dice: &mut fastrand::Rng,
     exists: &mut dyn FnMut(&[u8], &Found) -> bool,
 ) -> Result<Option<Bytes>> {
-    let Some(index) = random_start_key(tree, view, dice)? else { return Ok(None) };
-    for after in [Some(&index[..]), None] {
-        for entry in range_in(tree, b"", after, view)? {
+    let bounds = segment_bounds(tree, dice)?;
+    let mut segments: Vec<_> = bounds.iter().zip(bounds.iter().skip(1)).collect();
+    let mut chosen = None;
+    let mut seen = 0_u64;
+    let mut segments_with_keys = 0;
+
+    for segments_read in 1..=segments.len() {
+        let (from, to) = segments.swap_remove(dice.usize(..segments.len()));
+        let seen_before = seen;
+        for entry in tree.range(&from[..]..&to[..], view, Direction::Forward)?.keys_only() {
             let (key, found) = entry?;
             let key = key.slice(1..);
             if exists(&key, &found) {
-                return Ok(Some(key));
+                seen += 1;
+                if dice.u64(..seen) == 0 {
+                    chosen = Some(key);
+                }
             }
         }
+
+        segments_with_keys += usize::from(seen > seen_before);
+        let has_enough = segments_with_keys >= SEGMENTS_MIN && seen >= KEYS_MIN;
+        if has_enough || seen > 0 && segments_read >= SEGMENTS_MAX {
+            break;
+        }
     }
-    Ok(None)
+    Ok(chosen)
 }
 
-/// Returns a random position to start the search from, or `None` if the tree has no keys.
-fn random_start_key(tree: &Tree, view: &View<'_>, dice: &mut fastrand::Rng) -> Result<Option<Vec<u8>>> {
-    let first = user_key(b"");
-    let at_end = |direction| -> Result<Option<Bytes>> {
-        let mut keys = tree.range(&first[..]..USER_KEYS_END, view, direction)?.keys_only();
-        Ok(keys.next().transpose()?.map(|(key, _)| key.slice(1..)))
-    };
-    let (Some(first), Some(last)) = (at_end(Direction::Forward)?, at_end(Direction::Backward)?) else {
-        return Ok(None);
-    };
-    let shared = first.iter().zip(last.iter()).take_while(|(one, other)| one == other).count();
-    let number = |key: &Bytes, filler: u8| {
-        let mut bytes = [filler; 8];
-        let rest = key.get(shared..).unwrap_or_default().iter();
-        bytes.iter_mut().zip(rest).for_each(|(index, byte)| *index = *byte);
-        u64::from_be_bytes(bytes)
-    };
-    let (low, high) = (number(&first, 0), number(&last, u8::MAX));
-    let mut index = first.get(..shared).expect_or_default().to_vec();
-    index.extend(dice.u64(low.min(high)..=high).to_be_bytes());
-    Ok(Some(index))
+/// Returns ascending tree keys that split the user keys into segments, including both ends.
+fn segment_bounds(tree: &Tree, dice: &mut fastrand::Rng) -> Result<Vec<Bytes>> {
+    const START: &[u8] = &[KeyKind::User as u8];
+    let mut bounds = vec![Bytes::from_static(START)];
+
+    if keys_estimate(tree) > UNSPLIT_ENTRIES_MAX {
+        // Landmarks cover all kinds of entries. The square root balances listing them against reading segments.
+        let numerous = [KeyKind::User, KeyKind::Element, KeyKind::Request, KeyKind::History];
+        let entries: u64 = numerous.into_iter().map(|kind| tree.entries_with(kind as u8)).sum();
+        let root = entries.isqrt();
+
+        // Vary the distance, so that no key is always in a small segment.
+        let landmarks = tree.landmarks(dice.u64(root / 4..=root / 2))?;
+        bounds.extend(landmarks.into_iter().filter(|key| key.len() > START.len() && key.starts_with(START)));
+    }
+    bounds.push(Bytes::from_static(USER_KEYS_END));
+    Ok(bounds)
 }
 
 /// Returns a random index into `weights`, with a probability proportional to its weight.
@@ -66,6 +86,77 @@ pub fn weighted_start(weights: &[u64], dice: &mut fastrand::Rng) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keys::user_key;
+    use crate::testing::store_on;
+    use kvorum_engine::fs::sim::SimFs;
+    use kvorum_engine::{Attributes, Batch, Durability, Store, TreeSettings};
+    use std::collections::BTreeSet;
+
+    /// Returns a key of which one in 51 sorts far from the others.
+    fn skewed(number: usize) -> Vec<u8> {
+        let prefix = if number.is_multiple_of(51) { "a" } else { "user:session:" };
+        user_key(format!("{prefix}{number}").as_bytes())[..].into()
+    }
+
+    fn filled(keys: usize) -> (Store, Tree) {
+        let (store, tree) = store_on(&SimFs::new(1), TreeSettings::default());
+        let mut numbers: Vec<_> = (0..keys).collect();
+        fastrand::Rng::with_seed(1).shuffle(&mut numbers);
+
+        let mut batch = Batch::new();
+        for number in numbers {
+            batch.put(&tree, &skewed(number), 1, &[0; 50], Attributes::default());
+        }
+        store.write(&batch, Durability::Buffered).unwrap().wait().unwrap();
+        (store, tree)
+    }
+
+    /// Returns the number of different keys among 1,000 draws.
+    fn different_keys(tree: &Tree) -> usize {
+        let mut dice = fastrand::Rng::with_seed(2);
+        let mut examined = 0;
+        let mut exists = |_: &[u8], _: &Found| {
+            examined += 1;
+            true
+        };
+        let draw = |_| random_key(tree, &View::newest(), &mut dice, &mut exists).unwrap().unwrap();
+        let keys: BTreeSet<_> = (0..1_000).map(draw).collect();
+
+        assert!(examined < 1_000 * 600, "{examined} keys were examined");
+        keys.len()
+    }
+
+    // Regression: the key after a random byte string was taken, which favours keys after large gaps.
+    #[test]
+    fn keys_are_drawn_evenly_whatever_their_names() {
+        // Ideal draws give about 908 of 5,100 keys, and 657 of 1,100.
+        let (store, tree) = filled(5_100);
+        let in_memory = different_keys(&tree);
+        store.flush().unwrap();
+        let in_tables = different_keys(&tree);
+
+        let mut batch = Batch::new();
+        for number in 1_000..5_000 {
+            batch.delete(&tree, &skewed(number), 2, Attributes::default());
+        }
+        store.write(&batch, Durability::Buffered).unwrap().wait().unwrap();
+        let remaining = different_keys(&tree);
+
+        assert!(
+            in_memory > 870 && in_tables > 870 && remaining > 600,
+            "{in_memory}, {in_tables}, {remaining}"
+        );
+    }
+
+    #[test]
+    fn the_only_key_that_has_not_expired_is_found() {
+        let (_store, tree) = filled(2_000);
+        let mut dice = fastrand::Rng::with_seed(3);
+        for (only, is_stored) in [("a0", true), ("user:session:999", true), ("b", false)] {
+            let found = random_key(&tree, &View::newest(), &mut dice, &mut |key, _| key == only.as_bytes());
+            assert_eq!(found.unwrap(), is_stored.then(|| only.into()));
+        }
+    }
 
     #[test]
     fn an_index_with_zero_weight_is_never_chosen() {

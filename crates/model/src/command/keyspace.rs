@@ -57,8 +57,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(Flags::READONLY)
         .tips(&["request_policy:all_shards", "nondeterministic_output"])
         .differs(
-            "Returns the first key after a random position between the first and the last key, so the \
-             distribution is not uniform. It also favors shards with many recent writes.",
+            "Takes time proportional to the square root of a shard's size. It favors shards with many recent \
+             writes.",
         )
         .docs("1.0.0", "Returns a random key."),
     spec("dbsize", 1, Group::Server, Keyspace::DbSize)
