@@ -63,6 +63,8 @@ pub struct BlockingCall<'r> {
     pub timeout: Option<Duration>,
     /// The group and consumer, for `XREADGROUP`.
     pub reader: Option<[&'r [u8]; 2]>,
+    /// The idle time from which `XREADGROUP … CLAIM` takes pending entries. No write announces that it has passed.
+    pub claim_idle: Option<Duration>,
     /// False for a stream read whose options make it return at once.
     pub(crate) may_wait: bool,
 }
@@ -70,7 +72,7 @@ pub struct BlockingCall<'r> {
 impl<'r> BlockingCall<'r> {
     /// Creates a call that waits for a collection of the type `tag` at one of `keys`.
     pub(crate) fn new(args: Args<'r>, keys: &'r [&'r [u8]], tag: u8, timeout: Option<Duration>) -> Self {
-        BlockingCall { args, keys, tag, timeout, reader: None, may_wait: true }
+        BlockingCall { args, keys, tag, timeout, reader: None, claim_idle: None, may_wait: true }
     }
 
     /// Whether a command waits for elements.

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 /// Limit for the clients of a node that wait for elements.
 const WAITING_CLIENTS_MAX: usize = 65_536;
@@ -61,6 +62,8 @@ pub(crate) struct WaitKind {
     pub(crate) tag: u8,
     /// The consumer group that reads a stream.
     pub(crate) group: Option<Bytes>,
+    /// The idle time from which the group's readers also take pending entries.
+    pub(crate) claim_idle: Option<Duration>,
 }
 
 impl WaitKind {

@@ -31,6 +31,9 @@ const RETRY_EVERY: Duration = Duration::from_secs(5);
 /// The pause after a pop that was definitely not executed because its shard has no leader or no capacity.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// The longest interval at which a blocked `XREADGROUP … CLAIM` looks for idle entries.
+const CLAIM_EVERY_MAX: Duration = Duration::from_secs(1);
+
 /// How long a new command ignores the end of its connection. A client such as `echo BRPOP … | nc` closes its
 /// sending side at once, but still reads the reply if there is an element.
 const HALF_CLOSE_GRACE: Duration = Duration::from_millis(250);
@@ -266,9 +269,7 @@ impl Pipeline {
                     answered => return answered.map(drop),
                 }
                 if call.reader.is_some() && tries.pause.is_none() && place.turns().contains(&true) {
-                    // `XREADGROUP` fails when its stream expires, and no write announces that.
-                    let left = self.first_expiry(request, call.keys, wire).await?;
-                    tries.pause = left.map(|left| left.clamp(PAUSE, RETRY_EVERY));
+                    tries.pause = reader_pause(&call, self.first_expiry(request, call.keys, wire).await?);
                 }
                 if tries.can_be_parked() {
                     let session = std::mem::take(&mut self.session.node);
@@ -542,11 +543,18 @@ impl Pipeline {
     }
 }
 
+/// Returns when a blocked `XREADGROUP` must try again for a reason that no write announces: it fails when its
+/// stream expires, and with `CLAIM` it succeeds when a pending entry has been idle long enough.
+fn reader_pause(call: &BlockingCall<'_>, until_expiry: Option<Duration>) -> Option<Duration> {
+    let until_claim = call.claim_idle.map(|idle| (idle / 10).min(CLAIM_EVERY_MAX));
+    until_expiry.into_iter().chain(until_claim).min().map(|pause| pause.clamp(PAUSE, RETRY_EVERY))
+}
+
 /// Returns the kind of wait queue that a blocking command joins: its namespace, the type of collection that
 /// it waits for, and its consumer group, if any.
 pub(super) fn wait_kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> WaitKind {
     let group = call.reader.map(|[group, _]| Bytes::copy_from_slice(group));
-    WaitKind { namespace, tag: call.tag, group }
+    WaitKind { namespace, tag: call.tag, group, claim_idle: call.claim_idle }
 }
 
 impl RetryState {

@@ -460,7 +460,7 @@ mod tests {
         let shared = Shared::in_directory(folder.path());
         let address = (std::net::Ipv4Addr::LOCALHOST, 1).into();
         let client = shared.clients.open(shared.memory.account(address), 0, address, Endpoint::Resp);
-        let kind = WaitKind { namespace: NamespaceId::ZERO, tag: TAG_LIST, group: None };
+        let kind = WaitKind { namespace: NamespaceId::ZERO, tag: TAG_LIST, group: None, claim_idle: None };
         let place = shared.wait_queues.join(&client, kind, vec![Bytes::from("k")]).unwrap();
 
         let request = Request::resolve(NamespaceId::ZERO, &[b"RPUSH", b"k", b"1"]).unwrap();

@@ -361,6 +361,26 @@ impl<'r> Stream<'r> {
         found.into_iter().map(read).collect()
     }
 
+    /// Visits a group's pending entries from the id `first` on.
+    pub(super) fn visit_pending(
+        &self,
+        context: &Context<'_, 'r>,
+        group: &Group,
+        first: StreamId,
+        mut each: impl FnMut(StreamId, &Pending),
+    ) -> Result<(), Stop> {
+        if group.pending == 0 {
+            return Ok(());
+        }
+        let key = |id: StreamId| [&group.key[..], &id.to_bytes()].concat();
+        self.visit(context, &self.all(PENDING).from(&key(first)).up_to(&key(StreamId::MAX)), |rest, value| {
+            let id = rest.get(group.key.len()..).and_then(StreamId::read);
+            let ((id, _), pending) = id.zip(Pending::read(value)).ok_or_else(|| self.damaged())?;
+            each(id, &pending);
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
     /// The highest id among the pending entries.
     pub(super) fn last_pending(
         &self,

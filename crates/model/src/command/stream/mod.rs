@@ -9,6 +9,7 @@ mod entries;
 mod group;
 mod groups;
 mod id;
+mod idle;
 mod info;
 mod pending;
 mod range;
@@ -80,7 +81,8 @@ const BLOCK: Argument = Argument::integer("milliseconds").token("BLOCK").optiona
 const NODES: &str =
     "`~` trims in multiples of 96 entries, regardless of their size, unless `DELREF` or `ACKED` is given.";
 const IN_SCRIPTS: &str = "`BLOCK` is allowed in scripts, where it does not block.";
-const SEEN: &str = "The seen time of a consumer that receives no entries is updated only every 10 seconds. \
+const XREADGROUP_DIFFERS: &str = "The seen time of a consumer that receives no entries is updated only every 10 seconds. \
+     `CLAIM` reads all pending entries of the group, and orders those with equal idle times by id. \
      `BLOCK` is allowed in scripts, where it does not block.";
 
 /// Builds the specification of a stream command. It lists no keyspace events, because stream commands record
@@ -188,10 +190,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::block("group-block", &[GROUP, CONSUMER]).token("GROUP"),
             COUNT,
             BLOCK,
+            Argument::integer("min-idle-time").token("CLAIM").optional(),
             Argument::word("noack", "NOACK").optional(),
             STREAMS,
         ])
-        .differs(SEEN)
+        .differs(XREADGROUP_DIFFERS)
         .blocking(|args| read_options::blocking_call(args, true), None)
         .docs(
             "5.0.0",

@@ -3,6 +3,7 @@
 use super::entries::{EntrySelection, Stream};
 use super::group::{Group, Pending, no_group};
 use super::id::StreamId;
+use super::idle::{add_delivery, claim_idle};
 use super::read_options::ReadCall;
 use crate::args::Args;
 use crate::context::Context;
@@ -104,7 +105,12 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
         let Some(Opened { stream, group }) = opened.get_mut(key) else { continue };
         group.see(consumer);
         let entries = match part {
-            GroupReadStart::New => new_entries(context, &mut room, stream, group, &call, consumer)?,
+            GroupReadStart::New => {
+                let mut entries = claim_idle(context, &mut room, stream, group, &call, consumer)?;
+                let rest = ReadCall { limit: call.limit - entries.len(), ..call };
+                entries.extend(new_entries(context, &mut room, stream, group, &rest, consumer)?);
+                (!entries.is_empty()).then_some(entries)
+            }
             GroupReadStart::History(after) => {
                 Some(history(context, &mut room, stream, group, &call, consumer, after)?)
             }
@@ -125,7 +131,7 @@ pub(super) fn xreadgroup<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     Ok(if replies.is_empty() { Reply::NilArray } else { Reply::ByKey(replies) })
 }
 
-/// Delivers new entries to a consumer. Returns `None` if there are none.
+/// Delivers new entries to a consumer.
 fn new_entries<'r>(
     context: &mut Context<'_, 'r>,
     room: &mut ReplyBudget,
@@ -133,13 +139,17 @@ fn new_entries<'r>(
     group: &mut Group,
     call: &ReadCall<'r>,
     consumer: &[u8],
-) -> Result<Option<Vec<Reply>>, Stop> {
+) -> Result<Vec<Reply>, Stop> {
     let first = group.last_id.next().filter(|_| group.last_id < stream.state.last_id);
-    let Some(first) = first else { return Ok(None) };
+    let Some(first) = first else { return Ok(Vec::new()) };
     let (mut ids, mut replies) = (Vec::new(), Vec::new());
     stream.entries(context, EntrySelection::from(first).limit(call.limit), |id, fields| {
         ids.push(id);
-        replies.push(stream.reply(room, id, fields)?);
+        let mut reply = stream.reply(room, id, fields)?;
+        if call.claim_idle_ms.is_some() {
+            add_delivery(room, &mut reply, 0, 0)?;
+        }
+        replies.push(reply);
         Ok(ControlFlow::Continue(()))
     })?;
     let now = Pending { consumer: consumer.to_vec(), delivered_at: context.now_ms(), deliveries: 1 };
@@ -153,10 +163,10 @@ fn new_entries<'r>(
         }
     }
     if ids.is_empty() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     group.activate(consumer, !call.no_ack);
-    Ok(Some(replies))
+    Ok(replies)
 }
 
 /// Redelivers a consumer's own pending entries.

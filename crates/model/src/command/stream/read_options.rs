@@ -19,6 +19,8 @@ pub(super) struct ReadCall<'r> {
     pub(super) limit: usize,
     /// Whether delivered entries skip the pending list (`NOACK`).
     pub(super) no_ack: bool,
+    /// The idle time from which pending entries are delivered again (`CLAIM`).
+    pub(super) claim_idle_ms: Option<u64>,
     pub(super) keys: &'r [&'r [u8]],
     /// For each key, the id after which to read.
     pub(super) ids: &'r [&'r [u8]],
@@ -32,6 +34,13 @@ fn block(word: &[u8]) -> Result<Option<Duration>, ErrorReply> {
     Ok((ms > 0).then(|| Duration::from_millis(ms)))
 }
 
+/// Parses the number of milliseconds after `CLAIM`.
+fn idle_ms(word: &[u8]) -> Result<u64, ErrorReply> {
+    let ms = parse_i64(word)
+        .ok_or_else(|| ErrorReply::new("ERR min-idle-time is not an integer or out of range"))?;
+    u64::try_from(ms).map_err(|_| ErrorReply::new("ERR min-idle-time must be a positive integer"))
+}
+
 fn only_group(option: &str) -> ErrorReply {
     ErrorReply::new(format!(
         "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
@@ -41,8 +50,15 @@ fn only_group(option: &str) -> ErrorReply {
 impl<'r> ReadCall<'r> {
     /// Parses the whole command. `is_group` is set for `XREADGROUP`.
     pub(super) fn parse(args: Args<'r>, is_group: bool) -> Result<ReadCall<'r>, ErrorReply> {
-        let mut call =
-            ReadCall { reader: None, block: None, limit: usize::MAX, no_ack: false, keys: &[], ids: &[] };
+        let mut call = ReadCall {
+            reader: None,
+            block: None,
+            limit: usize::MAX,
+            no_ack: false,
+            claim_idle_ms: None,
+            keys: &[],
+            ids: &[],
+        };
         let mut words = args.from(1);
         while let Some((option, behind)) = words.split_first() {
             let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
@@ -61,6 +77,11 @@ impl<'r> ReadCall<'r> {
                 [_, _, ..] if is(b"GROUP") && !is_group => return Err(only_group("GROUP")),
                 [group, consumer, behind @ ..] if is(b"GROUP") => {
                     (call.reader, words) = (Some([*group, *consumer]), behind);
+                }
+                [_, ..] if is(b"CLAIM") && !is_group => return Err(only_group("CLAIM")),
+                [time, behind @ ..] if is(b"CLAIM") => {
+                    call.claim_idle_ms = Some(idle_ms(time)?);
+                    words = behind;
                 }
                 _ if is(b"NOACK") && !is_group => return Err(only_group("NOACK")),
                 _ if is(b"NOACK") => call.no_ack = true,
@@ -88,6 +109,7 @@ pub(super) fn blocking_call(args: Args<'_>, is_group: bool) -> Result<BlockingCa
     let read = ReadCall::parse(args, is_group)?;
     let mut call = BlockingCall::new(args, read.keys, TAG_STREAM, read.block.flatten());
     (call.reader, call.may_wait) = (read.reader, read.may_wait());
+    call.claim_idle = read.claim_idle_ms.map(Duration::from_millis);
     Ok(call)
 }
 
