@@ -74,6 +74,7 @@ pub use evaluate::keyspace::walk::{KEY_OVERHEAD_BYTES, Page, SCAN_BYTES_MAX, Wal
 pub use evaluate::keyspace::{KeyspaceCommand, SCAN_COUNT_MAX, keys_in_slot};
 pub use evaluate::leader::blind_writes::BlindWrites;
 pub use evaluate::leader::{Command, EvalContext, Evaluated, Item, Leader, Ops, ReadDependencies};
+pub use evaluate::long::job::RunInterest;
 pub use evaluate::long::pieces::{Piece, PieceError, PieceWriter, STAGED_TAG};
 pub use evaluate::standalone::strings::BufferSink;
 pub use evaluate::standalone::transaction::transaction_as_sole_replica;
@@ -105,4 +106,6 @@ pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic, wire};
 pub use session::{
     HeldReplies, Progress, Request, Session, Step, Transaction, TransactionOutcome, Watched, Written,
 };
-pub use settings::{Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls};
+pub use settings::{
+    Bootstrap, ClusterSettings, Durability, NodeSettings, PeerListener, PeerTls, SCRIPT_TIME_DEFAULT_MS,
+};

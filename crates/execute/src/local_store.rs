@@ -126,7 +126,7 @@ impl LocalStore {
             history_reads: Arc::new(tokio::sync::Semaphore::new(2)),
             scripts: CodeRegistry::new(SCRIPTS_BYTES_MAX, Functions::new(found.functions)),
             users: UserCache::new(found.users),
-            long_scripts: LongScripts::new(settings.max_script_time_ms),
+            long_scripts: LongScripts::default(),
             long_commands: LongCommands::default(),
             pubsub: Arc::new(PubSub::new(epoch)),
             mutation: MutatedPath::default(),

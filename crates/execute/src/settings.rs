@@ -12,6 +12,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// The CPU time after which a script is aborted unless `max_script_time` is set, in milliseconds.
+pub const SCRIPT_TIME_DEFAULT_MS: u64 = 60_000;
+
 /// Settings of a node.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -27,8 +30,9 @@ pub struct NodeSettings {
     pub memory_bytes: u64,
     /// Largest value, in bytes; `None` for the engine's default (an eighth of `memory_bytes`, at most 512 MiB).
     pub max_value_bytes: Option<u64>,
-    /// The CPU time after which a script or function is aborted, in milliseconds.
-    pub max_script_time_ms: u64,
+    /// The CPU time after which a script or function is aborted, in milliseconds. With `None` it is
+    /// [`SCRIPT_TIME_DEFAULT_MS`], or less for a script that would delay others.
+    pub max_script_time_ms: Option<u64>,
     /// The I/O rate limit of flushes and compactions, in bytes per second. 0 means unlimited.
     pub background_bytes_per_second: u64,
     /// The initial rate limits of long operations.
@@ -85,7 +89,7 @@ impl NodeSettings {
             configuration_files: Vec::new(),
             memory_bytes: 256 << 20,
             max_value_bytes: None,
-            max_script_time_ms: 3_000,
+            max_script_time_ms: None,
             background_bytes_per_second: 0,
             rates: Rates { scrub: 8 << 20, ..Rates::default() },
             stress: false,

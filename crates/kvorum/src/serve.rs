@@ -196,7 +196,7 @@ fn node_settings(settings: &Settings) -> NodeSettings {
     node.configuration_files = files.into_iter().flatten().cloned().collect();
     node.memory_bytes = settings.memory_bytes();
     node.max_value_bytes = settings.max_value_bytes;
-    node.max_script_time_ms = settings.max_script_time_ms as u64;
+    node.max_script_time_ms = settings.max_script_time_ms.map(|ms| ms as u64);
     node.background_bytes_per_second = settings.background_bytes_per_second;
     node.rates = settings.rates;
     node.stress = settings.stress;

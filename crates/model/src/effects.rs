@@ -160,7 +160,10 @@ impl<'r> Effects<'r> {
     /// Deletes all keys of the namespace. Earlier changes are dropped, later ones are applied on
     /// top.
     pub fn clear_all(&mut self) {
+        // The indexes of later collections continue after those of the dropped ones.
+        let requested = self.requested;
         self.clear();
+        self.requested = requested;
         self.clears = true;
     }
 

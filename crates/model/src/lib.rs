@@ -53,7 +53,7 @@ pub use command::block_parser::commands_of_block;
 pub use command::evict::{EVICT, EVICT_VOLATILE};
 pub use command::keyspace::{SCAN_COUNT_DEFAULT, ScanOptions, check_flush, pattern_matches};
 pub use command::part::STRING_BYTES_MAX;
-pub use command::rename::cross_database_spec;
+pub use command::rename::{cross_database_spec, restage};
 pub use command::replicate::{CHECK_POSITION, FLUSH, PATCH, PUBLISH_STAGED, READ_POSITION};
 pub use command::script::{script_name, with_caller_rules};
 pub use context::{Context, evaluate, evaluate_at};

@@ -22,6 +22,11 @@ pub struct StagedView<'s, 'r> {
 }
 
 impl StagedView<'_, '_> {
+    /// Returns whether all collections that still have placeholder ids were created by these changes.
+    fn has_all_new(&self) -> bool {
+        self.below.settings().requested_incarnations == 0
+    }
+
     /// Returns whether the command may see an expired record that is still stored under `key`.
     fn shows_expired(&self, key: &[u8]) -> bool {
         self.scripts.is_some() && !self.effects.clears_all() && !self.effects.contains(key)
@@ -30,11 +35,10 @@ impl StagedView<'_, '_> {
 
 impl View for StagedView<'_, '_> {
     fn settings(&self) -> ViewSettings {
-        ViewSettings {
-            is_script: self.scripts.is_none(),
-            requested_incarnations: self.effects.requested_incarnations(),
-            ..self.below.settings()
-        }
+        let below = self.below.settings();
+        let requested_incarnations =
+            below.requested_incarnations.saturating_add(self.effects.requested_incarnations());
+        ViewSettings { is_script: self.scripts.is_none(), requested_incarnations, ..below }
     }
 
     fn expiry_time(&self, now_ms: u64) -> u64 {
@@ -73,14 +77,14 @@ impl View for StagedView<'_, '_> {
     fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         match self.effects.elements().get(self.shard(key.owner()), key.tree_key()) {
             Some(change) => Ok(change.value.as_ref().map(Value::to_bytes)),
-            None if key.is_requested() => Ok(None),
+            None if key.is_requested() && self.has_all_new() => Ok(None),
             None => self.below.element(key),
         }
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
         merge_changes(self.shard(range.owner()), range, self.effects.elements(), each, |range, each| {
-            match range.is_requested() {
+            match range.is_requested() && self.has_all_new() {
                 true => Ok(()),
                 false => self.below.elements(range, each),
             }
@@ -135,13 +139,13 @@ impl Hints for StagedView<'_, '_> {
     }
 
     fn quick_count(&self, range: &ElementRange<'_>) -> Result<Option<u64>, Stop> {
-        let before = if range.is_requested() { 0 } else { self.below.count(range)? };
+        let before = if range.is_requested() && self.has_all_new() { 0 } else { self.below.count(range)? };
         Ok(Some(self.effects.elements().count_after(self.shard(range.owner()), range, before)))
     }
 
     fn anchor(&self, range: &ElementRange<'_>, rank: u64) -> Result<Option<Anchor>, Stop> {
         self.effects.elements().anchor_after(self.shard(range.owner()), range, rank, |rank| {
-            if range.is_requested() { Ok(None) } else { self.below.anchor(range, rank) }
+            if range.is_requested() && self.has_all_new() { Ok(None) } else { self.below.anchor(range, rank) }
         })
     }
 

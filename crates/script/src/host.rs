@@ -50,6 +50,11 @@ pub trait Host {
         false
     }
 
+    /// Called from time to time with the size of the script's Lua memory, once that is above the usual limit. May wait.
+    fn reserve_memory(&mut self, _bytes: usize) -> Result<(), Ended> {
+        Ok(())
+    }
+
     /// Called if the script goes on after it has run out of memory.
     fn note_caught_memory_error(&mut self) {}
 

@@ -4,6 +4,7 @@ use crate::functions::{self, FunctionLibrary};
 use crate::host::{Call, Ended, Host, run_with_host};
 use crate::library::base::compile_script;
 use crate::library::calls::with_commands;
+use crate::meter::USUAL_MEMORY_BYTES;
 use crate::number::{LUA_DIGITS, general};
 use crate::raise::{is_memory_error, is_out_of_memory, out_of_memory, thrown, type_name};
 use crate::recent::LruCache;
@@ -38,7 +39,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { memory_bytes_max: 16 * 1024 * 1024, compiled_bytes_max: 512 * 1024 }
+        Limits { memory_bytes_max: USUAL_MEMORY_BYTES, compiled_bytes_max: 512 * 1024 }
     }
 }
 

@@ -9,6 +9,9 @@ use mlua::{Lua, Value};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+/// The Lua memory of a short script.
+pub(crate) const USUAL_MEMORY_BYTES: usize = 16 << 20;
+
 /// The number of instructions between calls of the hook that counts them.
 pub(crate) const HOOK_INSTRUCTIONS: u32 = 1_000;
 
@@ -154,6 +157,10 @@ impl Meter {
     /// collection.
     pub(crate) fn collect(&self, lua: &Lua) -> mlua::Result<()> {
         let used = lua.used_memory();
+        if used > USUAL_MEMORY_BYTES {
+            with_host(|host| host.reserve_memory(used)).transpose().map_err(|ended| self.end(ended))?;
+        }
+
         if used > self.bytes_max / 2 && used > self.collected.get().saturating_add(self.bytes_max / 8) {
             self.charge(used as u64 / COLLECTED_BYTES_PER_STEP)?;
             lua.gc_collect()?;

@@ -74,9 +74,7 @@ def random_commands(rng: Random) -> list[Command]:
         case "transaction":
             # The SET sometimes changes a watched key, and so aborts the transaction.
             watch = [expand(rng, line) for line in ("WATCH s k", "SET s n")[: rng.randrange(3)]]
-            # A script over all keys counts as long, and Kvorum refuses a long script after a write in MULTI.
-            short = [command for command in draw(rng, COMMANDS) if command[0] not in ("DBSIZE", "FLUSHDB")]
-            scripts = [script(rng, short)] if rng.random() < 0.2 else []
+            scripts = [script(rng, draw(rng, COMMANDS))] if rng.random() < 0.2 else []
             return [*watch, ["MULTI"], *draw(rng, COMMANDS + OUTSIDE_SCRIPTS), *scripts, ["EXEC"]]
     return [script(rng, draw(rng, COMMANDS))]
 

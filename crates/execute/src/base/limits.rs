@@ -81,6 +81,8 @@ pub struct Limits {
     pub batch_bytes_max: u64,
     /// The limit for the replies to one command or transaction.
     pub reply_bytes_max: u64,
+    /// The limit for the Lua memory of a long script, and for the replies to its commands, which stay on their node.
+    pub(crate) script_bytes_max: u64,
     /// Collections beyond these limits are stored with one entry per element instead of as a single value.
     /// `None` disables this.
     pub(crate) packed: Option<PackedLimits>,
@@ -92,11 +94,13 @@ pub struct Limits {
 impl Limits {
     pub(crate) fn of(settings: &NodeSettings) -> Limits {
         let eighth = settings.memory_bytes / 8;
+        let quarter = (settings.memory_bytes / 4).max(REPLY_BYTES_MIN);
         let by_memory = Limits {
             value_bytes_max: settings.max_value_bytes.unwrap_or(512 << 20).min(eighth),
             // Leave room for the key and overhead of the largest value.
             batch_bytes_max: eighth + USER_KEY_BYTES_MAX as u64 + WRITE_OVERHEAD_BYTES,
-            reply_bytes_max: (settings.memory_bytes / 4).max(REPLY_BYTES_MIN),
+            reply_bytes_max: quarter,
+            script_bytes_max: quarter,
             packed: settings.packed,
             short_elements_max: settings.short_elements_max,
             thresholds: settings.thresholds,
@@ -169,6 +173,11 @@ pub(crate) fn effect_bytes(effect: &Effect<'_>) -> u64 {
 /// Returns the size of all effects of a command in a batch.
 pub(crate) fn effects_bytes(effects: &Effects<'_>) -> u64 {
     effects.as_slice().iter().map(effect_bytes).sum::<u64>() + effects.elements().batch_bytes()
+}
+
+/// Returns the size of the changed keys and values, which is a lower bound for any encoding of them.
+pub(crate) fn content_bytes(effects: &Effects<'_>) -> u64 {
+    effects_bytes(effects) - (effects.len() + effects.elements().len()) as u64 * WRITE_OVERHEAD_BYTES
 }
 
 /// Rejects effects that would make a log entry too large for a message between replicas. The size includes

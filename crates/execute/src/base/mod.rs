@@ -8,6 +8,7 @@ pub(crate) mod interruption;
 pub(crate) mod known_users;
 pub(crate) mod limits;
 pub(crate) mod node_parts;
+pub(crate) mod owned_requests;
 pub(crate) mod paths;
 pub(crate) mod request;
 pub(crate) mod thresholds;

@@ -13,6 +13,9 @@ pub struct Thresholds {
     pub latched_bytes: u64,
     /// The number of Lua instructions that a script executes under the latches, worth a few milliseconds.
     pub latched_instructions: u64,
+    /// The number of disk reads that a request waits for before it takes the slow path. An ordinary command needs one
+    /// for its keys, and one for each kind of entry that it uses in a large collection.
+    pub prefetches: usize,
     /// The size of the elements that one prefetch reads.
     pub prefetch_bytes: u64,
     /// The number of keys that are validated one by one under the latches, which takes about a microsecond each.
@@ -32,6 +35,7 @@ impl Default for Thresholds {
             latched_entries: 4_096,
             latched_bytes: 1 << 20,
             latched_instructions: 100_000,
+            prefetches: 4,
             prefetch_bytes: 4 << 20,
             validated_keys: 100_000,
             page_bytes: PAGE_BYTES as u64,
@@ -51,6 +55,7 @@ impl Thresholds {
             validated_keys: pick(rng, [1, 4, usual.validated_keys]),
             page_bytes: pick(rng, [64, 1_000, usual.page_bytes]),
             round_requests: pick(rng, [1, 3, usual.round_requests]),
+            prefetches: pick(rng, [0, 1, usual.prefetches]),
         }
     }
 }

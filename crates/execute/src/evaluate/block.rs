@@ -1,9 +1,9 @@
 //! Evaluates a block: a small transaction that travels as one command.
 
 use super::atomic_unit::AtomicUnit;
+use super::call::Call;
 use super::command::CommandEnv;
 use super::evaluation::not_a_data_command;
-use super::long::call::Call;
 use super::seeds::seed_of;
 use super::transaction_steps::{CommandSteps, run_commands};
 use crate::base::limits::effects_bytes;

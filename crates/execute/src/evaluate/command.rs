@@ -2,7 +2,7 @@
 //! A new step also needs a rule in [`fast_paths`](super::fast_paths).
 
 use super::admission::Admission;
-use super::long::call::{Call, LongHost};
+use super::call::{Call, Pacing};
 use crate::base::limits::check_size;
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
@@ -14,8 +14,8 @@ pub(super) struct CommandEnv<'e> {
     pub(super) namespace: NamespaceId,
     pub(super) now_ms: u64,
     pub(super) local: &'e LocalStore,
-    /// Set if a command that needs much work can be executed as a long command.
-    pub(super) long: Option<&'e dyn LongHost>,
+    /// `None` if a command may do any amount of work, and cannot stage its result.
+    pub(super) pacing: Option<&'e dyn Pacing>,
 }
 
 impl LocalStore {
@@ -26,11 +26,11 @@ impl LocalStore {
         request: &Request<'r>,
         view: &dyn View,
         now_ms: u64,
-        long: Option<&dyn LongHost>,
+        pacing: Option<&dyn Pacing>,
         effects: &mut Effects<'r>,
     ) -> Result<Reply, Stop> {
         let Request { namespace, spec, args } = *request;
-        let env = CommandEnv { local: self, namespace, now_ms, long };
+        let env = CommandEnv { local: self, namespace, now_ms, pacing };
         let call = Call { run, spec, args, view, script_effects: None, admission: Admission::Individual };
         let reply = env.evaluate(&call, effects)?;
         self.accesses.note(self.time.now(), (namespace, spec, args), || reply.value_bytes());
@@ -90,25 +90,15 @@ impl CommandEnv<'_> {
         call: &Call<'_, 'r>,
         effects: &mut Effects<'r>,
     ) -> Result<Reply, Stop> {
-        let Call { run, spec, args, view, .. } = *call;
-        let run: DataFn = match kvorum_catalog::should_panic!("evaluation") {
-            true => |_, _| panic!("the simulation has injected this failure"),
-            false => run,
-        };
-        if let Some(long) = self.long.filter(|_| !spec.runs_scripts()) {
-            if long.has_results()
-                && let Some(reply) = long.accept(call, effects)?
-            {
-                return Ok(reply);
-            }
-            let pace = Pace::Short(self.local.limits.short_elements_max);
-            match kvorum_model::evaluate_at(pace, run, args, view, self.now_ms, effects) {
-                Err(Stop::TooLong) => long.postpone(call)?,
-                Err(Stop::WouldRead) if long.has_read_too_much() => long.postpone(call)?,
-                outcome => return outcome,
-            }
+        if kvorum_catalog::should_panic!("evaluation") {
+            let run: DataFn = |_, _| panic!("the simulation has injected this failure");
+            return Call { run, ..*call }.evaluate(Pace::Unlimited, self.now_ms, effects);
         }
-        kvorum_model::evaluate(run, args, view, self.now_ms, effects)
+
+        match self.pacing.filter(|_| !call.spec.runs_scripts()) {
+            Some(pacing) => pacing.evaluate(call, effects),
+            None => call.evaluate(Pace::Unlimited, self.now_ms, effects),
+        }
     }
 }
 

@@ -2,11 +2,11 @@
 //! [`Site`] provides what they read, and a [`CommitSite`] stores their changes.
 
 use super::admission::Admission;
+use super::call::Call;
 use super::command::CommandEnv;
-use super::disk::cache_miss::Needs;
+use super::disk::cache_miss::{Needs, Obstacle};
 use super::idempotency::{IdempotencyRecord, with_record_namespace};
 use super::lock_contacts::LockContacts;
-use super::long::call::Call;
 use super::overlay::Change;
 use super::site::{Isolation, Site};
 use super::view::BufferView;
@@ -68,6 +68,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// no later request reads its changes.
     pub(crate) fn step(&mut self, request: &Request<'r>, at: usize, last: bool) -> Result<Reply, Needs> {
         self.step_with(request, None, at, last)
+            .map_err(|obstacle| self.view.resolve(obstacle, std::slice::from_ref(request), None))
     }
 
     /// Like [`Evaluation::step`]. In a transaction, `args` can replace those of a data command that has the same keys.
@@ -78,7 +79,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         args: Option<Args<'_>>,
         at: usize,
         last: bool,
-    ) -> Result<Reply, Needs> {
+    ) -> Result<Reply, Obstacle> {
         let view = &mut self.view;
         (view.namespace, view.index, view.is_write) = (request.namespace, at, request.spec.is_write());
         view.has_next_command = !last;
@@ -101,13 +102,13 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             }
         };
         self.check_locks()?;
-        let reply = match evaluated {
+        let reply = match evaluated.map_err(|stop| self.view.take_obstacle(stop, Some(request))) {
             Ok(reply) => reply,
-            Err(Stop::Error(error)) => {
+            Err(Ok(obstacle)) => return Err(obstacle),
+            Err(Err(error)) => {
                 self.effects.clear();
                 Reply::Error(error)
             }
-            Err(Stop::WouldRead | Stop::TooLong) => return Err(self.view.take_needs(Some(request))),
         };
         if !is_apart {
             self.add_to_overlay();
@@ -144,7 +145,31 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             self.effects.clear();
             return Ok(reply);
         }
+        if self.view.is_long() {
+            return self.adopt_command(request);
+        }
         evaluate(&self.view, run, request, &mut self.effects)
+    }
+
+    /// Takes the reply and the effects of a command that has taken the slow path.
+    #[inline(never)]
+    fn adopt_command(&mut self, request: &Request<'r>) -> Result<Reply, Stop> {
+        let (mut replies, mut writes) = self.view.adopt(std::slice::from_ref(request))?;
+        self.effects = writes.remove(&request.namespace).unwrap_or_default();
+        self.view.settle_incarnations(&mut self.effects)?;
+        Ok(replies.pop().expect("each command has a reply"))
+    }
+
+    /// Takes the replies of a transaction that has taken the slow path, and adds its writes to the overlay.
+    pub(super) fn adopt_transaction(&mut self, requests: &[Request<'r>]) -> Result<Vec<Reply>, Stop> {
+        let (replies, writes) = self.view.adopt(requests)?;
+        for (namespace, effects) in writes {
+            self.view.namespace = namespace;
+            self.effects = effects;
+            self.view.settle_incarnations(&mut self.effects)?;
+            self.add_to_overlay();
+        }
+        Ok(replies)
     }
 
     fn without_keys(
@@ -196,14 +221,12 @@ fn evaluate<'a, S: Site>(
     if request.namespace.mode() == Mode::Available {
         request.spec.check_available(request.args)?;
     }
-    view.check_hold_on_all(request.spec)?;
+    if request.spec.is_write() {
+        view.check_hold_on_all(request.namespace)?;
+    }
     view.check_space(request.spec)?;
-    let env = CommandEnv {
-        local: view.local,
-        namespace: view.namespace,
-        now_ms: view.now_ms,
-        long: view.long_host(),
-    };
+    let env =
+        CommandEnv { local: view.local, namespace: view.namespace, now_ms: view.now_ms, pacing: Some(view) };
     let call = Call {
         run,
         spec: request.spec,

@@ -3,7 +3,7 @@
 
 use super::lock_contacts::LockContacts;
 use crate::namespaces::pending_reads::PendingReads;
-use kvorum_catalog::{NamespaceId, ShardRange};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_engine::{Sequence, Tree};
 use kvorum_model::Label;
 use kvorum_sync::OpId;
@@ -17,22 +17,9 @@ pub(crate) enum Isolation {
     All,
 }
 
-/// The state of a namespace at the moment when a command read all of its keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct KeyspaceSnapshot {
-    /// The [write count](Site::write_count) before the keys were read, if it was known.
-    pub(crate) write_count: Option<u64>,
-    /// The write-ahead log sequence that must be durable before the reply is sent.
-    pub(crate) depends_on: Sequence,
-    /// The latest expiry time among the keys that were skipped as expired.
-    pub(crate) expired: Option<u64>,
-    /// On a leader: the op id (log position) of the shard's next log entry when the keys were read.
-    pub(crate) next: Option<OpId>,
-}
-
 /// Something that a command has read. Its reply may be sent only once that can no longer be lost or rolled
 /// back.
-pub(crate) enum Read<'s> {
+pub(crate) enum Read {
     /// The newest entry of a key in its tree.
     Entry { version: u64, sequence: Sequence, is_value: bool },
     /// The absence of any entry for a key.
@@ -44,8 +31,8 @@ pub(crate) enum Read<'s> {
     Own(Option<u64>),
     /// The absence of something that expired at this time.
     Expired(u64),
-    /// The command read all keys of the namespace, in this state.
-    AllKeys(&'s KeyspaceSnapshot),
+    /// A snapshot with this sequence.
+    Snapshot(Sequence),
 }
 
 /// Provides the trees that commands read, and tracks the dependencies of their replies.
@@ -68,7 +55,7 @@ pub(crate) trait Site {
     }
 
     /// Records a dependency of the command's reply.
-    fn depend_on(&self, read: Read<'_>);
+    fn depend_on(&self, read: Read);
 
     /// Returns the version that a write of the key will get. `rewritten_at` is the version of its last write
     /// in the same buffer.
@@ -90,7 +77,6 @@ pub(crate) trait Site {
     /// Returns whether a script can be run again with access to all shards.
     fn can_hold_all(&self) -> bool;
 
-    /// Returns a number that rises with each write to the namespace, or on a leader to its group. It is `None` unless
-    /// all of these shards are latched. A leader's numbers can be compared only within one epoch.
-    fn write_count(&self, namespace: NamespaceId) -> Option<u64>;
+    /// Like [`Site::pending_reads`], for a shard.
+    fn pending_reads_in(&self, shard: ShardId) -> Option<&PendingReads>;
 }

@@ -1,7 +1,7 @@
 //! Evaluates transactions and records the state of watched keys.
 
 use super::atomic_unit::AtomicUnit;
-use super::disk::cache_miss::{Capacity, Needs};
+use super::disk::cache_miss::{Capacity, Needs, Obstacle};
 use super::evaluation::{CommitSite, Evaluation};
 use super::idempotency::{CANCELLED_MS, IdempotencyRecord};
 use super::transaction_steps::{CommandSteps, Conclusion, TransactionSteps, run_transaction};
@@ -103,9 +103,11 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     }
 
     fn needs_versions(&mut self, keys: Vec<(NamespaceId, Vec<u8>)>) -> Needs {
-        // Discard the missing key that the view has recorded, because `keys` includes it.
-        self.view.take_needs(None);
-        Needs::Keys { keys, with_values: false }
+        match self.view.take_needs(None) {
+            // `keys` includes the missing key that the view has recorded.
+            Needs::Keys { .. } => Needs::Keys { keys, with_values: false },
+            other => other,
+        }
     }
 }
 
@@ -115,6 +117,12 @@ struct Steps<'s, 'f, 'r, S> {
     requests: &'s [Request<'r>],
     watched: &'s [WatchedKey<'s>],
     mode: TransactionMode,
+}
+
+impl<'r, S: CommitSite<'r>> Steps<'_, '_, 'r, S> {
+    fn blocked(&self, at: usize, obstacle: Obstacle) -> TransactionResult {
+        TransactionResult::Blocked(at, self.evaluation.view.resolve(obstacle, self.requests, Some(self.mode)))
+    }
 }
 
 impl<'r, S: CommitSite<'r>> CommandSteps<'r> for Steps<'_, '_, 'r, S> {
@@ -130,7 +138,7 @@ impl<'r, S: CommitSite<'r>> CommandSteps<'r> for Steps<'_, '_, 'r, S> {
         let reply = self
             .evaluation
             .step_with(request, args, at, false)
-            .map_err(|needs| TransactionResult::Blocked(at, needs))?;
+            .map_err(|obstacle| self.blocked(at, obstacle))?;
         unit.add_effects(request.namespace, request.spec, &self.evaluation.effects);
         Ok(reply)
     }
@@ -159,6 +167,20 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
                 TransactionResult::Blocked(self.requests.len(), self.evaluation.needs_versions(keys))
             }
         })
+    }
+
+    fn adopt(&mut self) -> Result<Option<Result<Vec<Reply>, ErrorReply>>, TransactionResult> {
+        if !self.evaluation.view.is_long() {
+            return Ok(None);
+        }
+
+        match self.evaluation.adopt_transaction(self.requests) {
+            Ok(replies) => Ok(Some(Ok(replies))),
+            Err(stop) => match self.evaluation.view.take_obstacle(stop, None) {
+                Ok(obstacle) => Err(self.blocked(0, obstacle)),
+                Err(error) => Ok(Some(Err(error))),
+            },
+        }
     }
 
     fn keep(&mut self, replies: &[Reply]) -> Result<(), TransactionResult> {

@@ -41,6 +41,11 @@ pub(super) trait TransactionSteps<'r>: CommandSteps<'r> {
     /// Returns the current state of a watched key.
     fn presence(&mut self, namespace: NamespaceId, key: &[u8]) -> Result<Presence, Self::Stop>;
 
+    /// Returns the result of the commands, if they have been evaluated on the slow path.
+    fn adopt(&mut self) -> Result<Option<Result<Vec<Reply>, ErrorReply>>, Self::Stop> {
+        Ok(None)
+    }
+
     /// Stores the writes, together with the replies if there is an idempotency key.
     fn keep(&mut self, replies: &[Reply]) -> Result<(), Self::Stop>;
 }
@@ -76,7 +81,11 @@ pub(super) fn run_transaction<'r, S: TransactionSteps<'r>>(
     }
 
     let mut unit = AtomicUnit::transaction(local, mode, requests);
-    let replies = match run_commands(steps, requests, mode, &mut unit)? {
+    let result = match steps.adopt()? {
+        Some(result) => result,
+        None => run_commands(steps, requests, mode, &mut unit)?,
+    };
+    let replies = match result {
         Ok(replies) => replies,
         Err(error) => return Ok(Conclusion::Aborted(error)),
     };

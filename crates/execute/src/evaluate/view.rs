@@ -1,14 +1,15 @@
 //! The view of a command: the overlay of its buffer, then the newest state of the trees, then the data
 //! prefetched from disk.
 
+use super::call::{Call, Pacing};
 use super::collections::read_ahead::ReadAhead;
 use super::collections::tree_elements::WantedElements;
-use super::disk::cache_miss::Needs;
+use super::disk::cache_miss::{Needs, Obstacle};
 use super::overlay::{Overlay, OverlayLookup};
 use super::script::script_keys::multi_shard_error;
 use super::script::{self, ScriptEnv};
 use super::seeds::Seeds;
-use super::site::{Isolation, KeyspaceSnapshot, Read, Site};
+use super::site::{Isolation, Read, Site};
 use crate::base::watched::Presence;
 use crate::evaluate::disk::fetched::{Fetched, FetchedKey, version_of};
 use crate::local_store::LocalStore;
@@ -19,9 +20,9 @@ use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Error, Mode, NamespaceId};
 use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
-    Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, Hints, Label, Meta, Record, Reply,
-    ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, ViewSettings, Visit, WholeRead, Window,
-    expired_since,
+    Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Pace,
+    Record, Reply, ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, ViewSettings, Visit,
+    WholeRead, Window, earliest_field_expiry, expired_since,
 };
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -53,8 +54,8 @@ pub(crate) struct BufferView<'f, 'r, S> {
     /// Whether more commands follow this one in the same pipeline or transaction.
     pub(super) has_next_command: bool,
     pub(super) read_ahead: Cell<Option<ReadAhead>>,
-    /// A bit for each of the request's results of long commands that this evaluation has accepted.
-    pub(super) used_results: Cell<u32>,
+    /// Whether any long unit held keys when the evaluation began.
+    pub(super) has_holds: bool,
 }
 
 /// The missing data that prevented a command from being evaluated.
@@ -73,6 +74,8 @@ trait Entry: Sized {
     fn cached(tree: &Tree, key: &[u8], is_write: bool) -> kvorum_engine::Result<Cached<Option<Self>>>;
     fn fetched(key: &FetchedKey) -> Option<Self>;
     fn version(&self) -> FoundVersion;
+    /// The time at which the first of the data expires that the entry gives access to.
+    fn first_expiry(&self) -> Option<u64>;
 }
 
 impl Entry for Found {
@@ -89,6 +92,16 @@ impl Entry for Found {
     fn version(&self) -> FoundVersion {
         version_of(self)
     }
+
+    fn first_expiry(&self) -> Option<u64> {
+        first_expiry(self)
+    }
+}
+
+/// Returns the earliest expiry time of a key and of its hash fields.
+pub(super) fn first_expiry(found: &Found) -> Option<u64> {
+    let of_fields = if found.tag == TAG_HASH { earliest_field_expiry(&found.value) } else { None };
+    found.expires_at.into_iter().chain(of_fields).min()
 }
 
 impl Entry for FoundVersion {
@@ -109,6 +122,10 @@ impl Entry for FoundVersion {
     fn version(&self) -> FoundVersion {
         *self
     }
+
+    fn first_expiry(&self) -> Option<u64> {
+        self.expires_at
+    }
 }
 
 impl<S: Site> BufferView<'_, '_, S> {
@@ -124,6 +141,10 @@ impl<S: Site> BufferView<'_, '_, S> {
             },
             Err(error) => return Err(stop(error)),
         };
+        if self.has_holds {
+            self.check_expiry(key, found.as_ref().and_then(E::first_expiry))?;
+        }
+
         self.site.depend_on(match found.as_ref().map(E::version) {
             Some(FoundVersion { version, sequence, kind, .. }) => {
                 Read::Entry { version, sequence, is_value: kind == FoundKind::Value }
@@ -131,15 +152,6 @@ impl<S: Site> BufferView<'_, '_, S> {
             None => Read::NoEntry,
         });
         Ok(found)
-    }
-
-    /// Returns the version of a key's value in its tree, ignoring the overlay.
-    pub(super) fn stored_version(&self, key: &[u8]) -> Result<Option<u64>, Stop> {
-        let found = self.newest::<FoundVersion>(key)?;
-        // Compaction may drop a tombstone or an expired value at any time, which changes nothing.
-        let is_live =
-            |found: &FoundVersion| found.kind == FoundKind::Value && !self.is_expired(found.expires_at);
-        Ok(found.filter(is_live).map(|found| found.version))
     }
 
     /// Returns the entry of a key if it is live.
@@ -150,10 +162,6 @@ impl<S: Site> BufferView<'_, '_, S> {
             return Ok(None);
         }
         if self.has_expired(key, version, expires_at) {
-            // A long script under the latches began before the expiry, and may still extend the time to live.
-            if !self.local.long_commands.holds.is_empty() && self.namespace.mode() == Mode::Strong {
-                self.check_latched(key)?;
-            }
             return Ok(None);
         }
         // In an available namespace the stored tag holds the replica count, not the type, and all values are
@@ -287,24 +295,42 @@ impl<S: Site> BufferView<'_, '_, S> {
             self.site.lock_contacts().inspect(|contacts| contacts.use_key(key));
             return Ok(());
         }
-        if self.site.can_hold_all() && !self.fetched.all_shards {
-            return Err(self.lacks(Needs::AllShards));
-        }
-        Err(key.map_or_else(multi_shard_error, script::elsewhere))
+        Err(self.lacks_shards(key))
     }
 
-    /// Returns whether nothing was written since `seen`, and if so records that the reply depends on all keys.
-    pub(super) fn is_unchanged_since(&self, seen: &KeyspaceSnapshot) -> Result<bool, Stop> {
-        match self.site.led_group() {
-            Some(_) => self.site.lock_contacts().into_iter().for_each(|contacts| contacts.use_key(None)),
-            None => self.reaches(None)?,
+    /// Requests the latches of all shards in order to reach `key`, or returns an error if they cannot be had.
+    pub(super) fn lacks_shards(&self, key: Option<&[u8]>) -> Stop {
+        if self.site.can_hold_all() && !self.fetched.all_shards {
+            return self.lacks(Needs::AllShards);
         }
-        let is_unchanged =
-            seen.write_count.is_some() && seen.write_count == self.site.write_count(self.namespace);
-        if is_unchanged {
-            self.site.depend_on(Read::AllKeys(seen));
+        key.map_or_else(multi_shard_error, script::elsewhere)
+    }
+
+    /// Returns and resets the reason why a command has stopped, or returns its error.
+    pub(super) fn take_obstacle(
+        &mut self,
+        stop: Stop,
+        request: Option<&Request<'_>>,
+    ) -> Result<Obstacle, ErrorReply> {
+        match stop {
+            Stop::Error(error) => Err(error),
+            Stop::WouldRead => Ok(Obstacle::Needs(self.take_needs(request))),
+            Stop::TooLong => {
+                self.lacks.take();
+                Ok(Obstacle::TooLong)
+            }
         }
-        Ok(is_unchanged)
+    }
+}
+
+impl<S: Site> Pacing for BufferView<'_, '_, S> {
+    #[inline]
+    fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
+        let pace = match self.namespace.mode() {
+            Mode::Strong => Pace::Short(self.local.limits.short_elements_max),
+            Mode::Available => Pace::Unlimited,
+        };
+        call.evaluate(pace, self.now_ms, effects)
     }
 }
 
@@ -399,11 +425,12 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             local: self.local,
             namespace: self.namespace,
             all_keys: None,
-            long: self.long_host(),
-            clock_ms: self.script_clock_ms(),
-            blocks: Cell::new(false),
+            pacing: self,
+            holder: None,
+            now_ms: self.now_ms,
         };
-        self.attempt_script(&env, script, effects).inspect(|_| sample.finish())
+        let code = self.local.scripts.find(script.name)?;
+        script::run_briefly(&env, &code, script, effects).inspect(|_| sample.finish())
     }
 
     fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {

@@ -4,7 +4,7 @@ use kvorum_model::EventClasses;
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 
 /// The enabled events, with flags that let commands skip the details while there are none.
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub(super) struct EnabledEvents {
     pub(super) is_cached: AtomicBool,
     /// Whether clients of any node wait for elements of lists or sorted sets.
     pub(super) is_awaited: AtomicBool,
+    /// How often one of the two flags above was set.
+    pub(super) audience_changes: AtomicU64,
     /// The id of database 0, whose events all numbered ones share.
     pub(super) zero: AtomicU16,
     /// The strong namespaces by id, with name and enabled events.

@@ -2,9 +2,9 @@
 
 use super::{PubSub, Topic};
 use kvorum_catalog::{Mode, NamespaceId};
-use kvorum_model::{EventClasses, Listeners, NotificationSettings, Publication};
+use kvorum_model::{Effects, EventClasses, Listeners, NotificationSettings, Publication};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 impl PubSub {
     /// Sets the events that are enabled for a namespace.
@@ -78,6 +78,21 @@ impl PubSub {
         self.is_cached() || self.enabled.is_awaited.load(Relaxed)
     }
 
+    /// Returns a number that rises when the first client begins to cache values or to wait for elements. Commands that
+    /// were evaluated before that have not announced their writes.
+    pub(crate) fn audience_changes(&self) -> u64 {
+        self.enabled.audience_changes.load(Acquire)
+    }
+
+    /// Returns the messages that announce `effects` to such clients.
+    pub(crate) fn announcements(&self, id: NamespaceId, effects: &Effects<'_>) -> Vec<Publication> {
+        let Some((database, _)) = self.events_of(id) else { return Vec::new() };
+        self.track_expiries(id, effects.as_slice());
+
+        let written = effects.as_slice().iter().map(|effect| Publication::written(effect.key(), &database));
+        written.chain(effects.clears_all().then(Publication::any_written)).collect()
+    }
+
     /// Recomputes the flags that say which keyspace events must be published, after a change of subscriptions
     /// or settings.
     pub(super) fn review(&self) {
@@ -88,9 +103,13 @@ impl PubSub {
         let has_notifications = self.enabled.namespaces.read().values().any(|(_, events)| events.is_on());
         let is_missed = self.enabled.namespaces.read().values().any(|(_, events)| events.reports_misses());
         self.enabled.is_missed.store(is_missed, Relaxed);
-        self.enabled.is_cached.store(is_cached, Relaxed);
-        self.enabled.is_awaited.store(is_awaited, Relaxed);
+        let was_cached = self.enabled.is_cached.swap(is_cached, Relaxed);
+        let was_awaited = self.enabled.is_awaited.swap(is_awaited, Relaxed);
         self.enabled.is_any.store(is_cached || is_awaited || has_notifications, Relaxed);
+        if is_cached && !was_cached || is_awaited && !was_awaited {
+            self.enabled.audience_changes.fetch_add(1, Release);
+        }
+
         if is_cached || has_notifications {
             self.due.invalidate_scope();
         } else {

@@ -32,7 +32,7 @@ pub(crate) struct Settings {
     /// [`Settings::memory_bytes`]).
     pub(crate) memory: Option<u64>,
     pub(crate) max_value_bytes: Option<u64>,
-    pub(crate) max_script_time_ms: usize,
+    pub(crate) max_script_time_ms: Option<usize>,
     pub(crate) background_bytes_per_second: u64,
     pub(crate) rates: kvorum_node::operations::Rates,
     pub(crate) shutdown_delay_seconds: usize,

@@ -88,7 +88,7 @@ impl Settings {
             durability: Durability::Synced,
             memory: None,
             max_value_bytes: None,
-            max_script_time_ms: 0,
+            max_script_time_ms: None,
             background_bytes_per_second: 0,
             rates: Default::default(),
             shutdown_delay_seconds: 0,

@@ -181,10 +181,13 @@ pub(crate) const TABLE: &[Setting] = &[
     Setting {
         name: "max_script_time",
         value: "MILLISECONDS",
-        default: "3000",
-        help: "CPU time after which a script or function is aborted without changes.",
-        set: |settings, text| duration(text, "ms", 10, 3_600_000).map(|ms| settings.max_script_time_ms = ms),
-        get: |settings| settings.max_script_time_ms.to_string(),
+        default: "",
+        help: "CPU time after which a script or function is aborted without changes. If empty: a minute, or 3 seconds for a script that would delay others.",
+        set: |settings, text| {
+            optional(text, |text| duration(text, "ms", 10, 3_600_000))
+                .map(|ms| settings.max_script_time_ms = ms)
+        },
+        get: |settings| settings.max_script_time_ms.map_or_else(String::new, |ms| ms.to_string()),
         quoted: false,
     },
     Setting {

@@ -9,6 +9,7 @@ use crate::element::Expanded;
 use crate::error::{ErrorReply, Stop};
 use crate::event::{Event, EventClasses, EventOrder, KeyChange};
 use crate::number;
+use crate::pace::Pace;
 use crate::packed::Packer;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY};
@@ -112,6 +113,15 @@ fn give<'r>(
         }
     }
     Ok(true)
+}
+
+/// Replaces the collection under the first argument with a staged copy of itself, if the [`Pace`] allows that.
+pub fn restage<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
+    match context.pace {
+        Pace::Short(_) => Err(Stop::TooLong),
+        Pace::Unlimited => Ok(Reply::Ok),
+        Pace::Long(_) => give(context, args.at(1), args.at(1), false).map(|_| Reply::Ok),
+    }
 }
 
 fn no_such_key() -> Stop {

@@ -31,7 +31,7 @@ pub struct ElementChange<'r> {
 
 impl ElementChange<'_> {
     /// Returns the size of the change in a write batch, given the length of its tree key.
-    fn batch_bytes(&self, key_bytes: usize) -> u64 {
+    pub fn batch_bytes(&self, key_bytes: usize) -> u64 {
         let value_bytes = self.value.as_ref().map_or(0, |value| value.as_slice().len());
         (key_bytes + value_bytes) as u64 + WRITE_OVERHEAD_BYTES
     }

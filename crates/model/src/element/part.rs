@@ -301,7 +301,7 @@ impl<'r> Context<'_, 'r> {
         let range = range.clone().limit(skip.saturating_add(count).min(range.elements_max()));
         let mut found = Vec::new();
         self.visit_members(members, &range, |at| at >= skip, size_of::<Member>(), &mut |member| {
-            found.push(member)
+            found.push(member);
         })?;
         Ok(found)
     }

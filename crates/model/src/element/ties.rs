@@ -144,7 +144,7 @@ impl Context<'_, '_> {
         if slice.splits_run() {
             found.clear();
             self.visit_slice(&slice, |entry| {
-                found.extend(members.read(&slice.range, entry.rest, entry.stored))
+                found.extend(members.read(&slice.range, entry.rest, entry.stored));
             })?;
         }
         Ok(found)

@@ -107,7 +107,10 @@ impl Inner {
         if self.hybrid.wants_raise(now) {
             self.raise_stamp_bound()?;
         }
-        let (synced, passed) = (self.store.synced(), self.time.trusted());
+
+        let synced = self.store.synced();
+        // A snapshot does not keep expired data, and a long unit reads at the time of its start.
+        let passed = self.time.trusted().at_most(self.long_commands.holds.earliest_time_ms());
         for namespace in self.namespaces.all() {
             self.upkeep_of(namespace, synced, passed)?;
         }

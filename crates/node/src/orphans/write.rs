@@ -122,7 +122,7 @@ fn still<'o>(
     let expiry = Expiry::new(local, shard.namespace, now_ms);
     let mut still = Vec::new();
     for orphan in orphans {
-        let may_be_published = local.long_commands.holds.may_publish(shard.namespace, &orphan.owned.owner);
+        let may_be_published = local.long_commands.holds.may_publish(shard, &orphan.owned.owner);
         if !may_be_published && is_still_orphan(tree, orphan, expiry, is_final)? {
             still.push(orphan);
         }

@@ -230,6 +230,7 @@ impl Caller for Session {
 
     async fn fetch(&mut self, mut prefetch: Prefetch) -> Result<Fetched, Error> {
         let begun = now();
+        let _interest = prefetch.interest();
         prefetch.wait_for_turn().await;
         let fetched = tokio::task::spawn_blocking(move || prefetch.run()).await;
         self.waits.read(begun);

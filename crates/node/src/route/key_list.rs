@@ -30,13 +30,9 @@ struct ListPosition {
 impl KeyList {
     /// The result of a `KEYS` command on a standalone node, as of now.
     pub(super) fn new(node: &Node, request: &Request<'_>) -> Result<KeyList, ErrorReply> {
-        let reading = KeyspaceCommand::parse(
-            &node.inner,
-            Keyspace::Keys,
-            request,
-            node.inner.expiry_now(request.namespace),
-        )?;
-        let (pattern, snapshot) = (request.args.at(1).to_vec(), node.inner.store.snapshot());
+        let (snapshot, now_ms) = node.inner.snapshot_for_scan(request.namespace);
+        let reading = KeyspaceCommand::parse(&node.inner, Keyspace::Keys, request, now_ms)?;
+        let pattern = request.args.at(1).to_vec();
         let depends_on = snapshot.sequence();
         Ok(KeyList {
             node: node.clone(),

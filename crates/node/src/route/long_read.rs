@@ -58,7 +58,9 @@ impl Node {
             let namespace_entry = self.inner.namespaces.get(request.namespace.id());
             let (Some(asked), Some(namespace_entry)) = (asked, namespace_entry) else { return Ok(None) };
             let guard = self.inner.standalone().filter(|guard| guard.covers(namespace_entry));
-            let Some(snapshot) = guard.map(|_guard| self.inner.store.snapshot()) else {
+            let Some((snapshot, now_ms)) =
+                guard.map(|_guard| self.inner.snapshot_for_scan(request.namespace))
+            else {
                 let begun = self.read_remotely(&asked).await?;
                 let remote = |(left, first, remote)| LongRead {
                     left,
@@ -70,7 +72,7 @@ impl Node {
             };
             let local = Arc::clone(&self.inner.local);
             let durability = namespace_entry.durability(session.consistency.durability, local.durability());
-            blocking(move || LongRead::begin(&local, snapshot, &asked, durability, lease)).await?
+            blocking(move || LongRead::begin(&local, snapshot, now_ms, &asked, durability, lease)).await?
         })
     }
 }
@@ -80,13 +82,11 @@ impl LongRead {
     fn begin(
         local: &Arc<LocalStore>,
         snapshot: Snapshot,
+        now_ms: u64,
         asked: &LongRequest,
         durability: Durability,
         lease: TreeLease,
     ) -> Result<Option<LongRead>> {
-        // Read the clock after the snapshot was taken, so that the time is not earlier than any write in the
-        // snapshot.
-        let now_ms = local.expiry_now(asked.namespace);
         let state = State { local: Arc::clone(local), snapshot, tree: None, now_ms };
         let Some(pages) = Pages::begin(state, asked) else { return Ok(None) };
         let mut sequence = pages.sequence;

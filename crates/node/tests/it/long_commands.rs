@@ -233,13 +233,13 @@ fn a_long_command_is_invisible_until_it_ends_and_only_writers_of_its_keys_wait()
 }
 
 #[test]
-fn a_result_is_discarded_if_its_keys_have_changed() {
+fn only_a_write_is_repeated_if_its_keys_have_changed() {
     let world = world(100);
     let (node, mut client) = filled(&world);
     let mut count = Stepped::new("ZINTERCARD 2 source source");
     count.stage(&node);
     client.run("ZADD source 1 late");
-    assert_eq!(count.finish(&node), "3001");
+    assert_eq!(count.finish(&node), "3000", "a read takes effect at its snapshot");
 
     // The new key is absent both before and after the flush, but the staged elements are gone.
     let mut push = Stepped::new(&adding("RPUSH list", 0, ELEMENTS, member));

@@ -23,6 +23,7 @@ mod expiry;
 mod fixture;
 mod folders;
 mod history;
+mod holds;
 mod long_commands;
 mod long_commands_cluster;
 mod namespaces;

@@ -151,7 +151,7 @@ fn keyspace_commands_see_earlier_writes_of_their_transaction() {
     client.run("MSET a 1 b 2 c 3");
     assert_eq!(
         client.exec_text("DBSIZE; DEL a; SET d 4; SET b 5; DBSIZE; KEYS [abd]; SET e 6; DBSIZE"),
-        "3 1 OK OK 3 [d b] OK 4"
+        "3 1 OK OK 3 [b d] OK 4"
     );
     assert_eq!(
         client.exec_text("SET f 1; FLUSHDB; DBSIZE; SET g 1; KEYS *; SCAN 0"),

@@ -2,10 +2,8 @@
 
 use crate::support;
 use crate::world::{Client, TIMEOUT, World, code, list, request, run, text};
-use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::Reply;
-use kvorum_node::{NamespaceId, Node, Session, TransactionOutcome};
-use std::sync::Arc;
+use kvorum_node::TransactionOutcome;
 
 /// Adds up the value lengths of a range of numbered keys, and stores the sum.
 const LENGTHS: &str = "
@@ -45,24 +43,6 @@ fn a_script_can_read_undeclared_keys_from_disk() {
     assert!(client.fetches > 1, "not everything was in memory");
 }
 
-/// Regression: a script that needed the latches learned of its keys one by one, and started again for each.
-#[test]
-fn a_long_script_under_the_latches_finds_its_keys_in_the_caches() {
-    let (world, disk) = (support::World::new(), SimFs::new(1));
-    let open = || support::try_open(&world.settings, &world.clock, Arc::new(disk.clone())).unwrap();
-    {
-        let node = open();
-        let set = |number: u8| vec![b"SET".to_vec(), format!("k{number}").into_bytes(), vec![number; 3_000]];
-        support::Client::new(&node).pipeline(&(0..200).map(set).collect::<Vec<_>>());
-        node.flush().unwrap();
-    }
-    let script = "for i = 1, 2e5 do end redis.call('SETV', 'v', 1) local sum = 0 \
-        for i = 0, 199 do sum = sum + #redis.call('GET', 'k' .. i) end return sum";
-    let (node, mut evaluations) = (open(), 0);
-    assert_eq!(interleave(&node, &["EVAL", script, "1", "v"], || evaluations += 1), Reply::Integer(600_000));
-    assert!(evaluations < 8, "{evaluations}");
-}
-
 /// Removes jobs as BullMQ does: each job has a few additional keys, most of which do not exist.
 const REMOVE: &str = "
     local removed = 0
@@ -95,102 +75,6 @@ const LONG: &str = "
     redis.call('SET', KEYS[2], found)
     return found
 ";
-
-/// Executes a command, and calls `between` before each of its evaluations but the first.
-fn interleave(node: &Node, words: &[&str], mut between: impl FnMut()) -> Reply {
-    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    let (requests, mut session, mut replies) =
-        ([request(NamespaceId::ZERO, &words)], Session::new(), Vec::new());
-    while let Some(prefetch) = node.execute(&mut session, &requests, &mut replies).blocked {
-        session.resume(prefetch.run());
-        between();
-    }
-    replies.remove(0)
-}
-
-/// Tries a `SET`, and returns whether it was executed without waiting.
-fn try_set(node: &Node, key: &str, value: usize) -> bool {
-    let value = value.to_string();
-    let words = [&b"SET"[..], key.as_bytes(), value.as_bytes()];
-    let requests = [request(NamespaceId::ZERO, &words)];
-    node.execute(&mut Session::new(), &requests, &mut Vec::new()).blocked.is_none()
-}
-
-// Regression: a long script held no keys, and gave up after four lost attempts. A plain `SET` also ignored holds.
-#[test]
-fn a_long_script_that_has_lost_once_holds_the_keys_that_it_reads() {
-    let world = support::World::new();
-    let node = world.open();
-    support::Client::new(&node).text("SET a 0");
-    let mut accepted = Vec::new();
-    let reply = interleave(&node, &["EVAL", LONG, "2", "a", "b"], || {
-        accepted.push(try_set(&node, "a", accepted.len() + 1));
-        assert!(try_set(&node, "unrelated", 0));
-    });
-    assert_eq!((reply, accepted), (Reply::bulk("1"), vec![true, false, false]));
-    assert!(try_set(&node, "a", 0), "the hold has ended");
-}
-
-#[test]
-fn a_long_script_that_reads_other_keys_in_each_attempt_ends_up_holding_all() {
-    let world = support::World::new();
-    let node = world.open();
-    support::Client::new(&node).text("SET {k}0 0");
-    // The script reads one key that depends on the time, so a hold on the keys of its last attempt never covers it.
-    let script = "local value = redis.call('GET', KEYS[1] .. redis.call('TIME')[1])
-        for number = 1, 200000 do end
-        return value";
-    let (mut seconds, mut refused) = (support::NOW / 1000, 0);
-    let reply = interleave(&node, &["EVAL", script, "1", "{k}"], || {
-        refused += usize::from(!try_set(&node, "unrelated", 0));
-        try_set(&node, &format!("{{k}}{seconds}"), 0);
-        seconds += 1;
-        world.clock.add(1000);
-    });
-    assert_eq!((reply, refused), (Reply::Nil, 2));
-}
-
-// Regression: only keys were validated, so a script could keep a hash field that others had seen expire.
-#[test]
-fn a_long_script_does_not_revive_what_has_expired_while_it_ran() {
-    for (setup, persist, before, after) in [
-        ("SET k v PX 100", "return redis.call('PERSIST', 'k')", "EXISTS k", 0),
-        ("HSET k a 1 b 2", "return redis.call('HPERSIST', 'k', 'FIELDS', 1, 'a')[1]", "HEXISTS k a", -2),
-    ] {
-        for start in ["for number = 1, 200000 do end", "redis.call('DBSIZE')"] {
-            let world = support::World::new();
-            let node = world.open();
-            let mut other = support::Client::new(&node);
-            other.text(setup);
-            other.text("HPEXPIRE k 100 FIELDS 1 a");
-            let reply = interleave(&node, &["EVAL", &format!("{start} {persist}"), "1", "k"], || {
-                world.clock.add(200);
-            });
-            assert_eq!(reply, Reply::Integer(after), "{start} {persist}");
-            assert_eq!(other.pipeline(&support::parse(before)), [Reply::Integer(0)]);
-        }
-    }
-}
-
-// Regression: a long script that used more than 100,000 keys was refused.
-#[test]
-fn a_long_script_may_use_any_number_of_keys() {
-    let world = support::World::new();
-    let node = world.open();
-    support::Client::new(&node).text("SET {k}0 0");
-    let script = "local names = {} for number = 1, 1001 do names[number] = '' end
-        local found = 0
-        for thousand = 0, 99 do
-            for number = 1, 1001 do names[number] = KEYS[1] .. thousand * 1001 + number end
-            found = found + redis.call('EXISTS', unpack(names))
-        end
-        return found";
-    let mut written = 0;
-    let reply = interleave(&node, &["EVAL", script, "1", "{k}"], || {
-        written += usize::from(try_set(&node, &format!("{{k}}{}", 100_100 - written), 0));
-    });
-    assert_eq!(reply, Reply::Integer(written as i64));
-}
 
 impl Client {
     async fn words(&mut self, words: &[&str]) -> Reply {

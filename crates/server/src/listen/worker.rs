@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 const ARRIVALS_MAX: usize = 1024;
 
 /// Threads that each worker may use for disk reads.
-const COLD_READERS_MAX: usize = 8;
+const COLD_READERS_MAX: usize = 16;
 
 /// How often the allocator may release memory: clients with long values free a quarter of the
 /// memory setting in less than a second.

@@ -25,6 +25,7 @@ pub(crate) async fn read(
     if let Some(fetched) = prefetch.try_without_blocking().await {
         return Ok((fetched, Reservation::new(memory, account)));
     }
+    let _interest = prefetch.interest();
     prefetch.wait_for_turn().await;
     let (_wanted, mut given_up) = oneshot::channel::<()>();
     let (mut reservation, runtime) = (Reservation::new(memory, account), Handle::current());

@@ -50,9 +50,6 @@ impl Pipeline {
         }
         let (fetched, took) = self.fetch(prefetch, wire).await?;
         self.read_for += took;
-        if fetched.is_too_large() && self.reply_by_pages(request, wire).await? {
-            return Ok(true);
-        }
         self.session.node.resume(fetched);
         Ok(false)
     }

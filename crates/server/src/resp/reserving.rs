@@ -6,7 +6,7 @@ use crate::base::counters;
 use crate::base::time;
 use crate::memory::reading;
 use kvorum_model::Reply;
-use kvorum_node::{Fetched, Prefetch, Request};
+use kvorum_node::{Fetched, Prefetch, Request, RunInterest};
 use std::io;
 use std::time::Duration;
 
@@ -16,9 +16,23 @@ const COUNTED_BYTES_MIN: usize = 64 << 10;
 /// The minimum expected size of replies for which memory is reserved before their data is fetched.
 const EXPECTED_BYTES_MIN: usize = 256 << 10;
 
+/// A client that has only closed its sending side looks like one that has left, and gets any reply that is ready in
+/// this time.
+const DEPARTURE_CHECK_EVERY: Duration = Duration::from_secs(5);
+
 /// Returns how many of `bytes` of output count against the memory limit.
 fn counted(bytes: usize) -> usize {
     if bytes < COUNTED_BYTES_MIN { 0 } else { bytes }
+}
+
+/// Resolves when a run on the slow path should be stopped, because its client has left.
+async fn until_unwanted(interest: &RunInterest, wire: &mut ClientSocket) {
+    loop {
+        tokio::time::sleep(DEPARTURE_CHECK_EVERY).await;
+        if interest.is_expendable() && wire.has_ended().await {
+            return;
+        }
+    }
 }
 
 impl Pipeline {
@@ -66,12 +80,25 @@ impl Pipeline {
         counters::add(&self.session.shared.counters.cold_reads, 1);
         let begun = time::now();
         let (memory, account) = wire.account();
+        let interest = prefetch.interest();
         let reading = reading::read(prefetch, &memory, &account, self.pending_reply_bytes);
         let reading = async {
             let read = reading.await?;
             Ok::<_, io::Error>((read, begun.elapsed()))
         };
-        let (((fetched, read), took), ()) = tokio::try_join!(reading, self.flush(wire))?;
+        let ((fetched, read), took) = match &interest {
+            None => tokio::try_join!(reading, self.flush(wire))?.0,
+            Some(interest) => {
+                // The unit must not hold its keys while its client is slow to read.
+                self.flush(wire).await?;
+                tokio::select! {
+                    biased;
+                    read = reading => read?,
+                    () = Box::pin(until_unwanted(interest, wire)) => return Err(io::ErrorKind::ConnectionAborted.into()),
+                }
+            }
+        };
+
         self.pending_reply_bytes =
             self.pending_reply_bytes.max(usize::try_from(fetched.value_bytes()).unwrap_or(usize::MAX));
         wire.set_used(MemoryUse::PendingReply, self.pending_reply_bytes);

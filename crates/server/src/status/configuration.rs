@@ -234,7 +234,7 @@ pub(crate) const TABLE: &[Entry] = &[
 ];
 
 fn script_time_ms(shared: &Shared) -> String {
-    shared.node.settings().max_script_time_ms.to_string()
+    shared.node.settings().max_script_time_ms.unwrap_or(kvorum_node::SCRIPT_TIME_DEFAULT_MS).to_string()
 }
 
 /// Like [`set_bytes`], but accepts only values from 1 MiB up to the node's limit `highest`.

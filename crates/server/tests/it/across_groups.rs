@@ -171,7 +171,7 @@ fn a_move_is_executed_once_and_only_as_a_whole() {
 #[test]
 fn an_endless_script_with_undeclared_keys_blocks_no_writer_and_any_node_can_kill_it() {
     let (cluster, mut client) =
-        in_four_groups(Cluster::with_settings(|settings| settings.max_script_time_ms = 600_000));
+        in_four_groups(Cluster::with_settings(|settings| settings.max_script_time_ms = Some(600_000)));
     let body = "for i = 1, 1e18 do redis.call('INCR', 'k' .. i % 100) end";
     let library = format!("#!lua name=l\nredis.register_function('endless', function() {body} end)");
     client.send(&encode(&[b"FUNCTION", b"LOAD", library.as_bytes()]));
@@ -203,7 +203,7 @@ fn scripts_whose_keys_change_with_each_attempt_finish() {
 #[test]
 fn a_script_that_is_killed_in_the_dry_run_of_its_transaction_stays_killed() {
     let (cluster, mut client) =
-        in_four_groups(Cluster::with_settings(|settings| settings.max_script_time_ms = 600_000));
+        in_four_groups(Cluster::with_settings(|settings| settings.max_script_time_ms = Some(600_000)));
     let library = b"#!lua name=l\nredis.register_function('endless', function() while true do end end)";
     client.send(&encode(&[b"FUNCTION", b"LOAD", library]));
     assert_eq!(client.reply(), "$1|l|");

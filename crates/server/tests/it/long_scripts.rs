@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// Lua code that exceeds the budget of a script under the latches.
 const DELAY: &str = "for i = 1, 1e6 do end";
 
-fn eval(client: &mut Client, script: &str, keys: &[&str]) -> String {
+pub(crate) fn eval(client: &mut Client, script: &str, keys: &[&str]) -> String {
     let count = keys.len().to_string();
     let words: Vec<&[u8]> = ["EVAL", script, &count].iter().chain(keys).map(|word| word.as_bytes()).collect();
     client.send(&encode(&words));
     client.reply()
 }
 
-fn on_one_node_and_on_three(test: impl Fn(&TestServer)) {
+pub(crate) fn on_one_node_and_on_three(test: impl Fn(&TestServer)) {
     test(&start());
     test(Cluster::new().server(1));
 }

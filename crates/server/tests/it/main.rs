@@ -58,6 +58,7 @@ mod sentinel;
 mod session;
 mod shutdown;
 mod slow_log;
+mod slow_path;
 mod stream_trimming;
 mod streams;
 mod temporary_refusals;

@@ -1,4 +1,4 @@
-//! A long script that has waited for another one runs at the time at which its turn has come.
+//! A long script that has waited for the keys of another one runs at the time at which its turn has come.
 
 use crate::client::{TestServer, encode, start};
 use crate::pubsub_cluster::Cluster;
@@ -10,9 +10,9 @@ const SCRIPT: &[u8] = b"local begun = os.clock() while os.clock() - begun < 0.3 
 
 fn assert_times_differ(server: &TestServer, place: &str) {
     server.connect().script(&[("MSET a 1 b 1", "+OK|")]);
-    let clients = [[b"{a}1", b"{b}1"], [b"{a}2", b"{b}2"]].map(|[one, other]| {
+    let clients = [(); 2].map(|()| {
         let mut client = server.connect();
-        client.send(&encode(&[b"EVAL", SCRIPT, b"2", one, other]));
+        client.send(&encode(&[b"EVAL", SCRIPT, b"2", b"a", b"b"]));
         client
     });
 

@@ -148,7 +148,7 @@ fn a_long_running_script_blocks_no_other_client() {
 fn endless_invalid_and_writing_read_only_scripts_fail() {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let mut settings = NodeSettings::new(folder.path().join("data"));
-    settings.max_script_time_ms = 200;
+    settings.max_script_time_ms = Some(200);
     let server = start_on(Node::open(settings).unwrap(), folder, |_| {});
     // Only CPU time counts, however long a busy machine takes to provide it.
     assert_eq!(eval(&mut server.connect(), "while os.clock() < 0.1 do end return 1", "0"), ":1|");

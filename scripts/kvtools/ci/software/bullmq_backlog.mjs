@@ -7,7 +7,7 @@ const BACKLOG = 1000;
 const ports = process.argv.slice(2).map(Number);
 /** @param {number} place */
 const options = (place) => ({ connection: { host: "127.0.0.1", port: ports[place % ports.length], maxRetriesPerRequest: null } });
-// The hash tag keeps the queue in one replica group, where scripts run speculatively.
+// The hash tag keeps the queue in one replica group, where a long script holds its keys.
 const NAME = "{backlog}";
 
 const queue = new Queue(NAME, options(0));

@@ -6,12 +6,11 @@ use super::task::Task;
 use super::view::GroupsView;
 use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
-use crate::evaluate::long::call::{Call, LongHost};
+use crate::evaluate::call::{Call, Pacing};
 use crate::evaluate::script::{self, ScriptEnv};
 use kvorum_model::{
-    Args, Cause, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, StagedView, Stop, View, evaluate_at,
+    Args, Cause, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, StagedView, Stop, View,
 };
-use std::cell::Cell;
 
 /// How often a script may exceed a limit in a dry run.
 const ABORTED_DRY_RUNS_MAX: usize = 3;
@@ -66,26 +65,25 @@ impl CommandState<'_> {
             local: groups.local,
             namespace,
             all_keys: Some(&all_keys),
-            long: Some(self),
+            pacing: self,
             query_micros: Some(&groups.query_micros),
-            clock_ms: groups.now_ms,
-            blocks: Cell::new(false),
+            now_ms: groups.now_ms,
+            holder: None,
         };
         self.final_abort().map_or(Ok(()), Err)?;
         groups.query_micros.set(0);
         let was_dry_run = groups.is_dry_run();
         let code = env.local.scripts.find(call.name)?;
-        if let Some(reply) = script::run_briefly(&env, &code, call, groups.now_ms, effects)? {
-            if !groups.is_dry_run() {
+        match script::run_briefly(&env, &code, call, effects) {
+            Err(Stop::TooLong) => self.check_may_take_long()?,
+            Ok(reply) if !groups.is_dry_run() => {
                 sample.finish();
+                return Ok(reply);
             }
-            return Ok(reply);
+            outcome => return outcome,
         }
-        self.check_may_take_long()?;
-        // The script that has the turn may be waiting for this memory.
-        self.stored.memory.drop_elements();
-        let _turn = groups.local.long_scripts.turn.lock();
-        let outcome = script::run_to_end(&env, &code, call, groups.now_ms, effects);
+
+        let outcome = script::run_to_end(&env, &code, call, &self.stored.memory, effects);
         if let Err(Stop::Error(error)) = &outcome
             && groups.is_dry_run()
         {
@@ -97,7 +95,7 @@ impl CommandState<'_> {
                 groups.discovery.take();
             }
         }
-        outcome?.ok_or(Stop::WouldRead)
+        outcome
     }
 
     /// Returns the error of a script that must not run again. A kill is final at once. A limit is not, because the
@@ -114,9 +112,7 @@ impl CommandState<'_> {
         if self.layers[0].contains(key) {
             return Err(self.stored.groups.defer(Deferral::Full));
         }
-        let is_written =
-            self.layers[1].contains(key) || call.script_effects.is_some_and(|own| own.contains(key));
-        if call.spec.reports_version && (call.spec.is_write() || is_written) {
+        if call.reveals_new_version(self.layers[1]) {
             let text =
                 "ERR a script that uses several replica groups cannot read the version of its own write";
             return Err(ErrorReply::unsupported(text).into());
@@ -129,34 +125,23 @@ impl CommandState<'_> {
     }
 }
 
-/// The evaluation holds locks and may block, so the result of a long command is computed when it is asked for.
-impl LongHost for CommandState<'_> {
-    fn has_results(&self) -> bool {
-        true
-    }
-
-    fn has_read_too_much(&self) -> bool {
-        false
-    }
-
-    fn accept<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Option<Reply>, Stop> {
+impl Pacing for CommandState<'_> {
+    fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
         let groups = self.stored.groups;
         if call.view.settings().is_script && (call.spec.uses_version)(call.args) {
             self.check_version_is_known(call)?;
         }
-        let mut evaluate = |pace| evaluate_at(pace, call.run, call.args, call.view, groups.now_ms, effects);
-        match evaluate(Pace::Short(groups.local.limits.short_elements_max)) {
-            Err(Stop::TooLong) => self.check_may_take_long()?,
-            outcome => return outcome.map(Some),
-        }
-        // A clear that is stored together with the command's effects would delete the staged elements.
-        let is_cleared = self.layers.iter().any(|layer| layer.clears_all())
-            || call.script_effects.is_some_and(Effects::clears_all);
-        evaluate(if is_cleared { Pace::Unlimited } else { Pace::Long(&self.stored) })
-            .map(|reply| Some(reply.compacted()))
-    }
 
-    fn postpone(&self, _call: &Call<'_, '_>) -> Result<(), Stop> {
-        Ok(())
+        let mut outcome =
+            call.evaluate(Pace::Short(groups.local.limits.short_elements_max), groups.now_ms, effects);
+        if matches!(outcome, Err(Stop::TooLong)) {
+            self.check_may_take_long()?;
+            let pace =
+                if call.follows_flush(&self.layers) { Pace::Unlimited } else { Pace::Long(&self.stored) };
+            outcome = call.evaluate(pace, groups.now_ms, effects).map(Reply::compacted);
+        }
+
+        self.stored.memory.drop_elements();
+        outcome
     }
 }

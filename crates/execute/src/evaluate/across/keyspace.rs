@@ -7,8 +7,7 @@ use crate::evaluate::keyspace::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
 use crate::evaluate::keyspace::{Answer, KeyspaceCommand};
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
-use kvorum_model::{Effect, Effects, Keyspace, Reply, Stop};
-use std::collections::BTreeMap;
+use kvorum_model::{Effects, Keyspace, Reply, Stop};
 
 /// Executes a command over all keys. `layers` has the writes that are not stored yet, oldest first.
 pub(super) fn read_all(
@@ -19,24 +18,14 @@ pub(super) fn read_all(
 ) -> Result<Reply, Stop> {
     let command = KeyspaceCommand::parse(groups.local, kind, request, groups.now_ms)?;
     groups.use_all(request.namespace)?;
-    let last_clear = layers.iter().rposition(|layer| layer.clears_all());
-    let effects = layers.iter().skip(last_clear.unwrap_or(0)).flat_map(|layer| layer.as_slice());
-    let changed: BTreeMap<&[u8], &Effect<'_>> = effects.map(|effect| (effect.key(), effect)).collect();
-    let mut answer = command.empty();
-    if last_clear.is_none() {
-        let hidden =
-            changed.values().filter(|effect| !command.is_page() || matches!(effect, Effect::Delete { .. }));
-        let hidden: Vec<Bytes> = hidden.map(|effect| Bytes::copy_from_slice(effect.key())).collect();
+
+    let expiry_ms = groups.local.namespaces.expiry_time(request.namespace.id(), groups.now_ms);
+    command.run_with_changes(layers, expiry_ms, |hidden| {
+        let hidden: Vec<Bytes> = hidden.into_iter().map(Bytes::from).collect();
+        let mut answer = command.empty();
         read_stored(groups, request, &hidden, command.first_shard(), &mut answer)?;
-    }
-    for effect in changed.values() {
-        if let Effect::Put { key, tag, expires_at, .. } = effect
-            && !groups.is_expired_in(request.namespace, *expires_at)
-        {
-            command.add(&mut answer, key.as_slice(), *tag);
-        }
-    }
-    Ok(answer.into_reply())
+        Ok(answer)
+    })
 }
 
 /// Combines the results of the groups in `answer`, beginning with the group of the shard `first`.

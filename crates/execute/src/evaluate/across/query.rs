@@ -261,13 +261,15 @@ pub fn scan_group(
     let Run::Keyspace(kind) = spec.run else { return Err(invalid(ErrorReply::syntax())) };
     let mut command =
         KeyspaceCommand::parse(local, kind, &Request { namespace, spec, args }, now_ms).map_err(invalid)?;
-    (command.group, command.hidden) = (Some(shards), hidden.iter().map(|key| key.to_vec()).collect());
-    let result = command.run_on(local, past)?;
+    command.group = Some(shards);
+
+    let hidden = hidden.iter().map(|key| key.to_vec()).collect();
+    let result = command.read(local, &local.store.snapshot(), &hidden, past)?;
     let (number, keys) = match result.answer {
         Answer::Page(cursor, keys) => (cursor, keys),
         Answer::Keys(keys) => (0, keys),
         Answer::Count(count) => (count, Vec::new()),
         Answer::Random(key) => (0, key.into_iter().collect()),
     };
-    Ok(QueryResult::Keyspace { number, keys, expired: result.seen.expired })
+    Ok(QueryResult::Keyspace { number, keys, expired: result.expired })
 }

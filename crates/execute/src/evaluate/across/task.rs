@@ -1,18 +1,18 @@
 //! The work that one connection contributes to a batch.
 
 use crate::base::commit_records::lock_of;
+use crate::base::owned_requests::OwnedRequests;
 use crate::base::request::{Request, TransactionMode};
 use crate::base::watched::Watch;
-use crate::evaluate::long::call::Words;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, user_key};
 use kvorum_catalog::{NamespaceId, ShardId};
-use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
+use kvorum_model::{ErrorReply, Reply};
 use parking_lot::Mutex;
 
 /// A transaction, or consecutive commands of a pipeline.
 pub struct Task {
-    commands: Vec<(NamespaceId, &'static CommandSpec, Words)>,
+    commands: OwnedRequests,
     /// The watched keys if the commands are one transaction, and `None` if each is atomic by itself.
     pub(crate) watched: Option<Vec<(NamespaceId, Bytes, Watch)>>,
     pub mode: TransactionMode,
@@ -106,12 +106,10 @@ impl Task {
         });
         keys.extend(record.iter().map(|(_, key)| key.clone()));
         let bytes = requests.iter().map(request_bytes).sum();
-        let commands =
-            requests.iter().map(|request| (request.namespace, request.spec, Words::of(request.args)));
         let mode = TransactionMode::Multi;
         let (aborts, undeclared, seed, databases) = Default::default();
         Task {
-            commands: commands.collect(),
+            commands: OwnedRequests::of(requests),
             watched,
             mode,
             record,
@@ -127,11 +125,6 @@ impl Task {
     /// Returns whether each command is atomic by itself.
     pub fn is_pipeline(&self) -> bool {
         self.watched.is_none()
-    }
-
-    /// Returns whether one of the commands is a script or function.
-    pub fn runs_scripts(&self) -> bool {
-        self.commands.iter().any(|(_, spec, _)| spec.runs_scripts())
     }
 
     /// Visits the keys that the task is known to use.
@@ -159,15 +152,7 @@ impl Task {
     }
 
     pub(super) fn with_requests<T>(&self, then: impl FnOnce(&[Request<'_>]) -> T) -> T {
-        let words: Vec<Vec<&[u8]>> =
-            self.commands.iter().map(|(_, _, words)| words.iter().collect()).collect();
-        let both = self.commands.iter().zip(&words);
-        let requests = both.map(|((namespace, spec, _), words)| Request {
-            namespace: *namespace,
-            spec,
-            args: Args::new(words),
-        });
-        then(&requests.collect::<Vec<_>>())
+        self.commands.with_requests(then)
     }
 }
 
@@ -179,6 +164,17 @@ pub fn request_bytes(request: &Request<'_>) -> usize {
 /// Replaces the provisional version in the reply to `SETV` or `GETV`. During the evaluation, the id of a group's
 /// lock stands in for the version that its writes get later.
 pub fn replace_version(request: &Request<'_>, reply: &mut Reply, actual: impl Fn(ShardId) -> u64) {
+    let is_provisional = |version: u64| kvorum_catalog::op_id::serial_of(version) > kvorum_commit::SERIAL_MAX;
+    replace_version_if(request, reply, is_provisional, actual);
+}
+
+/// Replaces the version in the reply to `SETV` or `GETV`, if `is_provisional` accepts it.
+pub(crate) fn replace_version_if(
+    request: &Request<'_>,
+    reply: &mut Reply,
+    is_provisional: impl Fn(u64) -> bool,
+    actual: impl Fn(ShardId) -> u64,
+) {
     if !request.spec.reports_version {
         return;
     }
@@ -188,7 +184,6 @@ pub fn replace_version(request: &Request<'_>, reply: &mut Reply, actual: impl Fn
         Reply::Array(parts) => parts.get_mut(1),
         single => Some(single),
     };
-    let is_provisional = |version: u64| kvorum_catalog::op_id::serial_of(version) > kvorum_commit::SERIAL_MAX;
     if let Some(field) = field
         && matches!(field, Reply::Bulk(text) if kvorum_model::parse_u64(text).is_some_and(is_provisional))
     {

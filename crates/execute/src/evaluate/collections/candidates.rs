@@ -13,7 +13,8 @@ use kvorum_model::{ElementRange, Stop, TreeKey, View, Window};
 use std::ops::ControlFlow;
 
 /// The maximum number of random ranges (windows) of a set that a pop scans, or waits for, before it searches
-/// for a member itself. Each window is twice as wide as the previous one.
+/// for a member itself. Each window is twice as wide as the previous one, or four times after a
+/// wait, of which a request gets only a few.
 const WINDOWS_MAX: usize = 6;
 
 impl<S: Site> BufferView<'_, '_, S> {
@@ -38,7 +39,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                     }
                     if keys.is_empty() && seen.cut.is_some() {
                         return match waits < WINDOWS_MAX {
-                            true => Err(self.needs_window(tree, set.1, &window(MEMBERS_MAX << waits))),
+                            true => Err(self.needs_window(tree, set.1, &window(MEMBERS_MAX << (2 * waits)))),
                             false => Ok(None),
                         };
                     }

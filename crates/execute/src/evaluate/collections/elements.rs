@@ -20,13 +20,6 @@ use kvorum_model::{
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
-/// Each time a command's read is invalidated by concurrent writes, its limits under the latch grow by this
-/// factor. Otherwise it might never finish.
-const MORE_AFTER_LOSS: u64 = 16;
-/// After this many reads were invalidated by concurrent writes, a command sorts the unsorted memtable entries
-/// of its range, however many there are, so that it can scan them from memory.
-const LOSSES_TO_SORT: u32 = 2;
-
 /// Tombstones between two elements are counted in steps of this size. A run of tombstones that long is worth
 /// caching, so that later scans can skip it.
 const STEP: ScanLimit = ScanLimit { entries: 16, bytes: u64::MAX };
@@ -76,17 +69,6 @@ impl<S: Site> BufferView<'_, '_, S> {
         let found = self.fetched.elements(wanted)?;
         let pending_reads = self.site.pending_reads(self.namespace, &wanted.owner)?;
         found.mark.is_some_and(|mark| pending_reads.is_newest(&wanted.owner, mark)).then_some(found)
-    }
-
-    /// Returns how often concurrent writes have invalidated the elements that this request prefetched,
-    /// including its latest prefetch from the collection under `owner`.
-    fn lost_reads(&self, owner: &[u8]) -> u32 {
-        let is_lost = self.fetched.mark_of_elements(self.namespace, owner).is_some_and(|mark| {
-            self.site
-                .pending_reads(self.namespace, owner)
-                .is_some_and(|pending_reads| !pending_reads.is_newest(owner, mark))
-        });
-        self.fetched.lost_reads + u32::from(is_lost)
     }
 
     pub(crate) fn fetched_whole(&self, all: &ElementRange<'_>) -> WholeRead {
@@ -161,18 +143,12 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         let (low, high) = range.bounds();
         let way = direction(range.is_backward());
-        let lost_reads = self.lost_reads(range.owner());
-        if lost_reads >= LOSSES_TO_SORT {
-            tree.bring_into_order(low..high);
-        }
-        let times = MORE_AFTER_LOSS.saturating_pow(lost_reads);
         let mut scan = tree.scan_cached(low..high, &TreeView::newest(), way, STEP).map_err(stop)?;
         let mut passing = RangeVisitor {
             range,
             each,
             seen,
             thresholds: &self.local.limits.thresholds,
-            times,
             looked_at: 0,
             bytes: 0,
             crossed: 0,
@@ -235,9 +211,6 @@ struct RangeVisitor<'p, 'k> {
     each: Visit<'p>,
     seen: VisitSummary,
     thresholds: &'p Thresholds,
-    /// The factor by which the limits on the entries and bytes examined are raised, because concurrent writes
-    /// have invalidated earlier reads of the command.
-    times: u64,
     looked_at: u64,
     bytes: u64,
     /// The number of tombstones since the last live element.
@@ -249,8 +222,7 @@ struct RangeVisitor<'p, 'k> {
 
 impl RangeVisitor<'_, '_> {
     fn may_continue(&self) -> bool {
-        self.looked_at / self.thresholds.latched_entries < self.times
-            && self.bytes / self.thresholds.latched_bytes < self.times
+        self.looked_at < self.thresholds.latched_entries && self.bytes < self.thresholds.latched_bytes
     }
 
     fn show(&mut self, key: &[u8], value: &Bytes) -> ControlFlow<()> {

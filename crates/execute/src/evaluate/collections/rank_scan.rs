@@ -21,10 +21,6 @@ const ENTRIES_FOR_MEMBER: u64 = 4;
 /// Such ranges are cached so that reads can skip them, and those with the lowest counts are evicted first.
 const CROSSED: u64 = 4_096;
 
-/// The maximum number of scans that one request may wait for to fill the caches of sorted sets. After that,
-/// the request proceeds without further scans.
-pub(crate) const RANK_SCANS_MAX: usize = 8;
-
 /// A scan that fills the caches of a large sorted set, and that a command waits for.
 #[derive(Debug)]
 pub struct RankScan {

@@ -2,7 +2,7 @@
 //! lookups use the rank index.
 
 use super::elements::StopReason;
-use super::rank_scan::{RANK_SCANS_MAX, RankScan, WantedRanks};
+use super::rank_scan::{RankScan, WantedRanks};
 use super::tree_elements::WantedElements;
 use crate::cache::ranks::{Bucket, BucketPosition, EmptyRange, SetId, VersionedSet, version_in};
 use crate::evaluate::disk::cache_miss::Needs;
@@ -57,10 +57,6 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.lacks(Needs::Ranks(Box::new(scan)))
     }
 
-    fn may_scan(&self) -> bool {
-        self.fetched.rank_scans < RANK_SCANS_MAX
-    }
-
     /// Visits members by score, or pending stream entries, skipping known empty ranges. Tombstones are thus
     /// crossed once, not by every reader.
     pub(crate) fn visit_skipping_empty_ranges(
@@ -104,7 +100,7 @@ impl<S: Site> BufferView<'_, '_, S> {
                     }
                 };
                 if may_be_empty_range
-                    && self.may_scan()
+                    && self.may_prefetch()
                     && let Some(set) = set_now()
                 {
                     return Err(self.needs_scan((tree, set), &part, WantedRanks::Next { is_backward }));
@@ -130,7 +126,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     ) -> Result<(), Stop> {
         let ranks = &self.local.ranks;
         let worthwhile = ranks.note_read(set, cost);
-        if worthwhile < ranks.every().unwrap_or(0) * WHOLE_COST_EVERY_MIN || !self.may_scan() {
+        if worthwhile < ranks.every().unwrap_or(0) * WHOLE_COST_EVERY_MIN || !self.may_prefetch() {
             return Ok(());
         }
         let count = self.get(range.owner())?.and_then(|record| count_in(&record.value));
@@ -167,7 +163,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             };
             return Ok(rank(high, all)?.saturating_sub(rank(low, 0)?));
         }
-        if !self.may_scan() {
+        if !self.may_prefetch() {
             return self.count_each(range);
         }
         // Building a rank index for the set is slower than counting a few members, so first count directly,
@@ -202,7 +198,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let from = if place.from.is_empty() { low } else { &place.from };
         let bucket = whole.within(from, place.to.as_deref().unwrap_or(high));
         let size_max = self.local.ranks.every().unwrap_or(0).saturating_mul(BUCKET_SIZES_MAX);
-        if place.count > size_max && self.may_scan() {
+        if place.count > size_max && self.may_prefetch() {
             let wanted = WantedRanks::Counted { from: place.from.clone(), to: place.to.clone() };
             return Err(self.needs_scan(set, &bucket, wanted));
         }
@@ -288,7 +284,9 @@ impl<S: Site> BufferView<'_, '_, S> {
                 }
                 Ok(Some((rest_of(bucket.bounds().0).into(), place.before)))
             }
-            None if self.may_scan() => Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole)),
+            None if self.may_prefetch() => {
+                Err(self.needs_scan((tree, set), &range.whole(), WantedRanks::Whole))
+            }
             None => Ok(None),
         }
     }

@@ -7,10 +7,9 @@ use crate::evaluate::disk::fetched::WantedKey;
 use crate::evaluate::disk::pending_read::PendingRead;
 use crate::evaluate::disk::prefetch::Work;
 use crate::evaluate::keyspace::KeyspaceCommand;
-use crate::evaluate::long::call::LongCall;
-use crate::evaluate::long::holds::TurnWait;
+use crate::evaluate::long::holds::Waiter;
 use crate::evaluate::long::job::LongJob;
-use crate::evaluate::script::speculation::LongScript;
+use crate::evaluate::long::unit::LongUnit;
 use crate::session::Request;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{NamespaceId, ShardId};
@@ -48,8 +47,8 @@ pub enum Needs {
     Trees(NamespaceId),
     /// The idempotency records of these namespaces in the block cache, because a flush keeps them.
     AllRecords(Vec<NamespaceId>),
-    /// A scan of all keys, for the command at this index.
-    Keyspace(usize, Box<KeyspaceCommand>),
+    /// A scan of all keys.
+    Keyspace(Box<KeyspaceCommand>),
     /// Capacity in the write buffers.
     Capacity(Capacity),
     /// Space under the `max-size` of this namespace, which eviction is about to make.
@@ -57,12 +56,10 @@ pub enum Needs {
     /// The latches of all shards of the namespace, because a script accessed a key in a shard that it did not
     /// declare.
     AllShards,
-    /// Speculative execution of a long-running script.
-    Script(Arc<LongScript>),
-    /// The evaluation of a long command.
-    Long(Box<LongCall>),
-    /// The end of the earlier requests that hold one of the keys.
-    Turn(Box<TurnWait>),
+    /// A run on the slow path.
+    Long(Arc<LongUnit>),
+    /// The end of a long unit that holds one of the keys.
+    Turn(Waiter),
     /// The end of the transactions across groups that have locked these keys.
     Unlock(Scope),
     /// No data is missing, but the preceding writes must be stored and their replies sent before the request
@@ -82,7 +79,25 @@ pub struct Capacity {
 /// The tree to read a key from, if not the shard's, and the registration for concurrent writes to the key.
 pub(crate) type Source = (Option<Tree>, Option<PendingRead>);
 
+/// Why a command has no reply yet.
+pub(crate) enum Obstacle {
+    Needs(Needs),
+    /// Its unit must take the slow path.
+    TooLong,
+}
+
+impl From<Needs> for Obstacle {
+    fn from(needs: Needs) -> Obstacle {
+        Obstacle::Needs(needs)
+    }
+}
+
 impl Needs {
+    /// Returns whether the request needs data that the slow path could read instead.
+    pub(crate) fn is_prefetch(&self) -> bool {
+        matches!(self, Needs::Keys { .. } | Needs::Elements(_) | Needs::Ranks(_) | Needs::Window(_))
+    }
+
     /// Returns the work that must be done first. `rest` is the blocked request and those after it.
     pub fn into_work(self, rest: &[Request<'_>], source: &mut dyn FnMut(ShardId, &[u8]) -> Source) -> Work {
         match self {
@@ -119,16 +134,11 @@ impl Needs {
             Needs::Format => Work::Format,
             Needs::Trees(namespace) => Work::Trees(namespace),
             Needs::AllRecords(namespaces) => Work::AllRecords(namespaces),
-            Needs::Keyspace(at, reading) => Work::Keyspace(at, reading),
+            Needs::Keyspace(reading) => Work::Keyspace(reading),
             Needs::Capacity(capacity) => Work::Capacity(capacity.retry_after),
             Needs::Space(namespace) => Work::Space(namespace),
             Needs::AllShards => Work::AllShards,
-            Needs::Script(script) => Work::Script(script),
-            Needs::Long(call) => {
-                let keys = call.input.keys.iter().map(|state| &state.key);
-                let sources = keys.map(|key| source(shard_of(call.namespace, key), key)).collect();
-                Work::Long(Box::new(LongJob { call: *call, sources, writer: None, permit: None }))
-            }
+            Needs::Long(unit) => Work::Long(LongJob::new(unit)),
             Needs::Turn(wait) => Work::Turn(wait),
             Needs::Unlock(keys) => Work::Unlock(keys),
             Needs::NewRound | Needs::ResponseFull => Work::Yield,

@@ -2,25 +2,22 @@
 
 use crate::evaluate::disk::pending_read::{PendingRead, ProgressCallback};
 use crate::evaluate::keyspace::KeyspaceResult;
-use crate::evaluate::long::call::LongState;
-use crate::evaluate::{Source, SpeculationResult, WantedElements};
+use crate::evaluate::long::state::LongState;
+use crate::evaluate::{Source, WantedElements};
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::version::Feature;
-use kvorum_catalog::{Error, NamespaceId, Result, ShardId};
+use kvorum_catalog::{Error, Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Cached, Found, FoundVersion, Tree, View};
-use kvorum_sync::OpId;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The total size up to which values are read ahead for the requests after the blocked one.
 const LOOKAHEAD_BYTES_MAX: u64 = 1 << 20;
 
-/// Elements read from disk are discarded if their collection is written meanwhile. A request is refused once
-/// the bytes discarded for it exceed this multiple of the reply size limit. A request whose elements stay
-/// cached discards about three reads.
-const LOST_REPLIES_MAX: u64 = 8;
+/// No request needs more attempts than this: its prefetches, its runs on the slow path, and one for each other
+/// prerequisite.
+const ATTEMPTS_MAX: u64 = 24;
 
 /// The maximum size of a value that is copied out of the block it was read from. Longer values are stored
 /// separately and do not share a block with others.
@@ -69,10 +66,8 @@ pub struct Fetched {
     /// The fetched elements of collections that store each element as a separate entry. They are sorted by
     /// `WantedElements` for fast lookup, because there may be one entry per member of another set.
     elements: Vec<FetchedElements>,
-    /// How often fetched elements were discarded because their collection was written meanwhile.
-    pub(crate) lost_reads: u32,
-    /// The total size in bytes of the discarded elements that `lost_reads` counts.
-    lost_bytes: u64,
+    /// The number of reads that the request has waited for, or the maximum if one was too large.
+    pub(crate) prefetches: usize,
     /// How often sorted sets were scanned for the request.
     pub(crate) rank_scans: usize,
     /// How often random ranges of a set were scanned for members that the request could pop.
@@ -87,16 +82,12 @@ pub struct Fetched {
     pub(crate) has_loaded_records: bool,
     /// The record of the request's idempotency key. An inner `None` means that it does not exist.
     pub(crate) record: Option<(Option<Found>, PendingRead)>,
-    /// The results of keyspace commands, by the command's index in its transaction.
-    pub(crate) scanned: Vec<(usize, KeyspaceResult)>,
-    /// The number of keyspace scans run for this transaction.
-    pub(crate) scans: usize,
+    /// The result of a keyspace command.
+    pub(crate) scanned: Option<KeyspaceResult>,
     /// The seed of the request's random choices, if it has made any.
     pub(crate) seed: Option<u64>,
     /// Whether the request needs all shards of its namespace.
     pub(crate) all_shards: bool,
-    /// The last speculative run of each of the request's long scripts.
-    pub speculated: Vec<SpeculationResult>,
     pub long: LongState,
     /// How long the request has waited for capacity in the write buffers.
     pub(crate) waited: Duration,
@@ -149,8 +140,7 @@ impl Fetched {
             attempts: 0,
             keys: Vec::new(),
             elements: Vec::new(),
-            lost_reads: 0,
-            lost_bytes: 0,
+            prefetches: 0,
             rank_scans: 0,
             window_scans: 0,
             latched: false,
@@ -158,11 +148,9 @@ impl Fetched {
             relies_on_caches: false,
             has_loaded_records: false,
             record: None,
-            scanned: Vec::new(),
-            scans: 0,
+            scanned: None,
             seed: None,
             all_shards: false,
-            speculated: Vec::new(),
             long: LongState::NONE,
             waited: Duration::ZERO,
             awaited_space: Duration::ZERO,
@@ -176,10 +164,9 @@ impl Fetched {
         let has_read = !self.keys.is_empty()
             || !self.elements.is_empty()
             || self.record.is_some()
-            || !self.scanned.is_empty();
+            || self.scanned.is_some();
         let has_more = self.latched
             || self.all_shards
-            || !self.speculated.is_empty()
             || !self.long.is_empty()
             || self.seed.is_some()
             || !self.waited.is_zero()
@@ -187,26 +174,52 @@ impl Fetched {
         !has_read && !has_more && self.error.is_none()
     }
 
-    /// Returns whether the read was abandoned because its total size exceeds the limit.
-    pub fn is_too_large(&self) -> bool {
-        matches!(self.error, Some(Error::TooLarge(_)))
-    }
-
     /// Bytes of the values that were read.
     pub fn value_bytes(&self) -> u64 {
         let keys = self.keys.iter().map(FetchedKey::value_bytes).sum::<u64>();
-        keys + self.elements.iter().map(FetchedElements::bytes).sum::<u64>()
+        keys + self.long.reply_bytes() + self.elements.iter().map(FetchedElements::bytes).sum::<u64>()
     }
 
-    /// Returns the time at which a keyspace scan checked expiry, provided that the shard's log has not grown
-    /// since the scan, that is, the op id of its next entry is still `next`.
-    pub fn time_before(&self, next: OpId) -> Option<u64> {
-        if !self.speculated.is_empty() {
-            // A long script has run at a later time, and cannot be validated at an earlier one.
-            return None;
+    /// Forgets the attempts of a request if it is among the `answered` ones that a fast path has served.
+    #[inline]
+    pub(crate) fn pass(&mut self, answered: usize) {
+        if answered > 0 && self.attempts > 0 {
+            *self = Fetched::default();
         }
-        let scanned = self.scanned.iter().find(|(_, scanned)| scanned.seen.next == Some(next));
-        scanned.map(|(_, scanned)| scanned.now_ms)
+    }
+
+    pub(super) fn count_attempt(&mut self, local: &LocalStore) {
+        self.attempts += 1;
+        local.timings.attempts.note(self.attempts);
+    }
+
+    /// Fails a request that would otherwise never end.
+    pub(super) fn check_attempts(&self) -> Result<()> {
+        debug_assert!(
+            self.attempts <= ATTEMPTS_MAX,
+            "a request has made no progress in {ATTEMPTS_MAX} attempts"
+        );
+        if self.attempts > ATTEMPTS_MAX {
+            return Err(Error::TryAgain(format!(
+                "no progress in {ATTEMPTS_MAX} attempts: nothing was executed"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Frees the data that the slow path reads for itself. The versions of watched keys are still needed.
+    pub(super) fn drop_values(&mut self) {
+        self.elements.clear();
+        for key in &mut self.keys {
+            key.record = None;
+            key.with_value = false;
+        }
+    }
+
+    /// Sends the request to the slow path, because it needs more data than a prefetch may keep.
+    fn give_up(&mut self) {
+        self.drop_values();
+        self.prefetches = usize::MAX;
     }
 
     pub(super) fn read_record(
@@ -223,12 +236,6 @@ impl Fetched {
         Ok(())
     }
 
-    pub(super) fn add_scanned(&mut self, at: usize, scanned: KeyspaceResult) {
-        self.scans += 1;
-        self.scanned.retain(|(other, _)| *other != at);
-        self.scanned.push((at, scanned));
-    }
-
     /// Whether elements were fetched.
     pub(crate) fn has_elements(&self) -> bool {
         !self.elements.is_empty()
@@ -239,12 +246,6 @@ impl Fetched {
         self.elements.get(self.elements.binary_search_by(|found| found.wanted.cmp(wanted)).ok()?)
     }
 
-    /// Returns the collection's write counter in `PendingReads` at the time when its elements were fetched. A
-    /// different value now means that the collection has been written since.
-    pub(crate) fn mark_of_elements(&self, namespace: NamespaceId, owner: &[u8]) -> Option<u64> {
-        self.first_of((namespace, owner))?.mark
-    }
-
     fn first_of(&self, collection: (NamespaceId, &[u8])) -> Option<&FetchedElements> {
         let at = self.elements.partition_point(|found| found.wanted.collection() < collection);
         self.elements.get(at).filter(|found| found.wanted.collection() == collection)
@@ -253,9 +254,7 @@ impl Fetched {
     /// Drops the elements of a collection that has been written since they were read.
     fn forget_outdated(&mut self, collection: (NamespaceId, &[u8]), mark: Option<u64>) {
         if self.first_of(collection).is_some_and(|found| found.mark != mark) {
-            let lost = self.elements.extract_if(.., |found| found.wanted.collection() == collection);
-            self.lost_bytes += lost.map(|found| found.bytes()).sum::<u64>();
-            self.lost_reads += 1;
+            self.elements.retain(|found| found.wanted.collection() != collection);
         }
     }
 
@@ -272,22 +271,11 @@ impl Fetched {
                 pending_read.as_ref().map(|pending_read| pending_read.mark),
             );
         }
-        let (mut bytes, bytes_max) = (self.value_bytes(), local.limits.reply_bytes_max);
-        if self.lost_bytes / LOST_REPLIES_MAX > bytes_max {
-            self.elements.clear();
-            return Err(Error::TooLarge(
-                "command aborted without changes: it needs more of a collection than the caches hold, while others keep writing to it".into(),
-            ));
-        }
-        // The first read that is too large for a short command is abandoned, so that the command can become a
-        // long one. If it cannot, it asks again.
-        let may_become_long = local.has(Feature::LongCommands) && !self.long.has_read_too_much;
-        let bytes_max = if may_become_long {
-            bytes_max.min(bytes + local.limits.thresholds.prefetch_bytes)
-        } else {
-            bytes_max
-        };
-        let (mut is_given_up, mut is_lost, mut new) = (false, false, Vec::with_capacity(all.len()));
+
+        let mut bytes = self.value_bytes();
+        let bytes_max = local.limits.reply_bytes_max.min(bytes + local.limits.thresholds.prefetch_bytes);
+        let mut is_given_up = false;
+        let mut new = Vec::with_capacity(all.len());
         for (wanted, (tree, pending_read)) in all {
             let shard = shard_of(wanted.namespace, &wanted.owner);
             let Some(tree) = tree.as_ref().or_else(|| local.tree(shard)) else { continue };
@@ -303,18 +291,11 @@ impl Fetched {
                 None => Some(read(should_continue)),
             };
             let Some(entries) = entries.transpose()? else {
-                is_lost = true;
                 continue;
             };
             if bytes > bytes_max {
-                self.elements.clear();
-                if may_become_long {
-                    self.long.has_read_too_much = true;
-                    return Ok(());
-                }
-                return Err(Error::TooLarge(format!(
-                    "the command reads more than {bytes_max} bytes of elements (a quarter of memory)"
-                )));
+                self.give_up();
+                return Ok(());
             }
             if is_given_up {
                 return Err(Error::Storage("the request was abandoned while its elements were read".into()));
@@ -322,7 +303,6 @@ impl Fetched {
             let mark = pending_read.as_ref().map(|pending_read| pending_read.mark);
             new.push(FetchedElements { wanted, entries, mark, _pending_read: pending_read });
         }
-        self.lost_reads += u32::from(is_lost);
         self.elements.append(&mut new);
         self.elements.sort_by(|one, other| one.wanted.cmp(&other.wanted));
         self.elements.dedup_by(|one, other| one.wanted == other.wanted);
@@ -359,6 +339,10 @@ impl Fetched {
 
             let fetched = read(local, wanted)?;
             bytes += fetched.value_bytes();
+            if bytes > bytes_max && fetched.namespace.mode() == Mode::Strong {
+                self.give_up();
+                return Ok(());
+            }
             if bytes > bytes_max {
                 self.keys.clear();
                 return Err(Error::TooLarge(format!(

@@ -3,13 +3,13 @@
 use crate::evaluate::disk::fetched::{Fetched, WantedKey};
 use crate::evaluate::disk::pending_read::PendingRead;
 use crate::evaluate::keyspace::KeyspaceCommand;
-use crate::evaluate::long::holds::TurnWait;
-use crate::evaluate::long::job::LongJob;
-use crate::evaluate::{LongScript, RankScan, Source, WantedElements, WindowScan};
+use crate::evaluate::long::holds::Waiter;
+use crate::evaluate::long::job::{LongJob, RunInterest};
+use crate::evaluate::{RankScan, Source, WantedElements, WindowScan};
 use crate::local_store::LocalStore;
 use crate::namespaces::{Namespace, SPACE_WAIT_MAX};
 use kvorum_catalog::keys::tree_name;
-use kvorum_catalog::{Error, Mode, NamespaceId, Result, ShardId, offload};
+use kvorum_catalog::{Error, Mode, NamespaceId, Result, ShardId};
 use kvorum_commit::Scope;
 use kvorum_engine::{Tree, TreeSettings};
 use smallvec::SmallVec;
@@ -57,13 +57,10 @@ pub enum Work {
     Capacity(Duration),
     /// Waits until eviction has made space in this namespace.
     Space(NamespaceId),
-    /// Executes a long script speculatively, without latches. The outcome is accepted only if the keys that
-    /// the script read are still unchanged afterwards.
-    Script(Arc<LongScript>),
-    /// Evaluates a long command without latches.
-    Long(Box<LongJob>),
-    /// Waits until no earlier request holds these keys.
-    Turn(Box<TurnWait>),
+    /// Runs a unit on the slow path.
+    Long(LongJob),
+    /// Waits for a long unit that holds one of the keys.
+    Turn(Waiter),
     /// Waits for the locks on these keys. The leader of their group does that instead of running a prefetch.
     Unlock(Scope),
     /// No I/O: yields to the thread's other connections.
@@ -74,30 +71,24 @@ pub enum Work {
     Record(ShardId, Option<Tree>, Option<PendingRead>),
     /// Brings the idempotency records of these namespaces into the block cache.
     AllRecords(Vec<NamespaceId>),
-    /// Runs a keyspace command. The number is its index in the transaction.
-    Keyspace(usize, Box<KeyspaceCommand>),
+    /// Runs a keyspace command.
+    Keyspace(Box<KeyspaceCommand>),
 }
 
 impl Prefetch {
     /// Creates a prefetch. `had` is data fetched earlier that the same request still needs.
-    pub fn new(local: &Arc<LocalStore>, mut work: Work, mut had: Fetched) -> Prefetch {
-        if !matches!(work, Work::Capacity(_) | Work::Space(_) | Work::Turn(_) | Work::Yield) {
-            had.attempts += 1;
-            local.timings.attempts.note(had.attempts);
-        }
-
-        match &mut work {
+    pub fn new(local: &Arc<LocalStore>, work: Work, mut had: Fetched) -> Prefetch {
+        match &work {
+            Work::Keys(_) | Work::Elements(_) | Work::Ranks(_) | Work::Window(_) => {
+                had.prefetches = had.prefetches.saturating_add(1);
+                had.count_attempt(local);
+            }
             Work::Long(job) => {
-                had.long.add_hold(job.call.hold.take());
-                had.long.discard(job.call.replaces);
+                had.drop_values();
+                job.queue_again(local, &mut had.long);
             }
-            Work::Turn(wait) => {
-                had.long.turn = Some(wait.turn);
-                had.long.add_hold(wait.hold.take());
-            }
-            // Eviction would wait for such a hold.
-            Work::Space(_) => had.long.holds.retain(|hold| !hold.is_on_all_keys()),
-            _ => {}
+            Work::Capacity(_) | Work::Space(_) | Work::Turn(_) | Work::Yield => {}
+            _ => had.count_attempt(local),
         }
         Prefetch { local: Arc::clone(local), job: Box::new((work, had)) }
     }
@@ -105,16 +96,10 @@ impl Prefetch {
     /// Waits for eviction or the long commands of other requests, as far as the work depends on them. Call this
     /// before [`run`](Prefetch::run), so that waiting requests occupy no thread.
     pub async fn wait_for_turn(&mut self) {
-        let (long_commands, (work, fetched)) = (&self.local.long_commands, &mut *self.job);
-        fetched.long.set_busy(true);
+        let (work, fetched) = &mut *self.job;
         match work {
-            Work::Long(job) => {
-                offload::begin().await;
-                job.permit = Box::pin(Arc::clone(&long_commands.running).acquire_owned()).await.ok();
-            }
-            // Its last attempt runs under the latches, on the thread of the request.
-            Work::Script(_) => offload::begin().await,
-            Work::Turn(wait) => Box::pin(long_commands.holds.wait(wait)).await,
+            Work::Long(job) => Box::pin(job.wait_for_turn(&self.local, &mut fetched.long)).await,
+            Work::Turn(waiter) => Box::pin(waiter.wait()).await,
             Work::Space(namespace) => {
                 let (begun, left) = (Instant::now(), SPACE_WAIT_MAX.saturating_sub(fetched.awaited_space));
                 if let Some(namespace) = self.local.namespaces.get(namespace.id()) {
@@ -197,17 +182,19 @@ impl Prefetch {
                 fetched.awaited_space += SPACE_WAIT_MIN;
                 Ok(())
             }
-            Work::Script(script) => {
-                fetched.speculated.retain(|earlier| earlier.script.seed != script.seed);
-                fetched.speculated.push(script.speculate(&local));
-                Ok(())
-            }
             Work::Long(job) => {
                 fetched.latched = true;
-                fetched.long.results.push(job.run(&local));
+                job.run(&local, &mut fetched.long);
+                if fetched.long.has_run() {
+                    fetched.count_attempt(&local);
+                }
                 Ok(())
             }
-            Work::Yield | Work::Turn(_) | Work::Unlock(_) => Ok(()),
+            Work::Turn(waiter) => {
+                fetched.long.add_waiter(waiter);
+                Ok(())
+            }
+            Work::Yield | Work::Unlock(_) => Ok(()),
             Work::AllShards => {
                 fetched.all_shards = true;
                 Ok(())
@@ -219,12 +206,9 @@ impl Prefetch {
                 fetched.load_records(&local, &namespaces);
                 Ok(())
             }
-            Work::Keyspace(at, reading) => {
-                reading.run_now(&local).map(|scanned| fetched.add_scanned(at, scanned))
-            }
+            Work::Keyspace(reading) => reading.run_now(&local).map(|scanned| fetched.scanned = Some(scanned)),
         };
-        fetched.long.set_busy(false);
-        fetched.error = done.err();
+        fetched.error = done.and_then(|()| fetched.check_attempts()).err();
         fetched
     }
 
@@ -237,7 +221,12 @@ impl Prefetch {
         }
     }
 
-    /// Returns whether the work is the evaluation of a long command.
+    /// For a run on the slow path, returns a guard that stops the run when it is dropped.
+    pub fn interest(&self) -> Option<RunInterest> {
+        if let Work::Long(job) = &self.job.0 { Some(job.interest()) } else { None }
+    }
+
+    /// Returns whether the work is a run on the slow path.
     pub fn is_long_command(&self) -> bool {
         matches!(self.job.0, Work::Long(_))
     }
@@ -245,7 +234,7 @@ impl Prefetch {
 
 /// Returns the error for a write whose preparation has failed. If that failure has made the store read-only, the
 /// write gets the same refusal as all later ones, which tells its client that it was not executed.
-fn refusal(local: &LocalStore, error: Error) -> Error {
+pub(crate) fn refusal(local: &LocalStore, error: Error) -> Error {
     match local.store.admission() {
         Err(poisoned @ kvorum_engine::Error::Poisoned { .. }) => poisoned.into(),
         _ => error,

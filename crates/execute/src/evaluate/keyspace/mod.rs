@@ -5,9 +5,9 @@ pub(crate) mod folders;
 pub(super) mod scan;
 pub(crate) mod visible_keys;
 pub(crate) mod walk;
+mod with_changes;
 
 use crate::cache::cursor::{Cursor, ScanPosition};
-use crate::evaluate::KeyspaceSnapshot;
 use crate::evaluate::keyspace::visible_keys::VisibleKeys;
 use crate::evaluate::keyspace::walk::{Page, PastTrees, Walk};
 use crate::local_store::LocalStore;
@@ -15,27 +15,22 @@ use crate::session::Request;
 use bytes::Bytes;
 use kvorum_catalog::keys::range;
 use kvorum_catalog::{NamespaceId, Result, ShardId, ShardRange};
-use kvorum_engine::{Snapshot, Tree};
-use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, pattern_matches};
-use kvorum_sync::OpId;
+use kvorum_engine::{Sequence, Snapshot, Tree};
+use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions};
 use std::collections::BTreeSet;
 
 /// The maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
 pub const SCAN_COUNT_MAX: u64 = 100_000;
+
+static NO_KEYS: BTreeSet<Vec<u8>> = BTreeSet::new();
 
 /// A parsed keyspace command.
 #[derive(Debug)]
 pub struct KeyspaceCommand {
     pub namespace: NamespaceId,
     kind: Kind,
-    /// Keys to exclude because the enclosing transaction has changed them.
-    pub(crate) hidden: BTreeSet<Vec<u8>>,
     visible: VisibleKeys,
     now_ms: u64,
-    /// On a leader: the op id of the shard's next log entry.
-    pub(crate) next: Option<OpId>,
-    /// See [`KeyspaceSnapshot::write_count`].
-    pub(crate) write_count: Option<u64>,
     /// Set if the command reads only one group, for a transaction across groups.
     pub(crate) group: Option<ShardRange>,
 }
@@ -61,15 +56,14 @@ enum Kind {
 /// The result of a keyspace command.
 pub(crate) struct KeyspaceResult {
     pub(crate) answer: Answer,
-    pub(crate) seen: KeyspaceSnapshot,
-    /// The keys that were excluded because the enclosing transaction has changed them.
-    pub(crate) hidden: BTreeSet<Vec<u8>>,
-    /// The time against which expiry was checked.
-    pub(crate) now_ms: u64,
+    /// The write-ahead log sequence that must be durable before the reply is sent.
+    pub(crate) depends_on: Sequence,
+    /// The latest expiry time among the keys that were skipped as expired.
+    pub(crate) expired: Option<u64>,
 }
 
 #[derive(Clone)]
-pub enum Answer {
+pub(crate) enum Answer {
     /// The result of `SCAN`: the cursor for the next call, and the keys found.
     Page(u64, Vec<Bytes>),
     Keys(Vec<Bytes>),
@@ -110,36 +104,7 @@ impl KeyspaceCommand {
             _ => Kind::DbSize,
         };
         let visible = VisibleKeys::of(&local.scripts.guards, request)?;
-        Ok(KeyspaceCommand {
-            namespace,
-            kind,
-            hidden: BTreeSet::new(),
-            visible,
-            now_ms,
-            next: None,
-            write_count: None,
-            group: None,
-        })
-    }
-
-    /// Adds a key written by the transaction if it belongs in the result. The scan of the trees excluded it,
-    /// but later pages of a `SCAN` may return it again.
-    pub fn add(&self, answer: &mut Answer, key: &[u8], tag: u8) {
-        match (answer, &self.kind) {
-            (Answer::Count(count), _) => *count += 1,
-            (Answer::Random(random), _) => _ = random.get_or_insert_with(|| Bytes::copy_from_slice(key)),
-            (Answer::Keys(keys), Kind::Keys { pattern }) if pattern_matches(pattern, key) => {
-                keys.push(Bytes::copy_from_slice(key));
-            }
-            (Answer::Page(_, keys), Kind::Scan { cursor, .. })
-                if cursor.number() == 0
-                    && self.options().is_some_and(|options| options.wants(key, tag))
-                    && !keys.iter().any(|k| k == key) =>
-            {
-                keys.push(Bytes::copy_from_slice(key));
-            }
-            _ => {}
-        }
+        Ok(KeyspaceCommand { namespace, kind, visible, now_ms, group: None })
     }
 
     fn options(&self) -> Option<ScanOptions<'_>> {
@@ -151,11 +116,6 @@ impl KeyspaceCommand {
     /// Returns the time against which expiry is checked.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
-    }
-
-    /// Returns whether the command reads one page of a `SCAN`.
-    pub(crate) fn is_page(&self) -> bool {
-        matches!(self.kind, Kind::Scan { .. })
     }
 
     /// Returns the index of the first shard that the command reads.
@@ -180,36 +140,37 @@ impl KeyspaceCommand {
     /// A walk over the keys of a snapshot.
     pub fn walk<'w>(&'w self, local: &LocalStore, snapshot: &'w Snapshot) -> Walk<'w> {
         let expiry_ms = local.namespaces.expiry_time(self.namespace.id(), self.now_ms);
-        let mut walk = Walk::new(snapshot, self.namespace.mode(), expiry_ms, &self.hidden);
+        let mut walk = Walk::new(snapshot, self.namespace.mode(), expiry_ms, &NO_KEYS);
         walk.visible = self.visible.clone();
         walk
     }
 
-    /// Executes the command on a new snapshot. Blocks.
-    pub(crate) fn run(self, local: &LocalStore) -> Result<KeyspaceResult> {
-        self.run_on(local, None)
-    }
-
-    /// Like [`KeyspaceCommand::run`], at the time of the snapshot, for a command that has waited for a thread.
+    /// Executes the command on a new snapshot, and at its time. Blocks.
     pub(crate) fn run_now(mut self, local: &LocalStore) -> Result<KeyspaceResult> {
-        let snapshot = local.store.snapshot();
-        self.now_ms = self.now_ms.max(local.expiry_now(self.namespace));
-        self.read(local, &snapshot, None)
+        let (snapshot, now_ms) = local.snapshot_for_scan(self.namespace);
+        self.now_ms = now_ms;
+        let mut result = self.read(local, &snapshot, &NO_KEYS, None)?;
+
+        // Persist the time, so that the keys skipped as expired stay expired.
+        if let Some(expires_at) = result.expired {
+            result.depends_on =
+                result.depends_on.max(local.note_expiry(expires_at, now_ms, local.durability())?);
+        }
+        Ok(result)
     }
 
-    /// Like [`KeyspaceCommand::run`], but reads `past` if it is given. It must have the shards of `group`.
-    pub(crate) fn run_on(self, local: &LocalStore, past: Option<&PastTrees<'_>>) -> Result<KeyspaceResult> {
-        self.read(local, &local.store.snapshot(), past)
-    }
-
-    fn read(
-        self,
+    /// Executes the command without the keys in `hidden`. Reads `past` if it is given, which must have the shards of
+    /// `group`. Blocks.
+    pub(crate) fn read(
+        &self,
         local: &LocalStore,
         snapshot: &Snapshot,
+        hidden: &BTreeSet<Vec<u8>>,
         past: Option<&PastTrees<'_>>,
     ) -> Result<KeyspaceResult> {
         let mut walk = self.walk(local, snapshot);
         walk.past = past;
+        walk.hidden = hidden;
         let trees = || self.shards().iter().filter_map(|shard| tree_of(local, past, shard));
         let answer = match &self.kind {
             Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk)?,
@@ -219,22 +180,7 @@ impl KeyspaceCommand {
             Kind::DbSize => Answer::Count(walk.count(trees(), &local.key_counts)?),
             Kind::RandomKey { seed } => Answer::Random(walk.random(&trees().collect::<Vec<_>>(), *seed)?),
         };
-        let (as_of, expired) = (snapshot.sequence(), walk.expired());
-        let noted = match expired {
-            // Persist the time, so that the keys skipped as expired stay expired. A leader need not, because
-            // its log items record the time.
-            Some(expires_at) if self.next.is_none() && self.group.is_none() => {
-                local.note_expiry(expires_at, self.now_ms, local.durability())?
-            }
-            _ => 0,
-        };
-        let seen = KeyspaceSnapshot {
-            write_count: self.write_count,
-            depends_on: noted.max(as_of),
-            expired,
-            next: self.next,
-        };
-        Ok(KeyspaceResult { answer, seen, now_ms: self.now_ms, hidden: self.hidden })
+        Ok(KeyspaceResult { answer, depends_on: snapshot.sequence(), expired: walk.expired() })
     }
 
     fn page(&self, local: &LocalStore, cursor: Cursor, walk: &mut Walk<'_>) -> Result<Answer> {

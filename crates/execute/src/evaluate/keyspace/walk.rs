@@ -52,7 +52,7 @@ pub struct Walk<'w> {
     /// The time against which expiry is checked, in Unix milliseconds.
     now_ms: u64,
     /// Keys that the iteration treats as absent.
-    hidden: &'w BTreeSet<Vec<u8>>,
+    pub(super) hidden: &'w BTreeSet<Vec<u8>>,
     /// The latest expiry time among the keys that were skipped as expired.
     expired: Option<u64>,
 }

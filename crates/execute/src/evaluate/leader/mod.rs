@@ -242,7 +242,7 @@ impl<'g> EvalContext<'g> {
             crossed: Cell::default(),
             has_next_command: false,
             read_ahead: Cell::default(),
-            used_results: Cell::default(),
+            has_holds: !self.local.long_commands.holds.is_empty(),
         };
         Evaluation { view, effects: Effects::new(), idempotency_key }
     }

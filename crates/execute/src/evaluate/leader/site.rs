@@ -235,7 +235,7 @@ impl Site for LeaderSite<'_, '_> {
         self.contacts.as_ref()
     }
 
-    fn depend_on(&self, read: Read<'_>) {
+    fn depend_on(&self, read: Read) {
         let (known, leader) = (&self.read, self.context.leader);
         let expired_at = |at: u64| {
             self.contacts.iter().for_each(LockContacts::note_expiry);
@@ -264,10 +264,7 @@ impl Site for LeaderSite<'_, '_> {
             }
             Read::Own(None) => {}
             Read::Expired(at) => expired_at(at),
-            Read::AllKeys(seen) => {
-                leader.pending().into_iter().for_each(|op| known.add(op, leader));
-                expired_at(seen.expired.unwrap_or(0));
-            }
+            Read::Snapshot(_) => leader.pending().into_iter().for_each(|op| known.add(op, leader)),
         }
     }
 
@@ -298,8 +295,8 @@ impl Site for LeaderSite<'_, '_> {
         self.context.local.has(Feature::CrossGroupTransactions)
     }
 
-    fn write_count(&self, _namespace: NamespaceId) -> Option<u64> {
-        Some(self.context.pending_reads.write_count())
+    fn pending_reads_in(&self, shard: ShardId) -> Option<&PendingReads> {
+        self.context.shards.contains(shard).then_some(self.context.pending_reads)
     }
 }
 

@@ -435,6 +435,7 @@ fn a_command_too_large_to_forward_is_refused_before_anything_is_done() {
     // The limits of a leader with a large memory budget.
     world.local.limits = Limits {
         short_elements_max: usize::MAX,
+        script_bytes_max: u64::MAX,
         thresholds: crate::Thresholds::default(),
         value_bytes_max: 1 << 30,
         batch_bytes_max: 1 << 30,

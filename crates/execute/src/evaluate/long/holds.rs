@@ -1,239 +1,352 @@
-//! Makes the writers of a key wait while a long command, a long script or a scan of all keys depends on it.
+//! Keeps the keys of a long unit unchanged while it runs. Their writers wait, and so do readers that would see one of
+//! them expire.
 //!
-//! A request gets a *turn*, an increasing number, when it first holds or waits. It waits only for holds with
-//! an earlier turn, so requests can neither deadlock nor starve.
+//! Units whose keys overlap run in the order of their *turns*, and a running unit never waits for another hold, so
+//! there is no deadlock. Other requests wait only for running units, and get their chance before the next one starts.
 
+use crate::base::commit_records::user_lock;
 use kvorum_catalog::boot_time::now;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{NamespaceId, ShardRange};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
+use kvorum_commit::Scope;
+use kvorum_sync::Moment;
 use parking_lot::Mutex;
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The time after which a hold is ignored if its request makes no progress, for example because its client
-/// does not read earlier replies.
+/// The time after which a request no longer delays others if it makes no progress, for example because its client does
+/// not read earlier replies.
 const IDLE_MICROS_MAX: u64 = 2_000_000;
 
 /// How often a waiting request checks whether a hold has lapsed.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// Keys of one namespace.
+/// The keys of a unit.
+#[derive(Debug, Clone)]
+pub(crate) struct Claim {
+    pub(crate) shards: Vec<ShardRange>,
+    pub(crate) keys: Scope,
+    /// Whether the unit only needs a snapshot, so that writers need not wait.
+    pub(crate) is_read_only: bool,
+}
+
+impl Claim {
+    fn is_in(&self, shards: ShardRange) -> bool {
+        self.shards.iter().any(|own| own.overlaps(shards))
+    }
+
+    fn shares_shards(&self, other: &Claim) -> bool {
+        other.shards.iter().any(|shards| self.is_in(*shards))
+    }
+
+    fn contains(&self, shard: ShardId, key: &[u8]) -> bool {
+        self.is_in(shard.into()) && self.keys.contains(user_lock(key))
+    }
+
+    /// Returns whether the units must not start together. Even a reader would show that time has passed, which a unit
+    /// with all keys must be able to rule out.
+    fn excludes(&self, other: &Claim) -> bool {
+        let has_all = self.keys == Scope::All || other.keys == Scope::All;
+        let are_writers = !self.is_read_only && !other.is_read_only;
+        self.shares_shards(other) && (has_all || are_writers && self.keys.overlaps(&other.keys))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Queued,
+    Holding,
+    /// The unit runs on its snapshot, and writers do not wait for it.
+    Released,
+    /// The unit has ended, and the requests that have waited for it come next.
+    Ended,
+}
+
 #[derive(Debug)]
-pub(crate) enum KeySet {
-    Named(NamespaceId, HashSet<Vec<u8>>),
-    /// All keys of these shards, including those that do not exist yet.
-    All(ShardRange),
+struct Entry {
+    turn: u64,
+    claim: Claim,
+    phase: Phase,
+    /// The time of the unit, in Unix milliseconds, while it runs.
+    time_ms: Option<u64>,
+    /// Whether a request may have seen one of the keys expire since that time.
+    is_exposed: bool,
+    /// The number of [`Waiter`]s.
+    waiters: usize,
+    idle_since: Option<Moment>,
 }
 
-impl KeySet {
-    pub(crate) fn named<'k>(namespace: NamespaceId, keys: impl Iterator<Item = &'k [u8]>) -> KeySet {
-        KeySet::Named(namespace, keys.map(<[u8]>::to_vec).collect())
+impl Entry {
+    fn has_lapsed(&self) -> bool {
+        self.idle_since.is_some_and(|since| now().micros_since(since) >= IDLE_MICROS_MAX)
     }
 
-    fn contains(&self, namespace: NamespaceId, key: &[u8]) -> bool {
-        match self {
-            KeySet::Named(own, keys) => *own == namespace && keys.contains(key),
-            KeySet::All(shards) => shards.contains(shard_of(namespace, key)),
-        }
+    fn is_holding(&self) -> bool {
+        self.phase == Phase::Holding && !self.has_lapsed()
     }
 
-    fn overlaps(&self, other: &KeySet) -> bool {
-        match (self, other) {
-            (KeySet::All(own), KeySet::All(shards)) => own.overlaps(*shards),
-            (KeySet::Named(namespace, keys), other) | (other, KeySet::Named(namespace, keys)) => {
-                keys.iter().any(|key| other.contains(*namespace, key))
-            }
-        }
+    fn precedes(&self, queued: &Entry) -> bool {
+        let is_first = match self.phase {
+            Phase::Queued => self.turn < queued.turn && !queued.claim.is_read_only,
+            Phase::Holding => true,
+            Phase::Released | Phase::Ended => self.waiters > 0,
+        };
+        is_first && self.claim.excludes(&queued.claim) && !self.has_lapsed()
     }
 
-    /// Returns whether a hold on these keys makes one on `other` unnecessary. A hold on all keys does not replace
-    /// one on named keys, because only a name protects the staged elements of a long command.
-    fn covers(&self, other: &KeySet) -> bool {
-        match (self, other) {
-            (KeySet::All(own), KeySet::All(shards)) => own.covers(*shards),
-            (KeySet::Named(own, all), KeySet::Named(namespace, keys)) => {
-                own == namespace && keys.is_subset(all)
-            }
-            _ => false,
-        }
+    fn release(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.is_exposed = true;
+        self.idle_since = Some(now());
     }
 }
 
-/// The keys that requests hold. Their number is bounded by that of the requests in progress.
+type Entries = BTreeMap<u64, Entry>;
+
+/// The holds of a node by their ids. Their number is bounded by that of the requests in progress.
 #[derive(Debug, Default)]
 pub struct KeyHolds {
-    all: Mutex<Vec<Arc<HeldKeys>>>,
-    /// The length of `all`, which every write checks.
-    count: AtomicUsize,
-    next_turn: AtomicU64,
-    released: Notify,
+    all: Mutex<Entries>,
+    /// The number of units that hold keys or are about to, which every write checks.
+    writers: AtomicUsize,
+    next_id: AtomicU64,
+    changed: Notify,
 }
 
-#[derive(Debug)]
-struct HeldKeys {
-    turn: u64,
-    keys: Arc<KeySet>,
-    /// The moment, in microseconds, from which the hold is ignored.
-    lapses_at: AtomicU64,
-}
-
-/// Holds keys until it is dropped.
+/// A unit's place in the queue, and then its hold, until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Hold {
     holds: Arc<KeyHolds>,
-    held: Arc<HeldKeys>,
+    id: u64,
 }
 
-/// A request's wait for the holds on its keys that have an earlier turn.
+/// A request that has met a hold. No other unit starts on those keys until this is dropped.
 #[derive(Debug)]
-pub struct TurnWait {
-    pub(crate) turn: u64,
-    pub(crate) keys: Arc<KeySet>,
-    /// The request's own new hold on the keys, if it needs one.
-    pub(crate) hold: Option<Hold>,
+pub struct Waiter {
+    holds: Arc<KeyHolds>,
+    id: u64,
 }
 
 impl KeyHolds {
     pub(crate) fn is_empty(&self) -> bool {
-        self.count.load(Relaxed) == 0
+        self.writers.load(SeqCst) == 0
     }
 
-    pub(crate) fn next_turn(&self) -> u64 {
-        self.next_turn.fetch_add(1, Relaxed)
+    /// Queues a unit. It keeps the turn of its `former` run.
+    pub(crate) fn queue(self: &Arc<Self>, claim: Claim, former: Option<&Hold>) -> Hold {
+        let id = self.next_id.fetch_add(1, SeqCst);
+        let turn = former.map_or(id, |former| former.with_entry(|entry| entry.turn));
+        self.writers.fetch_add(usize::from(!claim.is_read_only), SeqCst);
+
+        let phase = Phase::Queued;
+        let idle_since = Some(now());
+        let entry = Entry { turn, claim, phase, time_ms: None, is_exposed: false, waiters: 0, idle_since };
+        self.all.lock().insert(id, entry);
+        Hold { holds: Arc::clone(self), id }
     }
 
-    pub(crate) fn hold(self: &Arc<Self>, turn: u64, keys: &Arc<KeySet>) -> Hold {
-        let lapses_at = AtomicU64::new(now().0 + IDLE_MICROS_MAX);
-        let held = Arc::new(HeldKeys { turn, keys: Arc::clone(keys), lapses_at });
-        self.all.lock().push(Arc::clone(&held));
-        self.count.fetch_add(1, Relaxed);
-        Hold { holds: Arc::clone(self), held }
+    fn meet(self: &Arc<Self>, own: Option<&Hold>, is_met: impl Fn(&Entry) -> bool) -> Option<Waiter> {
+        let mut all = self.all.lock();
+        let mut others = all.iter_mut().filter(|(id, _)| own.is_none_or(|own| own.id != **id));
+        let (&id, entry) = others.find(|(_, entry)| entry.is_holding() && is_met(entry))?;
+        entry.waiters += 1;
+        Some(Waiter { holds: Arc::clone(self), id })
     }
 
-    /// Returns whether `is_wanted` accepts an active hold before `turn`. A request without a turn comes last.
-    fn any_before(&self, turn: Option<u64>, is_wanted: impl Fn(&KeySet) -> bool) -> bool {
-        let blocks = |held: &Arc<HeldKeys>| {
-            turn.is_none_or(|turn| held.turn < turn)
-                && is_wanted(&held.keys)
-                && now().0 < held.lapses_at.load(Relaxed)
-        };
-        !self.is_empty() && self.all.lock().iter().any(blocks)
+    /// Returns a wait if a unit other than `own` holds `key`.
+    pub(crate) fn meet_key(
+        self: &Arc<Self>,
+        own: Option<&Hold>,
+        namespace: NamespaceId,
+        key: &[u8],
+    ) -> Option<Waiter> {
+        self.meet(own, |entry| entry.claim.contains(shard_of(namespace, key), key))
     }
 
-    /// Returns whether a request must wait before it writes `key`.
-    pub(crate) fn blocks(&self, turn: Option<u64>, namespace: NamespaceId, key: &[u8]) -> bool {
-        self.any_before(turn, |held| held.contains(namespace, key))
+    /// Returns a wait if a unit other than `own` holds all keys of any of `shards`.
+    pub(crate) fn meet_all(self: &Arc<Self>, own: Option<&Hold>, shards: ShardRange) -> Option<Waiter> {
+        self.meet(own, |entry| entry.claim.keys == Scope::All && entry.claim.is_in(shards))
     }
 
-    /// Returns whether a request must wait before it writes some of `keys`.
-    pub(crate) fn blocks_set(&self, turn: u64, keys: &KeySet) -> bool {
-        self.any_before(Some(turn), |held| keys.overlaps(held))
+    fn any(&self, is_wanted: impl Fn(&Entry) -> bool) -> bool {
+        !self.is_empty()
+            && self.all.lock().values().any(|entry| !entry.claim.is_read_only && is_wanted(entry))
     }
 
-    /// Returns whether a request must wait before it writes any key at all in `shards`.
-    pub fn blocks_shards(&self, turn: Option<u64>, shards: ShardRange) -> bool {
-        self.any_before(turn, |held| matches!(held, KeySet::All(held) if held.overlaps(shards)))
-    }
-
-    /// Returns whether an active hold names `key`.
-    pub fn names(&self, namespace: NamespaceId, key: &[u8]) -> bool {
-        self.any_before(None, |held| matches!(held, KeySet::Named(..)) && held.contains(namespace, key))
-    }
-
-    /// Returns whether an active hold names a key of the namespace that `is_wanted` accepts.
-    pub fn names_any(&self, namespace: NamespaceId, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
-        self.any_before(None, |held| {
-            matches!(held, KeySet::Named(of, keys) if *of == namespace && keys.iter().any(|key| is_wanted(key)))
+    /// Returns whether a transaction across groups must wait before it locks `keys`. A lock on all keys rarely leads to
+    /// a write of a held one, so it waits only for a unit that needs all keys too.
+    pub fn blocks_lock(&self, shards: ShardRange, keys: &Scope) -> bool {
+        self.any(|entry| {
+            let own = &entry.claim.keys;
+            let is_active = matches!(entry.phase, Phase::Queued | Phase::Holding) && !entry.has_lapsed();
+            is_active
+                && entry.claim.is_in(shards)
+                && (*own == Scope::All || *keys != Scope::All && own.overlaps(keys))
         })
     }
 
-    /// Returns whether a long command may still publish a collection under `key`. Lapsed holds count too.
-    pub fn may_publish(&self, namespace: u16, key: &[u8]) -> bool {
-        let names = |held: &Arc<HeldKeys>| matches!(&*held.keys, KeySet::Named(of, keys) if of.id() == namespace && keys.contains(key));
-        self.all.lock().iter().any(names)
+    /// Returns whether a running unit holds `key` by its name.
+    pub fn names(&self, namespace: NamespaceId, key: &[u8]) -> bool {
+        self.any(|entry| {
+            entry.is_holding()
+                && entry.claim.keys != Scope::All
+                && entry.claim.contains(shard_of(namespace, key), key)
+        })
     }
 
-    /// Resolves when no earlier turn holds any of the keys.
-    pub(crate) async fn wait(&self, wait: &TurnWait) {
+    /// Returns whether a unit may still publish a collection under `key`, or extend its life.
+    pub fn may_publish(&self, shard: ShardId, key: &[u8]) -> bool {
+        self.any(|entry| entry.time_ms.is_some() && entry.claim.contains(shard, key))
+    }
+
+    /// Returns the time for a read of many keys, which does not wait for holds. The units that it may contradict have
+    /// to check their expiry times. One that holds all keys must not fail, so the read takes effect at its time.
+    pub fn time_for_scan(&self, shards: ShardRange, mut now_ms: u64) -> u64 {
+        if self.is_empty() {
+            return now_ms;
+        }
+
+        for entry in self.all.lock().values_mut().filter(|entry| entry.claim.is_in(shards)) {
+            match entry.time_ms {
+                Some(time_ms) if entry.is_holding() && entry.claim.keys == Scope::All => {
+                    now_ms = now_ms.min(time_ms);
+                }
+                Some(_) => entry.is_exposed = true,
+                None => {}
+            }
+        }
+        now_ms
+    }
+
+    /// Records that a transaction across groups may see any of `keys` expire.
+    pub fn expose(&self, shards: ShardRange, keys: &Scope) {
+        if !self.is_empty() {
+            for entry in self.all.lock().values_mut() {
+                entry.is_exposed |= entry.claim.is_in(shards) && entry.claim.keys.overlaps(keys);
+            }
+        }
+    }
+
+    /// Returns the earliest time at which a unit is running. Data that expires later must not be freed.
+    pub fn earliest_time_ms(&self) -> u64 {
+        self.all.lock().values().filter_map(|entry| entry.time_ms).min().unwrap_or(u64::MAX)
+    }
+
+    async fn wait_until(&self, is_ready: impl Fn(&Entries) -> bool) {
         loop {
-            let released = self.released.notified();
-            if !self.blocks_set(wait.turn, &wait.keys) {
+            let changed = self.changed.notified();
+            if is_ready(&self.all.lock()) {
                 return;
             }
-            _ = tokio::time::timeout(CHECK_EVERY, released).await;
+            _ = tokio::time::timeout(CHECK_EVERY, changed).await;
+        }
+    }
+
+    /// Changes an entry, and wakes all waiting requests if `change` returns true.
+    fn change(&self, id: u64, change: impl FnOnce(&mut Entry) -> bool) {
+        let mut all = self.all.lock();
+        let entry = all.get_mut(&id).expect("an entry outlives its hold and its waiters");
+        let wakes = change(entry);
+        if entry.phase == Phase::Ended && entry.waiters == 0 {
+            all.remove(&id);
+        }
+
+        drop(all);
+        if wakes {
+            self.changed.notify_waiters();
         }
     }
 }
 
 impl Hold {
-    pub(crate) fn turn(&self) -> u64 {
-        self.held.turn
+    fn with_entry<T>(&self, access: impl FnOnce(&mut Entry) -> T) -> T {
+        access(self.holds.all.lock().get_mut(&self.id).expect("an entry outlives its hold"))
     }
 
-    pub(crate) fn keys(&self) -> Arc<KeySet> {
-        Arc::clone(&self.held.keys)
+    fn is_next(&self, all: &Entries) -> bool {
+        let own = &all[&self.id];
+        !all.values().any(|other| other.precedes(own))
     }
 
-    pub(crate) fn covers(&self, keys: &KeySet) -> bool {
-        self.held.keys.covers(keys)
+    pub(crate) async fn wait_for_turn(&self) {
+        self.holds.wait_until(|all| self.is_next(all)).await;
     }
 
-    pub(crate) fn is_on_all_keys(&self) -> bool {
-        matches!(*self.held.keys, KeySet::All(..))
+    /// Starts the unit at `time_ms`, unless another one comes first. The caller holds the latches of its shards.
+    pub(crate) fn start(&self, time_ms: u64, may_use_any_key: bool) -> bool {
+        let mut all = self.holds.all.lock();
+        if !self.is_next(&all) {
+            return false;
+        }
+
+        let mut own = all.remove(&self.id).expect("an entry outlives its hold");
+        for other in all.values_mut().filter(|other| other.claim.shares_shards(&own.claim)) {
+            other.is_exposed |= may_use_any_key || other.claim.keys.overlaps(&own.claim.keys);
+        }
+
+        own.phase = if own.claim.is_read_only { Phase::Released } else { Phase::Holding };
+        own.time_ms = Some(time_ms);
+        own.is_exposed = false;
+        all.insert(self.id, own);
+        self.holds.changed.notify_waiters();
+        true
     }
 
-    /// Records whether the request is working or waiting for its turn. Otherwise the hold lapses soon.
+    /// Holds one more key, which others may already have seen expire.
+    pub(crate) fn add(&self, key: &[u8]) {
+        self.with_entry(|entry| {
+            entry.is_exposed |= !entry.claim.keys.contains(user_lock(key));
+            entry.claim.keys.insert(user_lock(key));
+        });
+    }
+
+    /// Lets the writers of the keys go on, although the unit is still running.
+    pub(crate) fn release(&self) {
+        self.holds.change(self.id, |entry| {
+            entry.release(Phase::Released);
+            true
+        });
+    }
+
+    /// Returns whether a request may have seen one of the keys expire since the unit started.
+    pub(crate) fn is_exposed(&self) -> bool {
+        self.with_entry(|entry| entry.is_exposed || entry.has_lapsed())
+    }
+
+    /// Records whether the unit is working or waiting for its turn. Otherwise the hold lapses soon.
     pub(crate) fn set_busy(&self, is_busy: bool) {
-        self.held.lapses_at.store(if is_busy { u64::MAX } else { now().0 + IDLE_MICROS_MAX }, Relaxed);
+        self.with_entry(|entry| entry.idle_since = (!is_busy).then(now));
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.holds.all.lock().retain(|held| !Arc::ptr_eq(held, &self.held));
-        self.holds.count.fetch_sub(1, Relaxed);
-        self.holds.released.notify_waiters();
+        self.holds.change(self.id, |entry| {
+            self.holds.writers.fetch_sub(usize::from(!entry.claim.is_read_only), SeqCst);
+            entry.release(Phase::Ended);
+            entry.time_ms = None;
+            true
+        });
+    }
+}
+
+impl Waiter {
+    pub(crate) async fn wait(&self) {
+        self.holds.wait_until(|all| !all[&self.id].is_holding()).await;
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.holds.change(self.id, |entry| {
+            entry.waiters -= 1;
+            entry.waiters == 0
+        });
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn named() -> Arc<KeySet> {
-        Arc::new(KeySet::named(NamespaceId::ZERO, std::iter::once(&b"key"[..])))
-    }
-
-    #[test]
-    fn only_active_holds_of_earlier_turns_block_a_writer() {
-        let holds = Arc::new(KeyHolds::default());
-        let [earlier, own, later] = [(); 3].map(|()| holds.next_turn());
-        let hold = holds.hold(own, &named());
-        hold.set_busy(true);
-        let blocks = |turn| holds.blocks(turn, NamespaceId::ZERO, b"key");
-        assert_eq!([Some(earlier), Some(own), Some(later), None].map(blocks), [false, false, true, true]);
-        assert!(
-            !holds.blocks(None, NamespaceId::ZERO, b"other")
-                && !holds.blocks(None, NamespaceId::ENTITY, b"key")
-        );
-        hold.held.lapses_at.store(0, Relaxed);
-        assert!(!blocks(None) && holds.may_publish(NamespaceId::ZERO.id(), b"key"));
-        drop(hold);
-        assert!(holds.is_empty() && !holds.may_publish(NamespaceId::ZERO.id(), b"key"));
-    }
-
-    #[test]
-    fn a_hold_on_all_keys_blocks_its_namespace_but_does_not_replace_a_named_one() {
-        let holds = Arc::new(KeyHolds::default());
-        let [own, later] = [(); 2].map(|()| holds.next_turn());
-        let shards = ShardRange::all_of(NamespaceId::ZERO);
-        let hold = holds.hold(own, &Arc::new(KeySet::All(shards)));
-        hold.set_busy(true);
-        assert!(holds.blocks_set(later, &named()) && holds.blocks_shards(Some(later), shards));
-        assert!(!holds.blocks_set(own, &named()) && !holds.blocks(None, NamespaceId::ENTITY, b"key"));
-        assert!(!hold.covers(&named()) && !holds.may_publish(NamespaceId::ZERO.id(), b"key"));
-    }
-}
+mod tests;

@@ -3,8 +3,8 @@
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_model::Visit;
-use parking_lot::MutexGuard;
-use std::cell::RefCell;
+use parking_lot::{Condvar, Mutex};
+use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -18,13 +18,13 @@ const KEPT_ELEMENT_BYTES: u64 = 64;
 pub(crate) struct CommandMemory<'m> {
     local: &'m LocalStore,
     borrowed: RefCell<BorrowedMemory>,
-    /// The right to keep many elements in memory.
-    much_memory: RefCell<Option<MutexGuard<'m, ()>>>,
+    /// Whether the command has the right to keep many elements in memory.
+    keeps_many: Cell<bool>,
 }
 
 impl<'m> CommandMemory<'m> {
     pub(crate) fn new(local: &'m Arc<LocalStore>) -> CommandMemory<'m> {
-        CommandMemory { local, borrowed: BorrowedMemory::new(local).into(), much_memory: RefCell::default() }
+        CommandMemory { local, borrowed: BorrowedMemory::new(local).into(), keeps_many: Cell::new(false) }
     }
 
     pub(crate) fn grow(&self, bytes: u64) {
@@ -43,9 +43,9 @@ impl<'m> CommandMemory<'m> {
         let mut bytes = 0;
         move |rest, value| {
             if bytes >= STREAMED_BYTES_MAX {
-                self.much_memory
-                    .borrow_mut()
-                    .get_or_insert_with(|| self.local.long_commands.much_memory.lock());
+                if !self.keeps_many.replace(true) {
+                    self.local.long_commands.much_memory.acquire();
+                }
                 self.grow(std::mem::take(&mut bytes));
             }
             bytes += 2 * (rest.len() + value.len()) as u64 + KEPT_ELEMENT_BYTES;
@@ -55,11 +55,39 @@ impl<'m> CommandMemory<'m> {
 
     /// Gives up the right to keep many elements.
     pub(crate) fn drop_elements(&self) {
-        self.much_memory.take();
+        if self.keeps_many.take() {
+            self.local.long_commands.much_memory.release();
+        }
     }
 
     pub(crate) fn into_borrowed(self) -> BorrowedMemory {
-        self.borrowed.into_inner()
+        self.borrowed.replace_with(|borrowed| BorrowedMemory::new(&borrowed.local))
+    }
+}
+
+impl Drop for CommandMemory<'_> {
+    fn drop(&mut self) {
+        self.drop_elements();
+    }
+}
+
+/// The right to keep many elements in memory, which one command has at a time.
+#[derive(Default)]
+pub(crate) struct MemoryRight {
+    is_taken: Mutex<bool>,
+    released: Condvar,
+}
+
+impl MemoryRight {
+    fn acquire(&self) {
+        let mut is_taken = self.is_taken.lock();
+        self.released.wait_while(&mut is_taken, |is_taken| *is_taken);
+        *is_taken = true;
+    }
+
+    fn release(&self) {
+        *self.is_taken.lock() = false;
+        self.released.notify_one();
     }
 }
 

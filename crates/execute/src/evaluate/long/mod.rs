@@ -1,43 +1,47 @@
-//! Long commands: those that read or write too many elements to be evaluated under a latch.
+//! The slow path, for a *unit* (a command, script or transaction) that needs too much work or too many disk reads to
+//! be evaluated under the latches.
 //!
-//! A long command is handled like a cache miss, so it works alike alone, in a transaction and in a script:
+//! 1. The unit is copied ([`unit`]), and waits until it [holds](holds) its keys ([`job`]).
+//! 2. It takes a snapshot and the time ([`basis`]), and is evaluated as a whole on a thread that may block ([`run`]).
+//!    Other keys are held when it first uses them ([`footprint`]). Large results are stored in [pieces].
+//! 3. Under the latches again, its writes are stored if nothing that it has used has changed ([`adoption`]).
 //!
-//! 1. Under the latches, the evaluation stops and records the state of the command's keys ([`call`]).
-//! 2. A thread that may block evaluates the command against that state ([`job`]). It stores the elements of
-//!    new collections in pieces, under incarnations that no key refers to yet ([`pieces`]).
-//! 3. The request is evaluated again. If the keys are unchanged, the job's reply and remaining effects become
-//!    those of the command, and storing the effects publishes the new collections ([`host`]).
-//!
-//! Correctness depends only on the comparison in the last step. To make it succeed, other writers of the keys
-//! wait meanwhile ([`holds`]). If the last step never happens, the orphan sweep removes the pieces.
+//! Correctness depends only on the last step, and the holds make it succeed. If it fails, the next run holds more
+//! ([`state`]). A unit that writes nothing has taken effect at its snapshot, so it cannot fail there.
 
-pub(crate) mod call;
+mod adoption;
+mod basis;
+mod footprint;
 pub(crate) mod holds;
-pub(crate) mod host;
 pub(crate) mod job;
 pub(crate) mod memory;
 pub(crate) mod pieces;
-mod turns;
+mod ranks;
+mod run;
+mod staging;
+pub(crate) mod state;
+pub(crate) mod unit;
+mod view;
+mod waits;
 
 use holds::KeyHolds;
-use parking_lot::Mutex;
+use memory::MemoryRight;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The maximum number of long commands that a node evaluates at the same time.
-const RUNNING_MAX: usize = 4;
+/// The maximum number of long units that a node evaluates at the same time.
+pub(crate) const RUNNING_MAX: usize = 8;
 
-/// The state that a node's long commands share.
+/// The state that a node's long units share.
 pub struct LongCommands {
     pub holds: Arc<KeyHolds>,
     pub running: Arc<Semaphore>,
-    /// Held by the one command that may keep many elements in memory.
-    pub(crate) much_memory: Mutex<()>,
+    pub(crate) much_memory: MemoryRight,
 }
 
 impl Default for LongCommands {
     fn default() -> LongCommands {
         let running = Arc::new(Semaphore::new(RUNNING_MAX));
-        LongCommands { holds: Arc::default(), running, much_memory: Mutex::new(()) }
+        LongCommands { holds: Arc::default(), running, much_memory: MemoryRight::default() }
     }
 }

@@ -90,7 +90,11 @@ impl PieceWriter for StandaloneWriter {
     /// The log is written in order, so the pieces become durable with the write that publishes them. A
     /// refused write would outdate the command's result, so this waits for capacity.
     fn finish(&mut self) -> Result<(), PieceError> {
-        self.0.store.admission().map_err(refused)
+        match self.0.store.admission() {
+            Err(kvorum_engine::Error::Busy { retry_after }) => Err(PieceError::Busy(retry_after)),
+            // The write itself reports other refusals, and a full disk still accepts deletes.
+            _ => Ok(()),
+        }
     }
 }
 

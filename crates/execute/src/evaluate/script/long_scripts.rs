@@ -1,22 +1,22 @@
 //! Tracks a node's long-running scripts and functions, which clients may kill.
 
 use super::code::Code;
+use crate::evaluate::long::RUNNING_MAX;
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
 use kvorum_model::ScriptCall;
 use kvorum_sync::Moment;
-use parking_lot::{Mutex, ReentrantMutex};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tokio::sync::Semaphore;
 
 /// The state of long-running scripts.
 pub struct LongScripts {
-    /// Held by the script that runs without latches. They are serialized because each needs a Lua state of its own.
-    /// A script under the latches does not wait for its turn, because the one that has it may need those latches.
-    /// A batch across groups takes the turn for all its scripts, before it chooses its time.
-    pub turn: ReentrantMutex<()>,
-    /// The limit for the CPU time of one run.
-    pub(super) time_max_ms: u64,
+    /// Held by the one script that may use more than the usual Lua memory.
+    pub(super) much_memory: Mutex<()>,
+    /// The places for scripts that run for many seconds. The other threads of the slow path stay free of them.
+    pub(super) overtime: Arc<Semaphore>,
     running: Mutex<Vec<Arc<Run>>>,
 }
 
@@ -25,11 +25,17 @@ struct Run {
     is_killed: AtomicBool,
 }
 
-impl LongScripts {
-    pub(crate) fn new(time_max_ms: u64) -> LongScripts {
-        LongScripts { turn: ReentrantMutex::new(()), time_max_ms, running: Mutex::default() }
+impl Default for LongScripts {
+    fn default() -> LongScripts {
+        LongScripts {
+            much_memory: Mutex::new(()),
+            overtime: Arc::new(Semaphore::new(RUNNING_MAX / 2)),
+            running: Mutex::default(),
+        }
     }
+}
 
+impl LongScripts {
     /// Makes a script or function visible to other clients until the result is dropped.
     pub(super) fn begin(&self, code: RunningCode) -> RunGuard<'_> {
         let run = Arc::new(Run { code, is_killed: AtomicBool::new(false) });
@@ -41,7 +47,10 @@ impl LongScripts {
     /// running code of the other kind, if any.
     pub fn kill(&self, is_function: bool) -> Result<(), Option<RunningCode>> {
         let running = self.running.lock();
-        let run = running.iter().find(|run| run.code.is_function == is_function);
+        let run = running
+            .iter()
+            .filter(|run| run.code.is_function == is_function)
+            .min_by_key(|run| run.is_killed.load(Relaxed));
         run.ok_or_else(|| running.first().map(|run| run.code.clone()))?.is_killed.store(true, Relaxed);
         Ok(())
     }

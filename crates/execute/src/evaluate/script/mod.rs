@@ -1,20 +1,19 @@
 //! Script execution. A script is executed like a single command: its commands read through its view and see
-//! each other's changes, which together form the script's effects. A script that needs the disk is restarted
-//! once the data has been read.
+//! each other's changes, which together form the script's effects.
 
-mod attempts;
 pub(super) mod code;
 mod cpu_time;
 pub(super) mod guard;
+mod large_writes;
 pub(super) mod long_scripts;
-mod recording_view;
 pub(super) mod script_keys;
-pub(super) mod speculation;
+pub(super) mod time_limit;
 
 use super::atomic_unit::AtomicUnit;
+use super::call::{Call as CommandCall, Pacing};
 use super::command::CommandEnv;
 use super::keyspace::visible_keys::scan_with_rules;
-use super::long::call::{Call as CommandCall, LongHost};
+use super::long::memory::CommandMemory;
 use super::seeds::seed_of;
 use crate::base::limits::{Limits, effect_bytes};
 use crate::local_store::LocalStore;
@@ -28,20 +27,19 @@ use kvorum_model::{
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel, ScriptFlags};
 use long_scripts::RunningCode;
+use parking_lot::MutexGuard;
 use script_keys::ReadAll;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
+use time_limit::{Holder, TimeLimit};
 
 /// The CPU budget of a script that runs while holding the latches of its shards. It stops a script whose
 /// instructions are too slow for the instruction budget to do so in time.
 const LATCHED_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// A script across groups uses little CPU time while it waits for its reads. They may take this multiple of its
-/// limit, because it holds locks meanwhile.
-const WAITING_FACTOR: u32 = 4;
-
-const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL.";
+/// How often a script that waits for memory checks whether it must end.
+const MEMORY_CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// The environment that a script runs in.
 pub(crate) struct ScriptEnv<'s> {
@@ -58,81 +56,64 @@ pub(crate) struct ScriptEnv<'s> {
     pub(super) namespace: NamespaceId,
     /// Runs keyspace commands. Set only when running without latches.
     pub(super) all_keys: Option<ReadAll<'s>>,
-    /// Set if the script's commands can be executed as long commands.
-    pub(super) long: Option<&'s dyn LongHost>,
+    pub(super) pacing: &'s dyn Pacing,
+    /// Set if the script runs on the slow path of one node.
+    pub(super) holder: Option<&'s dyn Holder>,
     /// The time that reads from other groups have taken so far, in microseconds.
     pub(super) query_micros: Option<&'s Cell<u64>>,
-    /// The time that `TIME` returns, in Unix milliseconds.
-    pub(super) clock_ms: u64,
-    /// Set once the script calls a command that cannot run under the latches.
-    pub(super) blocks: Cell<bool>,
+    /// The time of the script, in Unix milliseconds.
+    pub(super) now_ms: u64,
 }
 
-/// The resource limits of a script.
-pub(super) struct ScriptBudget<'b> {
-    pub(super) instructions_max: u64,
-    pub(super) cpu_time_max: Duration,
-    /// Whether a client has sent `SCRIPT KILL`.
-    pub(super) is_killed: &'b dyn Fn() -> bool,
+/// What only a long script has.
+struct LongRun<'l> {
+    limit: TimeLimit<'l>,
+    memory: &'l CommandMemory<'l>,
+    reserved_bytes: usize,
+    much_memory: Option<MutexGuard<'l, ()>>,
 }
 
-impl ScriptEnv<'_> {
-    /// Returns whether the script was stopped because it must run without the latches.
-    fn must_leave_latches(&self) -> bool {
-        self.blocks.get() && self.all_keys.is_none()
-    }
-}
-
-/// Runs a script within the budget for scripts that others are waiting for. Returns `None` if it must run again as
-/// a long script.
+/// Runs a script within the budget for scripts that others are waiting for. Fails with [`Stop::TooLong`] if it must run
+/// again as a long script.
 pub(super) fn run_briefly(
     env: &ScriptEnv<'_>,
     code: &Code,
     call: &ScriptCall<'_>,
-    now_ms: u64,
     effects: &mut Effects<'_>,
-) -> Result<Option<Reply>, Stop> {
-    let bounds = ScriptBudget {
-        instructions_max: env.local.limits.thresholds.latched_instructions,
-        cpu_time_max: LATCHED_CPU_TIME_MAX,
-        is_killed: &|| false,
-    };
-    let running = Running::new(env, effects, now_ms, env.view.seed(), &bounds);
-    match INTERPRETER.with_borrow_mut(|interpreter| running.execute(interpreter, code, call)) {
-        Ok(reply) => Ok(Some(reply)),
-        Err(Ended::WouldRead) if !env.must_leave_latches() => Err(Stop::WouldRead),
-        Err(Ended::Interrupted(error)) => Err(error.into()),
-        Err(Ended::OverBudget | Ended::WouldRead) => {
-            effects.clear();
-            Ok(None)
-        }
-    }
+) -> Result<Reply, Stop> {
+    let running = Running::new(env, effects, None);
+    let outcome = INTERPRETER.with_borrow_mut(|interpreter| running.execute(interpreter, code, call));
+    outcome.map_err(stop_for).inspect_err(|_| effects.clear())
 }
 
-/// Runs a script with the limits for long scripts. Returns `None` if it must run again without the latches.
+/// Runs a script with the limits for long scripts, on a thread that may block.
 pub(super) fn run_to_end(
     env: &ScriptEnv<'_>,
     code: &Code,
     call: &ScriptCall<'_>,
-    now_ms: u64,
+    memory: &CommandMemory<'_>,
     effects: &mut Effects<'_>,
-) -> Result<Option<Reply>, Stop> {
-    let limit_ms = env.local.long_scripts.time_max_ms;
-    let shown = env.local.long_scripts.begin(RunningCode::of(code, call));
-    let bounds = ScriptBudget {
-        instructions_max: u64::MAX,
-        cpu_time_max: Duration::from_millis(limit_ms),
-        is_killed: &|| shown.is_killed(),
-    };
-    let running = Running::new(env, effects, now_ms, env.view.seed(), &bounds);
-    match running.execute(&mut Interpreter::new(lua_limits(&env.local.limits)), code, call) {
-        Ok(reply) => Ok(Some(reply)),
-        Err(Ended::WouldRead) if env.must_leave_latches() => Ok(None),
-        Err(Ended::WouldRead) => Err(Stop::WouldRead),
-        Err(Ended::Interrupted(error)) => Err(error.into()),
-        Err(Ended::OverBudget) => Err(Stop::Error(aborted(&format!(
-            "it is over the limit of {limit_ms} ms of CPU time (max_script_time)"
-        )))),
+) -> Result<Reply, Stop> {
+    let limit = TimeLimit::new(env, env.local.long_scripts.begin(RunningCode::of(code, call)));
+    let long = LongRun { limit, memory, reserved_bytes: 0, much_memory: None };
+
+    let mut interpreter = Interpreter::new(lua_limits(&env.local.limits));
+    Running::new(env, effects, Some(long)).execute(&mut interpreter, code, call).map_err(stop_for)
+}
+
+fn stop_for(ended: Ended) -> Stop {
+    match ended {
+        Ended::WouldRead => Stop::WouldRead,
+        Ended::OverBudget => Stop::TooLong,
+        Ended::Interrupted(error) => Stop::Error(error),
+    }
+}
+
+fn end_for(stop: Stop) -> Ended {
+    match stop {
+        Stop::WouldRead => Ended::WouldRead,
+        Stop::TooLong => Ended::OverBudget,
+        Stop::Error(error) => Ended::Interrupted(error),
     }
 }
 
@@ -140,21 +121,23 @@ pub(super) fn run_to_end(
 /// it is dropped with the script.
 fn lua_limits(limits: &Limits) -> LuaLimits {
     let usual = LuaLimits::default();
-    let reply_bytes_max = usize::try_from(limits.reply_bytes_max).unwrap_or(usize::MAX);
-    LuaLimits { memory_bytes_max: usual.memory_bytes_max.max(reply_bytes_max), ..usual }
+    let script_bytes_max = usize::try_from(limits.script_bytes_max).unwrap_or(usize::MAX);
+    LuaLimits { memory_bytes_max: usual.memory_bytes_max.max(script_bytes_max), ..usual }
 }
 
 /// A running script.
 pub(super) struct Running<'s, 'e, 'r> {
     pub(super) env: &'s ScriptEnv<'s>,
-    pub(super) bounds: &'s ScriptBudget<'s>,
+    long: Option<LongRun<'s>>,
     /// The writes of the script's commands so far.
     pub(super) effects: &'e mut Effects<'r>,
-    now_ms: u64,
     seed: u64,
     calls: usize,
     /// The size of the effects in bytes, without the changes of elements.
     pub(super) bytes: u64,
+    /// The size of the changes that were [staged](large_writes), and of the effects that remained the last time.
+    staged_bytes: u64,
+    unstaged_bytes: u64,
     /// The messages that the script has published. They go out with the reply.
     messages: Vec<Publication>,
     unit: AtomicUnit<'s>,
@@ -166,20 +149,18 @@ pub(super) struct Running<'s, 'e, 'r> {
 }
 
 impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
-    /// Prepares a run at the time `now_ms` with the random seed `seed`.
-    pub(super) fn new(
+    fn new(
         env: &'s ScriptEnv<'s>,
         effects: &'e mut Effects<'r>,
-        now_ms: u64,
-        seed: u64,
-        bounds: &'s ScriptBudget<'s>,
+        long: Option<LongRun<'s>>,
     ) -> Running<'s, 'e, 'r> {
         Running {
             env,
-            bounds,
+            long,
             effects,
-            now_ms,
-            seed,
+            seed: env.view.seed(),
+            staged_bytes: 0,
+            unstaged_bytes: 0,
             calls: 0,
             bytes: 0,
             messages: Vec::new(),
@@ -205,7 +186,10 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
             args: call.args,
             read_only: call.read_only,
             seed: self.seed,
-            instructions_max: self.bounds.instructions_max,
+            instructions_max: match self.long {
+                Some(_) => u64::MAX,
+                None => self.env.local.limits.thresholds.latched_instructions,
+            },
         };
         let reply = code.run(interpreter, &call, &mut self)?;
 
@@ -215,12 +199,6 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
 }
 
 impl Running<'_, '_, '_> {
-    /// Notes that the script's next command may block, and stops the script if it holds latches.
-    fn may_block(&self) -> Result<(), Stop> {
-        self.env.blocks.set(true);
-        if self.env.must_leave_latches() { Err(Stop::WouldRead) } else { Ok(()) }
-    }
-
     /// Executes any command of the script.
     fn command(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Stop> {
         if let Some(guard) = &self.guard {
@@ -253,8 +231,8 @@ impl Running<'_, '_, '_> {
             (self.env.reaches)(key)?;
         }
 
-        let ScriptEnv { local, namespace, long, .. } = *self.env;
-        let env = CommandEnv { local, namespace, now_ms: self.now_ms, long };
+        let ScriptEnv { local, namespace, pacing, now_ms, .. } = *self.env;
+        let env = CommandEnv { local, namespace, now_ms, pacing: Some(pacing) };
         let seed = seed_of(self.seed, self.calls);
         let view = StagedView { below: self.env.view, effects: self.effects, seed, scripts: None };
         let admission = self.unit.admission();
@@ -292,7 +270,7 @@ impl Running<'_, '_, '_> {
         }
 
         self.unit.add_reply(command, reply)?;
-        self.unit.check_written(self.bytes + self.effects.elements().batch_bytes())
+        self.unit.check_written(self.batch_bytes())
     }
 }
 
@@ -300,11 +278,11 @@ impl Running<'_, '_, '_> {
     /// Executes a command about the connection or the server. Returns `None` if scripts may not call it.
     fn session_command(&self, command: SessionCommand, words: Args<'_>) -> Result<Option<Reply>, Stop> {
         // `INFO` takes latches and reads the disk.
-        if matches!(command, SessionCommand::Info) {
-            self.may_block()?;
+        if matches!(command, SessionCommand::Info) && self.env.all_keys.is_none() {
+            return Err(Stop::TooLong);
         }
         match command {
-            SessionCommand::Time => Ok(Some(time(self.env.clock_ms))),
+            SessionCommand::Time => Ok(Some(time(self.env.now_ms))),
             SessionCommand::Publish | SessionCommand::SPublish => self.publish(command, words).map(Some),
             SessionCommand::Select => self.select(words.at(1)).map(Some),
             // The count would include the entries that the caller may not see.
@@ -351,30 +329,35 @@ impl Host for Running<'_, '_, '_> {
         let mut reply = match self.command(command, words) {
             Ok(reply) => reply,
             Err(Stop::Error(error)) => Reply::Error(error),
-            Err(Stop::WouldRead | Stop::TooLong) => return Err(Ended::WouldRead),
+            Err(stop) => return Err(end_for(stop)),
         };
 
+        self.stage_large_writes().map_err(end_for)?;
         self.finish_command(command, &mut reply).map_err(Ended::Interrupted)?;
         Ok(reply)
     }
 
     fn interrupted(&self) -> Option<Ended> {
-        if (self.bounds.is_killed)() {
-            return Some(Ended::Interrupted(ErrorReply::new(KILLED).because_of(Cause::ScriptKilled)));
+        match &self.long {
+            Some(long) => long.limit.check(&self.timer, self.batch_bytes() + self.staged_bytes).err(),
+            None => self.timer.exceeds(LATCHED_CPU_TIME_MAX).then_some(Ended::OverBudget),
         }
-        if let Some(micros) = self.env.query_micros
-            && let limit_ms = self.env.local.long_scripts.time_max_ms.saturating_mul(WAITING_FACTOR.into())
-            && micros.get() / 1000 > limit_ms
-        {
-            return Some(Ended::Interrupted(aborted(&format!(
-                "its reads from several replica groups are over the limit of {limit_ms} ms ({WAITING_FACTOR} times max_script_time)"
-            ))));
-        }
-        self.timer.exceeds(self.bounds.cpu_time_max).then_some(Ended::OverBudget)
     }
 
     fn has_more_memory(&self) -> bool {
-        self.bounds.instructions_max != u64::MAX
+        self.long.is_none()
+    }
+
+    fn reserve_memory(&mut self, bytes: usize) -> Result<(), Ended> {
+        let Some(long) = &mut self.long else { return Ok(()) };
+        while long.much_memory.is_none() {
+            long.limit.check(&self.timer, 0)?;
+            long.much_memory = self.env.local.long_scripts.much_memory.try_lock_for(MEMORY_CHECK_EVERY);
+        }
+
+        long.memory.grow(bytes.saturating_sub(long.reserved_bytes) as u64);
+        long.reserved_bytes = long.reserved_bytes.max(bytes);
+        Ok(())
     }
 
     fn note_caught_memory_error(&mut self) {

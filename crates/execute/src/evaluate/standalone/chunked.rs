@@ -159,7 +159,7 @@ mod tests {
         let shorter = &keys[1..];
         assert_eq!(call(&of("EXISTS", 1, shorter)), (Reply::Integer(shorter.len() as i64), 0), "as one");
         assert_eq!(call(&of("DEL", 1, &keys)).0, Reply::Integer(keys.len() as i64));
-        assert_eq!(call(&of("MSETNX", 2, &keys)), (Reply::Integer(1), 0), "all or nothing");
+        assert_eq!(call(&of("MSETNX", 2, &keys)), (Reply::Integer(1), 1), "in one run on the slow path");
     }
 
     // Regression test: a command was limited to an eighth of memory, however small its values were.

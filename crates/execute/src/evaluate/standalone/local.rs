@@ -157,7 +157,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                 crossed: Cell::default(),
                 has_next_command: false,
                 read_ahead: Cell::default(),
-                used_results: Cell::default(),
+                has_holds: !local.long_commands.holds.is_empty(),
             },
             effects: Effects::new(),
             idempotency_key: idempotency_key.map(|key| (0, key)),

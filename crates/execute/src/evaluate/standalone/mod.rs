@@ -57,7 +57,7 @@ pub fn read_strings(
     let (answered, sequence, durability) =
         direct_reads::answer(local, session, requests, &mut written, guard, &mut capacity);
     session.written.sequence = session.written.sequence.max(sequence);
-    session.fetched.relies_on_caches &= answered == 0;
+    session.fetched.pass(answered);
     StringsRead { answered, found: written.found, commit: commit(local, sequence, durability) }
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn execute_by(
                 execute_directly(local, session, rest, replies, guard, &mut capacity);
             progress.executed += executed;
             depends_on = (depends_on.0.max(sequence), depends_on.1.max(durability));
-            session.fetched.relies_on_caches &= executed == 0;
+            session.fetched.pass(executed);
             if executed == rest.len() || capacity == 0 {
                 break;
             }

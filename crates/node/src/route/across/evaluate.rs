@@ -46,11 +46,6 @@ impl Router<'_> {
         let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
             let Input { tasks, locked, entries, now_ms, may_take_long } = input;
 
-            // Long scripts run one at a time, and must not begin with the time from before that wait.
-            let needs_turn = may_take_long && tasks.iter().any(|task| task.runs_scripts());
-            let _turn = needs_turn.then(|| node.inner.long_scripts.turn.lock());
-            let now_ms = if needs_turn { now_ms.max(node.inner.time.now()) } else { now_ms };
-
             let ask = |grant, shard, query| uncontained(|| ask(&node, &remote, shard, grant, query));
             batch::evaluate(
                 &Groups::new(&node.inner.local, &locked, &ask, now_ms, entries),

@@ -224,6 +224,9 @@ impl<'n> LeaderExecutor<'n> {
         self.load_records(shards.iter()).await;
         let tried = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
+            if self.node.inner.long_commands.holds.blocks_lock(shards, &Scope::All) {
+                return Err(NotExecuted::Retry(Hindrance::Locked));
+            }
             if replica.has_history() && shards.count < self.namespace.shards() {
                 // The feed can only report a flush of all shards. The gateway node sends such a flush as a transaction
                 // across groups once it knows of the history and of the groups.
@@ -393,8 +396,7 @@ impl<'n> LeaderExecutor<'n> {
             namespace: self.namespace,
             shards: replica.group().shards,
             next,
-            // Reuse the time of a keyspace scan, so that expiry is consistent with its result.
-            now_ms: fetched.time_before(next).unwrap_or_else(|| replica.time_ms(inner.time.now())),
+            now_ms: replica.time_ms(inner.time.now()),
             pending_reads,
             locks: replica.transactions().map(|all| &all.locks).filter(|locks| !locks.is_empty()),
             fetched,

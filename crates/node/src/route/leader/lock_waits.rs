@@ -9,7 +9,7 @@ use crate::runtime::now;
 use kvorum_catalog::reach;
 use kvorum_commit::Contact;
 use kvorum_commit::{GrantId, Locks, Scope};
-use kvorum_execute::{PendingReads, user_lock};
+use kvorum_execute::PendingReads;
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,13 +160,8 @@ impl LeaderExecutor<'_> {
     /// Takes a lock for a batch.
     pub(super) async fn lock(&self, request: &LockRequest) -> Result<CommitReply, NotExecuted> {
         let LockRequest { shards, scope, may_wait, .. } = request;
-        // A write of its keys would make a long command or script start again. A lock on all keys rarely leads to one.
         let holds = &self.node.inner.long_commands.holds;
-        let is_held = || {
-            holds.blocks_shards(None, *shards)
-                || *scope != Scope::All
-                    && holds.names_any(self.namespace, |key| scope.contains(user_lock(key)))
-        };
+        let is_held = || holds.blocks_lock(*shards, scope);
         if is_held() && !(*may_wait && self.await_locks(|_| !is_held()).await?) {
             return Ok(CommitReply::Occupied);
         }
@@ -174,6 +169,8 @@ impl LeaderExecutor<'_> {
             if replica.group().shards != *shards || self.cluster.is_draining_transactions() {
                 return Err(NotExecuted::NotLeader(None));
             }
+            holds.expose(*shards, scope);
+
             let locks =
                 &mut replica.transactions_mut().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.locks;
             locks

@@ -69,7 +69,7 @@ impl LeaderExecutor<'_> {
             |replica, pending_reads, turn, out| {
                 let dependencies =
                     ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
-                let now_ms = replica.time_ms(local.time.now());
+                let now_ms = self.time_for_scan(replica);
                 let (snapshot, tree) = (local.store.snapshot(), replica.tree(self.shard).cloned());
                 let state = State { local: Arc::clone(&local), snapshot, tree, now_ms };
                 let last_time_ms = replica.item_time_ms(now_ms);

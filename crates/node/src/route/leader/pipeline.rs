@@ -8,7 +8,7 @@ use super::prefetched::{CacheMiss, Prefetched};
 use crate::route::calls::record::CallRecorder;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::runtime::now;
-use kvorum_execute::{Command, Evaluated, idempotency_record_key};
+use kvorum_execute::{Command, Evaluated, Fetched, idempotency_record_key};
 use kvorum_sync::OpId;
 
 /// Commands that were executed, and what their replies wait for.
@@ -154,6 +154,10 @@ impl LeaderExecutor<'_> {
             begun.reply_bytes += round.reply_bytes;
             begun.after = round.in_flight.last().or(begun.after);
             let (whole, advanced) = (round.in_flight.whole, !round.done.is_empty());
+            if advanced {
+                // The next command must not inherit the attempts or the hold of this one.
+                begun.prefetched.fetched = Fetched::default();
+            }
             begun.rounds.push((round.done, round.in_flight));
             // Stop if the replica did not accept all proposed log entries, or if the response is full, since
             // all replies must fit in one response. The remaining commands are retried.

@@ -132,7 +132,7 @@ impl LeaderExecutor<'_> {
             }
             let dependencies =
                 ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
-            let seen = self.seen(replica, shards, replica.time_ms(self.node.inner.time.now()));
+            let seen = self.seen(replica, shards, self.time_for_scan(replica));
             Ok(Some((
                 contact,
                 seen,
@@ -166,6 +166,12 @@ impl LeaderExecutor<'_> {
             self.node.inner.cursors.lock().give(self.namespace, &index);
         }
         Ok(Ok(walked.answer))
+    }
+
+    /// Returns the time for a read of a snapshot that is taken under the same latch.
+    pub(super) fn time_for_scan(&self, replica: &ShardReplica) -> u64 {
+        let inner = &self.node.inner;
+        inner.long_commands.holds.time_for_scan(replica.group().shards, replica.time_ms(inner.time.now()))
     }
 
     /// Takes a snapshot of the shard, with `now_ms` as the time for expiry.

@@ -28,9 +28,7 @@ impl LeaderExecutor<'_> {
     ) -> Result<Prefetched, CommandOutcome> {
         match &miss.1 {
             Work::AllShards => Err(CommandOutcome::OtherGroups),
-            Work::Long(_) | Work::Script(_) | Work::Turn(_) if !self.may_take_long() => {
-                Err(CommandOutcome::NeedsTime)
-            }
+            Work::Long(_) | Work::Turn(_) if !self.may_take_long() => Err(CommandOutcome::NeedsTime),
             Work::Unlock(keys) => {
                 if advanced {
                     (prefetched.fetched, prefetched.reservations) = Default::default();
@@ -71,19 +69,22 @@ impl LeaderExecutor<'_> {
         advanced: bool,
     ) -> Result<Prefetched, Reply> {
         let Prefetched { epoch: former, fetched, seeds, reservations } = prefetched;
-        drop(reservations);
         let had = if advanced || former != epoch { Fetched::default() } else { fetched };
         if let Work::Long(job) = &mut work {
             job.writer = Some(Box::new(ReplicatedWriter::new(self, epoch)));
         }
         let mut prefetch = Prefetch::new(&self.node.inner.local, work, had);
+        // A long unit has been queued by now, which keeps transactions across groups away instead.
+        drop(reservations);
+
         if let Some(fetched) = prefetch.try_without_blocking().await {
             return Ok(Prefetched { epoch, fetched, seeds, reservations: Vec::new() });
         }
+        let _interest = prefetch.interest();
         prefetch.wait_for_turn().await;
         let reading = tokio::task::spawn_blocking(move || prefetch.run());
         let mut fetched = reading.await.map_err(|error| Error::Storage(error.to_string()).reply())?;
-        if !fetched.long.results.is_empty() || !fetched.speculated.is_empty() {
+        if fetched.long.has_run() {
             Box::pin(self.await_capacity()).await;
         }
         match fetched.error.take() {

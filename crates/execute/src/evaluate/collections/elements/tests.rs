@@ -5,7 +5,7 @@ use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::Reply;
 use std::collections::BTreeSet;
 
-/// Returns a store that evaluates every command under the latches, however many elements it needs.
+/// Returns a store in which no command stages its result, however many elements it needs.
 fn without_long_commands(memory_bytes: u64) -> TestStore {
     TestStore::on(SimFs::new(1), |settings| {
         settings.memory_bytes = memory_bytes;
@@ -178,57 +178,61 @@ fn clients_that_pop_a_sparse_set_share_prefetches() {
     assert!((1..popped.len() / 5).contains(&waits), "{waits} waits");
 }
 
+/// Runs a command, and tries `write` after each of its waits. Returns its reply and the number of those writes.
+fn beside_a_writer(store: &TestStore, command: &str, write: impl Fn(usize) -> String) -> (Reply, usize) {
+    let begin = |session: &mut Session, line: &str| {
+        store.begin(session, &Vec::from_iter(line.split(' ').map(str::as_bytes)))
+    };
+
+    let mut session = Session::new();
+    let mut writes = 0;
+    for _ in 0..10 {
+        let prefetch = match begin(&mut session, command) {
+            Ok(reply) => return (reply, writes),
+            Err(prefetch) => prefetch,
+        };
+
+        // A later write would either wait, or follow the command's snapshot.
+        let is_long = prefetch.is_long_command();
+        session.resume(prefetch.run());
+        if !is_long {
+            let mut writer = Session::new();
+            while let Err(prefetch) = begin(&mut writer, &write(writes)) {
+                writer.resume(prefetch.run());
+            }
+            writes += 1;
+        }
+    }
+    panic!("{command} does not end");
+}
+
 // Regression: a write to a collection invalidates the data prefetched from it. A command that needed many
 // elements of a frequently written collection prefetched them again forever.
 #[test]
-fn a_latched_command_finishes_although_its_collection_is_written_during_each_prefetch() {
-    for (words, writes) in [("SINTERCARD 1 s", 1), ("SINTERCARD 1 s", 3), ("SUNIONSTORE t s", 1)] {
-        let words: Vec<_> = words.split(' ').map(str::as_bytes).collect();
-        let (mut side, mut session) = (without_long_commands(1 << 30), Session::new());
-        fill(&mut side, 20);
-        let (mut members, mut reads) = (20_000, 0);
-        let reply = loop {
-            match side.begin(&mut session, &words) {
-                Ok(reply) => break reply,
-                Err(prefetch) => session.resume(prefetch.run()),
-            }
-            reads += 1;
-            assert!(reads <= 3, "{writes} thousand writes during each");
-            for _ in 0..writes {
-                let new: Vec<_> = (members..members + 1_000).map(|number| format!("m{number:06}")).collect();
-                side.run(&format!("SADD s {}", new.join(" ")));
-                members += 1_000;
-            }
-        };
-        assert_eq!(reply, Reply::count(members));
+fn a_command_finishes_although_its_collection_is_written_during_each_prefetch() {
+    for command in ["SINTERCARD 1 s", "SUNIONSTORE t s"] {
+        let mut store = without_long_commands(1 << 30);
+        fill(&mut store, 20);
+
+        let (reply, writes) = beside_a_writer(&store, command, |number| format!("SADD s {number}"));
+        assert!(writes > 0);
+        assert_eq!(reply, Reply::count(20_000 + writes));
     }
 }
 
-// Regression: while a command holds its shard's latch, it reads only from memory. If its prefetched elements
-// had already been evicted from the caches by then, it prefetched them again forever.
+// Regression: such a command was refused, because its prefetched elements were outdated and no longer cached.
 #[test]
-fn a_latched_command_is_refused_if_its_busy_collection_never_stays_in_the_caches() {
-    let (mut side, mut session) = (TestStore::with_memory(1 << 20), Session::new());
-    side.fs.set_cold_reads(1);
+fn a_command_finishes_although_its_busy_collection_never_stays_in_the_caches() {
+    let mut store = TestStore::with_memory(1 << 20);
+    store.fs.set_cold_reads(1);
     let elements = vec!["e".repeat(1_000); 40].join(" ");
     for _ in 0..100 {
-        assert!(!side.run(&format!("RPUSH l {elements}")).is_error());
+        assert!(!store.run(&format!("RPUSH l {elements}")).is_error());
     }
-    let (sort, mut reads) = ("SORT l ALPHA LIMIT 0 1 STORE t", 0);
-    let words: Vec<_> = sort.split(' ').map(str::as_bytes).collect();
-    let reply = loop {
-        match side.begin(&mut session, &words) {
-            Ok(reply) => break reply,
-            Err(prefetch) => session.resume(prefetch.run()),
-        }
-        reads += 1;
-        assert!(reads < 30, "it does not end");
-        assert_eq!(side.run("RPUSH l new"), Reply::count(4_000 + reads));
-    };
-    let is_told = reply.error().is_some_and(|error| error.text().contains("others keep writing"));
-    assert!(is_told, "{reply:?} after {reads} reads");
-    assert_eq!(side.run("EXISTS t"), Reply::Integer(0));
-    assert_eq!(side.run(sort), Reply::Integer(1), "once the others pause");
+
+    let (reply, _) = beside_a_writer(&store, "SORT l ALPHA LIMIT 0 1 STORE t", |_| "RPUSH l a".into());
+    assert_eq!(reply, Reply::Integer(1));
+    assert_eq!(store.run("LINDEX t 0"), Reply::bulk("a"));
 }
 
 // Regression: after 128 pops, each further one began a scan of its own, because its range started later.

@@ -26,9 +26,11 @@ impl Site for LocalSite<'_> {
         Some(&self.latches.get(self.known.shard_of(namespace, key))?.pending_reads)
     }
 
-    fn depend_on(&self, read: Read<'_>) {
+    fn depend_on(&self, read: Read) {
         match read {
-            Read::Entry { sequence, .. } | Read::Record { sequence, .. } => self.dependencies.on(sequence),
+            Read::Entry { sequence, .. } | Read::Record { sequence, .. } | Read::Snapshot(sequence) => {
+                self.dependencies.on(sequence)
+            }
             Read::NoEntry => {}
             Read::Own(_) => self.is_dependent.set(true),
             Read::Expired(expires_at) => {
@@ -39,13 +41,6 @@ impl Site for LocalSite<'_> {
                 match noted {
                     Some(sequence) => self.dependencies.on(sequence),
                     None => self.dependencies.on_time.set(true),
-                }
-            }
-            Read::AllKeys(seen) => {
-                self.dependencies.on(seen.depends_on);
-                let noted = self.replicated.as_ref().map(|replicated| replicated.noted.0);
-                if seen.expired.zip(noted).is_some_and(|(expired, noted)| expired > noted) {
-                    self.dependencies.on_time.set(true);
                 }
             }
         }
@@ -82,8 +77,7 @@ impl Site for LocalSite<'_> {
         self.replicated.is_none()
     }
 
-    fn write_count(&self, namespace: NamespaceId) -> Option<u64> {
-        let count = |shard| Some(self.latches.get(shard)?.pending_reads.write_count());
-        ShardId::all_of(namespace).map(count).sum()
+    fn pending_reads_in(&self, shard: ShardId) -> Option<&PendingReads> {
+        Some(&self.latches.get(shard)?.pending_reads)
     }
 }

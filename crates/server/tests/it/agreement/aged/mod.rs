@@ -90,7 +90,10 @@ impl Trial {
     fn compare_when_full(&mut self) {
         let mut client = self.stores.aged();
         let generator = Generator::new(&mut self.stores.young(), &mut client);
-        client.script(&[(&format!("NAMESPACE SET {NAMESPACE} max-size 1"), "+OK|")]);
+        let ballast = Vec::from_iter((0..2 << 20).map(|_| self.rng.u8(..)));
+        self.compare(&Program::of(Form::Plain, vec![vec!["SET".into(), "ballast".into(), ballast]]), false);
+
+        client.script(&[(&format!("NAMESPACE SET {NAMESPACE} max-size 1MiB"), "+OK|")]);
         until("the namespace is full", || client.call(&format!("INCRBY {COUNTER} 0")).starts_with("-OOM"));
 
         for _ in 0..PROGRAMS_PER_ROUND {

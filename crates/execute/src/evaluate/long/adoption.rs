@@ -1,0 +1,241 @@
+//! The steps of the slow path under the latches: sending a unit there, and adopting the result of its run.
+
+use super::footprint::Footprint;
+use super::run::{Output, Writes};
+use super::state::{FinishedRun, LongState, Outcome, RUNS_MAX, UnitProgress};
+use super::unit::LongUnit;
+use crate::base::owned_requests::OwnedRequests;
+use crate::base::request::{Request, TransactionMode};
+use crate::evaluate::across::task::replace_version_if;
+use crate::evaluate::disk::cache_miss::{Capacity, Needs, Obstacle};
+use crate::evaluate::disk::fetched::Fetched;
+use crate::evaluate::site::{Isolation, Read, Site};
+use crate::evaluate::view::BufferView;
+use kvorum_catalog::keys::shard_of;
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Error, Mode, NamespaceId};
+use kvorum_model::{Cause, Flags, Keyspace, Reply, Run, Stop, expired_since};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl<'f, S: Site> BufferView<'f, '_, S> {
+    /// Returns what the current unit has fetched. In a pipeline, only the first request has been blocked before.
+    fn own_fetched(&self) -> &'f Fetched {
+        if self.isolation == Isolation::All || self.index == 0 { self.fetched } else { Fetched::none() }
+    }
+
+    /// Returns whether the current unit has taken the slow path.
+    #[inline]
+    pub(crate) fn is_long(&self) -> bool {
+        self.own_fetched().long.progress.is_some()
+    }
+
+    /// Returns whether the current unit may wait for another read, instead of taking the slow path.
+    pub(crate) fn may_prefetch(&self) -> bool {
+        self.own_fetched().prefetches < self.local.limits.thresholds.prefetches
+    }
+
+    /// Returns what a unit needs before it is evaluated again.
+    pub(crate) fn resolve(
+        &self,
+        obstacle: Obstacle,
+        requests: &[Request<'_>],
+        transaction: Option<TransactionMode>,
+    ) -> Needs {
+        let state = &self.own_fetched().long;
+        match obstacle {
+            // The commands of an available namespace read only the strings that they name.
+            Obstacle::Needs(needs) if self.namespace.mode() == Mode::Available => return needs,
+            // A flush by itself only ever waits.
+            Obstacle::Needs(needs)
+                if transaction.is_none() && !matches!(requests[0].spec.run, Run::Data(_)) =>
+            {
+                return needs;
+            }
+            Obstacle::Needs(Needs::Turn(_)) if self.is_long() || !state.may_wait() => {}
+            Obstacle::Needs(needs) if !needs.is_prefetch() || self.may_prefetch() => return needs,
+            Obstacle::Needs(_) | Obstacle::TooLong => {}
+        }
+
+        let known = self.progress_of(state, requests).map(|progress| Arc::clone(&progress.unit));
+        Needs::Long(known.unwrap_or_else(|| Arc::new(self.copy(requests, transaction))))
+    }
+
+    fn progress_of<'s>(&self, state: &'s LongState, requests: &[Request<'_>]) -> Option<&'s UnitProgress> {
+        let is_same =
+            |unit: &LongUnit| unit.requests.are(requests) && unit.databases == self.flushed_by(requests);
+        state.progress.as_deref().filter(|progress| is_same(&progress.unit))
+    }
+
+    fn flushed_by(&self, requests: &[Request<'_>]) -> Vec<NamespaceId> {
+        let flushes_all =
+            requests.iter().any(|request| matches!(request.spec.run, Run::Keyspace(Keyspace::FlushAll)));
+        if flushes_all { self.local.namespaces.databases().all().collect() } else { Vec::new() }
+    }
+
+    fn copy(&self, requests: &[Request<'_>], transaction: Option<TransactionMode>) -> LongUnit {
+        let databases = self.flushed_by(requests);
+        let mut namespaces = BTreeSet::from_iter(requests.iter().map(|request| request.namespace));
+        namespaces.extend(&databases);
+
+        let is_replicated = self.site.led_group().is_some();
+        LongUnit {
+            requests: OwnedRequests::of(requests),
+            transaction,
+            shards: namespaces.into_iter().map(|namespace| self.shards(namespace)).collect(),
+            databases,
+            is_replicated,
+            can_stage: self.local.has(Feature::LongCommands) && (is_replicated || self.site.can_hold_all()),
+            seed: self.seeds.of(self.index, &self.local.cursors),
+        }
+    }
+
+    /// Returns the replies and the writes of the unit's last run. Fails with [`Stop::TooLong`] if it must run again.
+    pub(crate) fn adopt(&mut self, requests: &[Request<'_>]) -> Result<(Vec<Reply>, Writes), Stop> {
+        let progress = self.progress_of(&self.own_fetched().long, requests).ok_or(Stop::TooLong)?;
+        let run = match progress.outcome.as_ref().ok_or(Stop::TooLong)? {
+            Outcome::AwaitsUnlock => return self.await_unlock([None]).and(Err(Stop::TooLong)),
+            Outcome::Ran(run) => run,
+        };
+
+        if !self.validate(progress, run)? {
+            if progress.plan.earlier_runs + 1 < RUNS_MAX {
+                return Err(Stop::TooLong);
+            }
+            let text =
+                format!("the request was interrupted in each of {RUNS_MAX} runs: nothing was executed");
+            return Err(Error::TryAgain(text).error_reply().into());
+        }
+
+        let footprint = &run.footprint;
+        let Output { replies, writes, audience_changes, .. } =
+            run.output.lock().take().expect("it was validated");
+        self.site.depend_on(Read::Snapshot(footprint.basis.snapshot.sequence()));
+        if let Some(expired_ms) = footprint.expired_ms {
+            self.site.depend_on(Read::Expired(expired_ms));
+        }
+
+        let mut replies = replies?;
+        if footprint.uses_versions {
+            self.site.expose_versions();
+            self.correct_versions(footprint, requests, &mut replies);
+        }
+
+        if audience_changes != self.local.pubsub.audience_changes() {
+            self.announce(&writes, &mut replies);
+        }
+        Ok((replies, writes))
+    }
+
+    /// Returns whether the output of a run can be stored now, or stops for what that needs.
+    fn validate(&mut self, progress: &UnitProgress, run: &FinishedRun) -> Result<bool, Stop> {
+        let footprint = &run.footprint;
+        let is_latched = footprint.shards.iter().all(|shard| self.site.pending_reads_in(*shard).is_some());
+        if footprint.leaves_group || !is_latched {
+            return Err(self.lacks_shards(None));
+        }
+
+        let output = run.output.lock();
+        let Some(output) = &*output else {
+            self.await_unlock(footprint.locked_key.as_ref().map(Option::as_deref))?;
+            return Ok(false);
+        };
+
+        // A flush by another client may have removed staged elements, which a command would report as damage.
+        let cause = output.replies.as_ref().err().map(|error| error.cause());
+        let is_final =
+            !footprint.has_staged || matches!(cause, Some(Cause::ScriptKilled | Cause::ScriptAborted));
+        if output.writes.is_empty() && is_final {
+            return Ok(true);
+        }
+
+        self.await_unlock(
+            footprint.keys().map(|(_, key)| Some(key)).chain(footprint.has_all_keys.then_some(None)),
+        )?;
+        if !footprint.is_unwritten(&self.site) || self.may_revive(progress, footprint) {
+            return Ok(false);
+        }
+
+        // Among many short times to live one always ends meanwhile, so this must not reject every run.
+        if progress.plan.earlier_runs == 0 && output.has_expired_waiting(self.now_ms) {
+            return Ok(false);
+        }
+
+        let replicates = progress.unit.requests.specs().any(|spec| spec.flags.has(Flags::REPLICATES));
+        for (namespace, effects) in &output.writes {
+            self.namespace = *namespace;
+            if !replicates {
+                self.local.namespaces.check_writable(*namespace)?;
+            }
+
+            let is_as_seen = |key: &[u8]| {
+                seen_version(footprint, *namespace, key)
+                    == Some(self.site.next_version(*namespace, key, None))
+            };
+            let has_versions = !footprint.reveals_versions
+                || effects.as_slice().iter().all(|effect| is_as_seen(effect.key()));
+            if !has_versions
+                || self.check_hold_on_all(*namespace).is_err()
+                || self.check_holds(effects).is_err()
+            {
+                self.lacks.take();
+                return Ok(false);
+            }
+        }
+        self.check_capacity().map(|()| true)
+    }
+
+    /// Returns whether another request may have seen something expire that the run has seen alive.
+    fn may_revive(&self, progress: &UnitProgress, footprint: &Footprint) -> bool {
+        let has_passed = progress.unit.shards.iter().any(|shards| {
+            let expiry_ms = self.local.namespaces.expiry_time(shards.first.namespace, self.now_ms);
+            expired_since(footprint.first_expiry_ms, expiry_ms).is_some()
+        });
+        let is_held = progress.plan.holds_all || !footprint.has_all_keys && !footprint.basis.has_locks();
+        has_passed && !(is_held && progress.hold.as_ref().is_some_and(|hold| !hold.is_exposed()))
+    }
+
+    /// Stops the evaluation while a transaction across groups has locked any of `keys`, where `None` stands for all.
+    fn await_unlock<'k>(&self, keys: impl IntoIterator<Item = Option<&'k [u8]>>) -> Result<(), Stop> {
+        let Some(contacts) = self.site.lock_contacts() else { return Ok(()) };
+        contacts.note_write();
+        keys.into_iter().for_each(|key| contacts.use_key(key));
+        contacts.awaited().map_or(Ok(()), |keys| Err(self.lacks(Needs::Unlock(keys))))
+    }
+
+    /// Stops the evaluation while the write buffers are full, because a refused write would waste the run. A leader
+    /// has checked that already.
+    fn check_capacity(&self) -> Result<(), Stop> {
+        let refusal = self.local.store.admission().err().filter(|_| self.site.led_group().is_none());
+        match refusal.and_then(|error| self.may_wait(&error.into())) {
+            Some(retry_after) => Err(self.lacks(Needs::Capacity(Capacity { from: 0, retry_after }))),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives `SETV` and `GETV` the versions at which the writes are stored.
+    fn correct_versions(&self, footprint: &Footprint, requests: &[Request<'_>], replies: &mut [Reply]) {
+        for (request, reply) in requests.iter().zip(replies) {
+            let key = request.args.at(1);
+            let is_own = |version| seen_version(footprint, request.namespace, key) == Some(version);
+            replace_version_if(request, reply, is_own, |_| {
+                self.site.next_version(request.namespace, key, None)
+            });
+        }
+    }
+
+    /// Reports the written keys to the clients that have begun to cache values or to wait for elements during the run.
+    fn announce(&self, writes: &Writes, replies: &mut [Reply]) {
+        let Some(last) = replies.last_mut() else { return };
+        let mut messages = Vec::new();
+        last.take_messages(&mut messages);
+        for (namespace, effects) in writes {
+            messages.extend(self.local.pubsub.announcements(*namespace, effects));
+        }
+        *last = std::mem::replace(last, Reply::Nil).publishing(messages);
+    }
+}
+
+fn seen_version(footprint: &Footprint, namespace: NamespaceId, key: &[u8]) -> Option<u64> {
+    footprint.basis.group(shard_of(namespace, key)).map(|group| group.next_version)
+}

@@ -1,0 +1,64 @@
+use super::*;
+
+const NAMESPACE: NamespaceId = NamespaceId::ZERO;
+
+fn named(key: &[u8]) -> Scope {
+    Scope::from_iter([user_lock(key)])
+}
+
+fn queue(holds: &Arc<KeyHolds>, keys: Scope) -> Hold {
+    let claim = Claim { shards: vec![ShardRange::all_of(NAMESPACE)], keys, is_read_only: false };
+    let hold = holds.queue(claim, None);
+    hold.set_busy(true);
+    hold
+}
+
+#[test]
+fn only_a_running_unit_delays_the_writers_of_its_keys() {
+    let holds = Arc::default();
+    let hold = queue(&holds, named(b"key"));
+    assert!(holds.meet_key(None, NAMESPACE, b"key").is_none());
+
+    assert!(hold.start(1, false));
+    assert!(holds.meet_key(None, NAMESPACE, b"key").is_some());
+    assert!(holds.meet_key(Some(&hold), NAMESPACE, b"key").is_none());
+    assert!(holds.meet_key(None, NAMESPACE, b"other").is_none());
+    assert!(holds.meet_key(None, NamespaceId::ENTITY, b"key").is_none());
+
+    hold.release();
+    assert!(holds.meet_key(None, NAMESPACE, b"key").is_none());
+    assert!(hold.is_exposed() && holds.may_publish(shard_of(NAMESPACE, b"key"), b"key"));
+
+    drop(hold);
+    assert!(holds.is_empty() && holds.all.lock().is_empty());
+}
+
+#[test]
+fn units_start_in_turn_and_after_the_writers_that_have_waited() {
+    let holds = Arc::default();
+    let first = queue(&holds, named(b"key"));
+    let second = queue(&holds, Scope::All);
+    let third = queue(&holds, named(b"other"));
+    assert!(!third.start(1, false) && !second.start(1, false) && first.start(1, false));
+
+    let writer = holds.meet_key(None, NAMESPACE, b"key").unwrap();
+    drop(first);
+    holds.all.lock().get_mut(&writer.id).unwrap().idle_since = None;
+    assert!(!second.start(2, false));
+
+    drop(writer);
+    assert!(second.start(2, false) && !third.start(2, false));
+}
+
+#[test]
+fn a_scan_exposes_named_keys_but_takes_the_time_of_a_unit_with_all() {
+    for (keys, time_ms, is_exposed) in [(named(b"key"), 9, true), (Scope::All, 5, false)] {
+        let holds = Arc::default();
+        let hold = queue(&holds, keys);
+        assert!(hold.start(5, false));
+
+        assert_eq!(holds.time_for_scan(ShardRange::all_of(NAMESPACE), 9), time_ms);
+        assert_eq!(hold.is_exposed(), is_exposed);
+        assert_eq!(holds.earliest_time_ms(), 5);
+    }
+}

@@ -1,0 +1,33 @@
+//! A copy of a command, script or transaction, with all that its runs need to know about its request.
+
+use crate::base::owned_requests::OwnedRequests;
+use crate::base::request::TransactionMode;
+use kvorum_catalog::{NamespaceId, ShardRange};
+use kvorum_model::CommandSpec;
+
+#[derive(Debug)]
+pub struct LongUnit {
+    pub(super) requests: OwnedRequests,
+    /// `None` for a single command or script.
+    pub(super) transaction: Option<TransactionMode>,
+    /// The shards that the unit can reach in each of its namespaces.
+    pub(super) shards: Vec<ShardRange>,
+    /// The databases that `FLUSHALL` clears, if the unit has that command.
+    pub(super) databases: Vec<NamespaceId>,
+    /// Whether the unit runs at the leader of a replica group.
+    pub(super) is_replicated: bool,
+    /// Whether large results can be stored in pieces.
+    pub(super) can_stage: bool,
+    /// The value from which the seeds of the commands derive.
+    pub(super) seed: u64,
+}
+
+impl LongUnit {
+    pub(super) fn may_write(&self) -> bool {
+        self.requests.specs().any(CommandSpec::is_write)
+    }
+
+    pub(super) fn reaches(&self, shards: ShardRange) -> bool {
+        self.shards.iter().any(|own| own.covers(shards))
+    }
+}

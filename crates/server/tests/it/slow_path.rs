@@ -1,0 +1,171 @@
+//! Requests finish on old and large data, with the usual thresholds and real sizes.
+
+use crate::client::{Client, TestServer, encode, start_on};
+use crate::long_scripts::{eval, on_one_node_and_on_three};
+use crate::pubsub_cluster::Cluster;
+use kvorum_node::{Node, NodeSettings};
+use kvorum_testkit::until;
+use std::sync::Arc;
+
+/// Lua code that sets `now` to the time in milliseconds.
+const NOW: &str =
+    "local time = redis.call('TIME') local now = string.format('%d', time[1] * 1000 + time[2] / 1000)";
+
+/// Adds fields to the hash `h`, and waits until they have expired.
+fn add_expired_fields(server: &TestServer, client: &mut Client, numbers: std::ops::Range<usize>) {
+    let count = numbers.len();
+    let fields = String::from_iter(numbers.map(|number| format!(" f{number} 1")));
+    client.script(&[(&format!("HSETEX h PX 1 FIELDS {count}{fields}"), ":1|")]);
+
+    let written_ms = server.node.now_ms();
+    until("the fields have expired", || server.node.now_ms() > written_ms + 1);
+}
+
+/// Regression: a prefetched range was found again only by its bounds, and each attempt had a later time.
+#[test]
+fn a_hash_is_read_after_thousands_of_its_fields_have_expired() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        client.script(&[("HSET h keep 1", ":1|")]);
+        add_expired_fields(server, &mut client, 0..5_000);
+
+        client.script(&[("HLEN h", ":1|"), ("HKEYS h", "*1|$4|keep|"), ("HRANDFIELD h", "$4|keep|")]);
+        assert!(client.call("HSCAN h 0").starts_with("*2|"));
+    });
+}
+
+/// Regression: the history kept the tombstones of expired fields, and no write got past them.
+#[test]
+fn a_hash_with_a_history_is_written_after_thousands_of_its_fields_have_expired() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        client.script(&[("NAMESPACE SET 0 history 24h", "+OK|"), ("HSET h keep 1", ":1|")]);
+        for first in (0..5_000).step_by(50) {
+            add_expired_fields(server, &mut client, first..first + 50);
+        }
+        client.script(&[("HSET h new 1", ":1|"), ("HLEN h", ":2|")]);
+    });
+}
+
+/// Regression: each attempt read the range again up to a later time, until the total exceeded the limit on reads.
+#[test]
+fn a_script_reads_and_removes_large_ranges_that_end_at_its_time() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        let fill = "for i = 1, 1000 do redis.call('ZADD', 'z', i, i .. string.rep('x', 1500)) end \
+            for i = 1, 6000 do redis.call('XADD', 'x', i, 'f', 1) end return 1";
+        assert_eq!(eval(&mut client, fill, &["z", "x"]), ":1|");
+
+        for (call, reply) in [
+            ("#redis.call('ZRANGEBYSCORE', 'z', 0, now, 'LIMIT', 0, 1000)", ":1000|"),
+            ("redis.call('ZREMRANGEBYSCORE', 'z', 0, now)", ":1000|"),
+            ("redis.call('XTRIM', 'x', 'MINID', now)", ":6000|"),
+        ] {
+            assert_eq!(eval(&mut client, &format!("{NOW} return {call}"), &["z", "x"]), reply);
+        }
+    });
+}
+
+/// Regression: a field that had expired long ago counted as one that the script might revive, in every attempt.
+#[test]
+fn a_script_reads_all_keys_and_writes_a_hash_with_an_expired_field() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        client.script(&[("HSET h keep 1", ":1|")]);
+        add_expired_fields(server, &mut client, 0..1);
+
+        assert_eq!(
+            eval(&mut client, "return redis.call('HSET', 'h', 'keys', redis.call('DBSIZE'))", &[]),
+            ":1|"
+        );
+    });
+}
+
+/// Regression: such a script had to run under the latches for its version, and could not because of `DBSIZE`.
+#[test]
+fn a_script_reads_all_keys_and_stores_the_version_of_its_write() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        let script = "for i = 1, 9 do redis.call('SADD', 'large', unpack(numbers(i))) end \
+            redis.call('COPY', 'large', 'staged') \
+            return redis.call('SET', 'version', redis.call('SETV', 'k', redis.call('DBSIZE')))";
+        let numbers = "local function numbers(i) local all = {} for j = 1, 1000 do all[j] = i * 1000 + j end return all end";
+        assert_eq!(eval(&mut client, &format!("{numbers} {script}"), &[]), "+OK|");
+
+        let version = client.call("GET version");
+        client.script(&[("GETV k", &format!("*3|$1|2|{version}$6|stable|")), ("SCARD staged", ":9000|")]);
+    });
+}
+
+/// Moves 9 MB of jobs, as Laravel does. A batch may have 8 MB.
+fn move_backlog(server: &TestServer, queue: &str) {
+    let mut client = server.connect();
+    for first in (0..3_000).step_by(500) {
+        let fill = format!(
+            "for i = {first}, {first} + 499 do redis.call('ZADD', KEYS[1], i, i .. ('x'):rep(3000)) end"
+        );
+        assert_eq!(eval(&mut client, &fill, &["{a}delayed"]), "$-1|");
+    }
+    client.script(&[
+        (&format!("RPUSH {queue} first"), ":1|"),
+        (&format!("EXPIREAT {queue} 4102444800"), ":1|"),
+    ]);
+
+    let script = "local jobs = redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', '+inf') \
+        redis.call('ZREMRANGEBYRANK', KEYS[1], 0, #jobs - 1) \
+        for i = 1, #jobs, 100 do redis.call('RPUSH', KEYS[2], unpack(jobs, i, i + 99)) end return #jobs";
+    assert_eq!(eval(&mut client, script, &["{a}delayed", queue]), ":3000|");
+
+    let check = "for i = 0, 2999 do assert(redis.call('LINDEX', KEYS[1], i + 1) == i .. ('x'):rep(3000)) end \
+        return {redis.call('LLEN', KEYS[1]), redis.call('LINDEX', KEYS[1], 0), redis.call('EXPIRETIME', KEYS[1])}";
+    assert_eq!(eval(&mut client, check, &[queue]), "*3|:3001|$5|first|:4102444800|");
+    client.script(&[("EXISTS {a}delayed", ":0|")]);
+}
+
+/// Regression: the script exceeded the limit on writes each time, so no job ever ran.
+#[test]
+fn a_script_moves_a_backlog_that_is_larger_than_a_batch() {
+    let folder = Arc::new(tempfile::tempdir().unwrap());
+    let mut settings = NodeSettings::new(folder.path().join("data"));
+    settings.memory_bytes = 64 << 20;
+    move_backlog(&start_on(Node::open(settings).unwrap(), folder, |_| {}), "{a}queue");
+
+    let cluster = Cluster::new();
+    cluster.regroup(2);
+    move_backlog(cluster.server(1), "{a}queue");
+    move_backlog(cluster.server(1), "{b}queue");
+}
+
+/// Regression: long scripts ran one at a time, so all waited until an endless one reached its limit.
+#[test]
+fn an_endless_script_lets_other_scripts_use_its_keys() {
+    let cluster = Cluster::new();
+    let standalone = crate::client::start();
+    for servers in [vec![&standalone], Vec::from_iter((0..3).map(|index| cluster.server(index)))] {
+        let mut endless = servers[0].connect();
+        endless.send(&encode(&[b"EVAL", b"redis.call('INCR', KEYS[1]) while true do end", b"1", b"n"]));
+        until("the script runs", || servers.iter().any(|server| server.node.running_script().is_some()));
+
+        let mut client = servers[0].connect();
+        assert_eq!(
+            eval(&mut client, "for i = 1, 1e6 do end return redis.call('INCR', KEYS[1])", &["n"]),
+            ":1|"
+        );
+        client.script(&[("INCR n", ":2|"), ("SCRIPT KILL", "+OK|")]);
+
+        assert!(endless.reply().contains("killed"));
+        client.script(&[("GET n", "$1|2|")]);
+    }
+}
+
+#[test]
+fn a_blocked_reader_claims_an_entry_when_it_has_been_idle_long_enough() {
+    on_one_node_and_on_three(|server| {
+        let mut client = server.connect();
+        client.script(&[("XADD x 1-1 f 1", "$3|1-1|"), ("XGROUP CREATE x g 0", "+OK|")]);
+        client.call("XREADGROUP GROUP g first STREAMS x >");
+
+        assert!(client.call("XREADGROUP GROUP g second BLOCK 0 CLAIM 300 STREAMS x >").contains("|1-1|"));
+        assert!(client.call("XPENDING x g").contains("|second|"));
+    });
+}
