@@ -145,6 +145,7 @@ fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
     server.sentinel = settings.sentinel.as_deref().map(resolve).transpose()?;
     server.sentinel_name.clone_from(&settings.sentinel_name);
     server.databases = settings.databases as u16;
+    server.sentinel_lists_all = settings.sentinel_lists_all;
     server.sentinel_auth = settings.sentinel_auth;
     server.standby_credentials = crate::reach::standby_credentials(settings);
     server.advertise.clone_from(&settings.advertise);

@@ -50,6 +50,8 @@ pub struct ServerSettings {
     pub sentinel: Option<SocketAddr>,
     /// An additional master name under which Sentinel clients find the namespace `0`.
     pub sentinel_name: String,
+    /// Whether `SENTINEL MASTERS` lists all services, or only `sentinel_name`.
+    pub sentinel_lists_all: bool,
     /// Whether Sentinel clients must authenticate as other clients do.
     pub sentinel_auth: bool,
     /// The host under which clients reach this node; `None`: the address of the listener.
@@ -147,6 +149,7 @@ impl Default for ServerSettings {
             resp_replica: None,
             sentinel: None,
             sentinel_name: "mymaster".to_owned(),
+            sentinel_lists_all: true,
             sentinel_auth: true,
             advertise: None,
             advertise_ports: BTreeMap::new(),

@@ -23,6 +23,7 @@ pub(crate) struct Settings {
     pub(crate) resp_replica: Option<String>,
     pub(crate) sentinel: Option<String>,
     pub(crate) sentinel_name: String,
+    pub(crate) sentinel_lists_all: bool,
     pub(crate) sentinel_auth: bool,
     pub(crate) http: Option<String>,
     pub(crate) advertise: Option<String>,

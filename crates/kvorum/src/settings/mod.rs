@@ -12,6 +12,7 @@ mod parse;
 mod rates;
 mod redis;
 pub(crate) mod secrets;
+mod sentinel;
 mod service;
 mod standby;
 mod table;
@@ -81,6 +82,7 @@ impl Settings {
             resp_replica: None,
             sentinel: None,
             sentinel_name: "mymaster".to_owned(),
+            sentinel_lists_all: true,
             sentinel_auth: true,
             http: None,
             advertise: None,

@@ -4,11 +4,11 @@ use super::bounds::{CLIENTS_MAX, THREADS_MAX, TIMEOUT_SECONDS_MAX};
 use super::machine_memory::MEMORY_BYTES_MIN;
 use super::parse::{
     address, audit_target, bytes_from, count, durability, duration, host, name_field, optional, path,
-    permissions, port_pairs, required, sentinel_name, show_bytes, show_durability, show_name_field,
-    show_port_pairs, show_required, show_yes_no, shown, yes_no,
+    permissions, port_pairs, required, show_bytes, show_durability, show_name_field, show_port_pairs,
+    show_required, show_yes_no, shown, yes_no,
 };
 use super::rates;
-use super::{Setting, backup, cluster};
+use super::{Setting, backup, cluster, sentinel};
 use crate::log::Format as LogFormat;
 use kvorum_node::version::{NEWEST, OLDEST};
 use kvorum_node::{DATABASES_MAX, SHARDS_MAX, STRONG_NAMESPACES};
@@ -93,35 +93,10 @@ pub(crate) const TABLE: &[Setting] = &[
         get: |settings| settings.resp_replica.clone().unwrap_or_default(),
         quoted: true,
     },
-    Setting {
-        name: "sentinel",
-        value: "ADDR",
-        default: "",
-        help: "Listen address for clients that find their server through Redis Sentinel. If unset, this listener is disabled.",
-        set: |settings, text| optional(text, address).map(|address| settings.sentinel = address),
-        get: |settings| settings.sentinel.clone().unwrap_or_default(),
-        quoted: true,
-    },
-    Setting {
-        name: "sentinel_name",
-        value: "NAME",
-        default: "mymaster",
-        help: "Service name under which Sentinel clients find the namespace 0. Every namespace is also a service of its own name,\n\
-               so the numbers of the other databases are not allowed.",
-        set: |settings, text| sentinel_name(text).map(|name| settings.sentinel_name = name),
-        get: |settings| settings.sentinel_name.clone(),
-        quoted: true,
-    },
-    Setting {
-        name: "sentinel_auth",
-        value: "yes|no",
-        default: "yes",
-        help: "Require the same authentication at `sentinel` as at `resp`. With no, any client can learn the addresses of the nodes and\n\
-               the names of the namespaces.",
-        set: |settings, text| yes_no(text).map(|flag| settings.sentinel_auth = flag),
-        get: |settings| show_yes_no(settings.sentinel_auth),
-        quoted: true,
-    },
+    sentinel::ADDRESS,
+    sentinel::NAME,
+    sentinel::MASTERS,
+    sentinel::AUTH,
     Setting {
         name: "advertise",
         value: "HOST",

@@ -164,3 +164,20 @@ fn a_sentinel_stands_in_for_a_primary_whose_connection_has_broken_and_revokes_th
     let _back = start_node(&cluster, number);
     wait_for_event(&mut subscriber, &format!("single 127.0.0.1 {} ", stand_in.expect("a node").resp.port()));
 }
+
+/// Regression: every namespace was always listed, and Ray requires exactly one service.
+#[test]
+fn the_sentinels_of_a_cluster_can_list_only_one_service() {
+    let cluster = Cluster::new(3);
+    let options = ["--peers", &cluster.list(), "--sentinel", "127.0.0.1:0", "--sentinel-masters", "one"];
+    let nodes: Vec<Node> = (0..3).map(|number| cluster.start_with(number, &options)).collect();
+    wait_formed(&nodes);
+
+    for node in &nodes {
+        until("one service is listed", || {
+            let mut client = sentinel_of(node);
+            let reply = client.send(&encode(&["SENTINEL", "MASTERS"])).and_then(|()| client.read());
+            matches!(reply, Ok(Reply::Array(services)) if services.len() == 1)
+        });
+    }
+}

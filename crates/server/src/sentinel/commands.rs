@@ -15,7 +15,7 @@ const HELP: [&str; 8] = [
     "CKQUORUM <name>: check that a failover is possible.",
     "GET-MASTER-ADDR-BY-NAME <name>: return the host and port of the primary.",
     "MASTER <name>: describe the primary.",
-    "MASTERS: describe the primaries of all namespaces.",
+    "MASTERS: describe the primaries of the listed services.",
     "MYID: return the id of this node.",
     "REPLICAS <name>: describe the nodes other than the primary.",
     "SENTINELS <name>: describe the other nodes that have a Sentinel listener.",
@@ -26,6 +26,8 @@ const HELP: [&str; 8] = [
 pub(super) struct Directory {
     pub(super) state: Primaries,
     pub(super) services: Vec<Service>,
+    /// If set, lists contain only this service. The others can still be asked for by name.
+    pub(super) only_listed: Option<String>,
 }
 
 impl Directory {
@@ -55,7 +57,7 @@ impl Directory {
             _ if !self.state.is_current => {
                 Err(ErrorReply::new("NOQUORUM this node cannot reach a majority of its cluster"))
             }
-            "masters" => Ok(Reply::Array(self.services.iter().map(|service| self.master(service)).collect())),
+            "masters" => Ok(Reply::Array(self.listed().map(|service| self.master(service)).collect())),
             subcommand => self.about_service(subcommand, args.at(2)),
         }
     }
@@ -85,20 +87,20 @@ impl Directory {
 
     /// Returns the reply to `ROLE`.
     pub(super) fn role(&self) -> Reply {
-        let names = self.services.iter().map(|service| Reply::bulk(&service.name)).collect();
+        let names = self.listed().map(|service| Reply::bulk(&service.name)).collect();
         Reply::Array(vec![Reply::text("sentinel"), Reply::Array(names)])
     }
 
     /// Returns the reply to `INFO`, whatever sections were asked for.
     pub(super) fn info(&self, port: u16) -> Reply {
-        let (version, id, count) = (env!("CARGO_PKG_VERSION"), self.own_id(), self.services.len());
+        let (version, id, count) = (env!("CARGO_PKG_VERSION"), self.own_id(), self.listed().count());
         let mut text = format!(
             "# Server\r\nredis_version:{REDIS_VERSION}\r\nkvorum_version:{version}\r\nredis_mode:sentinel\r\nrun_id:{id}\r\n\
              tcp_port:{port}\r\n\r\n# Sentinel\r\nsentinel_masters:{count}\r\nsentinel_tilt:0\r\n"
         );
         let (status, sentinels) =
             (if self.state.is_current { "ok" } else { "odown" }, self.other_sentinels().count() + 1);
-        for (number, service) in self.services.iter().enumerate() {
+        for (number, service) in self.listed().enumerate() {
             let Service { name, address: Address { host, port }, .. } = service;
             let replicas = service.replicas(&self.state).count();
             // Writing to a `String` cannot fail.
@@ -108,6 +110,12 @@ impl Directory {
             );
         }
         Reply::Verbatim(text)
+    }
+
+    fn listed(&self) -> impl Iterator<Item = &Service> {
+        self.services
+            .iter()
+            .filter(|service| self.only_listed.as_ref().is_none_or(|name| *name == service.name))
     }
 
     fn own_id(&self) -> &str {

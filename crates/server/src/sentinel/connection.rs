@@ -191,10 +191,12 @@ impl Connection {
     }
 
     fn directory(&self, state: Primaries) -> Directory {
-        let shared = &self.session.shared;
-        let mut services = services::list(&state, &shared.settings(), self.local_address.ip());
+        let settings = self.session.shared.settings();
+        let mut services = services::list(&state, &settings, self.local_address.ip());
         services.retain(|service| self.session.may_discover(&service.namespace));
-        Directory { state, services }
+
+        let only_listed = (!settings.sentinel_lists_all).then(|| settings.sentinel_name.clone());
+        Directory { state, services, only_listed }
     }
 
     async fn deliver(&mut self, events: &[Event]) -> io::Result<()> {

@@ -105,3 +105,16 @@ fn the_sentinel_listener_closes_a_connection_that_sends_an_http_request() {
     client.send(b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nPING\r\nQUIT\r\n");
     assert_eq!(client.rest(), "");
 }
+
+/// Regression: every namespace was always listed, and Ray requires exactly one service.
+#[test]
+fn a_sentinel_can_list_only_one_service() {
+    let (server, mut client) = start(|settings| settings.sentinel_lists_all = false);
+
+    assert!(client.call("SENTINEL MASTERS").starts_with("*1|"));
+    assert!(client.call("INFO").contains("sentinel_masters:1|"));
+    client.script(&[
+        ("ROLE", "*2|$8|sentinel|*1|$8|mymaster|"),
+        ("SENTINEL GET-MASTER-ADDR-BY-NAME 3", &address_reply(&server)),
+    ]);
+}
