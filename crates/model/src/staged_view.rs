@@ -124,6 +124,10 @@ impl View for StagedView<'_, '_> {
         self.below.label(key)
     }
 
+    fn idle_ms(&self, key: &[u8]) -> Result<u64, Stop> {
+        self.below.idle_ms(key)
+    }
+
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         self.below.accesses(key)
     }

@@ -89,6 +89,10 @@ impl View for StringView<'_> {
         Label::Stable
     }
 
+    fn idle_ms(&self, _key: &[u8]) -> Result<u64, Stop> {
+        Ok(0)
+    }
+
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         Ok((self.accesses)(key))
     }

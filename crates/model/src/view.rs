@@ -154,6 +154,9 @@ pub trait View: Hints {
     /// Whether a write of the key is in flight, for `GETV`.
     fn label(&self, key: &[u8]) -> Label;
 
+    /// Returns a lower bound for the milliseconds since the key was last used.
+    fn idle_ms(&self, key: &[u8]) -> Result<u64, Stop>;
+
     /// Returns how often the key was accessed recently, as far as known. Returns 0 for keys that are not
     /// among the most frequently accessed.
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop>;

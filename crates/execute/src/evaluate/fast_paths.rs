@@ -63,9 +63,10 @@ impl LocalStore {
     ) {
         if !namespace.is_unlimited() {
             namespace.charge(self.written_bytes(commands.clone(), now_ms));
-            let keys = writes(commands.clone(), now_ms).map(|(key, write)| (key, write.expires_at));
-            self.namespaces.note_writes(namespace.id(), keys, now_ms);
         }
+
+        let keys = writes(commands.clone(), now_ms).map(|(key, write)| (key, write.expires_at));
+        self.namespaces.note_writes(namespace.id(), keys, now_ms);
         self.count_accesses(namespace.id(), commands, &[], now_ms);
     }
 

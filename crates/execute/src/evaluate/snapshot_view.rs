@@ -151,6 +151,10 @@ impl View for SnapshotView<'_> {
         Label::Stable
     }
 
+    fn idle_ms(&self, key: &[u8]) -> Result<u64, Stop> {
+        Ok(self.local.idle_ms(self.namespace, key, None))
+    }
+
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         Ok(self.local.accesses.of(self.local.time.now(), self.namespace, key))
     }

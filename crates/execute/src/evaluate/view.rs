@@ -405,6 +405,10 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         self.site.label()
     }
 
+    fn idle_ms(&self, key: &[u8]) -> Result<u64, Stop> {
+        Ok(self.local.idle_ms(self.namespace, key, self.site.led_group()))
+    }
+
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         Ok(self.local.accesses.of(self.now_ms, self.namespace, key))
     }

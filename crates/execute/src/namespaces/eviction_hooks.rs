@@ -34,25 +34,26 @@ impl Namespace {
 }
 
 impl Table {
-    /// Returns the namespace if it evicts keys. On a node where none ever has, this costs one load.
+    /// Returns the namespace if it records the uses of its keys. On a node where none ever has, this costs one load.
     #[inline]
-    pub(crate) fn evicting(&self, id: NamespaceId) -> Option<&Namespace> {
-        if !self.has_evicting.load(Relaxed) {
+    pub(crate) fn recording_uses(&self, id: NamespaceId) -> Option<&Namespace> {
+        if !self.records_uses.load(Relaxed) {
             return None;
         }
-        self.get(id.id()).filter(|namespace| namespace.eviction.is_on())
+        self.get(id.id())
+            .filter(|namespace| namespace.eviction.is_on() || namespace.observation.get().is_some())
     }
 
     /// Returns the namespace if a command must wait for eviction before it is evaluated.
     #[inline]
     pub fn awaited_by(&self, id: NamespaceId, spec: &CommandSpec) -> Option<&Namespace> {
-        self.evicting(id).filter(|namespace| may_grow(spec) && namespace.awaits_eviction())
+        self.recording_uses(id).filter(|namespace| may_grow(spec) && namespace.awaits_eviction())
     }
 
-    /// Records that a command uses its keys at `now_ms`.
+    /// Records that a command uses its keys at `now_ms`. A script uses keys only through its commands.
     #[inline]
     pub(crate) fn note_command(&self, id: NamespaceId, spec: &CommandSpec, args: Args<'_>, now_ms: u64) {
-        if self.evicting(id).is_some() && !spec.flags.has(Flags::KEEPS_IDLE) {
+        if self.recording_uses(id).is_some() && !spec.flags.has(Flags::KEEPS_IDLE) && !spec.runs_scripts() {
             spec.keys_of(args).for_each(|key| self.last_uses.note(id.id(), key, now_ms));
         }
     }
@@ -60,7 +61,7 @@ impl Table {
     /// Records that keys are used at `now_ms`.
     #[inline]
     pub fn note_uses<'k>(&self, id: NamespaceId, keys: impl Iterator<Item = &'k [u8]>, now_ms: u64) {
-        if self.evicting(id).is_some() {
+        if self.recording_uses(id).is_some() {
             keys.for_each(|key| self.last_uses.note(id.id(), key, now_ms));
         }
     }
@@ -73,10 +74,10 @@ impl Table {
         writes: impl Iterator<Item = (&'k [u8], Option<u64>)>,
         now_ms: u64,
     ) {
-        let Some(namespace) = self.evicting(id) else { return };
+        let Some(namespace) = self.recording_uses(id) else { return };
         for (key, expires_at) in writes {
             self.last_uses.note(id.id(), key, now_ms);
-            if expires_at.is_some() {
+            if expires_at.is_some() && namespace.eviction.is_on() {
                 namespace.eviction.note_progress(true);
             }
         }

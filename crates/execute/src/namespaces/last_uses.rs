@@ -1,4 +1,4 @@
-//! Remembers when the keys of evicting namespaces were last used, in memory only.
+//! Remembers when keys were last used, for eviction and `OBJECT IDLETIME`, in memory only.
 //!
 //! The table holds a time for each hash of a key, and no keys. Keys that share a slot all appear as recent as
 //! the most recent of them, so a collision can keep an idle key but never makes a busy key look idle.
@@ -43,7 +43,7 @@ impl KeyHash {
 /// The low 32 bits of the Unix time in milliseconds at which each slot was last used, or 0 if it never was.
 #[derive(Default)]
 pub struct LastUses {
-    /// Empty until a namespace evicts. Segments are filled in order and never freed, so readers need no lock.
+    /// Empty until it is needed. Segments are filled in order and never freed, so readers need no lock.
     segments: OnceLock<Box<[Segment]>>,
     /// The number of slots in use: zero or a power of two.
     slots: AtomicUsize,

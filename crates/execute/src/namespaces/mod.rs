@@ -5,6 +5,7 @@ mod copies;
 mod databases;
 mod eviction;
 mod eviction_hooks;
+mod idle_times;
 pub(crate) mod last_uses;
 pub(crate) mod pending_reads;
 mod refusals;

@@ -4,6 +4,7 @@
 use super::access::AccessState;
 use super::databases::Databases;
 use super::eviction::EvictionState;
+use super::idle_times::Observation;
 use super::last_uses::LastUses;
 use super::space::Space;
 use crate::namespaces::shard::Shard;
@@ -37,8 +38,8 @@ pub struct Table {
     /// The replaced namespaces whose trees have not been dropped yet.
     pub(super) retired: Mutex<Vec<u16>>,
     databases: Databases,
-    /// Whether any namespace has evicted since the node started.
-    pub(super) has_evicting: AtomicBool,
+    /// Whether any namespace has evicted, or has been asked for an idle time, since the node started.
+    pub(super) records_uses: AtomicBool,
     /// Notified when a namespace gets settings under which it evicts.
     pub eviction_enabled: Notify,
     /// Changes whenever a namespace is added, changed or dropped.
@@ -82,6 +83,8 @@ pub struct Namespace {
     pub changed: Notify,
     pub(super) space: Space,
     pub eviction: EvictionState,
+    /// Set by the first `OBJECT IDLETIME`.
+    pub(super) observation: OnceLock<Observation>,
     described: RwLock<(String, NamespaceSettings)>,
 }
 
@@ -109,6 +112,7 @@ impl Namespace {
             changed: Notify::new(),
             space: Space::default(),
             eviction: EvictionState::default(),
+            observation: OnceLock::new(),
             // Start without a size limit, because `describe` adjusts the space balance by the
             // difference between the old and the new limit.
             described: RwLock::new((
@@ -239,7 +243,7 @@ impl Table {
             names: RwLock::default(),
             retired: Mutex::default(),
             databases: Databases::default(),
-            has_evicting: AtomicBool::new(false),
+            records_uses: AtomicBool::new(false),
             eviction_enabled: Notify::new(),
             changes: tokio::sync::watch::Sender::new(()),
             delays_until: AtomicU64::new(0),
@@ -359,7 +363,7 @@ impl Table {
         names.retain(|_, other| *other != id);
         names.insert(name.to_owned(), id);
         if namespace.eviction.is_on() {
-            self.has_evicting.store(true, Relaxed);
+            self.records_uses.store(true, Relaxed);
             self.eviction_enabled.notify_one();
         }
         self.databases.set(namespace.id());

@@ -35,7 +35,8 @@ const OBJECT: &[CommandSpec] = &[
         .differs("Always 1: values are not shared.")
         .docs("2.2.3", "Returns the reference count of a value."),
     spec("object|idletime", idletime)
-        .differs("Returns an error, as Redis does with an LFU policy, because access times are not stored with the keys.")
+        .differs("Returns a lower bound, because uses are recorded only in memory, and only after the first call in a namespace.")
+        .reads_access_count()
         .docs("2.2.3", "Returns the time since a key was last accessed."),
     spec("object|freq", freq)
         .differs(
@@ -60,10 +61,12 @@ fn refcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
 }
 
 fn idletime<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    match context.meta(args.at(2))? {
-        None => Ok(Reply::Nil),
-        Some(_) => Err(ErrorReply::new("ERR idle time not tracked: no access times are kept").into()),
+    if context.meta(args.at(2))?.is_none() {
+        return Ok(Reply::Nil);
     }
+
+    let seconds = context.view().idle_ms(args.at(2))? / 1000;
+    Ok(Reply::Integer(i64::try_from(seconds).unwrap_or(i64::MAX)))
 }
 
 fn freq<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

@@ -154,7 +154,7 @@ pub struct CommandSpec {
     pub uses_version: fn(Args<'_>) -> bool,
     /// Whether the reply is the version of the first key, or an array with that version in second place.
     pub reports_version: bool,
-    /// Whether the reply depends on the access counts of the key's leader.
+    /// Whether the reply depends on the access counts or times of the key's leader.
     pub reads_access_count: bool,
     /// The command whose ACL permission also covers this one, which is an extended form of it.
     pub permitted_as: Option<&'static str>,

@@ -104,6 +104,10 @@ impl View for Store {
         Label::Stable
     }
 
+    fn idle_ms(&self, _key: &[u8]) -> Result<u64, Stop> {
+        Ok(0)
+    }
+
     fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
         Ok(0)
     }

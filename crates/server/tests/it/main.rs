@@ -34,6 +34,7 @@ mod hot_keys;
 mod http;
 mod http_json;
 mod http_rules;
+mod idle_times;
 mod info;
 mod interrupted_pipelines;
 mod library_owners;

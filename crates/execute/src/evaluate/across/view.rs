@@ -212,6 +212,11 @@ impl View for GroupsView<'_> {
         Ok(true)
     }
 
+    fn idle_ms(&self, _key: &[u8]) -> Result<u64, Stop> {
+        // Only the leader of the key sees all of its uses.
+        Ok(0)
+    }
+
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         Ok(self.groups.local.accesses.of(self.groups.local.time.now(), self.namespace, key))
     }

@@ -226,6 +226,7 @@ impl<'g> EvalContext<'g> {
         idempotency_key: Option<(usize, &'g [u8])>,
     ) -> Evaluation<'g, 'r, LeaderSite<'g, 'r>> {
         kvorum_catalog::reach!("path/leader");
+        self.local.note_leadership(self.namespace, self.shards, self.next);
         let view = BufferView {
             site: LeaderSite::new(self),
             local: self.local,

@@ -279,6 +279,10 @@ impl View for UnitView<'_> {
         }
     }
 
+    fn idle_ms(&self, key: &[u8]) -> Result<u64, Stop> {
+        Ok(self.run.local.idle_ms(self.namespace, key, None))
+    }
+
     fn accesses(&self, key: &[u8]) -> Result<u64, Stop> {
         Ok(self.run.local.accesses.of(self.run.basis.now_ms, self.namespace, key))
     }

@@ -297,6 +297,10 @@ impl View for FollowerView<'_> {
         self.label.get()
     }
 
+    fn idle_ms(&self, _key: &[u8]) -> Result<u64, Stop> {
+        Err(self.lose())
+    }
+
     fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
         // Leave the command to the leader: it executes most accesses to a key, so only its access count is
         // meaningful.

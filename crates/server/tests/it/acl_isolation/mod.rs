@@ -68,7 +68,7 @@ const EXCEPTIONS_FOR_KEYS: &[(&[&str], &str)] = &[
 ];
 
 /// Commands whose reply is random, depends on the time, describes the connection, or may be missing.
-const UNCOMPARABLE: [&str; 11] = [
+const UNCOMPARABLE: [&str; 12] = [
     "acl|genpass",
     "bgsave",
     "client|id",
@@ -78,6 +78,7 @@ const UNCOMPARABLE: [&str; 11] = [
     "hello",
     "lastsave",
     "object|freq",
+    "object|idletime",
     "save",
     "time",
 ];
