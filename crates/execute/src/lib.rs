@@ -54,6 +54,7 @@ pub use counters::measured_fs::RunningSyncs;
 pub use counters::timings::Timings;
 pub use counters::traffic::{Traffic, Unit};
 pub use counters::transactions::TransactionCounters;
+pub use counters::work_timer::{REPORTED_WORK_MIN, WorkObserver};
 pub use evaluate::across::batch;
 pub use evaluate::across::batch::EvaluatedTasks;
 pub use evaluate::across::changes::add_elements;

@@ -16,6 +16,7 @@ use crate::counters::hot_keys::AccessSampler;
 use crate::counters::timings::Timings;
 use crate::counters::traffic::Traffic;
 use crate::counters::transactions::TransactionCounters;
+use crate::counters::work_timer::WorkTimer;
 use crate::evaluate::long::LongCommands;
 use crate::evaluate::{CodeRegistry, LongScripts};
 use crate::functions::Functions;
@@ -67,6 +68,7 @@ pub struct LocalStore {
     pub limits: Limits,
     pub accesses: AccessSampler,
     pub timings: Timings,
+    pub work_timer: WorkTimer,
     pub traffic: Arc<Traffic>,
     /// The long operations that are running.
     pub operations: Arc<Operations>,
@@ -129,6 +131,7 @@ impl LocalStore {
             long_scripts: LongScripts::default(),
             long_commands: LongCommands::default(),
             pubsub: Arc::new(PubSub::new(epoch)),
+            work_timer: WorkTimer::default(),
             mutation: MutatedPath::default(),
             limits: Limits::of(&settings),
             ranks: Ranks::new(settings.ranks, settings.memory_bytes),

@@ -73,9 +73,9 @@ pub use kvorum_execute::{
     Bootstrap, COMPOSITE_PREFIX, ClusterSettings, Consistency, Durability, DurationCounter, Durations,
     EffectiveConsistency, Fetched, FolderEntry, FolderPage, FolderQuery, Interruption, KeyMetadata,
     NamespaceInfo, NodeSettings, OWN_KEYS, PAGE_BYTES, PastMoment, PeerListener, PeerTls, Prefetch, Progress,
-    PubSub, PubSubStats, Quorum, RankSettings, Request, RunInterest, RunningCode, SCRIPT_TIME_DEFAULT_MS,
-    ScriptGuard, SentTo, Session, Step, StringEncoding, StringsRead, Subscriber, Topic, Transaction,
-    TransactionCounters, TransactionMode, TransactionOutcome, Waited, Watched,
+    PubSub, PubSubStats, Quorum, REPORTED_WORK_MIN, RankSettings, Request, RunInterest, RunningCode,
+    SCRIPT_TIME_DEFAULT_MS, ScriptGuard, SentTo, Session, Step, StringEncoding, StringsRead, Subscriber,
+    Topic, Transaction, TransactionCounters, TransactionMode, TransactionOutcome, Waited, Watched,
 };
 pub use kvorum_history::{Change, ChangeKind, FeedPage, Position};
 pub use kvorum_history::{local_zone, parse_time, parse_time_in};

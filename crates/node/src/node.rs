@@ -16,8 +16,8 @@ use kvorum_control as control;
 use kvorum_engine::{Batch, Store};
 use kvorum_execute::{
     Attempts, Durability, ExecutionPath, Fetched, LocalStore, NodeSettings, OpenReads, Progress, Request,
-    RestrictedRequests, Session, Step, StringEncoding, StringsRead, Timings, Transaction, Watched, Worker,
-    execute, read_strings, store_settings, transaction,
+    RestrictedRequests, Session, Step, StringEncoding, StringsRead, Timings, Transaction, Watched,
+    WorkObserver, Worker, execute, read_strings, store_settings, transaction,
 };
 use kvorum_leaderless::Host;
 use kvorum_model::Reply;
@@ -250,6 +250,11 @@ impl Node {
     /// amount.
     pub fn lend_memory(&self, bytes: u64) {
         self.inner.lend_memory(bytes);
+    }
+
+    /// Reports the slow evaluations on this node to `observer`. Only the first call has an effect.
+    pub fn report_work_to(&self, observer: WorkObserver) {
+        self.inner.work_timer.report_to(observer);
     }
 
     /// The namespace called `name`.

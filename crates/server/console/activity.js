@@ -50,7 +50,7 @@ const SLOW = [
   part("Disk", (row) => row.disk_micros),
   part("Commit", (row) => row.commit_micros),
   part("Forwarding", (row) => row.forward_micros),
-  { title: "Command", cell: (row) => html`<code>${row.command.map((part, at) => html`${at > 0 && " "}<${Text} of=${part} limit=${80} />`)}</code>${row.pipeline > 1 && html` <small>mean of ${row.pipeline}</small>`}${row.trace && html` <small>trace <${Text} of=${row.trace} limit=${80} /></small>`}` },
+  { title: "Command", cell: (row) => html`<code>${row.command.map((part, at) => html`${at > 0 && " "}<${Text} of=${part} limit=${80} />`)}</code>${row.pipeline > 1 && html` <small>one of ${row.pipeline}</small>`}${row.trace && html` <small>trace <${Text} of=${row.trace} limit=${80} /></small>`}` },
   { title: "Namespace", cell: (row) => row.namespace, by: (row) => row.namespace },
   { title: "Client", cell: (row) => html`${row.client} ${row.name !== "" && html`<${Text} of=${row.name} limit=${40} />`}`, by: (row) => row.client },
   { title: "Node", cell: (row) => row.node ?? ALONE, by: (row) => row.node },

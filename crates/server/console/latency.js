@@ -67,5 +67,5 @@ export function Latency() {
   const { data, error } = useLive(load, 5, []);
   return html`<${Trouble} of=${error} />
     ${data && html`<${Table} name="Latency of commands" columns=${COLUMNS} rows=${data} id=${(/** @type {Row} */ row) => row.command} empty="No commands yet." />`}
-    <p class="dim">Redis protocol commands on this node since it started, excluding the wait for their commit.</p>`;
+    <p class="dim">Redis protocol commands on this node since it started, including the wait for their commit.</p>`;
 }

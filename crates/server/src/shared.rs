@@ -21,6 +21,7 @@ use crate::observe::command_stats::CommandStats;
 use crate::observe::latency::Latency;
 use crate::observe::log_level::LogLevel;
 use crate::observe::log_lines::{LOG_BYTES_MAX, LogLines};
+use crate::observe::measured_work::MeasuredWork;
 use crate::observe::slow_log::SlowLog;
 use crate::settings::{LimitCeilings, ServerSettings};
 use crate::status::history::{HISTORY_BYTES_MAX, History};
@@ -162,6 +163,7 @@ pub(crate) struct Shared {
     pub(crate) command_stats: CommandStats,
     pub(crate) http_times: RequestTimes,
     pub(crate) slow_log: SlowLog,
+    pub(crate) measured_work: MeasuredWork,
     /// The last lines of the program's log.
     pub(crate) log: LogLines,
     pub(crate) rate: Rate,
@@ -222,6 +224,7 @@ impl Shared {
             command_stats: CommandStats::default(),
             http_times: RequestTimes::default(),
             slow_log: SlowLog::default(),
+            measured_work: MeasuredWork::default(),
             log: LogLines::default(),
             rate: Rate::default(),
             history: History::default(),

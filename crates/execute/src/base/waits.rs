@@ -23,13 +23,6 @@ impl Waited {
         self.disk + self.commit + self.forward
     }
 
-    /// Returns the mean over `requests` requests.
-    #[must_use]
-    pub fn each(self, requests: u32) -> Waited {
-        let part = |time: Duration| time / requests.max(1);
-        Waited { disk: part(self.disk), commit: part(self.commit), forward: part(self.forward) }
-    }
-
     fn since(self, before: Waited) -> Waited {
         Waited {
             disk: self.disk.saturating_sub(before.disk),
@@ -109,7 +102,5 @@ mod tests {
         assert_eq!((second.disk, second.forward), (Duration::from_millis(2), Duration::ZERO));
         assert!(second.commit >= Duration::from_millis(7));
         assert_eq!(waits.since(&mut before), Waited::default());
-        let mean = Waited { disk: Duration::from_millis(8), ..Waited::default() }.each(4);
-        assert_eq!((mean + mean).disk, Duration::from_millis(4));
     }
 }

@@ -8,3 +8,4 @@ pub(crate) mod measured_fs;
 pub(crate) mod timings;
 pub(crate) mod traffic;
 pub(crate) mod transactions;
+pub(crate) mod work_timer;

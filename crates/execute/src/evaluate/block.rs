@@ -71,7 +71,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
         };
 
         let mut own = Effects::new();
-        let reply = match self.env.evaluate(&call, &mut own) {
+        let reply = match self.env.local.work_timer.measure(request, || self.env.evaluate(&call, &mut own)) {
             Ok(reply) => {
                 unit.add_effects(namespace, spec, &own);
                 self.effects.extend(own);

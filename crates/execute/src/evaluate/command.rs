@@ -32,7 +32,7 @@ impl LocalStore {
         let Request { namespace, spec, args } = *request;
         let env = CommandEnv { local: self, namespace, now_ms, pacing };
         let call = Call { run, spec, args, view, script_effects: None, admission: Admission::Individual };
-        let reply = env.evaluate(&call, effects)?;
+        let reply = self.work_timer.measure(request, || env.evaluate(&call, effects))?;
         self.accesses.note(self.time.now(), (namespace, spec, args), || reply.value_bytes());
         Ok(reply)
     }

@@ -235,7 +235,7 @@ fn evaluate<'a, S: Site>(
         script_effects: None,
         admission: Admission::Individual,
     };
-    let reply = env.evaluate(&call, effects)?;
+    let reply = view.local.work_timer.measure(request, || env.evaluate(&call, effects))?;
     view.check_holds(effects)?;
     view.settle_incarnations(effects)?;
     let command = (request.namespace, request.spec, request.args);

@@ -6,6 +6,7 @@ use super::trace;
 use crate::clients::pause::SWITCH_CHECK_EVERY;
 use crate::execute::caller::{Execution, publish_messages};
 use crate::memory::Reservation;
+use crate::observe::measured_work;
 use crate::session;
 use crate::shared::Shared;
 use bytes::Bytes;
@@ -120,8 +121,13 @@ pub(super) async fn run(
         execution.expected_bytes = usize::try_from(granted).unwrap_or(expected_bytes);
         reservation.set(execution.expected_bytes);
     }
+
+    let begun = crate::base::time::now();
     let mut executed = execute(shared, &mut execution, job, &requests).await;
     trace::waited(execution.waited());
+    // The request gets one entry in the slow log, for all of its commands.
+    measured_work::claim(shared, &requests, begun.elapsed());
+
     if shared.node.pubsub().publishes_writes() {
         let invalidations = match &executed {
             Ok(Some(replies)) => session::invalidations(shared, &requests, replies, job.request_id.is_some()),

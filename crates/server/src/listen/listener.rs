@@ -12,6 +12,7 @@ use crate::net::arrival::{Accepted, Arrival, TOO_MANY_CLIENTS};
 use crate::net::tls::ClientTls;
 use crate::net::unix::{self, SocketFile};
 use crate::observe::log_lines::LogLines;
+use crate::observe::measured_work;
 use crate::session::execute_for_script;
 use crate::settings::ServerSettings;
 use crate::shared::{LiveSettings, Shared, ShutdownHandle};
@@ -219,6 +220,7 @@ impl Bound {
             execute_for_script(&*server.upgrade()?, namespace, command, args)
         });
         http::register_peer_query_handler(&shared);
+        measured_work::collect(&shared);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let following = runtime.block_on(credentials::start(&shared)).map_err(io::Error::other)?;
         let _credentials = AbortOnDrop(runtime.spawn(following).abort_handle());

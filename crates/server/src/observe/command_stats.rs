@@ -51,6 +51,10 @@ struct CommandCounters {
     spec: &'static CommandSpec,
     failed: AtomicU64,
     rejected: AtomicU64,
+    calls: AtomicU64,
+    /// The total duration of the calls. As in Redis, it ends before the commit on a standalone node.
+    nanos: AtomicU64,
+    /// The times until the replies could be sent.
     times: DurationCounter,
 }
 
@@ -60,6 +64,8 @@ impl Default for CommandStats {
             spec,
             failed: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
+            calls: AtomicU64::new(0),
+            nanos: AtomicU64::new(0),
             times: DurationCounter::default(),
         };
         let all = table().iter().chain(table().iter().flat_map(|spec| spec.subcommands));
@@ -72,9 +78,8 @@ impl Default for CommandStats {
 }
 
 impl CommandStats {
-    /// Records requests that were executed together in `took`.
-    pub(crate) fn requests(&self, requests: &[Request<'_>], replies: &[Reply], took: Duration) {
-        let each = took / u32::try_from(replies.len()).unwrap_or(u32::MAX).max(1);
+    /// Counts requests that took `each`. Their [latency](CommandStats::latency) is recorded later.
+    pub(crate) fn requests(&self, requests: &[Request<'_>], replies: &[Reply], each: Duration) {
         // Requests that are executed together all belong to one namespace.
         let Some(namespace) = requests.first().map(|request| request.namespace) else { return };
         let (mut hits, mut misses, mut reads, mut writes) = (0, 0, 0, 0);
@@ -104,10 +109,8 @@ impl CommandStats {
         }
     }
 
-    /// Records single-string reads that were executed together in `took`. `hits` is the number that found
-    /// their key.
-    pub(crate) fn strings(&self, requests: &[Request<'_>], hits: usize, took: Duration) {
-        let each = took / u32::try_from(requests.len()).unwrap_or(u32::MAX).max(1);
+    /// Counts single-string reads that took `each`. `hits` is the number that found their key.
+    pub(crate) fn strings(&self, requests: &[Request<'_>], hits: usize, each: Duration) {
         for alike in requests.chunk_by(|one, next| std::ptr::eq(one.spec, next.spec)) {
             alike.first().into_iter().for_each(|first| self.add(first.spec, alike.len(), 0, each));
         }
@@ -120,9 +123,22 @@ impl CommandStats {
         }
     }
 
-    /// Records one command.
+    /// Records one command that waits for no commit.
     pub(crate) fn command(&self, spec: &CommandSpec, reply: &Reply, took: Duration) {
+        self.call(spec, reply, took);
+        self.latency(spec, 1, took);
+    }
+
+    /// Counts one command, without its latency.
+    pub(crate) fn call(&self, spec: &CommandSpec, reply: &Reply, took: Duration) {
         self.add(spec, 1, self.failed(reply), took);
+    }
+
+    /// Records calls whose replies could be sent after `each`.
+    pub(crate) fn latency(&self, spec: &CommandSpec, calls: usize, each: Duration) {
+        if let Some(of) = self.of(spec) {
+            of.times.note(each, calls as u64);
+        }
     }
 
     /// Counts a known command that was refused before it ran, for example because of its arity.
@@ -133,7 +149,7 @@ impl CommandStats {
         }
     }
 
-    /// Records an `EXEC`, without the commands of its transaction.
+    /// Records an `EXEC` that was refused.
     pub(crate) fn exec(&self, reply: &Reply, took: Duration) {
         if let Some(spec) = kvorum_model::lookup(b"exec") {
             self.command(spec, reply, took);
@@ -209,7 +225,9 @@ impl CommandStats {
 
     fn add(&self, spec: &CommandSpec, calls: usize, failed: usize, each: Duration) {
         let Some(of) = self.of(spec) else { return };
-        of.times.note(each, calls as u64);
+        let nanos = u64::try_from(each.as_nanos()).unwrap_or(u64::MAX);
+        add(&of.calls, calls);
+        of.nanos.fetch_add(nanos.saturating_mul(calls as u64), Relaxed);
         if failed > 0 {
             add(&of.failed, failed);
         }
@@ -220,6 +238,8 @@ impl CommandStats {
         for of in &self.commands {
             of.failed.store(0, Relaxed);
             of.rejected.store(0, Relaxed);
+            of.calls.store(0, Relaxed);
+            of.nanos.store(0, Relaxed);
             of.times.reset();
         }
         for NamespaceCounters { reads, writes, hits, misses } in &self.namespaces {
@@ -276,11 +296,13 @@ impl CommandStats {
 
     pub(crate) fn write_commands(&self, out: &mut String) -> std::fmt::Result {
         for of in &self.commands {
-            let (calls, rejected) = (of.times.read().count(), read(&of.rejected));
+            let calls = read(&of.calls);
+            let rejected = read(&of.rejected);
             if calls + rejected == 0 {
                 continue;
             }
-            let (name, micros) = (of.spec.name, of.times.read().total.as_micros());
+            let name = of.spec.name;
+            let micros = read(&of.nanos) / 1000;
             let mean = micros as f64 / calls.max(1) as f64;
             let failed = read(&of.failed);
             write!(
@@ -407,7 +429,8 @@ mod tests {
         let replies =
             [value(), Reply::Nil, Reply::Array(vec![value(), Reply::Nil]), error, Reply::Integer(1), value()];
         let command_stats = CommandStats::default();
-        command_stats.requests(&requests, &replies, Duration::from_micros(60));
+        command_stats.requests(&requests, &replies, Duration::from_micros(10));
+        command_stats.latency(requests[0].spec, 3, Duration::from_micros(10));
         let counts = NamespaceCounts { reads: 5, writes: 1, hits: 4, misses: 3 };
         assert_eq!(command_stats.found(), counts);
         let written = |write: fn(&CommandStats, &mut String) -> std::fmt::Result| {

@@ -26,8 +26,7 @@ struct Event {
 }
 
 impl Latency {
-    /// Records commands that were executed together; `each` is the mean duration. Shorter ones than
-    /// `threshold_ms` do not count.
+    /// Records commands that took `each`. Shorter ones than `threshold_ms` do not count.
     pub(crate) fn requests(&self, requests: &[Request<'_>], each: Duration, threshold_ms: u64) {
         let ms = u64::try_from(each.as_millis()).unwrap_or(u64::MAX);
         if ms < threshold_ms {

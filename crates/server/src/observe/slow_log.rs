@@ -76,26 +76,22 @@ pub(crate) struct Entry {
     /// The trace id from `CLIENT TRACE` or `traceparent`.
     pub(crate) trace: Bytes,
     pub(crate) namespace: NamespaceId,
-    /// The number of commands executed together, including this one. `took` is their mean duration.
+    /// The number of commands executed together, including this one.
     pub(crate) pipeline: usize,
 }
 
 impl SlowLog {
-    /// Records commands of one client if they were slow according to `settings`, evicting the oldest entries.
-    /// `each` is the duration per command, and `waited` is the part of it spent waiting. Returns the id of
-    /// the first new entry.
+    /// Records commands of one client's batch, evicting the oldest entries. `slow` holds the index and the duration
+    /// of each, and `waits_of` returns the part spent waiting. Returns the id of the first new entry.
     pub(crate) fn requests(
         &self,
         requests: &[Request<'_>],
-        each: Duration,
-        waited: Waited,
+        slow: &[(usize, Duration)],
+        waits_of: impl Fn(usize) -> Waited,
         client: &Client,
         settings: &ServerSettings,
     ) -> Option<i64> {
-        let slow_micros = u64::try_from(settings.slow_log_micros).ok()?;
-        if each < Duration::from_micros(slow_micros) || requests.is_empty() {
-            return None;
-        }
+        let &(slowest, longest) = slow.iter().max_by_key(|(_, took)| *took)?;
         let entries_max = settings.slow_log_entries_max;
         let ended = crate::base::time::since_epoch();
         let (name, trace) = {
@@ -103,17 +99,19 @@ impl SlowLog {
             (facts.name.clone(), facts.trace.clone())
         };
         if !trace.is_empty() {
-            log_trace(&trace, requests.first().map_or("", |request| request.spec.name), each);
+            log_trace(&trace, requests.get(slowest)?.spec.name, longest);
         }
         let mut kept = self.kept.lock();
         let first = kept.next_id;
-        for request in requests.iter().rev().take(entries_max).rev() {
+        for &(at, took) in slow.iter().rev().take(entries_max).rev() {
+            let Some(request) = requests.get(at) else { continue };
+            let waited = waits_of(at);
             let words = words_of(request.args);
             kept.add(Entry {
                 id: 0,
                 ended,
-                took: each,
-                work: each.saturating_sub(waited.total()),
+                took,
+                work: took.saturating_sub(waited.total()),
                 waited,
                 words,
                 client: client.address().to_string(),
@@ -126,6 +124,42 @@ impl SlowLog {
         }
         kept.entries.truncate(entries_max);
         Some(first)
+    }
+
+    /// Records an evaluation for an unknown client if it was slow. Returns the id of the entry.
+    pub(crate) fn evaluation(
+        &self,
+        request: &Request<'_>,
+        took: Duration,
+        settings: &ServerSettings,
+    ) -> Option<i64> {
+        if took < Duration::from_micros(u64::try_from(settings.slow_log_micros).ok()?) {
+            return None;
+        }
+
+        let mut kept = self.kept.lock();
+        let id = kept.next_id;
+        kept.add(Entry {
+            id,
+            ended: crate::base::time::since_epoch(),
+            took,
+            work: took,
+            waited: Waited::default(),
+            words: words_of(request.args),
+            client: String::new(),
+            client_id: u64::MAX,
+            name: Bytes::new(),
+            trace: Bytes::new(),
+            namespace: request.namespace,
+            pipeline: 1,
+        });
+        kept.entries.truncate(settings.slow_log_entries_max);
+        Some(id)
+    }
+
+    /// Removes the entry of an evaluation, because its client records the command itself.
+    pub(crate) fn remove(&self, id: i64) {
+        self.kept.lock().entries.retain(|entry| entry.id != id);
     }
 
     /// Records an HTTP request if it was slow. `took` excludes the commit on a standalone node. The entry
@@ -262,19 +296,13 @@ mod tests {
         let settings = ServerSettings::default();
         let (slow, kept_max) = (Duration::from_millis(10), settings.slow_log_entries_max);
         assert_eq!(
-            log.requests(
-                &[request; 3],
-                slow - Duration::from_nanos(1),
-                Waited::default(),
-                &client,
-                &settings
-            ),
+            log.requests(&[request; 3], &[], |_| Waited::default(), &client, &settings),
             None,
             "each was quick"
         );
         assert_eq!(log.len(|_| true), Reply::Integer(0));
         for _ in 0..kept_max {
-            log.requests(&[request; 2], slow, Waited::default(), &client, &settings);
+            log.requests(&[request; 2], &[(0, slow), (1, slow)], |_| Waited::default(), &client, &settings);
         }
         assert_eq!(log.len(|_| true), Reply::Integer(kept_max as i64));
         let get = |words: &[&[u8]]| log.get(Args::new(words), |_| true);

@@ -4,6 +4,7 @@
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
 use crate::base::time;
+use crate::observe::batch_times::BatchTimes;
 use kvorum_model::{Cause, ErrorReply, Reply};
 use kvorum_node::{LongRead, PAGE_BYTES, Prefetch, Request, Waited};
 use std::io;
@@ -85,7 +86,8 @@ impl Pipeline {
         let took = took + waited.disk + self.send_pages(read, wire).await?;
         let (requests, replies) = (std::slice::from_ref(request), [Reply::Integer(0)]);
         self.session.shared.command_stats.requests(requests, &replies, took);
-        self.session.note_latency(requests, took, waited);
+        self.output.latencies.add_all(requests, took);
+        self.session.note_latency(requests, &BatchTimes::of(&self.session.shared, requests, took, waited));
         Ok(true)
     }
 

@@ -1,6 +1,7 @@
 //! Records statistics and latencies of executed commands, and queues the invalidations that they cause.
 
 use super::pipeline::Pipeline;
+use crate::observe::batch_times::BatchTimes;
 use crate::session::{self, Queue};
 use kvorum_model::Reply;
 use kvorum_node::{Request, Waited};
@@ -10,23 +11,20 @@ use tokio::time::Instant;
 impl Pipeline {
     /// Records the duration of the `executed` requests, whose replies are in `self.replies`.
     fn measure(&mut self, executed: &[Request<'_>], took: Duration, waited: Waited) {
-        if !self.read_for.is_zero()
-            && let (Some((first, others)), Some((reply, replies))) =
-                (executed.split_first(), self.replies.split_first())
-        {
-            // Attribute the disk wait to the first request of the batch, the only one that waited for it.
-            let read = Waited { disk: std::mem::take(&mut self.read_for), ..Waited::default() };
-            let each = took / u32::try_from(executed.len()).unwrap_or(u32::MAX);
-            let (shared, first) = (&self.session.shared, std::slice::from_ref(first));
-            shared.command_stats.requests(first, std::slice::from_ref(reply), each + read.disk);
-            shared.command_stats.requests(others, replies, took - each);
-            let slow = self.session.note_latency(first, each + read.disk, read);
-            let others = self.session.note_latency(others, took - each, waited);
-            return self.output.note_slow(slow.or(others));
+        if executed.is_empty() {
+            return;
         }
-        self.session.shared.command_stats.requests(executed, &self.replies, took);
-        let slow = self.session.note_latency(executed, took, waited);
-        self.output.note_slow(slow);
+
+        let Pipeline { session, output, replies, .. } = self;
+        let mut times = BatchTimes::of(&session.shared, executed, took, waited);
+        times.set_first_read(std::mem::take(&mut self.read_for));
+
+        times.for_each(|range, each| {
+            let requests = executed.get(range.clone()).unwrap_or_default();
+            session.shared.command_stats.requests(requests, replies.get(range).unwrap_or_default(), each);
+            output.latencies.add_all(requests, each);
+        });
+        output.note_slow(session.note_latency(executed, &times));
     }
 
     /// Records the executed requests, one for each reply, with their wait times.
@@ -55,9 +53,8 @@ impl Pipeline {
     pub(super) fn count_queue(&mut self, queue: &Queue, reply: &Reply, begun: Instant, waited: Waited) {
         let (session, took) = (&self.session, begun.elapsed());
         self.output.executed(begun + took);
-        queue.count(&session.shared.command_stats, session.namespace, reply, took);
-        if matches!(reply, Reply::Array(_)) {
-            self.output.note_slow(session.note_queue_latency(queue, took, waited));
-        }
+
+        let slow = session.count_queue(queue, reply, took, waited, &mut self.output.latencies);
+        self.output.note_slow(slow);
     }
 }

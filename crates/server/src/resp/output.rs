@@ -5,12 +5,14 @@ use super::writer;
 use crate::base::counters;
 use crate::base::protocol::Protocol;
 use crate::net::local::WorkerState;
+use crate::observe::pending_latencies::PendingLatencies;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::{Audience, Invariant, Publication, Reply};
 use kvorum_node::{Commit, Error};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Long output is split into pieces of about this size, so that it is never copied to a larger
@@ -31,6 +33,7 @@ pub(crate) struct Output {
     executed_at: Option<Instant>,
     /// The slow log id of the first slow command whose reply waits for the pending commit.
     slow: Option<i64>,
+    pub(super) latencies: PendingLatencies,
     dependent: Vec<DependentReplies>,
     /// Pub/sub messages and cache invalidations that are published when the buffered replies are sent, each
     /// with its byte offset in the output.
@@ -63,6 +66,7 @@ impl Output {
             commit: None,
             executed_at: None,
             slow: None,
+            latencies: PendingLatencies::default(),
             dependent: Vec::new(),
             publishing: Vec::new(),
             publishing_bytes: 0,
@@ -329,6 +333,7 @@ impl Output {
             if let Some(executed_at) = self.executed_at.take() {
                 let took = executed_at.elapsed();
                 shared.node.commit_times().note(took, 1);
+                self.latencies.record(&shared.command_stats, took);
                 if let Some(first) = self.slow {
                     shared.slow_log.committed(first, self.client, took);
                 }
@@ -347,6 +352,7 @@ impl Output {
             }
             self.dependent.clear();
         }
+        self.latencies.record(&shared.command_stats, Duration::ZERO);
         self.slow = None;
         (self.publishing_bytes, self.known) = (0, 0);
         let by = Some(self.client);

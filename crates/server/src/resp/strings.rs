@@ -3,6 +3,7 @@
 use super::pipeline::Pipeline;
 use super::writer::string_form;
 use crate::base::{counters, time};
+use crate::observe::batch_times::BatchTimes;
 use kvorum_node::{Request, StringsRead, Waited};
 
 impl Pipeline {
@@ -30,9 +31,11 @@ impl Pipeline {
         if answered > 0 {
             let (executed, took) = (requests.get(..answered).unwrap_or(requests), begun.elapsed());
             output.executed(begun + took);
-            session.shared.command_stats.strings(executed, found, took);
-            let slow = session.note_latency(executed, took, waited);
-            output.note_slow(slow);
+
+            let times = BatchTimes::of(&session.shared, executed, took, waited);
+            session.shared.command_stats.strings(executed, found, times.common());
+            output.latencies.add_all(executed, times.common());
+            output.note_slow(session.note_latency(executed, &times));
             session.shared.expected.learn(executed, bytes as u64);
         }
         (answered, bytes)

@@ -1,11 +1,9 @@
 //! The commands between `MULTI` and `EXEC`.
 
 use super::kinds::waits_for_replicas;
-use crate::observe::command_stats::CommandStats;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Reply, Run, check_channel};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Flags, Run, check_channel};
 use kvorum_node::NamespaceId;
-use std::time::Duration;
 
 /// Commands between `MULTI` and `EXEC`.
 #[derive(Default)]
@@ -48,24 +46,6 @@ impl Queue {
         let words = args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
         self.commands.push(Queued { spec, words, denied: None });
         Ok(())
-    }
-
-    /// Records the commands of an executed transaction in the command statistics. `took` is their total
-    /// duration.
-    pub(crate) fn count(
-        &self,
-        command_stats: &CommandStats,
-        namespace: NamespaceId,
-        reply: &Reply,
-        took: Duration,
-    ) {
-        command_stats.exec(reply, took);
-        let Reply::Array(replies) = reply else { return };
-        let each = took / u32::try_from(replies.len()).unwrap_or(u32::MAX).max(1);
-        for (command, reply) in self.commands.iter().zip(replies) {
-            command_stats.command(command.spec, reply, each);
-            command_stats.in_transaction(command.spec, namespace);
-        }
     }
 
     /// Returns the arguments of each command.

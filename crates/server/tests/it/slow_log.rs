@@ -1,6 +1,7 @@
 //! The wait times of slow commands, as reported by `/v1/slowlog`.
 
 use crate::client::{TestServer, start_in, start_on, start_with};
+use crate::eviction::pipeline;
 use crate::http::ask;
 use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
@@ -109,4 +110,72 @@ fn slow_http_requests_are_recorded_with_their_trace_id() {
     let mut client = server.connect();
     let reply = client.call("SLOWLOG GET 1");
     assert!(reply.starts_with("*1|*6|:") && reply.contains("|*3|$4|HTTP|$3|GET|$10|/get?key=a|"), "{reply}");
+}
+
+/// Sends a slow `SORT` among many reads, by itself and in a transaction, and expects an entry for it.
+fn check_sort_among_reads(server: &TestServer, elements: usize) {
+    let mut client = server.connect();
+    let numbers: Vec<_> = (0..elements).map(|at| format!("{}.5", at * 7919 % elements)).collect();
+    client.call("DEL list");
+    client.call(&format!("RPUSH list {}", numbers.join(" ")));
+    client.script(&[("CONFIG SET slowlog-log-slower-than 1000", "+OK|")]);
+
+    let mut lines = vec!["GET absent".to_owned(); 180];
+    lines.insert(90, "SORT list LIMIT 0 1".to_owned());
+    let transaction = [&["MULTI".to_owned()], &lines[..], &["EXEC".to_owned()]].concat();
+
+    for lines in [lines, transaction] {
+        // The first run fills the caches, because a read from the disk has always been attributed.
+        pipeline(&mut client, &lines);
+        client.script(&[("SLOWLOG RESET", "+OK|")]);
+        pipeline(&mut client, &lines);
+
+        let entries = newest(server, 128);
+        let address = client.address().to_string();
+        let is_sort = |entry: &Value| entry["command"][0] == "SORT" && entry["client"] == address;
+        assert!(entries.iter().any(is_sort), "{elements} elements, {}: {entries:?}", lines[0]);
+    }
+}
+
+/// Regression: each command got the mean duration of its batch.
+#[test]
+fn a_slow_command_in_a_pipeline_gets_its_entry() {
+    let single = start_with(|_| {});
+    let cluster = Cluster::new();
+
+    for server in [&single, cluster.server(0), cluster.server(1), cluster.server(2)] {
+        check_sort_among_reads(server, 6_000);
+        check_sort_among_reads(server, 20_000);
+    }
+}
+
+/// Regression: the wait for a commit was divided among the commands in a cluster, and left out on one node.
+#[test]
+fn the_latency_of_each_pipelined_write_includes_the_whole_commit() {
+    const WRITES: usize = 16;
+    let single = start_with(|_| {});
+    let cluster = Cluster::new();
+
+    for server in [&single, cluster.server(0), cluster.server(1), cluster.server(2)] {
+        let mut client = server.connect();
+        client.script(&[("MSET a 1", "+OK|"), ("CONFIG SET slowlog-log-slower-than 0", "+OK|")]);
+        pipeline(&mut client, &vec!["SET a 1".to_owned(); WRITES]);
+
+        let metrics = String::from_utf8(ask(server, "GET /metrics", "", b"").2).unwrap();
+        let name = "kvorum_command_duration_seconds_sum{command=\"set\"} ";
+        let seconds: f64 = metrics.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap();
+
+        let parts =
+            |entry: &Value| micros(entry, "work") + micros(entry, "commit") + micros(entry, "forward");
+        let logged: u64 = newest(server, WRITES).iter().map(parts).sum();
+        assert!(seconds * 1e6 + 1.0 >= logged as f64, "{seconds} s, but {logged} µs in the slow log");
+
+        // Parts of a divided wait could never add up to more than the time that has passed.
+        kvorum_testkit::until("the waits overlap", || {
+            let begun = tokio::time::Instant::now();
+            pipeline(&mut client, &vec!["SET a 1".to_owned(); WRITES]);
+            let passed = begun.elapsed().as_micros();
+            u128::from(newest(server, WRITES).iter().map(parts).sum::<u64>()) > passed
+        });
+    }
 }

@@ -160,10 +160,18 @@ impl<'n> LeaderExecutor<'n> {
             match self.try_transaction(list, watched, key.as_deref(), mode, &prefetched) {
                 Err(not) => return not.answer(1),
                 Ok(Ok(done)) => break done,
-                Ok(Err(cache_miss)) => match self.unblock(cache_miss, prefetched, false).await {
-                    Ok(more) => prefetched = more,
-                    Err(outcome) => return ForwardReply::one(0, outcome),
-                },
+                Ok(Err(cache_miss)) => {
+                    let begun = now();
+                    let unblocked = self.unblock(cache_miss, prefetched, false).await;
+                    if let Some(waits) = self.waits {
+                        waits.read(begun);
+                    }
+
+                    match unblocked {
+                        Ok(more) => prefetched = more,
+                        Err(outcome) => return ForwardReply::one(0, outcome),
+                    }
+                }
             }
         };
         drop(prefetched);

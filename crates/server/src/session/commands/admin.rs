@@ -3,6 +3,7 @@
 use crate::acl::UserTable;
 use crate::base::endpoint::Endpoint;
 use crate::clients::Client;
+use crate::observe::batch_times::BatchTimes;
 use crate::session::Session;
 use crate::session::replies::Replies;
 use crate::settings::ServerSettings;
@@ -10,7 +11,7 @@ use crate::status::hot_keys;
 use crate::status::report;
 use bytes::Bytes;
 use kvorum_model::{Args, ErrorReply, Reply, SessionCommand, parse_i64};
-use kvorum_node::{Request, Waited};
+use kvorum_node::Request;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -161,19 +162,17 @@ impl Session {
 
     /// Records slow commands for `LATENCY` and `SLOWLOG`. Returns the slow log id of the first recorded
     /// command.
-    pub(crate) fn note_latency(
-        &self,
-        requests: &[Request<'_>],
-        took: Duration,
-        waited: Waited,
-    ) -> Option<i64> {
-        let count = u32::try_from(requests.len()).unwrap_or(u32::MAX).max(1);
-        let each = took / count;
+    pub(crate) fn note_latency(&self, requests: &[Request<'_>], times: &BatchTimes) -> Option<i64> {
         let threshold_ms = self.settings.latency_threshold_ms;
         if threshold_ms > 0 {
-            self.shared.latency.requests(requests, each, threshold_ms);
+            times.for_each(|range, each| {
+                self.shared.latency.requests(requests.get(range).unwrap_or_default(), each, threshold_ms);
+            });
         }
-        self.shared.slow_log.requests(requests, each, waited.each(count), &self.client, &self.settings)
+
+        let threshold = Duration::from_micros(u64::try_from(self.settings.slow_log_micros).ok()?);
+        let slow = times.slow(requests, threshold);
+        self.shared.slow_log.requests(requests, &slow, |at| times.waited(at), &self.client, &self.settings)
     }
 
     /// `DEBUG SLEEP seconds`.

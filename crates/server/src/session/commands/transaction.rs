@@ -2,11 +2,15 @@
 
 use crate::execute::caller::Execution;
 use crate::execute::scripts_of_nodes;
+use crate::observe::batch_times::BatchTimes;
+use crate::observe::pending_latencies::PendingLatencies;
 use crate::session::queue::Queued;
 use crate::session::{Queue, Session, waits_for_replicas};
 use bytes::Bytes;
 use kvorum_model::{Args, ErrorReply, Publication, Reply, Run, SessionCommand};
-use kvorum_node::{Caller, Commit, Held, Request, Transaction, TransactionOutcome, Waited};
+use kvorum_node::{
+    Caller, Commit, Held, REPORTED_WORK_MIN, Request, Transaction, TransactionOutcome, Waited,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -222,15 +226,50 @@ impl Session {
         Reply::Array(all)
     }
 
-    /// Records the commands of a transaction for `LATENCY` and `SLOWLOG` if they were slow. `took` is their
-    /// total duration. Returns the id of the first new slow log entry.
-    pub(crate) fn note_queue_latency(&self, queue: &Queue, took: Duration, waited: Waited) -> Option<i64> {
-        let each = took / u32::try_from(queue.len()).unwrap_or(u32::MAX).max(1);
-        if !self.settings.records_as_slow(each) {
+    /// Records a transaction and its commands in the statistics and, if they were slow, for `LATENCY` and `SLOWLOG`.
+    /// Returns the id of the first new slow log entry.
+    pub(crate) fn count_queue(
+        &self,
+        queue: &Queue,
+        reply: &Reply,
+        took: Duration,
+        waited: Waited,
+        latencies: &mut PendingLatencies,
+    ) -> Option<i64> {
+        let stats = &self.shared.command_stats;
+        let exec = kvorum_model::lookup(b"exec")?;
+        stats.call(exec, reply, took);
+        latencies.add(exec, 1, took);
+        let Reply::Array(replies) = reply else { return None };
+
+        let mut count = |spec, reply, each| {
+            stats.call(spec, reply, each);
+            stats.in_transaction(spec, self.namespace);
+            latencies.add(spec, 1, each);
+        };
+        let commands = queue.commands.iter().zip(replies);
+
+        // Only a transaction that may have a slow command needs its arguments again.
+        if took < REPORTED_WORK_MIN && !self.settings.records_as_slow(took) {
+            let each = BatchTimes::new(queue.len(), Vec::new(), took, waited).common();
+            commands.for_each(|(command, reply)| count(command.spec, reply, each));
             return None;
         }
+
         let words = queue.words();
-        self.note_latency(&self.requests(queue, &words), took, waited)
+        let requests = self.requests(queue, &words);
+        let times = BatchTimes::of(&self.shared, &requests, took, waited);
+        let mut durations = Vec::with_capacity(requests.len());
+        times.for_each(|range, each| durations.resize(range.end, each));
+
+        let mut durations = durations.into_iter();
+        for (command, reply) in commands {
+            let is_request =
+                command.denied.is_none() && matches!(command.spec.run, Run::Data(_) | Run::Keyspace(_));
+            let own = if is_request { durations.next() } else { None };
+            count(command.spec, reply, own.unwrap_or(times.common()));
+        }
+        self.note_latency(&requests, &times)
     }
 
     /// Calls [`Session::note_reads`] for the commands of a transaction, honouring a queued `CLIENT CACHING`.

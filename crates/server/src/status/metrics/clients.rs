@@ -37,7 +37,7 @@ pub(super) const METRICS: &[Metric] = &[
     histogram(
         "command_duration_seconds",
         &["command"],
-        "Duration of Redis protocol commands, excluding the wait for their commit; pipelined commands record their mean",
+        "Duration of Redis protocol commands, including the whole wait for their commit and for other nodes",
         |from, to| {
             from.shared.command_stats.times().for_each(|(name, times)| to.with([name], times));
         },

@@ -1,0 +1,128 @@
+//! The durations of commands that were executed together.
+//!
+//! Each command has waited for as long as the whole batch. Measured work belongs to its command. Only the rest, which
+//! is the work of the quick commands, is divided.
+
+use super::measured_work;
+use crate::shared::Shared;
+use kvorum_model::Run;
+use kvorum_node::{Request, Waited};
+use std::ops::Range;
+use std::time::Duration;
+
+/// After this many entries for one wait, only commands with other names are logged, so that one pipeline does not
+/// displace the whole slow log.
+const SUSPECTS_MAX: usize = 16;
+
+/// The times of one batch.
+pub(crate) struct BatchTimes {
+    count: usize,
+    /// The waits of every command.
+    waited: Waited,
+    /// The wait for the disk of the first command alone, which counts among its measured time.
+    first_read: Duration,
+    /// Each command's part of the work that was not measured.
+    share: Duration,
+    /// The index and the work of each measured command, in order.
+    measured: Vec<(usize, Duration)>,
+}
+
+impl BatchTimes {
+    /// Attributes `took`, which includes `waited`, to requests that have just been executed.
+    pub(crate) fn of(
+        shared: &Shared,
+        requests: &[Request<'_>],
+        took: Duration,
+        waited: Waited,
+    ) -> BatchTimes {
+        BatchTimes::new(requests.len(), measured_work::claim(shared, requests, took), took, waited)
+    }
+
+    /// Attributes `took` to `count` commands. `measured` holds the index and the work of some of them, in order.
+    pub(crate) fn new(
+        count: usize,
+        measured: Vec<(usize, Duration)>,
+        took: Duration,
+        waited: Waited,
+    ) -> BatchTimes {
+        let mut rest = took.saturating_sub(measured.iter().map(|(_, work)| *work).sum());
+
+        // A wait for this node's own replica includes the evaluation, which must not count twice.
+        let mut take = |wait: Duration| {
+            let wait = wait.min(rest);
+            rest -= wait;
+            wait
+        };
+        let waited =
+            Waited { disk: take(waited.disk), forward: take(waited.forward), commit: take(waited.commit) };
+
+        let share = rest / u32::try_from(count).unwrap_or(u32::MAX).max(1);
+        BatchTimes { count, waited, first_read: Duration::ZERO, share, measured }
+    }
+
+    /// Sets the time for which the first command has waited for the disk before the batch began.
+    pub(crate) fn set_first_read(&mut self, time: Duration) {
+        self.first_read = time;
+        match self.measured.first_mut() {
+            _ if time.is_zero() => {}
+            Some((0, work)) => *work += time,
+            _ => self.measured.insert(0, (0, time)),
+        }
+    }
+
+    /// Returns the waits of the command at this index.
+    pub(crate) fn waited(&self, at: usize) -> Waited {
+        let own = if at == 0 { self.first_read } else { Duration::ZERO };
+        Waited { disk: self.waited.disk + own, ..self.waited }
+    }
+
+    /// Visits the ranges of commands that have the same duration, in order.
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(Range<usize>, Duration)) {
+        let mut next = 0;
+        for &(at, work) in &self.measured {
+            visit(next..at, self.common());
+            next = at + 1;
+            visit(at..next, self.common() + work);
+        }
+        visit(next..self.count, self.common());
+    }
+
+    /// Returns the index and the duration of the commands that belong in the slow log, in order.
+    pub(crate) fn slow(&self, requests: &[Request<'_>], threshold: Duration) -> Vec<(usize, Duration)> {
+        if self.common() < threshold {
+            let measured = self.measured.iter().map(|&(at, work)| (at, self.common() + work));
+            return measured.filter(|(_, took)| *took >= threshold).collect();
+        }
+
+        // All commands were slow. If that is due to their wait, those that may have caused it stand for the others.
+        let mut slow = Vec::new();
+        let mut names = Vec::new();
+        let mut measured = self.measured.iter().peekable();
+        // Connection commands are left out, because some contain passwords.
+        let logged =
+            requests.iter().enumerate().filter(|(_, request)| !matches!(request.spec.run, Run::Session(_)));
+        for (at, request) in logged.clone() {
+            if let Some((_, work)) = measured.next_if(|(index, _)| *index == at) {
+                slow.push((at, self.common() + *work));
+            } else if self.share >= threshold {
+                slow.push((at, self.common()));
+            } else if request.may_be_slow()
+                && (names.len() < SUSPECTS_MAX || !names.contains(&request.spec.name))
+            {
+                names.push(request.spec.name);
+                slow.push((at, self.common()));
+            }
+        }
+
+        if slow.is_empty() {
+            let first = logged.min_by_key(|(_, request)| !request.spec.is_write());
+            slow.extend(first.map(|(at, _)| (at, self.common())));
+        }
+        slow
+    }
+
+    /// Returns the duration of a command that was not measured.
+    pub(crate) fn common(&self) -> Duration {
+        self.waited.total() + self.share
+    }
+}

@@ -1,0 +1,101 @@
+//! The slow evaluations on this node, until their connections claim them.
+//!
+//! A leader evaluates the commands of many connections together, on any thread, and does not know their clients. So a
+//! connection finds its measurements by their commands, and quick commands carry nothing along.
+
+use crate::base::time;
+use crate::shared::Shared;
+use kvorum_model::resolve;
+use kvorum_node::{REPORTED_WORK_MIN, Request};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The number of measurements that are kept. Those of other nodes' clients are never claimed.
+const KEPT_MAX: usize = 256;
+
+/// The number of words that identify a command, and of bytes in each.
+const WORDS_MAX: usize = 32;
+const WORD_BYTES_MAX: usize = 256;
+
+/// The measurements, oldest first.
+#[derive(Default)]
+pub(crate) struct MeasuredWork(Mutex<VecDeque<Measurement>>);
+
+struct Measurement {
+    fingerprint: u64,
+    ended: Instant,
+    took: Duration,
+    /// The id of its entry in the slow log, which has no client.
+    entry: Option<i64>,
+}
+
+/// Starts collecting the measurements of the node.
+pub(crate) fn collect(shared: &Arc<Shared>) {
+    let server = Arc::downgrade(shared);
+    shared.node.report_work_to(Box::new(move |request, took| {
+        if let Some(shared) = server.upgrade() {
+            add(&shared, request, took);
+        }
+    }));
+}
+
+fn add(shared: &Shared, request: &Request<'_>, took: Duration) {
+    // The client may be connected to another node, which only sees a long wait. Internal commands do not resolve.
+    let is_logged = shared.node.is_clustered() && resolve(request.args).is_ok();
+    let entry = is_logged.then(|| shared.slow_log.evaluation(request, took, &shared.settings())).flatten();
+    let fingerprint = fingerprint(request);
+
+    let mut kept = shared.measured_work.0.lock();
+    if kept.len() == KEPT_MAX {
+        kept.pop_front();
+    }
+    kept.push_back(Measurement { fingerprint, ended: time::now(), took, entry });
+}
+
+/// Returns the index and the duration of each measured request of a batch that has just ended after `took`.
+pub(crate) fn claim(shared: &Shared, requests: &[Request<'_>], took: Duration) -> Vec<(usize, Duration)> {
+    let mut claimed = Vec::new();
+    if took < REPORTED_WORK_MIN || !requests.iter().any(Request::may_be_slow) {
+        return claimed;
+    }
+
+    let now = time::now();
+    let is_recent = |measurement: &Measurement| measurement.ended + took >= now;
+    if !shared.measured_work.0.lock().back().is_some_and(is_recent) {
+        return claimed;
+    }
+
+    for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.may_be_slow()) {
+        let wanted = fingerprint(request);
+        let mut kept = shared.measured_work.0.lock();
+        let position = kept.iter().position(|one| one.fingerprint == wanted && is_recent(one));
+        let Some(measurement) = position.and_then(|position| kept.remove(position)) else { continue };
+        drop(kept);
+
+        if let Some(id) = measurement.entry {
+            shared.slow_log.remove(id);
+        }
+        claimed.push((at, measurement.took.min(took)));
+    }
+    claimed
+}
+
+fn fingerprint(request: &Request<'_>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    request.namespace.id().hash(&mut hasher);
+
+    // The script of a restricted user is evaluated as an internal command, which has two more words in front.
+    let words = match request.spec.runs_scripts() {
+        true if resolve(request.args).is_err() => request.args.from(3),
+        true => request.args.from(1),
+        false => request.args.words(),
+    };
+    for word in words.iter().take(WORDS_MAX) {
+        word.get(..WORD_BYTES_MAX).unwrap_or(word).hash(&mut hasher);
+    }
+    hasher.finish()
+}
