@@ -38,6 +38,24 @@ groups:
         annotations:
           summary: "a warning has lasted for an hour; the label `code` names it"
           remedy: "follow the advice of `kvorum cluster status`"
+      - alert: KvorumStalled
+        expr: "kvorum_problem{code=~\"(request|task)_stalled\", node=\"\"} == 1"
+        for: 1m
+        labels:
+          severity: warning
+          problem: stalled
+        annotations:
+          summary: "a request or a background task has made no progress for 90 s"
+          remedy: "`kvorum cluster status` names the task, or the command and its client"
+      - alert: KvorumScriptsAborted
+        expr: "kvorum_problem{code=\"scripts_aborted\", node=\"\"} == 1"
+        for: 0s
+        labels:
+          severity: warning
+          problem: scripts_aborted
+        annotations:
+          summary: "a limit keeps aborting scripts"
+          remedy: "`kvorum cluster status` names the setting and the client"
       - alert: KvorumFileDamaged
         expr: "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1"
         for: 0s

@@ -84,6 +84,46 @@ tests:
               remedy: "follow the advice of `kvorum cluster status`"
   - interval: 15s
     input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="request_stalled"}'
+        values: '0+0x500'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: KvorumStalled
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="request_stalled"}'
+        values: '1+0x500'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: KvorumStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, problem: stalled, job: kvorum, instance: 'n1:8379', code: request_stalled}
+            exp_annotations:
+              summary: "a request or a background task has made no progress for 90 s"
+              remedy: "`kvorum cluster status` names the task, or the command and its client"
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="scripts_aborted"}'
+        values: '0+0x500'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: KvorumScriptsAborted
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="scripts_aborted"}'
+        values: '1+0x500'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: KvorumScriptsAborted
+        exp_alerts:
+          - exp_labels: {severity: warning, problem: scripts_aborted, job: kvorum, instance: 'n1:8379', code: scripts_aborted}
+            exp_annotations:
+              summary: "a limit keeps aborting scripts"
+              remedy: "`kvorum cluster status` names the setting and the client"
+  - interval: 15s
+    input_series:
       - series: 'kvorum_problem{job="kvorum",instance="n1:8379",code="file_damaged"}'
         values: '0+0x500'
     alert_rule_test:
@@ -516,6 +556,24 @@ tests:
       - {series: kvorum_ready, values: 1x70}
     promql_expr_test:
       - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="request_stalled",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="task_stalled",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="scripts_aborted",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
   - interval: 1m
     input_series:
       - {series: 'kvorum_problem{code="node_unreachable",severity="warning"}', values: 1x70}

@@ -63,6 +63,9 @@ pub struct NodeSettings {
     /// How long a backup of a cluster is retried while a leader changes, a node leaves or a replica is filled.
     #[doc(hidden)]
     pub backup_retry_ms: u64,
+    /// The time without progress after which a request or a background task is listed as a problem.
+    #[doc(hidden)]
+    pub stalled_after_ms: u64,
     /// Collections up to this size are packed into one value; larger ones are expanded, with one entry per
     /// element. With `None`, all collections are packed, up to
     /// [`PACKED_BYTES_MAX`](kvorum_model::PACKED_BYTES_MAX).
@@ -102,6 +105,7 @@ impl NodeSettings {
             keep_whole_wal: false,
             max_clock_skew_ms: 500,
             backup_retry_ms: 20_000,
+            stalled_after_ms: 30_000,
             packed: Some(PackedLimits::default()),
             short_elements_max: 8_192,
             ranks: RankSettings::default(),

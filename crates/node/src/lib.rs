@@ -40,6 +40,7 @@ pub use admin::hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};
 pub use admin::link_status::LinkStatus;
 pub use admin::measures::{Lag, LeaderChanges, NodeMetrics, PeerMetrics};
 pub use admin::primaries::{Primaries, Primary, SentinelNode};
+pub use admin::problems::{Activity, Sample, ScriptLimit, WatchedStep};
 pub use admin::servers::NodeAnswer;
 pub use admin::stats::{NamespaceStats, NodeStats};
 pub use admin::topology::{SlotRange, Topology, TopologyNode};

@@ -3,7 +3,7 @@
 use crate::admin::census::Censuses;
 use crate::admin::problems::CredentialsStatus;
 use crate::admin::problems::ProblemTracker;
-use crate::admin::problems::Timeouts;
+use crate::admin::problems::{ScriptAborts, Timeouts, Watchdog};
 use crate::admin::servers::ServerAnswers;
 use crate::available::host::LocalHost;
 use crate::backup::{self, CheckpointTracker};
@@ -62,6 +62,8 @@ pub(crate) struct Inner {
     pub(crate) saves: Arc<CheckpointTracker>,
     pub(crate) ledger: ProblemTracker,
     pub(crate) timeouts: Timeouts,
+    pub(crate) watchdog: Watchdog,
+    pub(crate) script_aborts: ScriptAborts,
     /// Whether any shard has had a leader since this node started.
     pub(crate) has_served: AtomicBool,
     pub(crate) client_certificates: Mutex<Option<CertificateStatus>>,
@@ -155,6 +157,8 @@ impl Node {
             saves: Arc::new(saves),
             ledger: ProblemTracker::default(),
             timeouts: Timeouts::default(),
+            watchdog: Watchdog::default(),
+            script_aborts: ScriptAborts::default(),
             has_served: AtomicBool::default(),
             client_certificates: Mutex::default(),
             credentials: Mutex::default(),

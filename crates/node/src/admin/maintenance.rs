@@ -77,6 +77,7 @@ impl Inner {
     /// Runs a step of the orphan sweep, which purges the elements of overwritten or expired collections, if
     /// one is due. Failures are logged.
     pub(crate) fn sweep(&self) {
+        let _step = self.watchdog.step("the orphan sweep");
         if let Err(error) = self.orphans.step(self, self.cluster.get()) {
             tracing::warn!("the orphan sweep failed: {error}");
         }
@@ -85,6 +86,7 @@ impl Inner {
     /// Samples the replication lag and runs one round of periodic maintenance ([`upkeep`](Inner::upkeep)). A
     /// failure is only logged.
     pub(crate) fn run_upkeep(&self) {
+        let _step = self.watchdog.step("the upkeep of the store");
         self.note_lags();
         if let Err(error) = self.upkeep() {
             // Logging suffices: writers hit the same failure and report it to their clients, and upkeep is

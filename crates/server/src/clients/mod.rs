@@ -8,6 +8,7 @@ pub(crate) mod event_filter;
 pub(crate) mod mailbox;
 pub(crate) mod monitors;
 pub(crate) mod pause;
+pub(crate) mod progress;
 pub(crate) mod renewal;
 pub(crate) mod staleness;
 pub(crate) mod tracking_table;
@@ -20,6 +21,7 @@ use blocked::Blocked;
 use bytes::Bytes;
 use kvorum_node::{NamespaceId, NamespaceInfo};
 use parking_lot::Mutex;
+use progress::Progress;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -43,6 +45,7 @@ pub(crate) struct Client {
     active_ms: AtomicU64,
     /// Whether the server is currently executing commands of this client.
     busy: AtomicBool,
+    pub(crate) progress: Progress,
     pub(crate) facts: Mutex<ClientAttributes>,
     /// Numbers of subscribed channels, patterns and shard channels.
     pub(crate) subscriptions: Arc<[AtomicUsize; 3]>,
@@ -96,6 +99,7 @@ impl Client {
     /// Records that the input has been served.
     pub(crate) fn end(&self) {
         self.busy.store(false, Relaxed);
+        self.progress.activity.rest();
     }
 
     /// Adds to the command count. Only the connection itself calls this, so no atomic read-modify-write is
@@ -339,6 +343,7 @@ impl Clients {
             opened: crate::base::time::now(),
             active_ms: AtomicU64::new(0),
             busy: AtomicBool::new(false),
+            progress: Progress::default(),
             facts: Mutex::new(ClientAttributes {
                 name: Bytes::new(),
                 user: Identity::named(DEFAULT),

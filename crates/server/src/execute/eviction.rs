@@ -44,12 +44,16 @@ async fn evict(shared: Arc<Shared>, namespace: NamespaceId, scans: Arc<Semaphore
     let mut evictor = shared.node.evictor(namespace);
     loop {
         let permit = scans.acquire().await;
+        let search = shared.node.watch_step("the search for keys to evict");
         let stepped = tokio::task::spawn_blocking(move || (evictor.step(), evictor)).await;
+        drop(search);
         drop(permit);
+
         let Ok((step, returned)) = stepped else { return tokio::time::sleep(RETRY_AFTER_ERROR).await };
         evictor = returned;
         match step {
             Ok(EvictionStep::Evict(victims)) => {
+                let _step = shared.node.watch_step("the eviction of keys");
                 let reply = run_internal(&shared, namespace, &victims.words()).await;
                 evictor.record(&victims, reply.as_ref());
                 if reply.is_none() {

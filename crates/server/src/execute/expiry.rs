@@ -1,13 +1,18 @@
 //! Deletes expired keys while a client is subscribed to notifications about them. Otherwise compaction
 //! removes them. Expired hash fields are always removed here, unless a write removes them first.
+//!
+//! Each key has its own task and its own `REAP`, so that a key that is held, cold or large delays no other one.
+//! Concurrent commands still share their commits.
 
 use super::own::run_internal;
 use crate::shared::Shared;
+use bytes::Bytes;
 use kvorum_model::Reply;
 use kvorum_node::NamespaceId;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::{Id, JoinError, JoinSet};
 
 /// Interval of the search for expired keys; notifications are late by about as much, unless very
 /// many keys expire at once.
@@ -17,47 +22,101 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// hash fields that the node has already found.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The maximum number of keys that are reaped at the same time, and so the most that share one commit.
+const RUNNING_MAX: usize = 1_024;
+
+/// The maximum number of commands for one hash. The next sweep finds the remaining fields.
+const ROUNDS_MAX: usize = 1_000;
+
+type Key = (NamespaceId, Bytes);
+
 /// Periodically deletes expired keys and hash fields, until the server stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
+    let mut reapers = Reapers::default();
     loop {
-        tokio::time::sleep(if shared.node.publishes_key_changes() {
-            POLL_INTERVAL
-        } else {
-            IDLE_POLL_INTERVAL
-        })
-        .await;
-        while shared.node.publishes_key_changes() && free(&shared).await {}
-        for (namespace, key) in shared.node.hashes_with_due_fields() {
-            free_fields(&shared, namespace, &key).await;
+        let is_subscribed = shared.node.publishes_key_changes();
+        let keys = if is_subscribed { expired_keys(&shared).await } else { Vec::new() };
+        let may_have_more = !keys.is_empty();
+
+        for key in keys {
+            reapers.add(&shared, key, 1).await;
+        }
+        for key in shared.node.hashes_with_due_fields() {
+            reapers.add(&shared, key, ROUNDS_MAX).await;
+        }
+
+        if !may_have_more {
+            tokio::time::sleep(if is_subscribed { POLL_INTERVAL } else { IDLE_POLL_INTERVAL }).await;
+        }
+        while let Some(ended) = reapers.tasks.try_join_next_with_id() {
+            reapers.finish(&shared, ended);
         }
     }
 }
 
-/// Removes the expired fields of a hash in batches.
-async fn free_fields(shared: &Shared, namespace: NamespaceId, key: &[u8]) {
-    while let Some(Reply::Integer(1..)) = run_internal(shared, namespace, &[b"REAP", key]).await {}
-}
-
-/// Deletes some expired keys. Returns whether there may be more.
-async fn free(shared: &Shared) -> bool {
+/// Returns some expired keys.
+async fn expired_keys(shared: &Shared) -> Vec<Key> {
+    let _step = shared.node.watch_step("the search for expired keys");
     let node = shared.node.clone();
-    let keys = match tokio::task::spawn_blocking(move || node.expired_keys()).await {
-        Ok(Ok(keys)) => keys,
-        Ok(Err(error)) => {
-            tracing::warn!("cannot find expired keys to send notifications for: {error}");
-            return false;
+    let Ok(found) = tokio::task::spawn_blocking(move || node.expired_keys()).await else { return Vec::new() };
+
+    found.unwrap_or_else(|error| {
+        tracing::warn!("cannot find expired keys to send notifications for: {error}");
+        Vec::new()
+    })
+}
+
+/// The running tasks, at most one for each key.
+#[derive(Default)]
+struct Reapers {
+    tasks: JoinSet<()>,
+    keys: HashMap<Id, Key>,
+    /// For each key with a task, the rounds that have been requested since it began.
+    requested: HashMap<Key, usize>,
+}
+
+impl Reapers {
+    /// Reaps a key with up to `rounds` commands. Waits while too many tasks are running.
+    async fn add(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
+        if let Some(requested) = self.requested.get_mut(&key) {
+            *requested = rounds.max(*requested);
+            return;
         }
-        Err(_) => return false,
-    };
-    let mut by_namespace: BTreeMap<NamespaceId, Vec<&[u8]>> = BTreeMap::new();
-    for (namespace, key) in &keys {
-        by_namespace.entry(*namespace).or_insert_with(|| vec![b"REAP"]).push(key);
+
+        while self.tasks.len() >= RUNNING_MAX
+            && let Some(ended) = self.tasks.join_next_with_id().await
+        {
+            self.finish(shared, ended);
+        }
+        self.start(shared, key, rounds);
     }
-    for (namespace, words) in by_namespace {
-        if run_internal(shared, namespace, &words).await.is_none() {
-            // A failure needs no retry here, because the next full scan finds these expired keys again.
-            tracing::debug!(keys = words.len() - 1, "could not delete expired keys; will retry");
+
+    fn start(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
+        let task = self.tasks.spawn(reap(Arc::clone(shared), key.clone(), rounds));
+        self.keys.insert(task.id(), key.clone());
+        self.requested.insert(key, 0);
+    }
+
+    /// Forgets a task, and starts another one if its key has become due again.
+    fn finish(&mut self, shared: &Arc<Shared>, ended: Result<(Id, ()), JoinError>) {
+        let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
+        if let Some(key) = self.keys.remove(&id)
+            && let Some(rounds @ 1..) = self.requested.remove(&key)
+        {
+            self.start(shared, key, rounds);
         }
     }
-    !keys.is_empty()
+}
+
+/// Deletes an expired key, or removes the expired fields of a hash in up to `rounds` batches.
+async fn reap(shared: Arc<Shared>, (namespace, key): Key, rounds: usize) {
+    for _ in 0..rounds {
+        let _step = shared.node.watch_step("the removal of an expired key or of expired fields (REAP)");
+        match run_internal(&shared, namespace, &[b"REAP", &key]).await {
+            Some(Reply::Integer(1..)) => tokio::task::yield_now().await,
+            Some(_) => return,
+            // A failure needs no retry here, because the next full scan finds the key again.
+            None => return tracing::debug!("could not delete an expired key; will retry"),
+        }
+    }
 }

@@ -149,8 +149,14 @@ async fn execute(
     job: Job<'_>,
     requests: &[Request<'_>],
 ) -> Result<Option<Vec<Reply>>, ShortResponse> {
+    trace::with_client(|client| {
+        client.progress.set_batch(requests);
+        client.progress.activity.advance();
+    });
+
     if job.transaction.is_none() {
         let (replies, commit) = shared.node.run(execution, requests).await.map_err(read_failed)?;
+        trace::with_client(|client| client.note_aborts(&shared.node, requests, &replies));
         settle(commit).await?;
         shared.expected.learn(requests, replies.iter().map(Reply::value_bytes).sum());
         return Ok(Some(replies));

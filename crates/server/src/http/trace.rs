@@ -1,10 +1,11 @@
-//! The wait times and the trace id of an HTTP request, for the slow log.
+//! The wait times, the trace id and the client of an HTTP request, for the slow log and the list of problems.
 
+use crate::clients::Client;
 use bytes::Bytes;
 use hyper::header::HeaderMap;
 use kvorum_node::Waited;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 tokio::task_local! {
@@ -16,6 +17,7 @@ pub(super) struct Traced {
     /// The trace id, or empty if there is none.
     pub(super) id: Bytes,
     times: Mutex<Times>,
+    client: OnceLock<Arc<Client>>,
 }
 
 /// The wait times of a request.
@@ -31,7 +33,7 @@ pub(super) struct Times {
 
 impl Traced {
     pub(super) fn of(headers: &HeaderMap) -> Arc<Traced> {
-        Arc::new(Traced { id: id_of(headers), times: Mutex::default() })
+        Arc::new(Traced { id: id_of(headers), times: Mutex::default(), client: OnceLock::new() })
     }
 
     /// Runs the future `answer` with this HTTP request as the task's current one, so that its waits for the
@@ -54,6 +56,16 @@ pub(super) fn note(add: impl FnOnce(&mut Times)) {
 /// Like [`note`], for the wait times of executed commands.
 pub(super) fn waited(more: Waited) {
     note(|times| times.waited = times.waited + more);
+}
+
+/// Sets the client of the current request.
+pub(super) fn set_client(client: &Arc<Client>) {
+    let _ = CURRENT.try_with(|current| current.client.set(Arc::clone(client)));
+}
+
+/// Calls `report` with the client of the current request, if it has been set.
+pub(super) fn with_client(report: impl FnOnce(&Client)) {
+    let _ = CURRENT.try_with(|current| current.client.get().map(|client| report(client)));
 }
 
 /// Returns the trace id of the current request, or an empty string if there is none.

@@ -4,7 +4,7 @@ use crate::acl;
 use crate::acl::audit::{Audit, AuditReopen};
 use crate::base::endpoint::Endpoint;
 use crate::base::time;
-use crate::clients::{credentials, credentials_of_nodes, renewal, staleness};
+use crate::clients::{credentials, credentials_of_nodes, progress, renewal, staleness};
 use crate::execute::{databases, eviction, expiry};
 use crate::http;
 use crate::listen::worker::{self};
@@ -26,6 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
+
+/// The maximum number of threads on which background tasks wait for the disk, for example for expired keys.
+const BLOCKING_THREADS_MAX: usize = 32;
 
 /// Interval of the search for idle connections.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
@@ -221,7 +224,11 @@ impl Bound {
         });
         http::register_peer_query_handler(&shared);
         measured_work::collect(&shared);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        progress::watch(&shared);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
+            .build()?;
         let following = runtime.block_on(credentials::start(&shared)).map_err(io::Error::other)?;
         let _credentials = AbortOnDrop(runtime.spawn(following).abort_handle());
         let (workers, senders) = worker::start_all(&shared, self.tidy)?;

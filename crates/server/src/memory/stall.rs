@@ -28,6 +28,11 @@ impl Account {
         stall.earlier += ended.map_or(Duration::ZERO, |since| now.duration_since(since));
     }
 
+    /// Returns whether the server waits for the client to send or to read.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.stall.lock().since.is_some()
+    }
+
     /// Like [`Account::set_awaited`], until the result is dropped.
     pub(crate) fn awaited(&self) -> Awaited<'_> {
         self.set_awaited(true);

@@ -278,6 +278,7 @@ impl Pipeline {
                 }
             }
             place.block();
+            client.progress.activity.rest();
             let event = self.until_event(&place, until, paused, &mut tries, wire).await;
             if matches!(event, Event::Gone) {
                 return self.leave();
@@ -496,6 +497,7 @@ impl Pipeline {
         abandon_from: Option<Instant>,
         wire: &mut ClientSocket,
     ) -> io::Result<Attempt> {
+        self.session.client.progress.begin(request.spec);
         let (shared, begun) = (Arc::clone(&self.session.shared), time::now());
         let mut caller = ConnectionCaller::new(self, wire);
         caller.abandon_from = abandon_from;

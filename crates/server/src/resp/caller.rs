@@ -5,7 +5,7 @@ use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
 use crate::base::time;
 use crate::session::{self, Executed, Session};
-use kvorum_model::{Args, Reply};
+use kvorum_model::{Args, Reply, resolve};
 use kvorum_node::{Caller, Fetched, Node, Prefetch, Request, Waited};
 use std::io;
 use std::sync::Arc;
@@ -87,6 +87,10 @@ async fn until_gone(wire: &mut ClientSocket, from: Option<Instant>) {
 
 impl Pipeline {
     pub(super) async fn watch(&mut self, args: Args<'_>, wire: &mut ClientSocket) -> io::Result<Reply> {
+        if let Ok(spec) = resolve(args) {
+            self.session.client.progress.begin(spec);
+        }
+
         let (shared, namespace) = (Arc::clone(&self.session.shared), self.session.namespace);
         let mut watched = std::mem::take(&mut self.session.watched);
         let mut caller = ConnectionCaller::new(self, wire);

@@ -177,6 +177,8 @@ impl Connection {
             }
         }
         self.pipeline.flush(wire).await?;
+        self.pipeline.session.client.progress.activity.rest();
+
         // A subscriber must not wait here, because it also has to wait for messages.
         if self.pipeline.is_listening() { Ok(()) } else { wire.until_more().await }
     }

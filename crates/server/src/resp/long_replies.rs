@@ -46,6 +46,7 @@ impl Pipeline {
         prefetch: Prefetch,
         wire: &mut ClientSocket,
     ) -> io::Result<bool> {
+        self.session.client.progress.set_command(request.spec);
         if prefetch.reads_many() && self.reply_by_pages(request, wire).await? {
             return Ok(true);
         }
@@ -110,6 +111,7 @@ impl Pipeline {
             };
             took += begun.elapsed();
             read = rest;
+            self.session.client.progress.activity.advance();
             self.output.push_page(page, count.take(), self.session.protocol);
             wire.reserve_reply(self.output.len());
             if read.left() == 0 {

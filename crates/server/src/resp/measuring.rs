@@ -16,6 +16,9 @@ impl Pipeline {
         }
 
         let Pipeline { session, output, replies, .. } = self;
+        session.client.progress.activity.advance();
+        session.client.note_aborts(&session.shared.node, executed, replies);
+
         let mut times = BatchTimes::of(&session.shared, executed, took, waited);
         times.set_first_read(std::mem::take(&mut self.read_for));
 

@@ -24,6 +24,7 @@ impl Pipeline {
             self.flush(wire).await?;
             wire.finish().await?;
             self.session.client.blocked.set_paused(true);
+            self.session.client.progress.activity.rest();
             shared.pause.wait(until).await;
             self.session.client.blocked.set_paused(false);
         }

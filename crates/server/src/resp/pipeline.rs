@@ -159,6 +159,7 @@ impl Pipeline {
                 Admitted::Request(request) if self.session.node.as_of.is_some() => pending.push(request),
                 Admitted::Request(request) if self.lists_keys(&request) => {
                     self.execute(&mut pending, wire).await?;
+                    self.session.client.progress.begin(request.spec);
                     if self.refusal.is_some() || !self.reply_by_pages(&request, wire).await? {
                         pending.push(request);
                     }
@@ -214,6 +215,7 @@ impl Pipeline {
     ) -> io::Result<()> {
         if let Some(last) = pending.last() {
             self.session.client.facts.lock().last_command = last.spec.name;
+            self.session.client.progress.begin(last.spec);
         }
         if self.refusal.is_some() {
             let refused = Box::pin(self.refuse_leading(pending, wire)).await?;
@@ -253,6 +255,7 @@ impl Pipeline {
                 }
                 let (shared, begun) = (&self.session.shared, time::now());
                 let rest = rest.get(..shared.wait_queues.until_served(rest)).unwrap_or(rest);
+                self.session.client.progress.set_batch(rest);
                 let progress = shared.node.execute(&mut self.session.node, rest, &mut self.replies);
                 done += progress.executed;
                 if progress.is_interrupted {
@@ -364,6 +367,7 @@ impl Pipeline {
         let own = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
         let admitted = match own {
             Some((spec, args)) => {
+                self.session.client.progress.begin(spec);
                 self.session.prepare(spec, args).await.map_or_else(Admitted::Refused, |()| admitted)
             }
             None => admitted,
@@ -438,6 +442,8 @@ impl Pipeline {
     ) -> io::Result<Reply> {
         self.flush(wire).await?;
         wire.finish().await?;
+
+        self.session.begin_waiting(spec, command);
         Ok(match command {
             _ if session::waits_for_replicas(command) => {
                 self.session.wait_for_replicas(command, args, wire.until_ended()).await

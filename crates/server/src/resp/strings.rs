@@ -31,6 +31,7 @@ impl Pipeline {
         if answered > 0 {
             let (executed, took) = (requests.get(..answered).unwrap_or(requests), begun.elapsed());
             output.executed(begun + took);
+            session.client.progress.begin(first.spec);
 
             let times = BatchTimes::of(&session.shared, executed, took, waited);
             session.shared.command_stats.strings(executed, found, times.common());

@@ -7,7 +7,7 @@ use super::kinds::is_waiting;
 use crate::execute::permitted_scan::PermittedScan;
 use crate::execute::scripts_of_nodes;
 use crate::status::info;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Reply, Run, SessionCommand};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Group, Reply, Run, SessionCommand};
 
 /// Like [`is_waiting`], and also true for the commands that wait only outside a transaction.
 pub(crate) fn may_wait(command: SessionCommand, args: Args<'_>) -> bool {
@@ -44,6 +44,16 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Stops expecting progress, unless the command works on keys as `COPY` does. The others take long by design.
+    pub(crate) fn begin_waiting(&self, spec: &CommandSpec, command: SessionCommand) {
+        let blocks = super::waits_for_replicas(command) || matches!(command, SessionCommand::Changes);
+        if spec.group == Group::Generic && !blocks {
+            self.client.progress.begin(spec);
+        } else {
+            self.client.progress.activity.rest();
+        }
     }
 
     /// Executes a command that waits for the disk or for other nodes.

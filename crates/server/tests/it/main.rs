@@ -60,6 +60,7 @@ mod session;
 mod shutdown;
 mod slow_log;
 mod slow_path;
+mod stalls;
 mod stream_trimming;
 mod streams;
 mod temporary_refusals;

@@ -11,15 +11,21 @@ mod cluster;
 mod credentials;
 mod finding;
 mod ledger;
+mod script_aborts;
 mod standbys;
 mod store;
 mod timeouts;
 mod transactions;
+mod watchdog;
 
 pub(crate) use credentials::CredentialsStatus;
 pub(crate) use finding::Finding;
 pub(crate) use ledger::ProblemTracker;
+pub(crate) use script_aborts::ScriptAborts;
+pub use script_aborts::ScriptLimit;
 pub(crate) use timeouts::Timeouts;
+pub(crate) use watchdog::Watchdog;
+pub use watchdog::{Activity, Sample, WatchedStep};
 
 use crate::admin::link_status::LinkStatus;
 use crate::node::{Inner, Node};
@@ -29,6 +35,7 @@ use kvorum_catalog::{Error, Result};
 use kvorum_control::Report;
 use kvorum_transport::CertificateStatus;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// The maximum number of problems that a node reports to the others.
 const REPORTED_MAX: usize = 16;
@@ -39,6 +46,10 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     found.extend(store::read_only(node));
     found.extend(store::stalled(node));
     found.extend(node.timeouts.look(node.clock.monotonic()));
+    found.extend(
+        node.watchdog.look(node.clock.monotonic(), Duration::from_millis(node.settings.stalled_after_ms)),
+    );
+    found.extend(node.script_aborts.look(node.clock.monotonic()));
     found.extend(store::damaged(node));
     found.extend(replica_failed(node));
     found.extend(transactions::unresolved(node));
@@ -109,6 +120,22 @@ impl Node {
     /// Records which credentials in the settings of other nodes differ from those of this one.
     pub fn set_credentials_differences(&self, differences: Vec<String>) {
         self.inner.credentials.lock().differences = differences;
+    }
+
+    /// Lists the requests that make no progress as a problem. `check` passes each client to [`Sample::check`]. Only the
+    /// first call has an effect.
+    pub fn watch_clients(&self, check: impl Fn(&mut Sample) + Send + Sync + 'static) {
+        let _ = self.inner.watchdog.clients.set(Box::new(check));
+    }
+
+    /// Lists a background task as a problem unless the result is dropped in time.
+    pub fn watch_step(&self, task: &'static str) -> WatchedStep<'_> {
+        self.inner.watchdog.step(task)
+    }
+
+    /// Records that `limit` has aborted a script. `request` describes its command and its client.
+    pub fn note_script_abort(&self, limit: ScriptLimit, request: String) {
+        self.inner.script_aborts.note(limit, request, self.inner.clock.monotonic(), &self.inner.settings);
     }
 
     /// Like [`Nodes::may_stop`](crate::Nodes::may_stop), and also checks that the node could come back.

@@ -267,6 +267,7 @@ impl Running<'_> {
                 Reply::Error(ErrorReply::new(format!("ERR {name} requires a Redis protocol connection")))
             }
             Run::Session(command) if session::may_wait(command, args) => {
+                self.execution.session.begin_waiting(spec, command);
                 let reply = self.execution.session.wait_for(command, args).await;
                 if spec.is_write() {
                     self.execution.session.note_failure(&reply, &mut self.interruption);

@@ -199,7 +199,17 @@ pub(super) async fn answer(
     if reads_data && head.method == Method::GET {
         shared.memory.admission().await;
     }
+
+    // Feeds and the routes for administration take long by design.
+    if (reads_data || matches!(path, "/set" | "/del"))
+        && !matches!(target.handler, Handler::Changes | Handler::Namespace)
+    {
+        super::trace::set_client(&client);
+        client.progress.activity.advance();
+    }
     let mut response = handle(shared, &caller, &head, &target, body).await?;
+    client.progress.activity.rest();
+
     if let Some(registration) = registration {
         response.extensions_mut().insert(registration);
     }

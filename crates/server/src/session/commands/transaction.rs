@@ -34,6 +34,9 @@ where
     let session = caller.as_mut();
     let (shared, requests) = (Arc::clone(&session.shared), session.requests(queue, &words));
     let (watched, has_client_id) = (std::mem::take(&mut session.watched), session.node.request_id.is_some());
+    session.client.progress.set_batch(&requests);
+    session.client.progress.activity.advance();
+
     let held =
         if queue.asks_for_replicas() { shared.node.held_now(&session.node).await } else { Held::default() };
     let Transaction { outcome, commit } = shared.node.run_transaction(caller, &requests, &watched).await?;
@@ -43,6 +46,12 @@ where
         }
     }
     let session = caller.as_mut();
+    match &outcome {
+        TransactionOutcome::Done(replies) => session.client.note_aborts(&shared.node, &requests, replies),
+        TransactionOutcome::Error(error) => session.client.note_abort(&shared.node, &requests, error),
+        TransactionOutcome::Changed => {}
+    }
+
     let is_done = matches!(outcome, TransactionOutcome::Done(_));
     let reply = match outcome {
         TransactionOutcome::Done(replies) => session.merge_replies(queue, &words, replies, held),

@@ -30,6 +30,18 @@ const EXAMPLES: &[Example] = &[
         "1m",
         &[("kvorum_problem", "code='file_damaged'", "0+0", "1+0")],
     ),
+    (
+        "stalled",
+        "instance: 'n1:8379', code: request_stalled",
+        "2m",
+        &[("kvorum_problem", "code='request_stalled'", "0+0", "1+0")],
+    ),
+    (
+        "scripts_aborted",
+        "instance: 'n1:8379', code: scripts_aborted",
+        "2m",
+        &[("kvorum_problem", "code='scripts_aborted'", "0+0", "1+0")],
+    ),
     ("backup_failing", "", "20m", &[("kvorum_problem", "code='backup_old'", "0+0", "1+0")]),
     (
         "problem",

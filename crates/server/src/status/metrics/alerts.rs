@@ -66,6 +66,22 @@ pub(super) const ALERTS: &[Alert] = &[
         "follow the advice of `kvorum cluster status`",
     ),
     alert(
+        "stalled",
+        "warning",
+        "kvorum_problem{code=~\"(request|task)_stalled\", node=\"\"} == 1",
+        "1m",
+        "a request or a background task has made no progress for 90 s",
+        "`kvorum cluster status` names the task, or the command and its client",
+    ),
+    alert(
+        "scripts_aborted",
+        "warning",
+        "kvorum_problem{code=\"scripts_aborted\", node=\"\"} == 1",
+        "0s",
+        "a limit keeps aborting scripts",
+        "`kvorum cluster status` names the setting and the client",
+    ),
+    alert(
         "file_damaged",
         "warning",
         "max_over_time(kvorum_problem{code=\"file_damaged\", node=\"\"}[1h]) == 1",
