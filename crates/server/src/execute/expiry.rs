@@ -1,17 +1,18 @@
 //! Deletes expired keys while a client is subscribed to notifications about them. Otherwise compaction
 //! removes them. Expired hash fields are always removed here, unless a write removes them first.
 //!
-//! Each key has its own task and its own `REAP`, so that a key that is held, cold or large delays no other one.
-//! Concurrent commands still share their commits.
+//! Keys are deleted in batches, in the order of their expiry. If a batch is slow, each of its keys gets a task of its
+//! own, so that a key that is held, cold or large does not delay the others.
 
 use super::own::run_internal;
 use crate::shared::Shared;
 use bytes::Bytes;
 use kvorum_model::Reply;
 use kvorum_node::NamespaceId;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::task::{Id, JoinError, JoinSet};
 
 /// Interval of the search for expired keys; notifications are late by about as much, unless very
@@ -22,7 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// hash fields that the node has already found.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The maximum number of keys that are reaped at the same time, and so the most that share one commit.
+/// The time after which the keys of a batch are reaped separately. Only the first `REAP` of a key has an effect.
+const BATCH_PATIENCE: Duration = Duration::from_millis(500);
+
+/// The maximum number of concurrent tasks.
 const RUNNING_MAX: usize = 1_024;
 
 /// The maximum number of commands for one hash. The next sweep finds the remaining fields.
@@ -38,8 +42,17 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let keys = if is_subscribed { expired_keys(&shared).await } else { Vec::new() };
         let may_have_more = !keys.is_empty();
 
+        let mut batches: BTreeMap<NamespaceId, Vec<Bytes>> = BTreeMap::new();
         for key in keys {
-            reapers.add(&shared, key, 1).await;
+            if reapers.requested.contains_key(&key) {
+                reapers.add(&shared, key, 1).await;
+            } else {
+                batches.entry(key.0).or_default().push(key.1);
+            }
+        }
+
+        for (namespace, keys) in batches {
+            reapers.reap_batch(&shared, namespace, keys).await;
         }
         for key in shared.node.hashes_with_due_fields() {
             reapers.add(&shared, key, ROUNDS_MAX).await;
@@ -66,7 +79,7 @@ async fn expired_keys(shared: &Shared) -> Vec<Key> {
     })
 }
 
-/// The running tasks, at most one for each key.
+/// The running tasks: those of slow batches, and at most one for each key.
 #[derive(Default)]
 struct Reapers {
     tasks: JoinSet<()>,
@@ -76,6 +89,22 @@ struct Reapers {
 }
 
 impl Reapers {
+    async fn reap_batch(&mut self, shared: &Arc<Shared>, namespace: NamespaceId, keys: Vec<Bytes>) {
+        // A slow batch is not cancelled, because it may have deleted keys whose events it has yet to publish.
+        let batch = reap(Arc::clone(shared), namespace, keys.clone(), 1);
+        let (running, ended) = oneshot::channel::<()>();
+        self.tasks.spawn(async move {
+            batch.await;
+            drop(running);
+        });
+
+        if tokio::time::timeout(BATCH_PATIENCE, ended).await.is_err() {
+            for key in keys {
+                self.add(shared, (namespace, key), 1).await;
+            }
+        }
+    }
+
     /// Reaps a key with up to `rounds` commands. Waits while too many tasks are running.
     async fn add(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
         if let Some(requested) = self.requested.get_mut(&key) {
@@ -92,7 +121,7 @@ impl Reapers {
     }
 
     fn start(&mut self, shared: &Arc<Shared>, key: Key, rounds: usize) {
-        let task = self.tasks.spawn(reap(Arc::clone(shared), key.clone(), rounds));
+        let task = self.tasks.spawn(reap(Arc::clone(shared), key.0, vec![key.1.clone()], rounds));
         self.keys.insert(task.id(), key.clone());
         self.requested.insert(key, 0);
     }
@@ -108,15 +137,18 @@ impl Reapers {
     }
 }
 
-/// Deletes an expired key, or removes the expired fields of a hash in up to `rounds` batches.
-async fn reap(shared: Arc<Shared>, (namespace, key): Key, rounds: usize) {
+/// Deletes expired keys, or removes the expired fields of a hash in up to `rounds` batches.
+async fn reap(shared: Arc<Shared>, namespace: NamespaceId, keys: Vec<Bytes>, rounds: usize) {
+    let mut words: Vec<&[u8]> = vec![b"REAP"];
+    words.extend(keys.iter().map(Bytes::as_ref));
+
     for _ in 0..rounds {
         let _step = shared.node.watch_step("the removal of an expired key or of expired fields (REAP)");
-        match run_internal(&shared, namespace, &[b"REAP", &key]).await {
+        match run_internal(&shared, namespace, &words).await {
             Some(Reply::Integer(1..)) => tokio::task::yield_now().await,
             Some(_) => return,
             // A failure needs no retry here, because the next full scan finds the key again.
-            None => return tracing::debug!("could not delete an expired key; will retry"),
+            None => return tracing::debug!(keys = keys.len(), "could not delete expired keys; will retry"),
         }
     }
 }

@@ -22,7 +22,7 @@ fn on_one_node_and_on_three(change: fn(&mut NodeSettings), test: fn(&TestServer)
 
 fn allow_endless_scripts(settings: &mut NodeSettings) {
     settings.stalled_after_ms = 500;
-    settings.max_script_time_ms = 120_000;
+    settings.max_script_time_ms = Some(120_000);
 }
 
 /// Returns the texts of the problems with this code.
@@ -135,7 +135,7 @@ fn a_stalled_removal_is_listed_and_does_not_stop_the_events_of_other_keys() {
 fn repeated_aborts_of_scripts_are_listed_for_a_while() {
     let change = |settings: &mut NodeSettings| {
         settings.stalled_after_ms = 300;
-        settings.max_script_time_ms = 100;
+        settings.max_script_time_ms = Some(100);
     };
     on_one_node_and_on_three(change, |server| {
         let mut client = server.connect();

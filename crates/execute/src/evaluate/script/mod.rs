@@ -361,7 +361,7 @@ impl Host for Running<'_, '_, '_> {
     }
 
     fn note_caught_memory_error(&mut self) {
-        self.unit.add_refusal(aborted("it has run out of Lua memory"));
+        self.unit.add_refusal(aborted("it has run out of Lua memory").because_of(Cause::TooLarge));
     }
 
     fn cpu_time(&self) -> Duration {
