@@ -147,19 +147,33 @@ impl Meter {
         bytes: usize,
         run: impl FnOnce(&Unlimited<'_>) -> mlua::Result<T>,
     ) -> mlua::Result<T> {
-        if bytes > 0 && lua.used_memory().saturating_add(bytes) > self.bytes_max {
-            return Err(out_of_memory());
+        if bytes > 0 {
+            self.reserve(lua, bytes)?;
         }
         stack.unlimited(lua, run)
+    }
+
+    /// Waits until the script may allocate `bytes` more, or fails if that would exceed the limit.
+    pub(crate) fn reserve(&self, lua: &Lua, bytes: usize) -> mlua::Result<()> {
+        let total = lua.used_memory().saturating_add(bytes);
+        if total > self.bytes_max {
+            return Err(out_of_memory());
+        }
+        self.report_memory(total)
+    }
+
+    fn report_memory(&self, total: usize) -> mlua::Result<()> {
+        if total > USUAL_MEMORY_BYTES {
+            with_host(|host| host.reserve_memory(total)).transpose().map_err(|ended| self.end(ended))?;
+        }
+        Ok(())
     }
 
     /// Collects garbage early when memory runs short: Lua 5.1 fails at the limit without a
     /// collection.
     pub(crate) fn collect(&self, lua: &Lua) -> mlua::Result<()> {
         let used = lua.used_memory();
-        if used > USUAL_MEMORY_BYTES {
-            with_host(|host| host.reserve_memory(used)).transpose().map_err(|ended| self.end(ended))?;
-        }
+        self.report_memory(used)?;
 
         if used > self.bytes_max / 2 && used > self.collected.get().saturating_add(self.bytes_max / 8) {
             self.charge(used as u64 / COLLECTED_BYTES_PER_STEP)?;

@@ -21,7 +21,7 @@ use crate::observe::command_stats::CommandStats;
 use crate::observe::latency::Latency;
 use crate::observe::log_level::LogLevel;
 use crate::observe::log_lines::{LOG_BYTES_MAX, LogLines};
-use crate::observe::measured_work::MeasuredWork;
+use crate::observe::measurements::MeasuredWork;
 use crate::observe::slow_log::SlowLog;
 use crate::settings::{LimitCeilings, ServerSettings};
 use crate::status::history::{HISTORY_BYTES_MAX, History};

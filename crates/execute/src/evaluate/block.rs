@@ -3,7 +3,7 @@
 use super::atomic_unit::AtomicUnit;
 use super::call::Call;
 use super::command::CommandEnv;
-use super::evaluation::not_a_data_command;
+use super::errors::not_a_data_command;
 use super::seeds::seed_of;
 use super::transaction_steps::{CommandSteps, run_commands};
 use crate::base::limits::effects_bytes;

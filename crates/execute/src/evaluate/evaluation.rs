@@ -5,7 +5,9 @@ use super::admission::Admission;
 use super::call::Call;
 use super::command::CommandEnv;
 use super::disk::cache_miss::{Needs, Obstacle};
-use super::idempotency::{IdempotencyRecord, with_record_namespace};
+use super::errors::not_a_data_command;
+use super::idempotency::with_record_namespace;
+use super::idempotency_record::IdempotencyRecord;
 use super::lock_contacts::LockContacts;
 use super::overlay::Change;
 use super::site::{Isolation, Site};
@@ -13,7 +15,7 @@ use super::view::BufferView;
 use crate::base::paths::ExecutionPath;
 use crate::session::Request;
 use kvorum_catalog::{Error, Mode, NamespaceId, ShardId};
-use kvorum_model::{Args, DataFn, Effects, ErrorReply, Reply, Run, Stop};
+use kvorum_model::{Args, DataFn, Effects, Reply, Run, Stop};
 
 /// An execution context that also stores changes: a standalone node writes a batch, and the leader of a shard
 /// proposes log entries.
@@ -241,8 +243,4 @@ fn evaluate<'a, S: Site>(
     let command = (request.namespace, request.spec, request.args);
     view.local.accesses.note(view.now_ms, command, || reply.value_bytes());
     Ok(reply)
-}
-
-pub(super) fn not_a_data_command(request: &Request<'_>) -> Stop {
-    ErrorReply::new(format!("ERR {} is a connection command, not a data command", request.spec.name)).into()
 }

@@ -4,14 +4,13 @@
 //! item that clears a tree also writes its records anew. They are read under the latch, so that none is missed, and
 //! are brought into the block cache beforehand.
 
-use super::disk::fetched::Fetched;
-use super::idempotency::{
+use super::idempotency_record::{
     CALL_KEYS, CANCELLED_MS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_MS, idempotency_record_key, is_own,
 };
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
+use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::KeyKind;
-use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_engine::{Direction, Tree, View};
 use kvorum_model::{WRITE_OVERHEAD_BYTES, expired_since};
 
@@ -39,14 +38,6 @@ pub fn load(local: &LocalStore, shards: impl Iterator<Item = ShardId>) {
     let mut keeper =
         RecordKeeper { now_ms: local.time.now(), left_bytes: KEPT_BYTES_MAX, is_incomplete: false };
     shards.filter_map(|shard| local.tree(shard)).for_each(|tree| drop(keeper.records_of(tree)));
-}
-
-impl Fetched {
-    /// Like [`load`], for all shards of `namespaces`.
-    pub(super) fn load_records(&mut self, local: &LocalStore, namespaces: &[NamespaceId]) {
-        self.has_loaded_records = true;
-        load(local, namespaces.iter().copied().flat_map(ShardId::all_of));
-    }
 }
 
 /// Collects the records that one batch or log item keeps. A flush never fails because of them: it is the way out of

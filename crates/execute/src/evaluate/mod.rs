@@ -9,9 +9,11 @@ mod call;
 pub(crate) mod collections;
 mod command;
 pub(crate) mod disk;
+mod errors;
 mod evaluation;
 mod fast_paths;
 mod idempotency;
+mod idempotency_record;
 pub mod kept_records;
 pub(crate) mod keyspace;
 pub mod leader;
@@ -35,9 +37,9 @@ pub use collections::tree_elements::add_element;
 pub(crate) use collections::window_scan::WindowScan;
 pub use disk::cache_miss::Needs;
 pub(crate) use disk::cache_miss::Source;
-pub use idempotency::{
-    CALL_KEYS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_KEYS, OWN_MS, idempotency_record_key, recorded_reply,
-    with_record_namespace,
+pub use idempotency::{recorded_reply, with_record_namespace};
+pub use idempotency_record::{
+    CALL_KEYS, IdempotencyRecord, OWN_AGE_MS_MAX, OWN_KEYS, OWN_MS, idempotency_record_key,
 };
 pub use restricted::RestrictedRequests;
 pub(crate) use script::code::CodeRegistry;

@@ -6,8 +6,8 @@ use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{Error, NamespaceId};
 use kvorum_engine::{Direction, Found, FoundKind, FoundVersion, Sequence, Snapshot, Tree, View as TreeView};
 use kvorum_model::{
-    Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record, Reply, ScriptCall, Stop, View,
-    ViewSettings, Visit, expired_since, no_scripts, rest_of,
+    Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record, Reply, ScriptCall, Stop,
+    TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts, rest_of,
 };
 use std::cell::Cell;
 
@@ -182,4 +182,10 @@ pub(super) fn visit_elements(
         }
     }
     Ok(tree.check_not_dropped().map_err(failed)?)
+}
+
+/// Returns the earliest expiry time of a key and of its hash fields.
+pub(super) fn first_expiry(found: &Found) -> Option<u64> {
+    let of_fields = if found.tag == TAG_HASH { earliest_field_expiry(&found.value) } else { None };
+    found.expires_at.into_iter().chain(of_fields).min()
 }

@@ -3,7 +3,7 @@
 use super::atomic_unit::AtomicUnit;
 use super::disk::cache_miss::{Capacity, Needs, Obstacle};
 use super::evaluation::{CommitSite, Evaluation};
-use super::idempotency::{CANCELLED_MS, IdempotencyRecord};
+use super::idempotency_record::{CANCELLED_MS, IdempotencyRecord};
 use super::transaction_steps::{CommandSteps, Conclusion, TransactionSteps, run_transaction};
 use crate::base::request::TransactionMode;
 use crate::base::watched::{Presence, Watch};

@@ -10,6 +10,7 @@ use super::script::script_keys::multi_shard_error;
 use super::script::{self, ScriptEnv};
 use super::seeds::Seeds;
 use super::site::{Isolation, Read, Site};
+use super::snapshot_view::first_expiry;
 use crate::base::watched::Presence;
 use crate::evaluate::disk::fetched::{Fetched, FetchedKey, version_of};
 use crate::local_store::LocalStore;
@@ -22,7 +23,7 @@ use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeVi
 use kvorum_model::{
     Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Pace,
     Record, Reply, ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, ViewSettings, Visit,
-    WholeRead, Window, earliest_field_expiry, expired_since,
+    WholeRead, Window, expired_since,
 };
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -96,12 +97,6 @@ impl Entry for Found {
     fn first_expiry(&self) -> Option<u64> {
         first_expiry(self)
     }
-}
-
-/// Returns the earliest expiry time of a key and of its hash fields.
-pub(super) fn first_expiry(found: &Found) -> Option<u64> {
-    let of_fields = if found.tag == TAG_HASH { earliest_field_expiry(&found.value) } else { None };
-    found.expires_at.into_iter().chain(of_fields).min()
 }
 
 impl Entry for FoundVersion {

@@ -4,27 +4,13 @@
 //! time for which this node has seen the uses of its shard without a gap.
 
 use super::last_uses::KeyHash;
+use super::observation::{Leadership, Observation};
 use crate::local_store::LocalStore;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{NamespaceId, ShardRange};
-use kvorum_sync::{Epoch, OpId};
+use kvorum_sync::OpId;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// The period in which this node has seen the uses of a namespace's keys. Times are those of the boot clock.
-pub(super) struct Observation {
-    since_ms: u64,
-    /// The latest leadership of this node, by the index of the shard.
-    leaderships: Mutex<BTreeMap<u16, Leadership>>,
-}
-
-#[derive(Clone, Copy)]
-struct Leadership {
-    shards: ShardRange,
-    epoch: Epoch,
-    since_ms: u64,
-}
 
 impl LocalStore {
     /// Returns a lower bound for the milliseconds since `key` was last used. This node must be standalone or lead the

@@ -7,6 +7,7 @@ mod eviction;
 mod eviction_hooks;
 mod idle_times;
 pub(crate) mod last_uses;
+mod observation;
 pub(crate) mod pending_reads;
 mod refusals;
 pub(crate) mod shard;

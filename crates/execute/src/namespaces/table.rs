@@ -4,8 +4,8 @@
 use super::access::AccessState;
 use super::databases::Databases;
 use super::eviction::EvictionState;
-use super::idle_times::Observation;
 use super::last_uses::LastUses;
+use super::observation::Observation;
 use super::space::Space;
 use crate::namespaces::shard::Shard;
 use kvorum_catalog::keys::tree_name;

@@ -169,6 +169,11 @@ fn run_bound_ro(context: &mut Context<'_, '_>, args: Args<'_>) -> Result<Reply, 
     run_with(context, Args::new(args.from(2)), bound_name(args), true, Some(args.at(1)))
 }
 
+/// Returns the words of a command that runs a script, from the text, digest or name of the script on.
+pub fn script_words<'r>(args: Args<'r>) -> &'r [&'r [u8]] {
+    args.from(if bound(args).is_some() { 3 } else { 1 })
+}
+
 fn bound_name(args: Args<'_>) -> ScriptName<'_> {
     script_name(args.at(2), args.at(3))
 }

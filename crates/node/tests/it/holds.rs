@@ -4,6 +4,7 @@ use crate::support::{self, Client, World, request, show};
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_model::Reply;
 use kvorum_node::{NamespaceId, Node, Session};
+use kvorum_testkit::until;
 use std::sync::Arc;
 
 /// Lua code that exceeds the budget of a script under the latches.
@@ -183,4 +184,22 @@ fn a_run_stops_when_its_request_has_ended() {
 
     // A script that had reached its time limit would have an error as its reply.
     assert!(node.execute(&mut session, &requests, &mut replies).blocked.is_some(), "{replies:?}");
+}
+
+// Regression: a script that had ended once kept its keys up to its time limit.
+#[test]
+fn a_script_that_becomes_endless_in_its_second_run_releases_its_keys() {
+    let world = World::new();
+    let node = world.open();
+    let script = "local count = redis.call('DBSIZE') while count > 0 do end redis.call('SET', 'k', 1)";
+
+    std::thread::scope(|scope| {
+        let running = scope.spawn(|| interleave(&node, script, || drop(try_call(&node, "SET other 1"))));
+        until("the first run has lost", || try_call(&node, "GET other").unwrap() == "1");
+        until("the second run has begun", || node.running_script().is_some());
+
+        until("the keys are released", || try_call(&node, "SET k 2").is_some());
+        node.kill_script(false).unwrap();
+        assert!(running.join().unwrap().contains("killed"));
+    });
 }

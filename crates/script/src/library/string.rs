@@ -268,8 +268,8 @@ fn repeat(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Value> {
     let text = arguments.string(1)?;
     let count = usize::try_from(arguments.integer(2)?).unwrap_or(0);
     let text = text.as_bytes();
-    let bytes = text.len().checked_mul(count).filter(|bytes| *bytes <= meter.bytes_max);
-    let bytes = bytes.ok_or_else(out_of_memory)?;
+    let bytes = text.len().checked_mul(count).ok_or_else(out_of_memory)?;
+    meter.reserve(arguments.lua, bytes)?;
     meter.charge(bytes as u64 / BYTES_PER_STEP)?;
     arguments.lua.create_string(text.repeat(if text.is_empty() { 0 } else { count })).map(Value::String)
 }

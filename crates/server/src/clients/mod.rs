@@ -8,6 +8,7 @@ pub(crate) mod event_filter;
 pub(crate) mod mailbox;
 pub(crate) mod monitors;
 pub(crate) mod pause;
+pub(crate) mod problems;
 pub(crate) mod progress;
 pub(crate) mod renewal;
 pub(crate) mod staleness;

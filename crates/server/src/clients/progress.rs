@@ -1,14 +1,8 @@
-//! Tells the node's list of problems which clients' requests make no progress, or are aborted by a limit.
+//! The progress of a client's requests, which the node's watchdog samples.
 
-use super::Client;
-use crate::shared::Shared;
-use kvorum_model::{Cause, CommandSpec, ErrorReply, Reply, table};
-use kvorum_node::{Activity, Node, Request, ScriptLimit};
-use std::sync::Arc;
+use kvorum_model::{CommandSpec, table};
+use kvorum_node::{Activity, Request};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-
-/// The number of bytes of a client's name that a problem shows.
-const NAME_BYTES_MAX: usize = 48;
 
 /// What a client is waiting for. Reporting to it takes no lock and reads no clock.
 #[derive(Default)]
@@ -38,54 +32,9 @@ impl Progress {
         }
     }
 
-    fn command(&self) -> Option<&'static str> {
+    pub(super) fn command(&self) -> Option<&'static str> {
         let address = self.command.load(Relaxed);
         let mut all = table().iter().chain(table().iter().flat_map(|spec| spec.subcommands));
         all.find(|spec| std::ptr::from_ref(*spec).addr() == address).map(|spec| spec.name)
-    }
-}
-
-/// Lets the node watch the requests of all clients.
-pub(crate) fn watch(shared: &Arc<Shared>) {
-    let server = Arc::downgrade(shared);
-    shared.node.watch_clients(move |sample| {
-        let Some(shared) = server.upgrade() else { return };
-        for client in shared.clients.with_requests() {
-            let describe = || client.describe_request(client.progress.command());
-            sample.check(&client.progress.activity, || client.account.is_awaited(), describe);
-        }
-    });
-}
-
-impl Client {
-    /// Counts the scripts among `requests` that a limit has aborted.
-    pub(crate) fn note_aborts(&self, node: &Node, requests: &[Request<'_>], replies: &[Reply]) {
-        for (request, reply) in requests.iter().zip(replies) {
-            if let Some(error) = reply.error() {
-                self.note_abort(node, std::slice::from_ref(request), error);
-            }
-        }
-    }
-
-    /// Counts the error of a command or a whole transaction, if a limit has aborted a script in it.
-    #[cold]
-    pub(crate) fn note_abort(&self, node: &Node, requests: &[Request<'_>], error: &ErrorReply) {
-        let limit = match error.cause() {
-            Cause::ScriptAborted => ScriptLimit::Time,
-            Cause::TooLarge => ScriptLimit::Memory,
-            _ => return,
-        };
-
-        if let Some(script) = requests.iter().find(|request| request.spec.runs_scripts()) {
-            node.note_script_abort(limit, self.describe_request(Some(script.spec.name)));
-        }
-    }
-
-    /// Describes a request for logs and terminals. The client has chosen its name, so it is shortened and escaped.
-    fn describe_request(&self, command: Option<&str>) -> String {
-        let facts = self.facts.lock();
-        let command = command.unwrap_or(facts.last_command);
-        let name = facts.name.get(..NAME_BYTES_MAX).unwrap_or(&facts.name).escape_ascii();
-        format!("{command} of the client id={} addr={} name=\"{name}\"", self.id, self.address())
     }
 }

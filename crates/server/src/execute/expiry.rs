@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time after which the keys of a batch are reaped separately. Only the first `REAP` of a key has an effect.
-const BATCH_PATIENCE: Duration = Duration::from_millis(500);
+const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The maximum number of concurrent tasks.
 const RUNNING_MAX: usize = 1_024;
@@ -98,7 +98,7 @@ impl Reapers {
             drop(running);
         });
 
-        if tokio::time::timeout(BATCH_PATIENCE, ended).await.is_err() {
+        if tokio::time::timeout(BATCH_TIMEOUT, ended).await.is_err() {
             for key in keys {
                 self.add(shared, (namespace, key), 1).await;
             }

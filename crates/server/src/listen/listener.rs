@@ -4,7 +4,7 @@ use crate::acl;
 use crate::acl::audit::{Audit, AuditReopen};
 use crate::base::endpoint::Endpoint;
 use crate::base::time;
-use crate::clients::{credentials, credentials_of_nodes, progress, renewal, staleness};
+use crate::clients::{credentials, credentials_of_nodes, problems, renewal, staleness};
 use crate::execute::{databases, eviction, expiry};
 use crate::http;
 use crate::listen::worker::{self};
@@ -224,7 +224,7 @@ impl Bound {
         });
         http::register_peer_query_handler(&shared);
         measured_work::collect(&shared);
-        progress::watch(&shared);
+        problems::watch(&shared);
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS_MAX)

@@ -96,7 +96,7 @@ impl BatchTimes {
 
         // All commands were slow. If that is due to their wait, those that may have caused it stand for the others.
         let mut slow = Vec::new();
-        let mut names = Vec::new();
+        let mut suspects = Vec::new();
         let mut measured = self.measured.iter().peekable();
         // Connection commands are left out, because some contain passwords.
         let logged =
@@ -107,9 +107,9 @@ impl BatchTimes {
             } else if self.share >= threshold {
                 slow.push((at, self.common()));
             } else if request.may_be_slow()
-                && (names.len() < SUSPECTS_MAX || !names.contains(&request.spec.name))
+                && (suspects.len() < SUSPECTS_MAX || !suspects.contains(&std::ptr::from_ref(request.spec)))
             {
-                names.push(request.spec.name);
+                suspects.push(std::ptr::from_ref(request.spec));
                 slow.push((at, self.common()));
             }
         }

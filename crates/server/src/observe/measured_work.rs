@@ -3,16 +3,14 @@
 //! A leader evaluates the commands of many connections together, on any thread, and does not know their clients. So a
 //! connection finds its measurements by their commands, and quick commands carry nothing along.
 
+use super::measurements::Measurement;
 use crate::base::time;
 use crate::shared::Shared;
-use kvorum_model::resolve;
+use kvorum_model::{resolve, script_words};
 use kvorum_node::{REPORTED_WORK_MIN, Request};
-use parking_lot::Mutex;
-use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The number of measurements that are kept. Those of other nodes' clients are never claimed.
 const KEPT_MAX: usize = 256;
@@ -20,18 +18,6 @@ const KEPT_MAX: usize = 256;
 /// The number of words that identify a command, and of bytes in each.
 const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 256;
-
-/// The measurements, oldest first.
-#[derive(Default)]
-pub(crate) struct MeasuredWork(Mutex<VecDeque<Measurement>>);
-
-struct Measurement {
-    fingerprint: u64,
-    ended: Instant,
-    took: Duration,
-    /// The id of its entry in the slow log, which has no client.
-    entry: Option<i64>,
-}
 
 /// Starts collecting the measurements of the node.
 pub(crate) fn collect(shared: &Arc<Shared>) {
@@ -88,12 +74,8 @@ fn fingerprint(request: &Request<'_>) -> u64 {
     let mut hasher = DefaultHasher::new();
     request.namespace.id().hash(&mut hasher);
 
-    // The script of a restricted user is evaluated as an internal command, which has two more words in front.
-    let words = match request.spec.runs_scripts() {
-        true if resolve(request.args).is_err() => request.args.from(3),
-        true => request.args.from(1),
-        false => request.args.words(),
-    };
+    // The script of a restricted user is evaluated as an internal command, which has another name.
+    let words = if request.spec.runs_scripts() { script_words(request.args) } else { request.args.words() };
     for word in words.iter().take(WORDS_MAX) {
         word.get(..WORD_BYTES_MAX).unwrap_or(word).hash(&mut hasher);
     }

@@ -6,5 +6,6 @@ pub(crate) mod latency;
 pub(crate) mod log_level;
 pub(crate) mod log_lines;
 pub(crate) mod measured_work;
+pub(crate) mod measurements;
 pub(crate) mod pending_latencies;
 pub(crate) mod slow_log;

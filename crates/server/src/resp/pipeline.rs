@@ -158,11 +158,7 @@ impl Pipeline {
                 // In the past, no reply is paged and no command waits.
                 Admitted::Request(request) if self.session.node.as_of.is_some() => pending.push(request),
                 Admitted::Request(request) if self.lists_keys(&request) => {
-                    self.execute(&mut pending, wire).await?;
-                    self.session.client.progress.begin(request.spec);
-                    if self.refusal.is_some() || !self.reply_by_pages(&request, wire).await? {
-                        pending.push(request);
-                    }
+                    self.list_keys(request, &mut pending, wire).await?;
                 }
                 Admitted::Request(request) if BlockingCall::waits(request.spec, request.args) => {
                     self.execute(&mut pending, wire).await?;
@@ -200,6 +196,28 @@ impl Pipeline {
         Ok(())
     }
 
+    /// Shows a command in `CLIENT LIST`, and to the watchdog.
+    fn note_command(&self, request: &Request<'_>) {
+        self.session.client.facts.lock().last_command = request.spec.name;
+        self.session.client.progress.begin(request.spec);
+    }
+
+    /// Answers a request in pages if possible, and adds it to `pending` otherwise.
+    async fn list_keys<'r>(
+        &mut self,
+        request: Request<'r>,
+        pending: &mut Vec<Request<'r>>,
+        wire: &mut ClientSocket,
+    ) -> io::Result<()> {
+        self.execute(pending, wire).await?;
+        self.note_command(&request);
+
+        if self.refusal.is_some() || !self.reply_by_pages(&request, wire).await? {
+            pending.push(request);
+        }
+        Ok(())
+    }
+
     /// Adds to the totals of the node, the worker and the client.
     fn count_received(&self, commands: usize) {
         counters::add(&self.session.shared.counters.commands, commands);
@@ -214,8 +232,7 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         if let Some(last) = pending.last() {
-            self.session.client.facts.lock().last_command = last.spec.name;
-            self.session.client.progress.begin(last.spec);
+            self.note_command(last);
         }
         if self.refusal.is_some() {
             let refused = Box::pin(self.refuse_leading(pending, wire)).await?;

@@ -29,7 +29,7 @@ fn counted(bytes: usize) -> usize {
 async fn until_unwanted(interest: &RunInterest, wire: &mut ClientSocket) {
     loop {
         tokio::time::sleep(DEPARTURE_CHECK_EVERY).await;
-        if interest.is_expendable() && wire.has_ended().await {
+        if !interest.may_write && wire.has_ended().await {
             return;
         }
     }

@@ -136,26 +136,58 @@ fn a_script_moves_a_backlog_that_is_larger_than_a_batch() {
     move_backlog(cluster.server(1), "{b}queue");
 }
 
-/// Regression: long scripts ran one at a time, so all waited until an endless one reached its limit.
-#[test]
-fn an_endless_script_lets_other_scripts_use_its_keys() {
+/// Runs `test` on one node and on three. Its second argument waits until a script runs on any node.
+fn with_running_scripts(test: impl Fn(&TestServer, &dyn Fn())) {
     let cluster = Cluster::new();
     let standalone = crate::client::start();
     for servers in [vec![&standalone], Vec::from_iter((0..3).map(|index| cluster.server(index)))] {
-        let mut endless = servers[0].connect();
-        endless.send(&encode(&[b"EVAL", b"redis.call('INCR', KEYS[1]) while true do end", b"1", b"n"]));
-        until("the script runs", || servers.iter().any(|server| server.node.running_script().is_some()));
+        let is_running = || servers.iter().any(|server| server.node.running_script().is_some());
+        test(servers[0], &|| until("a script runs", is_running));
+    }
+}
 
-        let mut client = servers[0].connect();
-        assert_eq!(
-            eval(&mut client, "for i = 1, 1e6 do end return redis.call('INCR', KEYS[1])", &["n"]),
-            ":1|"
-        );
+/// Sends a script with one key on a new connection.
+fn begin(server: &TestServer, script: &str, key: &str) -> Client {
+    let mut client = server.connect();
+    client.send(&encode(&["EVAL", script, "1", key].map(str::as_bytes)));
+    client
+}
+
+/// Regression: long scripts ran one at a time, so all waited until an endless one reached its limit.
+#[test]
+fn an_endless_script_lets_other_scripts_use_its_keys() {
+    with_running_scripts(|server, await_script| {
+        let mut endless = begin(server, "redis.call('INCR', KEYS[1]) while true do end", "n");
+        await_script();
+
+        let mut client = begin(server, "for i = 1, 1e6 do end return redis.call('INCR', KEYS[1])", "n");
+        assert_eq!(client.reply(), ":1|");
         client.script(&[("INCR n", ":2|"), ("SCRIPT KILL", "+OK|")]);
 
         assert!(endless.reply().contains("killed"));
         client.script(&[("GET n", "$1|2|")]);
-    }
+    });
+}
+
+/// Regression: it kept the right to use much memory until its time limit.
+#[test]
+fn an_endless_script_gives_its_memory_to_another_one() {
+    with_running_scripts(|server, await_script| {
+        let mut client = server.connect();
+        let fill = "for i = 1, 2000 do redis.call('RPUSH', KEYS[1], ('x'):rep(1000)) end";
+        assert_eq!(eval(&mut client, fill, &["list"]), "$-1|");
+
+        let read = "for i = 1, 1e6 do end local all = redis.call('LRANGE', KEYS[1], 0, -1)";
+        let mut endless = begin(server, &format!("{read} while true do end"), "list");
+        await_script();
+
+        let aborted = std::thread::spawn(move || endless.reply());
+        until("the endless script is aborted", || {
+            assert_eq!(eval(&mut client, &format!("{read} return #all"), &["list"]), ":2000|");
+            aborted.is_finished()
+        });
+        assert!(aborted.join().unwrap().contains("another script needs its memory"));
+    });
 }
 
 #[test]
@@ -168,4 +200,23 @@ fn a_blocked_reader_claims_an_entry_when_it_has_been_idle_long_enough() {
         assert!(client.call("XREADGROUP GROUP g second BLOCK 0 CLAIM 300 STREAMS x >").contains("|1-1|"));
         assert!(client.call("XPENDING x g").contains("|second|"));
     });
+}
+
+/// A leader does not learn that a client has left, so this applies to a standalone node.
+#[test]
+fn a_script_whose_client_has_left_is_stopped_only_if_it_cannot_write() {
+    let server = crate::client::start();
+    let mut observer = server.connect();
+    for (name, command) in [("writer", "EVAL"), ("reader", "EVAL_RO")] {
+        let mut client = server.connect();
+        client.script(&[(&format!("CLIENT SETNAME {name}"), "+OK|")]);
+        client.send(&encode(&[command.as_bytes(), b"while true do end", b"0"]));
+        until("a script runs", || server.node.running_script().is_some());
+    }
+
+    until("the reader is stopped", || !observer.call("CLIENT LIST").contains("name=reader"));
+    assert!(observer.call("CLIENT LIST").contains("name=writer"));
+
+    observer.script(&[("SCRIPT KILL", "+OK|")]);
+    until("the writer is stopped", || !observer.call("CLIENT LIST").contains("name=writer"));
 }

@@ -77,35 +77,31 @@ fn stalled_requests_are_listed_unless_they_wait_by_design() {
 }
 
 /// Starts a script that holds the key `held` until it is killed. Returns its client and that of a waiting writer, or
-/// `None` if the script has begun too late.
+/// `None` if the script has ended.
 fn try_to_hold(server: &TestServer) -> Option<[Client; 2]> {
-    // The first attempt loses against the writer, so the second one holds the keys.
-    const SCRIPT: &str = "redis.call('GET', KEYS[1]) redis.call('INCR', KEYS[2]) local time = redis.call('TIME') \
-        while time[1] * 1000 + time[2] / 1000 >= tonumber(ARGV[1]) do end \
-        local begun = os.clock() while os.clock() - begun < 0.5 do end";
-
-    let mut holder = server.connect();
-    let endless_from = server.node.now_ms() + 450;
-    holder.send(&encode(&[
-        b"EVAL",
-        SCRIPT.as_bytes(),
-        b"2",
-        b"held",
-        b"n",
-        endless_from.to_string().as_bytes(),
-    ]));
+    // The first run releases its keys after a second, and loses against the writer. The second run keeps them.
+    const SCRIPT: &[u8] = b"local n = redis.call('INCR', KEYS[2]) while n > 1 do end \
+        local begun = os.clock() while os.clock() - begun < 1.5 do end";
 
     let mut writer = server.connect();
-    let is_held = until_some("the writer waits, or never will", || {
-        writer.send(b"INCR n\r\n");
-        let is_held = listed(server, "request_stalled").contains("incr of");
-        (is_held || server.node.now_ms() > endless_from + 15_000).then_some(is_held)
-    });
+    writer.call("DEL n");
+    let mut holder = server.connect();
+    holder.send(&encode(&[b"EVAL", SCRIPT, b"2", b"held", b"n"]));
 
-    if !is_held {
-        kill_scripts(server);
+    let has_ended = until_some("the first run has begun", || {
+        let has_ended = writer.call("EXISTS n") == ":1|";
+        (has_ended || listed(server, "request_stalled").contains("eval of")).then_some(has_ended)
+    });
+    if has_ended || writer.call("INCR n") != ":1|" {
+        return None;
     }
-    is_held.then_some([holder, writer])
+
+    // Another name, because the problem may still list the write above.
+    until("the second run holds the keys", || {
+        writer.send(b"INCRBY n 1\r\n");
+        listed(server, "request_stalled").contains("incrby of")
+    });
+    Some([holder, writer])
 }
 
 /// Regression: one command deleted all expired keys, and the loop waited for it.

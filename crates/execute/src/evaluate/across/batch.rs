@@ -12,7 +12,8 @@ use crate::base::limits::{REPLIES_BYTES, check_item, effects_bytes};
 use crate::base::request::Request;
 use crate::base::watched::{Presence, Watch};
 use crate::evaluate::atomic_unit::AtomicUnit;
-use crate::evaluate::idempotency::{IdempotencyRecord, recorded_reply, reused_id};
+use crate::evaluate::idempotency::{recorded_reply, reused_id};
+use crate::evaluate::idempotency_record::IdempotencyRecord;
 use crate::evaluate::seeds::seed_of;
 use crate::evaluate::transaction_steps::{CommandSteps, Conclusion, TransactionSteps, run_transaction};
 use bytes::Bytes;
@@ -199,7 +200,7 @@ impl Evaluation<'_> {
             Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &task.databases(), own),
             Run::Keyspace(kind) => return Ok((read_all(self.groups, kind, request, &layers)?, 0)),
             Run::Session(_) | Run::Container => {
-                return Err(crate::evaluate::evaluation::not_a_data_command(request));
+                return Err(crate::evaluate::errors::not_a_data_command(request));
             }
         };
         let state = CommandState {

@@ -1,7 +1,7 @@
 //! Divides the effects of a batch among its shards, and turns them into a log item on each leader.
 
 use crate::base::commit_records::{ElementWrite, KeyChange, ShardChanges};
-use crate::evaluate::idempotency::IdempotencyRecord;
+use crate::evaluate::idempotency_record::IdempotencyRecord;
 use crate::evaluate::leader::Item;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;

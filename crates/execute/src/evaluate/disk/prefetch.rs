@@ -2,6 +2,8 @@
 
 use crate::evaluate::disk::fetched::{Fetched, WantedKey};
 use crate::evaluate::disk::pending_read::PendingRead;
+use crate::evaluate::errors::refusal;
+use crate::evaluate::kept_records;
 use crate::evaluate::keyspace::KeyspaceCommand;
 use crate::evaluate::long::holds::Waiter;
 use crate::evaluate::long::job::{LongJob, RunInterest};
@@ -203,7 +205,8 @@ impl Prefetch {
                 fetched.read_record(&local, shard, tree.as_ref(), pending_read)
             }
             Work::AllRecords(namespaces) => {
-                fetched.load_records(&local, &namespaces);
+                fetched.has_loaded_records = true;
+                kept_records::load(&local, namespaces.into_iter().flat_map(ShardId::all_of));
                 Ok(())
             }
             Work::Keyspace(reading) => reading.run_now(&local).map(|scanned| fetched.scanned = Some(scanned)),
@@ -229,15 +232,6 @@ impl Prefetch {
     /// Returns whether the work is a run on the slow path.
     pub fn is_long_command(&self) -> bool {
         matches!(self.job.0, Work::Long(_))
-    }
-}
-
-/// Returns the error for a write whose preparation has failed. If that failure has made the store read-only, the
-/// write gets the same refusal as all later ones, which tells its client that it was not executed.
-pub(crate) fn refusal(local: &LocalStore, error: Error) -> Error {
-    match local.store.admission() {
-        Err(poisoned @ kvorum_engine::Error::Poisoned { .. }) => poisoned.into(),
-        _ => error,
     }
 }
 

@@ -2,13 +2,14 @@
 //! block. A transaction that reads all keys takes the slow path.
 
 use crate::evaluate::disk::cache_miss::Needs;
+use crate::evaluate::errors::single_shard_error;
 use crate::evaluate::evaluation::{CommitSite, Evaluation};
 use crate::evaluate::kept_records::has_any_records;
 use crate::evaluate::keyspace::KeyspaceCommand;
 use crate::evaluate::site::{Isolation, Read};
 use crate::session::Request;
 use kvorum_catalog::NamespaceId;
-use kvorum_model::{ErrorReply, Keyspace, Reply, Stop, check_flush};
+use kvorum_model::{Keyspace, Reply, Stop, check_flush};
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Returns the reply to a keyspace command, or records in the view what must be read first.
@@ -69,9 +70,4 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
         Ok(Reply::Ok)
     }
-}
-
-/// Returns the error for a command that the leader of a single shard cannot execute.
-pub(crate) fn single_shard_error(name: &str) -> Stop {
-    Stop::Error(ErrorReply::unsupported(format!("ERR {name} cannot run on a single shard")))
 }

@@ -15,7 +15,7 @@ mod tests;
 
 use super::disk::cache_miss::Needs;
 use super::evaluation::Evaluation;
-use super::idempotency::IdempotencyRecord;
+use super::idempotency_record::IdempotencyRecord;
 use super::overlay::Overlay;
 use super::seeds::Seeds;
 use super::site::Isolation;

@@ -7,9 +7,9 @@ use super::{
 use crate::base::codec::reply_bytes;
 use crate::base::limits::{REPLIES_AT_ONCE_BYTES, check_item, effect_bytes};
 use crate::evaluate::disk::cache_miss::Needs;
+use crate::evaluate::errors::single_shard_error;
 use crate::evaluate::evaluation::{CommitSite, Ended, Evaluation};
-use crate::evaluate::idempotency::IdempotencyRecord;
-use crate::evaluate::keyspace::scan::single_shard_error;
+use crate::evaluate::idempotency_record::IdempotencyRecord;
 use crate::evaluate::lock_contacts::LockContacts;
 use crate::evaluate::overlay::{Change, Overlay};
 use crate::evaluate::site::{Read, Site};

@@ -2,7 +2,7 @@ mod shared_items;
 
 use super::*;
 use crate::base::limits::Limits;
-use crate::evaluate::idempotency::{IDEMPOTENCY_MS, idempotency_record_key};
+use crate::evaluate::idempotency_record::{IDEMPOTENCY_MS, idempotency_record_key};
 use crate::test_store::open_store;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::testing::TestClock;

@@ -1,7 +1,7 @@
 //! The steps of the slow path under the latches: sending a unit there, and adopting the result of its run.
 
 use super::footprint::Footprint;
-use super::run::{Output, Writes};
+use super::output::{Output, Writes};
 use super::state::{FinishedRun, LongState, Outcome, RUNS_MAX, UnitProgress};
 use super::unit::LongUnit;
 use crate::base::owned_requests::OwnedRequests;

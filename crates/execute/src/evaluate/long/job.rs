@@ -9,11 +9,13 @@ use super::state::{FinishedRun, LongState, Outcome, UnitProgress};
 use super::unit::LongUnit;
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
+use kvorum_catalog::boot_time::now;
 use kvorum_catalog::offload;
 use kvorum_model::Run;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// A leader also logs items that no hold stops, such as those that record the time. So a script that needs the version
@@ -27,42 +29,30 @@ pub struct LongJob {
     /// The writer of a group's leader. `None` on a standalone node.
     pub writer: Option<Box<dyn PieceWriter>>,
     /// The job's share of the limit on concurrent long units.
-    permit: Option<OwnedSemaphorePermit>,
-    signals: Arc<Signals>,
-}
-
-/// What a run and its request tell each other.
-#[derive(Default)]
-pub(super) struct Signals {
-    pub(super) is_abandoned: AtomicBool,
-    pub(super) is_expendable: AtomicBool,
+    permits: Vec<OwnedSemaphorePermit>,
+    is_abandoned: Arc<AtomicBool>,
 }
 
 /// Stops a run when it is dropped, because nothing would take its result.
-pub struct RunInterest(Arc<Signals>);
-
-impl RunInterest {
-    /// Returns whether the run only reads, or is a script that appears to be endless. Other writes should be finished
-    /// even if their client has left, as in Redis.
-    pub fn is_expendable(&self) -> bool {
-        self.0.is_expendable.load(Relaxed)
-    }
+pub struct RunInterest {
+    is_abandoned: Arc<AtomicBool>,
+    /// Whether the run may write. It should then be finished even if its client has left, as in Redis.
+    pub may_write: bool,
 }
 
 impl Drop for RunInterest {
     fn drop(&mut self) {
-        self.0.is_abandoned.store(true, Relaxed);
+        self.is_abandoned.store(true, Relaxed);
     }
 }
 
 impl LongJob {
     pub(crate) fn new(unit: Arc<LongUnit>) -> LongJob {
-        let signals = Signals { is_expendable: AtomicBool::new(!unit.may_write()), ..Signals::default() };
-        LongJob { unit, writer: None, permit: None, signals: Arc::new(signals) }
+        LongJob { unit, writer: None, permits: Vec::new(), is_abandoned: Arc::default() }
     }
 
     pub(crate) fn interest(&self) -> RunInterest {
-        RunInterest(Arc::clone(&self.signals))
+        RunInterest { is_abandoned: Arc::clone(&self.is_abandoned), may_write: self.unit.may_write() }
     }
 
     /// Gives up the hold of a run that has lost, and keeps its turn.
@@ -77,7 +67,7 @@ impl LongJob {
         let hold = state.queue(local, &self.unit).hold.as_ref().expect("the unit is queued");
         hold.set_busy(true);
         hold.wait_for_turn().await;
-        self.permit = Arc::clone(&local.long_commands.running).acquire_owned().await.ok();
+        self.permits = local.long_commands.slots.acquire(self.unit.script_hash()).await;
     }
 
     /// Runs the unit, unless another one has come first. Blocks.
@@ -127,7 +117,7 @@ impl LongJob {
             hold,
             basis: &basis,
             may_write: unit.may_write(),
-            signals: &self.signals,
+            is_abandoned: &self.is_abandoned,
             footprint: RefCell::new(Footprint::new(Arc::clone(&basis), plan.holds_all)),
             writer: RefCell::new(writer),
             staged: RefCell::default(),
@@ -135,8 +125,10 @@ impl LongJob {
             memory: CommandMemory::new(local),
         };
 
+        let begun = now();
         let (footprint, output) = run.evaluate(requests);
-        let finished = FinishedRun { footprint, has_ended: output.is_some(), output: output.into() };
+        let ended_after = output.is_some().then(|| Duration::from_micros(now().micros_since(begun)));
+        let finished = FinishedRun { footprint, ended_after, output: output.into() };
         Some(Outcome::Ran(Box::new(finished)))
     }
 }

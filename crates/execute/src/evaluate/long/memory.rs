@@ -1,10 +1,11 @@
 //! Takes the memory that long commands need away from the caches.
 
+use super::memory_right::MemoryRight;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_model::Visit;
-use parking_lot::{Condvar, Mutex};
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -18,13 +19,53 @@ const KEPT_ELEMENT_BYTES: u64 = 64;
 pub(crate) struct CommandMemory<'m> {
     local: &'m LocalStore,
     borrowed: RefCell<BorrowedMemory>,
-    /// Whether the command has the right to keep many elements in memory.
-    keeps_many: Cell<bool>,
+    /// Whether the command or script has the right to keep much data in memory.
+    has_right: Cell<bool>,
+    /// Scripts share a right of their own, because they keep the replies of their commands until they end.
+    is_script: Cell<bool>,
 }
 
 impl<'m> CommandMemory<'m> {
     pub(crate) fn new(local: &'m Arc<LocalStore>) -> CommandMemory<'m> {
-        CommandMemory { local, borrowed: BorrowedMemory::new(local).into(), keeps_many: Cell::new(false) }
+        let borrowed = BorrowedMemory::new(local).into();
+        CommandMemory { local, borrowed, has_right: Cell::new(false), is_script: Cell::new(false) }
+    }
+
+    pub(crate) fn as_script<T>(&self, run: impl FnOnce() -> T) -> T {
+        self.release_right();
+        self.is_script.set(true);
+        let outcome = run();
+
+        self.release_right();
+        self.is_script.set(false);
+        outcome
+    }
+
+    fn shared_right(&self) -> &'m MemoryRight {
+        match self.is_script.get() {
+            true => &self.local.long_scripts.much_memory,
+            false => &self.local.long_commands.much_memory,
+        }
+    }
+
+    /// Waits for the right to keep much data, until `check` fails.
+    pub(crate) fn acquire_right<E>(&self, check: impl Fn() -> Result<(), E>) -> Result<(), E> {
+        if !self.has_right.get() {
+            self.shared_right().acquire(check)?;
+            self.has_right.set(true);
+        }
+        Ok(())
+    }
+
+    fn release_right(&self) {
+        if self.has_right.take() {
+            self.shared_right().release();
+        }
+    }
+
+    /// Returns whether another unit is waiting for the right that this one has.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.has_right.get() && self.shared_right().is_awaited()
     }
 
     pub(crate) fn grow(&self, bytes: u64) {
@@ -43,9 +84,7 @@ impl<'m> CommandMemory<'m> {
         let mut bytes = 0;
         move |rest, value| {
             if bytes >= STREAMED_BYTES_MAX {
-                if !self.keeps_many.replace(true) {
-                    self.local.long_commands.much_memory.acquire();
-                }
+                let Ok(()) = self.acquire_right(|| Ok::<_, Infallible>(()));
                 self.grow(std::mem::take(&mut bytes));
             }
             bytes += 2 * (rest.len() + value.len()) as u64 + KEPT_ELEMENT_BYTES;
@@ -53,10 +92,10 @@ impl<'m> CommandMemory<'m> {
         }
     }
 
-    /// Gives up the right to keep many elements.
+    /// Gives up the right to keep much data at the end of a command, unless a script has called it.
     pub(crate) fn drop_elements(&self) {
-        if self.keeps_many.take() {
-            self.local.long_commands.much_memory.release();
+        if !self.is_script.get() {
+            self.release_right();
         }
     }
 
@@ -67,27 +106,7 @@ impl<'m> CommandMemory<'m> {
 
 impl Drop for CommandMemory<'_> {
     fn drop(&mut self) {
-        self.drop_elements();
-    }
-}
-
-/// The right to keep many elements in memory, which one command has at a time.
-#[derive(Default)]
-pub(crate) struct MemoryRight {
-    is_taken: Mutex<bool>,
-    released: Condvar,
-}
-
-impl MemoryRight {
-    fn acquire(&self) {
-        let mut is_taken = self.is_taken.lock();
-        self.released.wait_while(&mut is_taken, |is_taken| *is_taken);
-        *is_taken = true;
-    }
-
-    fn release(&self) {
-        *self.is_taken.lock() = false;
-        self.released.notify_one();
+        self.release_right();
     }
 }
 

@@ -2,7 +2,7 @@
 //! be evaluated under the latches.
 //!
 //! 1. The unit is copied ([`unit`]), and waits until it [holds](holds) its keys ([`job`]).
-//! 2. It takes a snapshot and the time ([`basis`]), and is evaluated as a whole on a thread that may block ([`run`]).
+//! 2. It takes a snapshot and the time ([`basis`]), and is evaluated as a whole on a thread that may block ([`commands`]).
 //!    Other keys are held when it first uses them ([`footprint`]). Large results are stored in [pieces].
 //! 3. Under the latches again, its writes are stored if nothing that it has used has changed ([`adoption`]).
 //!
@@ -10,14 +10,19 @@
 //! ([`state`]). A unit that writes nothing has taken effect at its snapshot, so it cannot fail there.
 
 mod adoption;
+mod anchors;
 mod basis;
+mod commands;
 mod footprint;
 pub(crate) mod holds;
 pub(crate) mod job;
 pub(crate) mod memory;
+pub(crate) mod memory_right;
+mod output;
 pub(crate) mod pieces;
 mod ranks;
 mod run;
+pub(crate) mod slots;
 mod staging;
 pub(crate) mod state;
 pub(crate) mod unit;
@@ -25,23 +30,14 @@ mod view;
 mod waits;
 
 use holds::KeyHolds;
-use memory::MemoryRight;
+use memory_right::MemoryRight;
+use slots::Slots;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
-
-/// The maximum number of long units that a node evaluates at the same time.
-pub(crate) const RUNNING_MAX: usize = 8;
 
 /// The state that a node's long units share.
+#[derive(Default)]
 pub struct LongCommands {
     pub holds: Arc<KeyHolds>,
-    pub running: Arc<Semaphore>,
+    pub slots: Slots,
     pub(crate) much_memory: MemoryRight,
-}
-
-impl Default for LongCommands {
-    fn default() -> LongCommands {
-        let running = Arc::new(Semaphore::new(RUNNING_MAX));
-        LongCommands { holds: Arc::default(), running, much_memory: MemoryRight::default() }
-    }
 }

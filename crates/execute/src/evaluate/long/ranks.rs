@@ -5,37 +5,9 @@
 
 use super::view::UnitView;
 use crate::cache::ranks::{BucketPosition, Ranks, SetId, VersionedSet, version_in};
-use hashbrown::HashMap;
 use kvorum_catalog::keys::shard_of;
 use kvorum_model::{Anchor, ElementRange, Hints, Stop, incarnation_in, incarnation_of, rest_of};
 use std::ops::ControlFlow;
-
-/// The maximum number of anchors that a run remembers.
-const ANCHORS_MAX: usize = 16_384;
-
-/// Members with their ranks, in ascending order for each set.
-#[derive(Default)]
-pub(super) struct Anchors {
-    sets: HashMap<SetId, Vec<Anchor>, foldhash::fast::FixedState>,
-    count: usize,
-}
-
-impl Anchors {
-    fn last(&self, set: SetId, is_before: impl Fn(&Anchor) -> bool) -> Anchor {
-        let known = self.sets.get(&set).map_or(&[][..], Vec::as_slice);
-        known[..known.partition_point(is_before)].last().cloned().unwrap_or_default()
-    }
-
-    fn add(&mut self, set: SetId, rest: &[u8], rank: u64) {
-        if self.count < ANCHORS_MAX {
-            let known = self.sets.entry(set).or_default();
-            if let Err(place) = known.binary_search_by_key(&rank, |(_, rank)| *rank) {
-                known.insert(place, (rest.into(), rank));
-                self.count += 1;
-            }
-        }
-    }
-}
 
 fn start_of(bucket: &BucketPosition) -> Anchor {
     (rest_of(&bucket.from).into(), bucket.before)

@@ -1,80 +1,22 @@
-//! Evaluates all commands of a long unit on its snapshot, on a thread that may block.
+//! The state that the commands of one run share.
 
+use super::anchors::Anchors;
 use super::basis::Basis;
 use super::footprint::Footprint;
 use super::holds::Hold;
-use super::job::Signals;
-use super::memory::{BorrowedMemory, CommandMemory};
+use super::memory::CommandMemory;
 use super::pieces::PieceWriter;
-use super::ranks::Anchors;
-use super::staging::CommandStaging;
 use super::state::RunPlan;
 use super::unit::LongUnit;
-use super::view::UnitView;
-use crate::base::limits::{content_bytes, effects_bytes};
-use crate::base::paths::ExecutionPath;
-use crate::base::request::Request;
-use crate::evaluate::atomic_unit::AtomicUnit;
-use crate::evaluate::call::{Call, Pacing};
-use crate::evaluate::evaluation::not_a_data_command;
-use crate::evaluate::keyspace::KeyspaceCommand;
-use crate::evaluate::keyspace::scan::single_shard_error;
 use crate::evaluate::script::time_limit::Holder;
-use crate::evaluate::script::{self, ScriptEnv};
-use crate::evaluate::seeds::seed_of;
-use crate::evaluate::transaction_steps::{CommandSteps, run_commands};
 use crate::local_store::LocalStore;
-use kvorum_catalog::{NamespaceId, ShardId, reach};
-use kvorum_model::{
-    Args, Effects, ErrorReply, Incarnation, Keyspace, Pace, Reply, Run, ScriptCall, StagedView, Stop, View,
-    check_flush,
-};
-use kvorum_model::{Effect, containment::contain};
+use kvorum_catalog::{ShardId, reach};
+use kvorum_model::Incarnation;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-
-/// The memory that a command needs for each of its arguments, in addition to `ARGUMENT_COPIES` times its size.
-const ARGUMENT_BYTES: u64 = 192;
-const ARGUMENT_COPIES: u64 = 6;
-
-pub(crate) type Writes = BTreeMap<NamespaceId, Effects<'static>>;
-
-/// The result of a run.
-pub(super) struct Output {
-    /// A reply for each command, or the error with which a transaction was aborted.
-    pub(super) replies: Result<Vec<Reply>, ErrorReply>,
-    pub(super) writes: Writes,
-    /// See [`PubSub::audience_changes`](crate::PubSub::audience_changes).
-    pub(super) audience_changes: u64,
-    /// The time at which the run has ended, in Unix milliseconds.
-    ended_ms: u64,
-    _memory: BorrowedMemory,
-}
-
-impl Output {
-    pub(super) fn reply_bytes(&self) -> u64 {
-        self.replies.iter().flatten().map(Reply::value_bytes).sum()
-    }
-
-    /// Returns whether a key, such as a lock, would be stored already expired because the result has waited.
-    pub(super) fn has_expired_waiting(&self, now_ms: u64) -> bool {
-        let waited = self.ended_ms..now_ms;
-        let mut effects = self.writes.values().flat_map(Effects::as_slice);
-        effects
-            .any(|effect| matches!(effect, Effect::Put { expires_at: Some(at), .. } if waited.contains(at)))
-    }
-
-    /// Gives back what the writes were charged under `max-size`, because they will not be stored.
-    pub(super) fn release_space(&self, local: &LocalStore) {
-        for (id, effects) in &self.writes {
-            if let Some(namespace) = local.namespaces.limited(*id) {
-                namespace.release_space(effects.growth_bytes());
-            }
-        }
-    }
-}
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 /// A run in progress.
 pub(super) struct UnitRun<'u> {
@@ -84,7 +26,7 @@ pub(super) struct UnitRun<'u> {
     pub(super) hold: &'u Hold,
     pub(super) basis: &'u Basis,
     pub(super) may_write: bool,
-    pub(super) signals: &'u Signals,
+    pub(super) is_abandoned: &'u AtomicBool,
     pub(super) footprint: RefCell<Footprint>,
     pub(super) writer: RefCell<Box<dyn PieceWriter>>,
     /// The collections that the run has stored in pieces, after its snapshot.
@@ -93,225 +35,17 @@ pub(super) struct UnitRun<'u> {
     pub(super) memory: CommandMemory<'u>,
 }
 
-impl UnitRun<'_> {
-    /// Returns no output if the run was interrupted.
-    pub(super) fn evaluate(self, requests: &[Request<'_>]) -> (Footprint, Option<Output>) {
-        let words = requests.iter().flat_map(|request| request.args.words());
-        self.memory.grow(words.map(|word| ARGUMENT_COPIES * word.len() as u64 + ARGUMENT_BYTES).sum());
-
-        let audience_changes = self.local.pubsub.audience_changes();
-        let mut steps = Steps { run: &self, writes: Writes::new(), written_bytes: 0 };
-        let replies = match contain(|| steps.run_all(requests)) {
-            Ok(Ok(replies)) => Some(Ok(replies)),
-            Ok(Err(Stop::Error(error))) => Some(Err(error)),
-            Ok(Err(Stop::WouldRead | Stop::TooLong)) => None,
-            Err(panicked) => Some(Err(panicked.error_reply())),
-        };
-        let writes = if matches!(replies, Some(Ok(_))) { steps.writes } else { Writes::new() };
-
-        // A transaction across groups may be about to extend the life of a key that it has locked.
-        let footprint = self.footprint.into_inner();
-        let replies = replies.filter(|_| footprint.locked_key.is_none() || footprint.expired_ms.is_none());
-
-        let ended_ms = self.local.time.now().max(self.basis.now_ms);
-        let _memory = self.memory.into_borrowed();
-        (footprint, replies.map(|replies| Output { replies, writes, audience_changes, ended_ms, _memory }))
-    }
-}
-
 impl Holder for UnitRun<'_> {
     fn is_abandoned(&self) -> bool {
-        self.signals.is_abandoned.load(Relaxed)
+        self.is_abandoned.load(Relaxed)
     }
 
-    fn suspect_endless(&self) {
-        if !self.plan.has_ended {
-            reach!("long/keys-released");
-            self.hold.release();
-            self.signals.is_expendable.store(true, Relaxed);
-        }
-    }
-}
-
-/// The commands of a run, with the writes that they have made so far.
-struct Steps<'s> {
-    run: &'s UnitRun<'s>,
-    writes: Writes,
-    /// An upper bound on the size of `writes`.
-    written_bytes: u64,
-}
-
-impl Steps<'_> {
-    fn run_all(&mut self, requests: &[Request<'_>]) -> Result<Vec<Reply>, Stop> {
-        let Some(mode) = self.run.unit.transaction else {
-            let reply = self.command(0, &requests[0], None)?;
-            self.run.prepare_commit(&self.writes)?;
-            return Ok(vec![reply]);
-        };
-
-        let mut unit = AtomicUnit::transaction(self.run.local, mode, requests);
-        let replies = run_commands(self, requests, mode, &mut unit)??;
-        self.run.prepare_commit(&self.writes)?;
-        unit.commit();
-        Ok(replies)
+    fn ended_after(&self) -> Option<Duration> {
+        self.plan.ended_after
     }
 
-    fn command(
-        &mut self,
-        at: usize,
-        request: &Request<'_>,
-        unit: Option<&mut AtomicUnit<'_>>,
-    ) -> Result<Reply, Stop> {
-        let UnitRun { local, basis, .. } = self.run;
-        let Request { namespace, spec, args } = *request;
-        let none = Effects::new();
-        let earlier = self.writes.get(&namespace).unwrap_or(&none);
-        let command = Command { stored: UnitView::new(self.run, namespace, spec), earlier };
-
-        let data_fn = match spec.run {
-            Run::Data(data_fn) => data_fn,
-            Run::Answer(answer) => return Ok(answer(args)?),
-            Run::Keyspace(Keyspace::FlushDb) => return self.flush(request, &[namespace]),
-            Run::Keyspace(Keyspace::FlushAll) if self.run.unit.is_replicated => {
-                return Err(single_shard_error(spec.name));
-            }
-            Run::Keyspace(Keyspace::FlushAll) => return self.flush(request, &self.run.unit.databases),
-            Run::Keyspace(kind) => return command.read_all(kind, request, &none),
-            Run::Session(_) | Run::Container => return Err(not_a_data_command(request)),
-        };
-        spec.keys_of(args).try_for_each(|key| command.stored.use_key(key))?;
-
-        let scripts = |view: &dyn View, call: &ScriptCall<'_>, effects: &mut Effects<'_>| {
-            command.run_script(view, call, effects)
-        };
-        let seed = seed_of(self.run.unit.seed, at);
-        let view = StagedView { below: &command.stored, effects: earlier, seed, scripts: Some(&scripts) };
-        let mut effects = Effects::new();
-        let reply = local.evaluate(data_fn, request, &view, basis.now_ms, Some(&command), &mut effects)?;
-        effects.as_slice().iter().try_for_each(|effect| command.stored.use_key(effect.key()))?;
-
-        if let Some(unit) = unit {
-            unit.add_effects(namespace, spec, &effects);
-        }
-        // A read such as `PFCOUNT` only updates a cache, which is not worth a hold.
-        if !effects.is_empty() && self.run.may_write {
-            self.written_bytes += effects_bytes(&effects);
-            self.writes.entry(namespace).or_default().extend_owned(effects);
-        }
-        Ok(reply)
-    }
-
-    fn flush(&mut self, request: &Request<'_>, namespaces: &[NamespaceId]) -> Result<Reply, Stop> {
-        check_flush(request.args)?;
-        for namespace in namespaces {
-            self.run.local.namespaces.check_access(*namespace, request.spec)?;
-            UnitView::new(self.run, *namespace, request.spec).use_all()?;
-            self.writes.entry(*namespace).or_default().clear_all();
-        }
-        Ok(Reply::Ok)
-    }
-}
-
-impl<'r> CommandSteps<'r> for Steps<'_> {
-    type Stop = Stop;
-
-    fn execute(
-        &mut self,
-        at: usize,
-        request: &Request<'r>,
-        args: Option<Args<'_>>,
-        unit: &mut AtomicUnit<'_>,
-    ) -> Result<Reply, Stop> {
-        match self.command(at, &Request { args: args.unwrap_or(request.args), ..*request }, Some(unit)) {
-            Err(Stop::Error(error)) => Ok(Reply::Error(error)),
-            outcome => outcome,
-        }
-    }
-
-    fn written_bytes(&mut self) -> u64 {
-        if self.written_bytes > self.run.local.limits.batch_bytes_max {
-            self.written_bytes = self.writes.values().map(content_bytes).sum();
-        }
-        self.written_bytes
-    }
-}
-
-/// One command or script of a run.
-struct Command<'c> {
-    stored: UnitView<'c>,
-    /// The writes of the transaction's earlier commands to the namespace.
-    earlier: &'c Effects<'static>,
-}
-
-impl Command<'_> {
-    fn run_script(
-        &self,
-        view: &dyn View,
-        call: &ScriptCall<'_>,
-        effects: &mut Effects<'_>,
-    ) -> Result<Reply, Stop> {
-        let UnitView { run, namespace, .. } = self.stored;
-        let all_keys = |kind, spec, args: Args<'_>, own: &Effects<'_>| {
-            self.read_all(kind, &Request { namespace, spec, args }, own)
-        };
-        let sample = run.local.traffic.sample_script(namespace, run.unit.is_replicated, call.keys);
-        let env = ScriptEnv {
-            view,
-            reaches: &|key| self.stored.use_key(key).inspect(|()| sample.add(key)),
-            reaches_all: &|| self.stored.use_all(),
-            local: run.local,
-            namespace,
-            all_keys: Some(&all_keys),
-            pacing: self,
-            query_micros: None,
-            holder: Some(run),
-            now_ms: run.basis.now_ms,
-        };
-
-        reach!("path/long-script");
-        let code = run.local.scripts.find(call.name)?;
-        let reply = script::run_to_end(&env, &code, call, &run.memory, effects)?;
-        sample.finish();
-        Ok(run.local.mutation.apply(ExecutionPath::LongScript, reply))
-    }
-
-    /// Executes a command over all keys. `own` has the writes of the script that has called it.
-    fn read_all(&self, kind: Keyspace, request: &Request<'_>, own: &Effects<'_>) -> Result<Reply, Stop> {
-        let UnitRun { local, basis, .. } = self.stored.run;
-        let command = KeyspaceCommand::parse(local, kind, request, basis.now_ms)?;
-        self.stored.use_all()?;
-
-        command.run_with_changes(&[self.earlier, own], self.stored.expiry_time(basis.now_ms), |hidden| {
-            let result =
-                command.read(local, &basis.snapshot, &hidden, None).map_err(|error| error.error_reply())?;
-            self.stored.rely_on(result.expired);
-            Ok(result.answer)
-        })
-    }
-}
-
-impl Pacing for Command<'_> {
-    fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop> {
-        let UnitView { run, namespace, .. } = self.stored;
-        run.footprint.borrow_mut().reveals_versions |= call.reveals_new_version(self.earlier);
-
-        // Only a command that needs much work stages its result.
-        let mut outcome =
-            call.evaluate(Pace::Short(run.local.limits.short_elements_max), run.basis.now_ms, effects);
-        if matches!(outcome, Err(Stop::TooLong)) {
-            reach!("path/long-command");
-            // Each piece takes a version, possibly the one that a script was promised.
-            let can_stage =
-                run.unit.can_stage && run.plan.version_misses == 0 && !call.follows_flush(&[self.earlier]);
-            let staging = CommandStaging { run, namespace, spec: call.spec, admission: call.admission };
-            let pace = if can_stage { Pace::Long(&staging) } else { Pace::Unlimited };
-
-            let reply = call.evaluate(pace, run.basis.now_ms, effects);
-            outcome =
-                reply.map(|reply| run.local.mutation.apply(ExecutionPath::LongCommand, reply).compacted());
-        }
-
-        run.memory.drop_elements();
-        outcome
+    fn release_keys(&self) {
+        reach!("long/keys-released");
+        self.hold.release();
     }
 }

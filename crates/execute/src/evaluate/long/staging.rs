@@ -1,10 +1,11 @@
 //! The writes that a run makes before its result is adopted.
 
 use super::basis::next_version;
+use super::output::Writes;
 use super::pieces::{Piece, PieceError, PieceWriter};
-use super::run::{UnitRun, Writes};
+use super::run::UnitRun;
 use crate::evaluate::admission::Admission;
-use crate::evaluate::disk::prefetch::refusal;
+use crate::evaluate::errors::refusal;
 use crate::evaluate::kept_records;
 use crate::evaluate::script::time_limit::Holder;
 use kvorum_catalog::keys::shard_of;

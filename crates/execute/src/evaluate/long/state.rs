@@ -5,7 +5,7 @@
 
 use super::footprint::Footprint;
 use super::holds::{Claim, Hold, KeyHolds, Waiter};
-use super::run::Output;
+use super::output::Output;
 use super::unit::LongUnit;
 use crate::base::commit_records::user_lock;
 use crate::base::request::Request;
@@ -15,6 +15,7 @@ use kvorum_commit::Scope;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The number of runs after which a unit holds all keys, and after which it is refused.
 const NAMED_RUNS_MAX: usize = 2;
@@ -45,8 +46,8 @@ pub(super) struct RunPlan {
     /// The keys that are held from the start, unless all are.
     pub(super) keys: BTreeSet<(NamespaceId, Vec<u8>)>,
     pub(super) holds_all: bool,
-    /// Whether a run has reached its end. Until then a script may be endless, and must not keep its keys for long.
-    pub(super) has_ended: bool,
+    /// The duration of the longest run that has reached its end. A script that takes much longer may be endless.
+    pub(super) ended_after: Option<Duration>,
     /// The number of runs in which a script has asked for the version of its own write.
     pub(super) version_misses: u32,
 }
@@ -59,7 +60,7 @@ pub(super) enum Outcome {
 
 pub(super) struct FinishedRun {
     pub(super) footprint: Footprint,
-    pub(super) has_ended: bool,
+    pub(super) ended_after: Option<Duration>,
     /// `None` if the run was interrupted, and once an evaluation has taken its output.
     pub(super) output: Mutex<Option<Output>>,
 }
@@ -127,7 +128,7 @@ impl RunPlan {
     fn learn_from(&mut self, lost: &FinishedRun) {
         let footprint = &lost.footprint;
         self.earlier_runs += 1;
-        self.has_ended |= lost.has_ended;
+        self.ended_after = self.ended_after.max(lost.ended_after);
         self.version_misses += u32::from(footprint.reveals_versions);
         self.holds_all |=
             self.earlier_runs >= NAMED_RUNS_MAX || footprint.has_all_keys || footprint.reveals_versions;

@@ -3,7 +3,8 @@
 use crate::base::owned_requests::OwnedRequests;
 use crate::base::request::TransactionMode;
 use kvorum_catalog::{NamespaceId, ShardRange};
-use kvorum_model::CommandSpec;
+use kvorum_model::{CommandSpec, script_words};
+use xxhash_rust::xxh3::xxh3_64;
 
 #[derive(Debug)]
 pub struct LongUnit {
@@ -25,6 +26,14 @@ pub struct LongUnit {
 impl LongUnit {
     pub(super) fn may_write(&self) -> bool {
         self.requests.specs().any(CommandSpec::is_write)
+    }
+
+    /// Identifies the first script of the unit.
+    pub(super) fn script_hash(&self) -> Option<u64> {
+        self.requests.with_requests(|requests| {
+            let script = requests.iter().find(|request| request.spec.runs_scripts())?;
+            script_words(script.args).first().map(|name| xxh3_64(name))
+        })
     }
 
     pub(super) fn reaches(&self, shards: ShardRange) -> bool {

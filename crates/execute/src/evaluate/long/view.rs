@@ -9,8 +9,7 @@ use crate::evaluate::disk::pending_read::PendingRead;
 use crate::evaluate::script::elsewhere;
 use crate::evaluate::script::script_keys::multi_shard_error;
 use crate::evaluate::script::time_limit::Holder;
-use crate::evaluate::snapshot_view::{failed, visit_elements};
-use crate::evaluate::view::first_expiry;
+use crate::evaluate::snapshot_view::{failed, first_expiry, visit_elements};
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::version::Feature;
@@ -158,7 +157,7 @@ impl<'v> UnitView<'v> {
 
         match &mut found {
             Some(Found { value, .. }) if value.len() <= COPIED_BYTES_MAX => {
-                *value = Bytes::copy_from_slice(value)
+                *value = Bytes::copy_from_slice(value);
             }
             Some(Found { value, .. }) => self.run.memory.grow(value.len() as u64),
             None => {}

@@ -1,7 +1,8 @@
 //! Tracks a node's long-running scripts and functions, which clients may kill.
 
 use super::code::Code;
-use crate::evaluate::long::RUNNING_MAX;
+use crate::evaluate::long::memory_right::MemoryRight;
+use crate::evaluate::long::slots::RUNNING_MAX;
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
 use kvorum_model::ScriptCall;
@@ -13,8 +14,8 @@ use tokio::sync::Semaphore;
 
 /// The state of long-running scripts.
 pub struct LongScripts {
-    /// Held by the one script that may use more than the usual Lua memory.
-    pub(super) much_memory: Mutex<()>,
+    /// Held by the one script that may read or write much data, or use more than the usual Lua memory.
+    pub(crate) much_memory: MemoryRight,
     /// The places for scripts that run for many seconds. The other threads of the slow path stay free of them.
     pub(super) overtime: Arc<Semaphore>,
     running: Mutex<Vec<Arc<Run>>>,
@@ -28,7 +29,7 @@ struct Run {
 impl Default for LongScripts {
     fn default() -> LongScripts {
         LongScripts {
-            much_memory: Mutex::new(()),
+            much_memory: MemoryRight::default(),
             overtime: Arc::new(Semaphore::new(RUNNING_MAX / 2)),
             running: Mutex::default(),
         }

@@ -27,7 +27,6 @@ use kvorum_model::{
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel, ScriptFlags};
 use long_scripts::RunningCode;
-use parking_lot::MutexGuard;
 use script_keys::ReadAll;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -38,8 +37,8 @@ use time_limit::{Holder, TimeLimit};
 /// instructions are too slow for the instruction budget to do so in time.
 const LATCHED_CPU_TIME_MAX: Duration = Duration::from_millis(10);
 
-/// How often a script that waits for memory checks whether it must end.
-const MEMORY_CHECK_EVERY: Duration = Duration::from_millis(50);
+/// The size of its writes from which a long script needs the right to use much memory.
+const USUAL_WRITTEN_BYTES: u64 = 4 << 20;
 
 /// The environment that a script runs in.
 pub(crate) struct ScriptEnv<'s> {
@@ -70,7 +69,12 @@ struct LongRun<'l> {
     limit: TimeLimit<'l>,
     memory: &'l CommandMemory<'l>,
     reserved_bytes: usize,
-    much_memory: Option<MutexGuard<'l, ()>>,
+}
+
+impl LongRun<'_> {
+    fn acquire_memory(&self, timer: &CpuTimer) -> Result<(), Ended> {
+        self.memory.acquire_right(|| self.limit.check(timer, 0))
+    }
 }
 
 /// Runs a script within the budget for scripts that others are waiting for. Fails with [`Stop::TooLong`] if it must run
@@ -94,11 +98,12 @@ pub(super) fn run_to_end(
     memory: &CommandMemory<'_>,
     effects: &mut Effects<'_>,
 ) -> Result<Reply, Stop> {
-    let limit = TimeLimit::new(env, env.local.long_scripts.begin(RunningCode::of(code, call)));
-    let long = LongRun { limit, memory, reserved_bytes: 0, much_memory: None };
+    let limit = TimeLimit::new(env, memory, env.local.long_scripts.begin(RunningCode::of(code, call)));
+    let long = LongRun { limit, memory, reserved_bytes: 0 };
 
     let mut interpreter = Interpreter::new(lua_limits(&env.local.limits));
-    Running::new(env, effects, Some(long)).execute(&mut interpreter, code, call).map_err(stop_for)
+    let running = Running::new(env, effects, Some(long));
+    memory.as_script(move || running.execute(&mut interpreter, code, call)).map_err(stop_for)
 }
 
 fn stop_for(ended: Ended) -> Stop {
@@ -332,6 +337,12 @@ impl Host for Running<'_, '_, '_> {
             Err(stop) => return Err(end_for(stop)),
         };
 
+        if let Some(long) = &self.long
+            && self.batch_bytes() > USUAL_WRITTEN_BYTES
+        {
+            long.acquire_memory(&self.timer)?;
+        }
+
         self.stage_large_writes().map_err(end_for)?;
         self.finish_command(command, &mut reply).map_err(Ended::Interrupted)?;
         Ok(reply)
@@ -339,7 +350,10 @@ impl Host for Running<'_, '_, '_> {
 
     fn interrupted(&self) -> Option<Ended> {
         match &self.long {
-            Some(long) => long.limit.check(&self.timer, self.batch_bytes() + self.staged_bytes).err(),
+            Some(long) => long
+                .limit
+                .check(&self.timer, self.batch_bytes() + self.staged_bytes + long.reserved_bytes as u64)
+                .err(),
             None => self.timer.exceeds(LATCHED_CPU_TIME_MAX).then_some(Ended::OverBudget),
         }
     }
@@ -350,10 +364,7 @@ impl Host for Running<'_, '_, '_> {
 
     fn reserve_memory(&mut self, bytes: usize) -> Result<(), Ended> {
         let Some(long) = &mut self.long else { return Ok(()) };
-        while long.much_memory.is_none() {
-            long.limit.check(&self.timer, 0)?;
-            long.much_memory = self.env.local.long_scripts.much_memory.try_lock_for(MEMORY_CHECK_EVERY);
-        }
+        long.acquire_memory(&self.timer)?;
 
         long.memory.grow(bytes.saturating_sub(long.reserved_bytes) as u64);
         long.reserved_bytes = long.reserved_bytes.max(bytes);

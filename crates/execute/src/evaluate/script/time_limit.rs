@@ -3,6 +3,7 @@
 use super::cpu_time::CpuTimer;
 use super::long_scripts::RunGuard;
 use super::{ScriptEnv, aborted};
+use crate::evaluate::long::memory::CommandMemory;
 use crate::settings::SCRIPT_TIME_DEFAULT_MS;
 use kvorum_catalog::boot_time::now;
 use kvorum_model::{Cause, ErrorReply};
@@ -13,9 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// A script may be endless if its writes have not grown for the first of these times, or after the second.
+/// A script may be endless if its data has not grown for the first of these times, or after the second.
 const IDLE_MICROS_MAX: u64 = 1_000_000;
 const HOLDING_MICROS_MAX: u64 = 10_000_000;
+
+/// A script that has ended once keeps its keys for this multiple of that time, or up to `max_script_time` if that is set.
+const SLOWER_FACTOR_MAX: u32 = 4;
 
 /// The CPU time that every script gets unless `max_script_time` is set. It gets more only if that leaves room for others.
 const GUARANTEED: Duration = Duration::from_secs(3);
@@ -31,16 +35,19 @@ pub(crate) trait Holder {
     /// Returns whether the request has ended, so that nothing would take the result.
     fn is_abandoned(&self) -> bool;
 
-    /// Releases the keys, unless the script is known to end.
-    fn suspect_endless(&self);
+    /// Returns the duration of an earlier run that has reached its end.
+    fn ended_after(&self) -> Option<Duration>;
+
+    fn release_keys(&self);
 }
 
 /// Follows one long script.
 pub(super) struct TimeLimit<'t> {
     env: &'t ScriptEnv<'t>,
+    memory: &'t CommandMemory<'t>,
     listed: RunGuard<'t>,
     begun: Moment,
-    /// The highest size of the writes so far, and the time of the reads from other groups.
+    /// The highest size of the data so far, and the time of the reads from other groups.
     progress: Cell<[u64; 2]>,
     progressed: Cell<Moment>,
     is_suspected: Cell<bool>,
@@ -48,9 +55,14 @@ pub(super) struct TimeLimit<'t> {
 }
 
 impl<'t> TimeLimit<'t> {
-    pub(super) fn new(env: &'t ScriptEnv<'t>, listed: RunGuard<'t>) -> TimeLimit<'t> {
+    pub(super) fn new(
+        env: &'t ScriptEnv<'t>,
+        memory: &'t CommandMemory<'t>,
+        listed: RunGuard<'t>,
+    ) -> TimeLimit<'t> {
         TimeLimit {
             env,
+            memory,
             listed,
             begun: now(),
             progress: Cell::default(),
@@ -60,21 +72,19 @@ impl<'t> TimeLimit<'t> {
         }
     }
 
-    /// Fails if the script must end.
-    pub(super) fn check(&self, timer: &CpuTimer, written_bytes: u64) -> Result<(), Ended> {
+    /// Fails if the script must end. `data_bytes` is the size of its writes, and of its Lua memory if that is large.
+    pub(super) fn check(&self, timer: &CpuTimer, data_bytes: u64) -> Result<(), Ended> {
         if self.listed.is_killed() {
             return Err(Ended::Interrupted(ErrorReply::new(KILLED).because_of(Cause::ScriptKilled)));
         }
 
-        let idle_micros = self.idle_micros(written_bytes);
+        let idle_micros = self.idle_micros(data_bytes);
         if let Some(holder) = self.env.holder {
             if holder.is_abandoned() {
                 return Err(Ended::WouldRead);
             }
-            let may_be_endless =
-                idle_micros > IDLE_MICROS_MAX || now().micros_since(self.begun) > HOLDING_MICROS_MAX;
-            if may_be_endless && !self.is_suspected.replace(true) {
-                holder.suspect_endless();
+            if self.may_be_endless(holder, idle_micros) && !self.is_suspected.replace(true) {
+                holder.release_keys();
             }
         }
 
@@ -84,13 +94,23 @@ impl<'t> TimeLimit<'t> {
         }
     }
 
+    fn may_be_endless(&self, holder: &dyn Holder, idle_micros: u64) -> bool {
+        let elapsed_micros = now().micros_since(self.begun);
+        let is_trusted = holder.ended_after().is_some_and(|earlier| {
+            let is_similar =
+                Duration::from_micros(elapsed_micros) < GUARANTEED.max(earlier * SLOWER_FACTOR_MAX);
+            is_similar || self.env.local.settings.max_script_time_ms.is_some()
+        });
+        !is_trusted && (idle_micros > IDLE_MICROS_MAX || elapsed_micros > HOLDING_MICROS_MAX)
+    }
+
     fn query_micros(&self) -> u64 {
         self.env.query_micros.map_or(0, Cell::get)
     }
 
-    fn idle_micros(&self, written_bytes: u64) -> u64 {
+    fn idle_micros(&self, data_bytes: u64) -> u64 {
         let [most_bytes, _] = self.progress.get();
-        let progress = [most_bytes.max(written_bytes), self.query_micros()];
+        let progress = [most_bytes.max(data_bytes), self.query_micros()];
         if self.progress.replace(progress) != progress {
             self.progressed.set(now());
         }
@@ -115,14 +135,15 @@ impl<'t> TimeLimit<'t> {
             return None;
         }
 
+        let is_idle = Duration::from_micros(idle_micros) > GUARANTEED;
+        let enter_overtime = || Arc::clone(&self.env.local.long_scripts.overtime).try_acquire_owned().ok();
+
         // Across groups there is no snapshot, so a script cannot go on without its locks.
-        let complaint = if self.env.holder.is_none() && Duration::from_micros(idle_micros) > GUARANTEED {
+        let complaint = if is_idle && self.env.holder.is_none() {
             "it has locked keys of several replica groups without reading or writing more"
-        } else if self
-            .overtime
-            .get_or_init(|| Arc::clone(&self.env.local.long_scripts.overtime).try_acquire_owned().ok())
-            .is_none()
-        {
+        } else if is_idle && self.memory.is_awaited() {
+            "another script needs its memory, and its data has not grown"
+        } else if self.overtime.get_or_init(enter_overtime).is_none() {
             "too many scripts have been running"
         } else {
             return None;

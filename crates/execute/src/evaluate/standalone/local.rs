@@ -16,7 +16,7 @@ use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::disk::pending_read::PendingRead;
 use crate::evaluate::disk::prefetch::Work;
 use crate::evaluate::evaluation::{CommitSite, Ended, Evaluation};
-use crate::evaluate::idempotency::IdempotencyRecord;
+use crate::evaluate::idempotency_record::IdempotencyRecord;
 use crate::evaluate::kept_records::RecordKeeper;
 use crate::evaluate::overlay::{Change, Overlay};
 use crate::evaluate::seeds::Seeds;

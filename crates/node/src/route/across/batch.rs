@@ -156,7 +156,8 @@ impl Batch<'_> {
     async fn run(mut self, mut tasks: Vec<Queued>, running: &Running) {
         let (node, mut results) = (self.router.node, Vec::new());
         let is_long = tasks.iter().any(|queued| queued.sharing == Sharing::Long);
-        let _permit = if is_long { node.inner.long_commands.running.acquire().await.ok() } else { None };
+        let _permit =
+            if is_long { node.inner.long_commands.slots.across_groups.acquire().await.ok() } else { None };
         // Dropping a namespace deletes its decisions, so no other namespace may still depend on them after the reply.
         let namespace = |group: &Group| group.lock.shards.first.namespace;
         let awaits_resolution = tasks.iter().any(|queued| queued.awaits_resolution)

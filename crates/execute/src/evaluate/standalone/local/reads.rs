@@ -29,7 +29,7 @@ impl Site for LocalSite<'_> {
     fn depend_on(&self, read: Read) {
         match read {
             Read::Entry { sequence, .. } | Read::Record { sequence, .. } | Read::Snapshot(sequence) => {
-                self.dependencies.on(sequence)
+                self.dependencies.on(sequence);
             }
             Read::NoEntry => {}
             Read::Own(_) => self.is_dependent.set(true),

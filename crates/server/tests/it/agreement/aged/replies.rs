@@ -11,11 +11,19 @@ pub(super) fn spec_of(call: &Words) -> Option<&'static CommandSpec> {
     resolve(Args::new(&Vec::from_iter(call.iter().map(Vec::as_slice)))).ok()
 }
 
-/// Returns whether a reply depends on chance, the time, the encoding, or the writer beside the program.
+/// Returns whether a reply depends on chance, the time, the age, the encoding, or the writer beside the program.
 fn is_open(call: &Words) -> bool {
     let spec = spec_of(call).unwrap();
-    let names =
-        ["memory|usage", "object|idletime", "dump", "xinfo|stream", "xinfo|consumers", "httl", "hpttl"];
+    let names = [
+        "memory|usage",
+        "object|idletime",
+        "reap",
+        "dump",
+        "xinfo|stream",
+        "xinfo|consumers",
+        "httl",
+        "hpttl",
+    ];
     let is_count = spec.is_write() && call[1] == COUNTER.as_bytes();
     is_count
         || names.contains(&spec.name)
