@@ -75,6 +75,7 @@ pub use evaluate::keyspace::walk::{KEY_OVERHEAD_BYTES, Page, SCAN_BYTES_MAX, Wal
 pub use evaluate::keyspace::{KeyspaceCommand, SCAN_COUNT_MAX, keys_in_slot};
 pub use evaluate::leader::blind_writes::BlindWrites;
 pub use evaluate::leader::{Command, EvalContext, Evaluated, Item, Leader, Ops, ReadDependencies};
+pub use evaluate::long::holds::LockTurn;
 pub use evaluate::long::job::RunInterest;
 pub use evaluate::long::pieces::{Piece, PieceError, PieceWriter, STAGED_TAG};
 pub use evaluate::standalone::strings::BufferSink;

@@ -220,3 +220,16 @@ fn a_script_whose_client_has_left_is_stopped_only_if_it_cannot_write() {
     observer.script(&[("SCRIPT KILL", "+OK|")]);
     until("the writer is stopped", || !observer.call("CLIENT LIST").contains("name=writer"));
 }
+
+/// Regression: it wrote gigabytes until its time limit.
+#[test]
+fn an_endless_script_does_not_fill_the_disk_with_copies() {
+    on_one_node_and_on_three(|server| {
+        let script = "for i = 1, 2000 do redis.call('RPUSH', KEYS[1], ('x'):rep(3000)) end";
+        assert_eq!(begin(server, script, "list").reply(), "$-1|");
+
+        let endless = "while true do redis.call('COPY', KEYS[1], '{list}copy', 'REPLACE') end";
+        let reply = begin(server, endless, "list").reply();
+        assert!(reply.contains("kept replacing"), "{reply}");
+    });
+}

@@ -154,12 +154,13 @@ impl Staging for GroupsView<'_> {
     }
 
     fn begin(&self, owner: &[u8]) -> Result<Incarnation, Stop> {
+        self.memory.begin_staging(owner);
         Ok(Incarnation::new(self.stage(owner, Vec::new())?, 0))
     }
 
     fn write(&self, owner: &[u8], piece: &ElementChanges<'_>) -> Result<(), Stop> {
         self.settings().write_limits.check_batch(piece.batch_bytes())?;
-        self.memory.staged(piece.batch_bytes());
+        self.memory.staged(owner, piece.batch_bytes());
         self.stage(owner, piece.iter().map(|(key, change)| element_write(key, change)).collect()).map(drop)
     }
 }

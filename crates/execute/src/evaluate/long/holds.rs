@@ -58,6 +58,8 @@ impl Claim {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Queued,
+    /// The entry is a [`LockTurn`].
+    Locking,
     Holding,
     /// The unit runs on its snapshot, and writers do not wait for it.
     Released,
@@ -90,11 +92,19 @@ impl Entry {
 
     fn precedes(&self, queued: &Entry) -> bool {
         let is_first = match self.phase {
-            Phase::Queued => self.turn < queued.turn && !queued.claim.is_read_only,
+            Phase::Queued | Phase::Locking => self.turn < queued.turn && !queued.claim.is_read_only,
             Phase::Holding => true,
             Phase::Released | Phase::Ended => self.waiters > 0,
         };
         is_first && self.claim.excludes(&queued.claim) && !self.has_lapsed()
+    }
+
+    /// A lock on all keys rarely leads to a write of a held one, so it waits only for a unit that needs all keys too.
+    fn blocks_lock(&self, lock: &Claim) -> bool {
+        let own = &self.claim.keys;
+        let overlaps = *own == Scope::All || lock.keys != Scope::All && own.overlaps(&lock.keys);
+        let is_active = matches!(self.phase, Phase::Queued | Phase::Holding) && !self.has_lapsed();
+        is_active && !self.claim.is_read_only && self.claim.shares_shards(lock) && overlaps
     }
 
     fn release(&mut self, phase: Phase) {
@@ -129,6 +139,9 @@ pub struct Waiter {
     holds: Arc<KeyHolds>,
     id: u64,
 }
+
+/// The place of a flush or a transaction across groups in the queue. Later units wait until this is dropped.
+pub struct LockTurn(Hold);
 
 impl KeyHolds {
     pub(crate) fn is_empty(&self) -> bool {
@@ -176,16 +189,21 @@ impl KeyHolds {
             && self.all.lock().values().any(|entry| !entry.claim.is_read_only && is_wanted(entry))
     }
 
-    /// Returns whether a transaction across groups must wait before it locks `keys`. A lock on all keys rarely leads to
-    /// a write of a held one, so it waits only for a unit that needs all keys too.
-    pub fn blocks_lock(&self, shards: ShardRange, keys: &Scope) -> bool {
-        self.any(|entry| {
-            let own = &entry.claim.keys;
-            let is_active = matches!(entry.phase, Phase::Queued | Phase::Holding) && !entry.has_lapsed();
-            is_active
-                && entry.claim.is_in(shards)
-                && (*own == Scope::All || *keys != Scope::All && own.overlaps(keys))
-        })
+    /// Queues a lock on `keys` behind the first unit that needs any of them. Returns `None` if there is no such unit.
+    pub fn queue_lock(self: &Arc<Self>, shards: ShardRange, keys: &Scope) -> Option<LockTurn> {
+        if self.is_empty() {
+            return None;
+        }
+
+        let claim = Claim { shards: vec![shards], keys: keys.clone(), is_read_only: false };
+        let turn =
+            self.all.lock().values().filter(|unit| unit.blocks_lock(&claim)).map(|unit| unit.turn).min()?;
+        let place = self.queue(claim, None);
+        place.with_entry(|entry| {
+            entry.phase = Phase::Locking;
+            entry.turn = turn;
+        });
+        Some(LockTurn(place))
     }
 
     /// Returns whether a running unit holds `key` by its name.
@@ -330,6 +348,14 @@ impl Drop for Hold {
             entry.time_ms = None;
             true
         });
+    }
+}
+
+impl LockTurn {
+    pub fn has_come(&self) -> bool {
+        let all = self.0.holds.all.lock();
+        let own = &all[&self.0.id];
+        !all.values().any(|unit| unit.blocks_lock(&own.claim) && (unit.is_holding() || unit.turn <= own.turn))
     }
 }
 

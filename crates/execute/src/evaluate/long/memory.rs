@@ -5,6 +5,7 @@ use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_model::Visit;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -23,12 +24,22 @@ pub(crate) struct CommandMemory<'m> {
     has_right: Cell<bool>,
     /// Scripts share a right of their own, because they keep the replies of their commands until they end.
     is_script: Cell<bool>,
+    /// The size of the last collection that was staged under each key, and of all those that it has replaced.
+    staged_bytes: RefCell<BTreeMap<Vec<u8>, u64>>,
+    replaced_bytes: Cell<u64>,
 }
 
 impl<'m> CommandMemory<'m> {
     pub(crate) fn new(local: &'m Arc<LocalStore>) -> CommandMemory<'m> {
         let borrowed = BorrowedMemory::new(local).into();
-        CommandMemory { local, borrowed, has_right: Cell::new(false), is_script: Cell::new(false) }
+        CommandMemory {
+            local,
+            borrowed,
+            has_right: Cell::new(false),
+            is_script: Cell::new(false),
+            staged_bytes: RefCell::default(),
+            replaced_bytes: Cell::new(0),
+        }
     }
 
     pub(crate) fn as_script<T>(&self, run: impl FnOnce() -> T) -> T {
@@ -72,9 +83,20 @@ impl<'m> CommandMemory<'m> {
         self.borrowed.borrow_mut().grow(bytes, 2 * self.local.limits.reply_bytes_max);
     }
 
+    pub(crate) fn begin_staging(&self, owner: &[u8]) {
+        let former_bytes = self.staged_bytes.borrow_mut().insert(owner.to_vec(), 0);
+        self.replaced_bytes.set(self.replaced_bytes.get() + former_bytes.unwrap_or(0));
+    }
+
+    /// Returns the size of the staged collections that were replaced. They stay on disk until the unit has ended.
+    pub(crate) fn replaced_bytes(&self) -> u64 {
+        self.replaced_bytes.get()
+    }
+
     /// Accounts for a staged piece. Flushing and compacting that many small entries takes memory beyond that of the
     /// write buffers.
-    pub(crate) fn staged(&self, bytes: u64) {
+    pub(crate) fn staged(&self, owner: &[u8], bytes: u64) {
+        *self.staged_bytes.borrow_mut().entry(owner.to_vec()).or_default() += bytes;
         self.borrowed.borrow_mut().grow(2 * bytes, self.local.limits.reply_bytes_max);
     }
 

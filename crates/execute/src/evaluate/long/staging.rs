@@ -35,6 +35,7 @@ impl Staging for CommandStaging<'_> {
         // The orphan sweep spares the pieces of held keys.
         self.run.hold.add(owner);
         self.run.footprint.borrow_mut().has_staged = true;
+        self.run.memory.begin_staging(owner);
 
         let shard = shard_of(self.namespace, owner);
         let version = self.run.retry(|writer| writer.write(shard, Piece::Owner(owner)))?;
@@ -54,7 +55,7 @@ impl Staging for CommandStaging<'_> {
             namespace.charge(piece.batch_bytes());
         }
 
-        run.memory.staged(piece.batch_bytes());
+        run.memory.staged(owner, piece.batch_bytes());
         run.retry(|writer| writer.write(shard_of(namespace, owner), Piece::Elements(piece))).map(drop)
     }
 }

@@ -343,6 +343,13 @@ impl Host for Running<'_, '_, '_> {
             long.acquire_memory(&self.timer)?;
         }
 
+        // One command can take seconds, and the interpreter checks only every so many instructions.
+        if self.long.as_ref().is_some_and(|long| long.memory.replaced_bytes() > 0)
+            && let Some(ended) = self.interrupted()
+        {
+            return Err(ended);
+        }
+
         self.stage_large_writes().map_err(end_for)?;
         self.finish_command(command, &mut reply).map_err(Ended::Interrupted)?;
         Ok(reply)

@@ -28,6 +28,9 @@ const GUARANTEED: Duration = Duration::from_secs(3);
 /// `max_script_time`, because it holds locks meanwhile.
 const WAITING_FACTOR: u64 = 4;
 
+/// The disk space that a script may waste beyond its guaranteed time, unless twice `memory` is less.
+const REPLACED_BYTES_MAX: u64 = 1 << 30;
+
 const KILLED: &str = "ERR Error running script: Script killed by user with SCRIPT KILL.";
 
 /// The run of a long unit, which holds the keys of its scripts.
@@ -143,6 +146,10 @@ impl<'t> TimeLimit<'t> {
             "it has locked keys of several replica groups without reading or writing more"
         } else if is_idle && self.memory.is_awaited() {
             "another script needs its memory, and its data has not grown"
+        } else if self.memory.replaced_bytes()
+            > REPLACED_BYTES_MAX.min(2 * self.env.local.settings.memory_bytes)
+        {
+            "it has kept replacing large collections, which take disk space until it ends,"
         } else if self.overtime.get_or_init(enter_overtime).is_none() {
             "too many scripts have been running"
         } else {

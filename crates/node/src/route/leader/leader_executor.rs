@@ -230,11 +230,15 @@ impl<'n> LeaderExecutor<'n> {
     /// Empties shards of the group, atomically.
     pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
         self.load_records(shards.iter()).await;
+        let lock_turn = self.node.inner.long_commands.holds.queue_lock(shards, &Scope::All);
+        match self.await_turn(lock_turn.as_ref()).await {
+            Ok(true) => {}
+            Ok(false) => return NotExecuted::Retry(Hindrance::Locked).answer(1),
+            Err(not) => return not.answer(1),
+        }
+
         let tried = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
-            if self.node.inner.long_commands.holds.blocks_lock(shards, &Scope::All) {
-                return Err(NotExecuted::Retry(Hindrance::Locked));
-            }
             if replica.has_history() && shards.count < self.namespace.shards() {
                 // The feed can only report a flush of all shards. The gateway node sends such a flush as a transaction
                 // across groups once it knows of the history and of the groups.

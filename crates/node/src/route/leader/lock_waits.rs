@@ -9,7 +9,7 @@ use crate::runtime::now;
 use kvorum_catalog::reach;
 use kvorum_commit::Contact;
 use kvorum_commit::{GrantId, Locks, Scope};
-use kvorum_execute::PendingReads;
+use kvorum_execute::{LockTurn, PendingReads};
 use kvorum_replica::{Outbox, ShardReplica, Transactions};
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,14 +157,23 @@ impl LeaderExecutor<'_> {
         done.map_err(|not| not.answer(1))
     }
 
+    /// Waits a limited time for the long units before `turn`, and returns whether they have ended.
+    pub(super) async fn await_turn(&self, turn: Option<&LockTurn>) -> Result<bool, NotExecuted> {
+        match turn {
+            Some(turn) => self.await_locks(|_| turn.has_come()).await,
+            None => Ok(true),
+        }
+    }
+
     /// Takes a lock for a batch.
     pub(super) async fn lock(&self, request: &LockRequest) -> Result<CommitReply, NotExecuted> {
         let LockRequest { shards, scope, may_wait, .. } = request;
         let holds = &self.node.inner.long_commands.holds;
-        let is_held = || holds.blocks_lock(*shards, scope);
-        if is_held() && !(*may_wait && self.await_locks(|_| !is_held()).await?) {
+        let lock_turn = holds.queue_lock(*shards, scope);
+        if lock_turn.is_some() && !(*may_wait && self.await_turn(lock_turn.as_ref()).await?) {
             return Ok(CommitReply::Occupied);
         }
+
         let (grant, is_granted) = self.at_leader_to(false, |replica, _, turn, _| {
             if replica.group().shards != *shards || self.cluster.is_draining_transactions() {
                 return Err(NotExecuted::NotLeader(None));
@@ -178,6 +187,8 @@ impl LeaderExecutor<'_> {
                 .map(|grant| (grant, locks.is_granted(grant)))
                 .ok_or(NotExecuted::Retry(Hindrance::Overloaded))
         })?;
+        drop(lock_turn);
+
         let holders = if is_granted { Vec::new() } else { self.holders(scope)? };
         if is_granted
             || *may_wait

@@ -62,3 +62,24 @@ fn a_scan_exposes_named_keys_but_takes_the_time_of_a_unit_with_all() {
         assert_eq!(holds.earliest_time_ms(), 5);
     }
 }
+
+// Regression: a lock waited for all queued units, including those that came later.
+#[test]
+fn a_lock_waits_for_all_runs_of_the_first_unit_and_precedes_the_others() {
+    let holds = Arc::default();
+    let first = queue(&holds, named(b"key"));
+    let second = queue(&holds, named(b"key"));
+    let lock = holds.queue_lock(ShardRange::all_of(NAMESPACE), &named(b"key")).unwrap();
+    lock.0.set_busy(true);
+    assert!(!lock.has_come() && first.start(1, false));
+
+    let repeated = holds.queue(first.with_entry(|entry| entry.claim.clone()), Some(&first));
+    repeated.set_busy(true);
+    drop(first);
+    assert!(!lock.has_come() && repeated.start(2, false));
+
+    drop(repeated);
+    assert!(lock.has_come() && !second.start(3, false));
+    drop(lock);
+    assert!(second.start(3, false));
+}
