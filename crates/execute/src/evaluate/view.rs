@@ -136,8 +136,10 @@ impl<S: Site> BufferView<'_, '_, S> {
             },
             Err(error) => return Err(stop(error)),
         };
-        if self.has_holds {
-            self.check_expiry(key, found.as_ref().and_then(E::first_expiry))?;
+        if self.has_holds
+            && let Some(found) = &found
+        {
+            self.check_expiry(key, found.version().expires_at, found.first_expiry())?;
         }
 
         self.site.depend_on(match found.as_ref().map(E::version) {

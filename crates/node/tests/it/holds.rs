@@ -113,6 +113,17 @@ fn a_reader_that_would_see_a_held_key_expire_waits() {
     }
 }
 
+#[test]
+fn a_reader_does_not_wait_for_a_key_that_had_expired_before_its_hold() {
+    let world = World::new();
+    let node = world.open();
+    Client::new(&node).run("SET k v PX 100");
+    world.clock.add(200);
+
+    let script = format!("{DELAY} return redis.call('PERSIST', 'k')");
+    assert_eq!(interleave(&node, &script, || assert_eq!(try_call(&node, "EXISTS k").unwrap(), "0")), "0");
+}
+
 // Regression: only keys were validated, so a script could keep a hash field that others had seen expire.
 #[test]
 fn a_long_script_does_not_revive_what_a_read_of_a_snapshot_has_seen_expire() {

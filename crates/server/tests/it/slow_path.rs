@@ -97,6 +97,14 @@ fn a_script_reads_all_keys_and_stores_the_version_of_its_write() {
     });
 }
 
+/// Starts a standalone node with as little memory as a node of [`Cluster`].
+fn start_small() -> TestServer {
+    let folder = Arc::new(tempfile::tempdir().unwrap());
+    let mut settings = NodeSettings::new(folder.path().join("data"));
+    settings.memory_bytes = 64 << 20;
+    start_on(Node::open(settings).unwrap(), folder, |_| {})
+}
+
 /// Moves 9 MB of jobs, as Laravel does. A batch may have 8 MB.
 fn move_backlog(server: &TestServer, queue: &str) {
     let mut client = server.connect();
@@ -125,10 +133,7 @@ fn move_backlog(server: &TestServer, queue: &str) {
 /// Regression: the script exceeded the limit on writes each time, so no job ever ran.
 #[test]
 fn a_script_moves_a_backlog_that_is_larger_than_a_batch() {
-    let folder = Arc::new(tempfile::tempdir().unwrap());
-    let mut settings = NodeSettings::new(folder.path().join("data"));
-    settings.memory_bytes = 64 << 20;
-    move_backlog(&start_on(Node::open(settings).unwrap(), folder, |_| {}), "{a}queue");
+    move_backlog(&start_small(), "{a}queue");
 
     let cluster = Cluster::new();
     cluster.regroup(2);
@@ -174,7 +179,7 @@ fn an_endless_script_lets_other_scripts_use_its_keys() {
 fn an_endless_script_gives_its_memory_to_another_one() {
     with_running_scripts(|server, await_script| {
         let mut client = server.connect();
-        let fill = "for i = 1, 2000 do redis.call('RPUSH', KEYS[1], ('x'):rep(1000)) end";
+        let fill = "for i = 1, 2000 do redis.call('RPUSH', KEYS[1], ('x'):rep(4500)) end";
         assert_eq!(eval(&mut client, fill, &["list"]), "$-1|");
 
         let read = "for i = 1, 1e6 do end local all = redis.call('LRANGE', KEYS[1], 0, -1)";
@@ -224,12 +229,12 @@ fn a_script_whose_client_has_left_is_stopped_only_if_it_cannot_write() {
 /// Regression: it wrote gigabytes until its time limit.
 #[test]
 fn an_endless_script_does_not_fill_the_disk_with_copies() {
-    on_one_node_and_on_three(|server| {
+    for server in [&start_small(), Cluster::new().server(1)] {
         let script = "for i = 1, 2000 do redis.call('RPUSH', KEYS[1], ('x'):rep(3000)) end";
         assert_eq!(begin(server, script, "list").reply(), "$-1|");
 
         let endless = "while true do redis.call('COPY', KEYS[1], '{list}copy', 'REPLACE') end";
         let reply = begin(server, endless, "list").reply();
         assert!(reply.contains("kept replacing"), "{reply}");
-    });
+    }
 }

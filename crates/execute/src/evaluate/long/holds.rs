@@ -9,6 +9,7 @@ use kvorum_catalog::boot_time::now;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{NamespaceId, ShardId, ShardRange};
 use kvorum_commit::Scope;
+use kvorum_model::expired_since;
 use kvorum_sync::Moment;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -90,9 +91,18 @@ impl Entry {
         self.phase == Phase::Holding && !self.has_lapsed()
     }
 
+    /// Locks and claims on all keys borrow the turn of the unit that they follow.
+    fn order(&self) -> impl Ord {
+        (self.turn, self.phase == Phase::Locking, self.claim.keys == Scope::All)
+    }
+
+    fn needs_keys(&self) -> bool {
+        matches!(self.phase, Phase::Queued | Phase::Holding) && !self.claim.is_read_only && !self.has_lapsed()
+    }
+
     fn precedes(&self, queued: &Entry) -> bool {
         let is_first = match self.phase {
-            Phase::Queued | Phase::Locking => self.turn < queued.turn && !queued.claim.is_read_only,
+            Phase::Queued | Phase::Locking => self.order() < queued.order() && !queued.claim.is_read_only,
             Phase::Holding => true,
             Phase::Released | Phase::Ended => self.waiters > 0,
         };
@@ -103,8 +113,7 @@ impl Entry {
     fn blocks_lock(&self, lock: &Claim) -> bool {
         let own = &self.claim.keys;
         let overlaps = *own == Scope::All || lock.keys != Scope::All && own.overlaps(&lock.keys);
-        let is_active = matches!(self.phase, Phase::Queued | Phase::Holding) && !self.has_lapsed();
-        is_active && !self.claim.is_read_only && self.claim.shares_shards(lock) && overlaps
+        self.needs_keys() && self.claim.shares_shards(lock) && overlaps
     }
 
     fn release(&mut self, phase: Phase) {
@@ -151,7 +160,14 @@ impl KeyHolds {
     /// Queues a unit. It keeps the turn of its `former` run.
     pub(crate) fn queue(self: &Arc<Self>, claim: Claim, former: Option<&Hold>) -> Hold {
         let id = self.next_id.fetch_add(1, SeqCst);
-        let turn = former.map_or(id, |former| former.with_entry(|entry| entry.turn));
+        let mut turn = former.map_or(id, |former| former.with_entry(|entry| entry.turn));
+        if claim.keys == Scope::All {
+            // All later units wait for this one, so it must not wait for the whole backlog of one key.
+            let is_named = |unit: &&Entry| {
+                unit.needs_keys() && unit.claim.keys != Scope::All && unit.claim.shares_shards(&claim)
+            };
+            turn = self.all.lock().values().filter(is_named).map(|unit| unit.turn).fold(turn, u64::min);
+        }
         self.writers.fetch_add(usize::from(!claim.is_read_only), SeqCst);
 
         let phase = Phase::Queued;
@@ -177,6 +193,20 @@ impl KeyHolds {
         key: &[u8],
     ) -> Option<Waiter> {
         self.meet(own, |entry| entry.claim.contains(shard_of(namespace, key), key))
+    }
+
+    /// Like [`KeyHolds::meet_key`], but only for a unit that may have seen the key before it expired.
+    pub(crate) fn meet_live_key(
+        self: &Arc<Self>,
+        own: Option<&Hold>,
+        namespace: NamespaceId,
+        key: &[u8],
+        expires_at: Option<u64>,
+    ) -> Option<Waiter> {
+        self.meet(own, |entry| {
+            let was_live = entry.time_ms.is_some_and(|time_ms| expired_since(expires_at, time_ms).is_none());
+            was_live && entry.claim.contains(shard_of(namespace, key), key)
+        })
     }
 
     /// Returns a wait if a unit other than `own` holds all keys of any of `shards`.
@@ -327,6 +357,10 @@ impl Hold {
             entry.release(Phase::Released);
             true
         });
+    }
+
+    pub(crate) fn expose(&self) {
+        self.with_entry(|entry| entry.is_exposed = true);
     }
 
     /// Returns whether a request may have seen one of the keys expire since the unit started.

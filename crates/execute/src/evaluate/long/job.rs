@@ -103,6 +103,11 @@ impl LongJob {
         }
         drop(latches);
 
+        // The unit then sees keys that have expired before its time, for which readers do not wait.
+        if unit.shards.iter().any(|shards| local.namespaces.holds_expiry(shards.first.namespace)) {
+            hold.expose();
+        }
+
         if unit.is_replicated && plan.version_misses > 0 {
             let gap = VERSION_GAP_FACTOR.pow(plan.version_misses).min(VERSION_GAP_MAX);
             basis.groups.iter_mut().for_each(|group| group.next_version += gap);

@@ -13,6 +13,9 @@ use std::sync::Arc;
 /// A command that reads more than this many bytes of elements in one visit is assumed to keep them in memory.
 const STREAMED_BYTES_MAX: u64 = 1 << 20;
 
+/// The same for a command of a script, which then keeps its right to much memory until it ends.
+const SCRIPT_STREAMED_BYTES_MAX: u64 = 16 << 20;
+
 /// The memory that a command needs for each element that it keeps, in addition to twice its size.
 const KEPT_ELEMENT_BYTES: u64 = 64;
 
@@ -103,9 +106,10 @@ impl<'m> CommandMemory<'m> {
     /// Wraps a visitor so that it accounts for its elements. Once they are many, it waits until no other command
     /// keeps many.
     pub(crate) fn counting(&self, each: Visit<'_>) -> impl FnMut(&[u8], &Bytes) -> ControlFlow<()> {
+        let bytes_max = if self.is_script.get() { SCRIPT_STREAMED_BYTES_MAX } else { STREAMED_BYTES_MAX };
         let mut bytes = 0;
         move |rest, value| {
-            if bytes >= STREAMED_BYTES_MAX {
+            if bytes >= bytes_max {
                 let Ok(()) = self.acquire_right(|| Ok::<_, Infallible>(()));
                 self.grow(std::mem::take(&mut bytes));
             }

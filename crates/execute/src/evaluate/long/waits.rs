@@ -30,16 +30,22 @@ impl<S: Site> BufferView<'_, '_, S> {
     }
 
     /// Stops the evaluation if a held key, or one of its fields, has expired. The unit that holds it may have begun
-    /// earlier, and may still extend its life.
-    pub(crate) fn check_expiry(&self, key: &[u8], expires_at: Option<u64>) -> Result<(), Stop> {
-        let has_expired = expired_since(expires_at, self.expiry_time(self.now_ms)).is_some();
+    /// earlier, and may still extend its life. `first_ms` includes the expiry times of the fields.
+    pub(crate) fn check_expiry(
+        &self,
+        key: &[u8],
+        expires_at: Option<u64>,
+        first_ms: Option<u64>,
+    ) -> Result<(), Stop> {
+        let has_expired = expired_since(first_ms, self.expiry_time(self.now_ms)).is_some();
         if !has_expired || self.namespace.mode() != Mode::Strong {
             return Ok(());
         }
 
         // Without the latch, the unit could have written the key and ended since the key was read.
         self.check_latched(key)?;
-        self.check_hold(key)
+        let holds = &self.local.long_commands.holds;
+        self.wait_for(holds.meet_live_key(self.fetched.long.hold(), self.namespace, key, expires_at))
     }
 
     fn check_hold(&self, key: &[u8]) -> Result<(), Stop> {

@@ -83,3 +83,20 @@ fn a_lock_waits_for_all_runs_of_the_first_unit_and_precedes_the_others() {
     drop(lock);
     assert!(second.start(3, false));
 }
+
+// Regression: it waited for the whole backlog, and the units of all other keys waited behind it.
+#[test]
+fn a_claim_on_all_keys_follows_the_first_unit_of_a_backlog() {
+    let holds = Arc::default();
+    let first = queue(&holds, named(b"key"));
+    let second = queue(&holds, named(b"key"));
+    let all = queue(&holds, Scope::All);
+    assert!(!all.start(1, false) && first.start(1, false));
+
+    drop(first);
+    let later = queue(&holds, Scope::All);
+    assert!(!second.start(2, false) && all.start(2, false));
+
+    drop(all);
+    assert!(!later.start(3, false) && second.start(3, false));
+}
