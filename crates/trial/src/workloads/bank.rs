@@ -59,14 +59,15 @@ impl Bank {
     pub(super) async fn transfer(&self, client: &mut Client<'_>) {
         let [payer, payee] = &client.rng.sample(&self.accounts, 2)[..] else { return };
         let amount = client.rng.i64(1..=40);
+        let readings = if client.rng.chance(0.1) { 1_500 } else { 0 };
         match client.rng.u8(..3) {
             0 => {
-                let readings = if client.rng.chance(0.1) { 1_500 } else { 0 };
                 client.attempt(&[words!["EVAL", TRANSFER, 2, payer, payee, amount, readings]]).await;
             }
             1 => {
                 let keys = if client.rng.bool() { words![0] } else { words![1, payer] };
-                let script = [words!["EVAL", UNDECLARED_TRANSFER], keys, words![amount, payer]].concat();
+                let text = format!("for _ = 1, {readings} do os.clock() end {UNDECLARED_TRANSFER}");
+                let script = [words!["EVAL", text], keys, words![amount, payer]].concat();
                 client.attempt(&[self.with_accounts(script)]).await;
             }
             _ => {
