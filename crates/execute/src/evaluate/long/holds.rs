@@ -125,6 +125,19 @@ impl Entry {
 
 type Entries = BTreeMap<u64, Entry>;
 
+/// Returns the entries that may delay others. A claim on all keys does not while it waits for an older unit with named
+/// keys, which may run for minutes.
+fn delaying(all: &Entries) -> impl Iterator<Item = &Entry> {
+    let named =
+        Vec::from_iter(all.iter().filter(|(_, unit)| unit.is_holding() && unit.claim.keys != Scope::All));
+    all.iter().filter_map(move |(id, entry)| {
+        let can_be_passed = entry.phase == Phase::Queued
+            && entry.claim.keys == Scope::All
+            && named.iter().any(|(older, unit)| *older < id && unit.claim.shares_shards(&entry.claim));
+        (!can_be_passed).then_some(entry)
+    })
+}
+
 /// The holds of a node by their ids. Their number is bounded by that of the requests in progress.
 #[derive(Debug, Default)]
 pub struct KeyHolds {
@@ -227,7 +240,7 @@ impl KeyHolds {
 
         let claim = Claim { shards: vec![shards], keys: keys.clone(), is_read_only: false };
         let turn =
-            self.all.lock().values().filter(|unit| unit.blocks_lock(&claim)).map(|unit| unit.turn).min()?;
+            delaying(&self.all.lock()).filter(|unit| unit.blocks_lock(&claim)).map(|unit| unit.turn).min()?;
         let place = self.queue(claim, None);
         place.with_entry(|entry| {
             entry.phase = Phase::Locking;
@@ -316,7 +329,7 @@ impl Hold {
 
     fn is_next(&self, all: &Entries) -> bool {
         let own = &all[&self.id];
-        !all.values().any(|other| other.precedes(own))
+        !delaying(all).any(|other| other.precedes(own))
     }
 
     pub(crate) async fn wait_for_turn(&self) {
@@ -389,7 +402,8 @@ impl LockTurn {
     pub fn has_come(&self) -> bool {
         let all = self.0.holds.all.lock();
         let own = &all[&self.0.id];
-        !all.values().any(|unit| unit.blocks_lock(&own.claim) && (unit.is_holding() || unit.turn <= own.turn))
+        !delaying(&all)
+            .any(|unit| unit.blocks_lock(&own.claim) && (unit.is_holding() || unit.turn <= own.turn))
     }
 }
 

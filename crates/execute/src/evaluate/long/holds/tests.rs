@@ -92,6 +92,8 @@ fn a_claim_on_all_keys_follows_the_first_unit_of_a_backlog() {
     let second = queue(&holds, named(b"key"));
     let all = queue(&holds, Scope::All);
     assert!(!all.start(1, false) && first.start(1, false));
+    assert!(queue(&holds, named(b"other")).start(1, false));
+    assert!(holds.queue_lock(ShardRange::all_of(NAMESPACE), &named(b"other")).is_none());
 
     drop(first);
     let later = queue(&holds, Scope::All);
