@@ -33,8 +33,8 @@ use bytes::Bytes;
 /// limited because every write copies the whole value.
 pub const PACKED_BYTES_MAX: usize = 1024 * 1024;
 
-/// The maximum number of bytes of a collection that are copied into one in-memory buffer. This exceeds the
-/// limit on what one command may write.
+/// The number of bytes by which a buffer of elements may exceed twice its estimated size. This stops commands that
+/// multiply their input.
 pub(crate) const COPIED_BYTES_MAX: usize = 64 * PACKED_BYTES_MAX;
 
 const PACKED: u8 = 0;
@@ -233,6 +233,7 @@ fn long_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
 pub(crate) struct Packer {
     value: Vec<u8>,
     count: usize,
+    bytes_max: usize,
     is_over: bool,
 }
 
@@ -242,7 +243,17 @@ impl Packer {
     pub(crate) fn new(bytes: usize) -> Packer {
         let mut value = Vec::with_capacity(bytes.saturating_add(1).min(PACKED_BYTES_MAX));
         value.push(PACKED);
-        Packer { value, count: 0, is_over: false }
+        Packer {
+            value,
+            count: 0,
+            bytes_max: bytes.saturating_mul(2).saturating_add(COPIED_BYTES_MAX),
+            is_over: false,
+        }
+    }
+
+    /// Creates an empty packer for a caller that enforces the limit for replies, which depends on the node's memory.
+    pub(crate) fn unlimited() -> Packer {
+        Packer { bytes_max: usize::MAX, ..Packer::new(0) }
     }
 
     /// Creates a packer that contains `elements`.
@@ -285,7 +296,7 @@ impl Packer {
     /// Returns whether `bytes` more bytes fit within the limit. Once an element has been omitted, all later
     /// ones are omitted too.
     fn makes_room(&mut self, bytes: usize) -> bool {
-        self.is_over |= self.value.len().saturating_add(bytes) > COPIED_BYTES_MAX;
+        self.is_over |= self.value.len().saturating_add(bytes) > self.bytes_max;
         !self.is_over
     }
 
@@ -313,7 +324,7 @@ impl Packer {
     /// Converts the elements to a `Packed` without applying the size limit for stored values.
     pub(crate) fn into_packed(self, expires_at: Option<u64>) -> Result<Packed, ErrorReply> {
         if self.is_over {
-            return Err(over(COPIED_BYTES_MAX));
+            return Err(over(self.bytes_max));
         }
         Ok(Packed { value: self.value.into(), count: self.count, expires_at })
     }

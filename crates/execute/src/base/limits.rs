@@ -8,8 +8,8 @@ use crate::settings::NodeSettings;
 use kvorum_catalog::Error;
 use kvorum_catalog::keys::USER_KEY_BYTES_MAX;
 use kvorum_model::{
-    Effect, Effects, ElementChanges, PackedLimits, Reply, Stop, ViewSettings, WRITE_OVERHEAD_BYTES,
-    WriteLimits, string_bytes,
+    CommandSpec, Effect, Effects, ElementChanges, PackedLimits, Reply, Stop, ViewSettings,
+    WRITE_OVERHEAD_BYTES, WriteLimits, string_bytes,
 };
 use kvorum_replica::{STAGED_BYTES_MAX, WINDOW_BYTES_MAX};
 
@@ -125,6 +125,12 @@ impl Limits {
             is_script: false,
             requested_incarnations: 0,
         }
+    }
+
+    /// Returns the settings of a command that may run without latches.
+    pub(crate) fn settings_of(&self, spec: &CommandSpec) -> ViewSettings {
+        let reply_bytes_max = if spec.runs_scripts() { self.script_bytes_max } else { self.reply_bytes_max };
+        ViewSettings { reply_bytes_max, ..self.view_settings() }
     }
 
     /// Returns the size of a string and its key in a batch, or `None` if a limit is exceeded.

@@ -97,11 +97,10 @@ fn a_script_reads_all_keys_and_stores_the_version_of_its_write() {
     });
 }
 
-/// Starts a standalone node with as little memory as a node of [`Cluster`].
-fn start_small() -> TestServer {
+fn start_with_memory(bytes: u64) -> TestServer {
     let folder = Arc::new(tempfile::tempdir().unwrap());
     let mut settings = NodeSettings::new(folder.path().join("data"));
-    settings.memory_bytes = 64 << 20;
+    settings.memory_bytes = bytes;
     start_on(Node::open(settings).unwrap(), folder, |_| {})
 }
 
@@ -133,7 +132,7 @@ fn move_backlog(server: &TestServer, queue: &str) {
 /// Regression: the script exceeded the limit on writes each time, so no job ever ran.
 #[test]
 fn a_script_moves_a_backlog_that_is_larger_than_a_batch() {
-    move_backlog(&start_small(), "{a}queue");
+    move_backlog(&start_with_memory(64 << 20), "{a}queue");
 
     let cluster = Cluster::new();
     cluster.regroup(2);
@@ -229,12 +228,30 @@ fn a_script_whose_client_has_left_is_stopped_only_if_it_cannot_write() {
 /// Regression: it wrote gigabytes until its time limit.
 #[test]
 fn an_endless_script_does_not_fill_the_disk_with_copies() {
-    for server in [&start_small(), Cluster::new().server(1)] {
+    for server in [&start_with_memory(64 << 20), Cluster::new().server(1)] {
         let script = "for i = 1, 2000 do redis.call('RPUSH', KEYS[1], ('x'):rep(3000)) end";
         assert_eq!(begin(server, script, "list").reply(), "$-1|");
 
         let endless = "while true do redis.call('COPY', KEYS[1], '{list}copy', 'REPLACE') end";
         let reply = begin(server, endless, "list").reply();
         assert!(reply.contains("kept replacing"), "{reply}");
+    }
+}
+
+/// Regression: a buffer of elements was limited to 64 MiB, and a script's reads across groups to one message.
+#[test]
+fn the_backlog_that_a_script_can_read_grows_with_the_memory() {
+    let cluster = Cluster::with_settings(|settings| settings.memory_bytes = 1 << 30);
+    cluster.regroup(2);
+    for server in [&start_with_memory(1 << 30), cluster.server(1)] {
+        let mut client = server.connect();
+        for number in 0..70 {
+            let add = format!("return redis.call('ZADD', KEYS[1], {number}, {number} .. ('x'):rep(1e6))");
+            assert_eq!(eval(&mut client, &add, &["{a}z"]), ":1|");
+        }
+
+        let read = "return #redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', '+inf')";
+        assert_eq!(eval(&mut client, read, &["{a}z", "{b}z"]), ":70|");
+        client.script(&[("ZREMRANGEBYSCORE {a}z 1 +inf", ":69|")]);
     }
 }

@@ -204,7 +204,7 @@ impl Evaluation<'_> {
             }
         };
         let state = CommandState {
-            stored: GroupsView::new(self.groups, namespace),
+            stored: GroupsView::new(self.groups, namespace).for_command(request.spec),
             layers,
             task,
             may_take_long: self.may_take_long,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, user_key};
 use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_commit::{GrantId, SERIAL_MAX};
-use kvorum_model::Anchor;
+use kvorum_model::{Anchor, CommandSpec};
 use kvorum_model::{
     Effects, ElementChanges, ElementKey, ElementRange, Hints, Incarnation, Label, Meta, Record, Reply,
     ScriptCall, Staging, Stop, TAG_HASH, View, ViewSettings, Visit, no_scripts, rest_of,
@@ -28,6 +28,7 @@ const PAGE_GROWTH: usize = 16;
 pub(super) struct GroupsView<'v> {
     pub(super) groups: &'v Groups<'v>,
     pub(super) namespace: NamespaceId,
+    settings: ViewSettings,
     lookups: RefCell<Lookups>,
     pub(super) memory: CommandMemory<'v>,
 }
@@ -37,9 +38,14 @@ impl<'v> GroupsView<'v> {
         GroupsView {
             groups,
             namespace,
+            settings: groups.local.limits.view_settings(),
             lookups: RefCell::default(),
             memory: CommandMemory::new(groups.local),
         }
+    }
+
+    pub(super) fn for_command(self, spec: &CommandSpec) -> GroupsView<'v> {
+        GroupsView { settings: self.groups.local.limits.settings_of(spec), ..self }
     }
 
     fn shard_of(&self, key: &[u8]) -> ShardId {
@@ -167,7 +173,7 @@ impl Staging for GroupsView<'_> {
 
 impl View for GroupsView<'_> {
     fn settings(&self) -> ViewSettings {
-        self.groups.local.limits.view_settings()
+        self.settings
     }
 
     fn expiry_time(&self, now_ms: u64) -> u64 {

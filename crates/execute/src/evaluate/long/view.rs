@@ -34,10 +34,7 @@ pub(super) struct UnitView<'v> {
 impl<'v> UnitView<'v> {
     pub(super) fn new(run: &'v UnitRun<'v>, namespace: NamespaceId, spec: &CommandSpec) -> UnitView<'v> {
         let expiry_ms = run.local.namespaces.expiry_time(namespace.id(), run.basis.now_ms);
-        let mut settings = run.local.limits.view_settings();
-        if spec.runs_scripts() {
-            settings.reply_bytes_max = run.local.limits.script_bytes_max;
-        }
+        let settings = run.local.limits.settings_of(spec);
         UnitView { run, namespace, expiry_ms, settings }
     }
 
