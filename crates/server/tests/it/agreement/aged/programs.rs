@@ -94,7 +94,9 @@ impl Generator {
             Group::Stream => &["*", "~", "IDLE", "TIME", "CLAIM"],
             _ => &["ANY", "IFVERSION"],
         };
-        let is_excluded = excluded.iter().any(|option| call.contains(&option.as_bytes().to_vec()));
+        let has = |word: &&str| call.iter().any(|own| own == word.as_bytes());
+        let extends_by_milliseconds = has(&"GT") && ["864000", "864000000"].iter().any(has);
+        let is_excluded = excluded.iter().any(has) || extends_by_milliseconds;
         (!is_excluded && spec_of(&call).is_some()).then_some(call)
     }
 }
