@@ -17,7 +17,26 @@ pub(crate) const CORRECTIONS: &[Correction] = &[
     Correction {
         file: "lstring.c",
         old: "for (l1=l; l1>=step; l1-=step)",
-        new: "for (l1 = l; l1 > 0; l1--)",
+        new: "countwork(L, l / 64); for (l1 = l; l1 > 0; l1--)",
+    },
+    // The hook that ends a script counts instructions, but one call of `table.sort` or `table.concat` can take as long as
+    // a million. Creating strings and reading tables from C therefore bring the hook's next call closer.
+    Correction {
+        file: "lstate.h",
+        old: "#define gt(L)",
+        new: "#define countwork(L,n) \\
+                  (L->hookcount = (size_t)L->hookcount > (size_t)(n) ? L->hookcount - (int)(n) : 1)
+#define gt(L)",
+    },
+    Correction {
+        file: "lapi.c",
+        old: "setobj2s(L, L->top, luaH_getnum(hvalue(o), n));",
+        new: "countwork(L, 1); setobj2s(L, L->top, luaH_getnum(hvalue(o), n));",
+    },
+    Correction {
+        file: "lapi.c",
+        old: "more = luaH_next(L, hvalue(t), L->top - 1);",
+        new: "countwork(L, 1); more = luaH_next(L, hvalue(t), L->top - 1);",
     },
     // The collector could free a chunk's name while the first character is read (CVE-2025-49844). The name stays
     // on the stack until `open_func`, which never collects, stores it in the function.

@@ -19,6 +19,9 @@ pub(crate) const HOOK_INSTRUCTIONS: u32 = 1_000;
 /// [`Host::interrupted`](crate::Host::interrupted).
 const INTERRUPT_CHECK_STEPS: u64 = 2_000;
 
+/// The number of bytes that can be copied or searched at about the cost of one instruction.
+pub(crate) const BYTES_PER_STEP: u64 = 64;
+
 /// Bytes that the garbage collector visits at the cost of about one instruction.
 pub(crate) const COLLECTED_BYTES_PER_STEP: u64 = 32;
 

@@ -7,6 +7,9 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, MultiValue, Table, Value};
 use std::rc::Rc;
 
+/// The free Lua memory below which a caught error causes a collection.
+const SPARE_KIB: usize = 16;
+
 /// Adds the global functions that replace Lua's built-in ones.
 pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("loadstring", |arguments, _| {
@@ -22,6 +25,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
 /// Returns the table of Rust helpers that the sandbox's Lua code uses.
 pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     let library = Library::new(lua, meter)?;
+    library.table.raw_set("nearly_full_kib", (meter.bytes_max / 1024).saturating_sub(SPARE_KIB))?;
     library.function("check", |_, meter| meter.check())?;
     library.function("room", |_, meter| meter.room())?;
     // Record the script's source line when an error is raised, because it is lost once the Lua stack is

@@ -1,6 +1,7 @@
 //! The Lua table `redis`, with those of its functions that need no access to the database.
 
 use crate::library::{Library, calls};
+use crate::meter::BYTES_PER_STEP;
 use crate::raise::{Arguments, Raised};
 use crate::reply::error_text;
 use crate::script::sha1_hex;
@@ -45,13 +46,14 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     }
     library.table.raw_set("REDIS_VERSION", REDIS_VERSION)?;
     library.table.raw_set("REDIS_VERSION_NUM", REDIS_VERSION_NUMBER)?;
-    library.function("sha1hex", |arguments, _| {
+    library.function("sha1hex", |arguments, meter| {
         if arguments.len() != 1 {
             return Err(raised("wrong number of arguments"));
         }
         // An argument that is not a string is hashed as the empty string.
-        let text = arguments.string(1).map(|text| sha1_hex(&text.as_bytes()));
-        Ok(text.unwrap_or_else(|_| sha1_hex(b"")))
+        let Ok(text) = arguments.string(1) else { return Ok(sha1_hex(b"")) };
+        meter.charge(text.as_bytes().len() as u64 / BYTES_PER_STEP)?;
+        Ok(sha1_hex(&text.as_bytes()))
     })?;
     library.function("error_reply", |arguments, _| match arguments.get(1) {
         Some(Value::String(text)) if arguments.len() == 1 => {

@@ -2,16 +2,13 @@
 //! library that could otherwise run without bound.
 
 use crate::library::Library;
-use crate::meter::{Meter, Output};
+use crate::meter::{BYTES_PER_STEP, Meter, Output};
 use crate::pattern::{Capture, Matcher};
 use crate::raise::{Arguments, Raised, error_at, out_of_memory, type_name};
 use kvorum_model::Invariant;
 use mlua::{Error, Function, Lua, MultiValue, Value};
 use std::cell::Cell;
 use std::rc::Rc;
-
-/// The number of bytes that can be copied or searched at about the cost of one instruction.
-const BYTES_PER_STEP: u64 = 64;
 
 /// The characters that have a special meaning in patterns.
 const SPECIAL: &[u8] = b"^$*+?.([%-";

@@ -102,8 +102,8 @@ local function outcome(fine, ...)
   if fine then
     return true, ...
   end
-  if (...) == "not enough memory" then
-    -- Collecting garbage may free enough memory to continue.
+  if (...) == "not enough memory" or lua.collectgarbage("count") > rust.nearly_full_kib then
+    -- Collecting garbage may free enough memory to continue. Even looking at an error from Rust needs a little.
     lua.collectgarbage()
   end
   return false, rust.caught((...))

@@ -36,6 +36,16 @@ fn is_over_budget(text: &str) {
     assert_eq!(outcome(&mut bench, text), Err(Ended::OverBudget), "{text}");
 }
 
+/// Regression: each call counted as one instruction, so such a loop ran for a minute between two checks of its limits.
+#[test]
+fn the_work_of_library_functions_counts() {
+    let data = "local t, s = {}, ('x'):rep(1e5) for i = 1, 1000 do t[i] = i end";
+    for work in ["table.sort(t)", "table.concat(t)", "table.maxn(t)", "redis.sha1hex(s)", "local u = s .. i"]
+    {
+        is_over_budget(&format!("{data} for i = 1, 3000 do {work} end"));
+    }
+}
+
 #[test]
 fn huge_ranges_are_not_unpacked() {
     for range in [
@@ -136,8 +146,9 @@ fn memory_is_limited_and_reclaimed_for_the_next_script() {
         fails_with(text, "not enough memory");
     }
     let mut bench = Bench::new();
-    let caught =
-        "local t = {} return {pcall(function() while true do t[#t + 1] = ('x'):rep(1000) .. #t end end)}";
+    // The error frees `spare`. Otherwise the room for the reply would depend on when the collector has last run.
+    let caught = "local t = {} return {pcall(function() \
+        local spare = ('y'):rep(1e5) while true do t[#t + 1] = ('x'):rep(1000) .. #t end end)}";
     for _ in 0..3 {
         assert_eq!(
             outcome(&mut bench, caught).map(|reply| show(&reply)),
