@@ -1,6 +1,7 @@
 //! The effects of a command: exact puts and deletes.
 
 use crate::element::{ElementChanges, Expanded, Incarnation};
+use crate::pace::PIECE_BYTES;
 use crate::view::TAG_STRING;
 use bytes::Bytes;
 use std::borrow::Borrow;
@@ -245,6 +246,16 @@ impl<'r> Effects<'r> {
     /// to the records that name their owning keys, and to their range deletions.
     pub fn elements(&self) -> &ElementChanges<'r> {
         &self.elements
+    }
+
+    /// Removes the changes to the elements of a staged collection, and returns them in pieces for
+    /// [`Staging::write`](crate::Staging::write). Removes none if a range of that collection was deleted, because the
+    /// purge marker would cover the pieces that are stored before it.
+    pub fn take_pieces(&mut self, shard: u16, incarnation: Incarnation) -> Vec<ElementChanges<'r>> {
+        if self.elements.has_purge_marker(shard, incarnation) {
+            return Vec::new();
+        }
+        self.elements.take_elements(shard, incarnation).into_pieces(PIECE_BYTES)
     }
 
     pub(crate) fn elements_mut(&mut self) -> &mut ElementChanges<'r> {

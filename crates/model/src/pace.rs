@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 const BYTES_PER_UNIT: usize = 512;
 
 /// The size of the staged entries, as in a write batch, at which they are stored as one piece.
-const PIECE_BYTES: u64 = 128 << 10;
+pub(crate) const PIECE_BYTES: u64 = 128 << 10;
 
 /// A long command builds a changed collection anew if it changes at least one in this many of its elements.
 const REBUILT_FROM_ONE_IN: u64 = 8;

@@ -1,5 +1,6 @@
 //! Pending changes of elements, ordered by key.
 
+use super::change_totals::{BUCKET_CHANGES, ChangeTotals, Totals};
 use super::empty_ranges::EmptyRanges;
 use super::expanded::varint;
 use super::{ELEMENT_KIND, ElementRange, Incarnation, PURGE_KIND, Space, TreeKey, first_key, incarnation_of};
@@ -35,7 +36,14 @@ impl ElementChange<'_> {
         let value_bytes = self.value.as_ref().map_or(0, |value| value.as_slice().len());
         (key_bytes + value_bytes) as u64 + WRITE_OVERHEAD_BYTES
     }
+
+    fn totals(&self) -> Totals {
+        Totals { changes: 1, growth: i64::from(self.value.is_some()) - i64::from(self.was_there) }
+    }
 }
+
+/// The number of times that the search for an anchor corrects its guess.
+const ANCHOR_GUESSES_MAX: usize = 4;
 
 /// The size of a shard number in bytes.
 const SHARD_BYTES: usize = 2;
@@ -50,6 +58,8 @@ pub struct ElementChanges<'r> {
     /// The total size of the changes in a write batch.
     batch_bytes: u64,
     pub(super) empty_ranges: EmptyRanges,
+    /// Describes `many`.
+    totals: ChangeTotals,
 }
 
 impl<'r> ElementChanges<'r> {
@@ -74,10 +84,13 @@ impl<'r> ElementChanges<'r> {
         }
         self.batch_bytes += change.batch_bytes(key_bytes);
         if !self.many.is_empty() {
+            let mut replaced = Totals::default();
             if let Some(former) = self.many.get(&key) {
                 change.was_there = former.was_there;
                 self.batch_bytes -= former.batch_bytes(key_bytes);
+                replaced = former.totals();
             }
+            self.totals.adjust(&key, change.totals() - replaced);
             self.many.insert(key, change);
             return;
         }
@@ -104,13 +117,26 @@ impl<'r> ElementChanges<'r> {
     fn drop_covered(&mut self, shard: u16, marker: &[u8], value: &[u8]) {
         let (low, high) = covered(marker, value);
         let (low, high) = (in_shard(shard, &low), in_shard(shard, &high));
-        let is_covered = |key: &[u8]| low.as_slice() <= key && key < high.as_slice();
-        let dropped = self.range(&low, &high).map(|(key, change)| change.batch_bytes(tree_key(key).len()));
-        self.batch_bytes -= dropped.sum::<u64>();
-        self.few.retain(|(key, _)| !is_covered(key));
-        if self.many.range::<[u8], _>(between(&low, &high)).next().is_some() {
-            self.many.retain(|key, _| !is_covered(key));
+        self.take_range(&low, &high);
+    }
+
+    /// Removes the changes from `low` (inclusive) to `high` (exclusive), and returns them.
+    fn take_range(&mut self, low: &TreeKey, high: &TreeKey) -> ElementChanges<'r> {
+        let mut few = Vec::from_iter(self.few.extract_if(.., |(key, _)| *low <= *key && *key < *high));
+        if low < high {
+            few.extend(self.many.extract_if(low..high, |_, _| true));
         }
+
+        for (key, change) in &few {
+            self.totals.adjust(key, Totals::default() - change.totals());
+        }
+        if self.many.is_empty() {
+            self.totals.clear();
+        }
+
+        let batch_bytes = few.iter().map(|(key, change)| change.batch_bytes(tree_key(key).len())).sum();
+        self.batch_bytes -= batch_bytes;
+        ElementChanges { few, batch_bytes, ..ElementChanges::default() }
     }
 
     /// The change of an entry in a shard, if there is one.
@@ -179,15 +205,31 @@ impl<'r> ElementChanges<'r> {
     /// Returns the number of sorted set members in the score range `range` after these changes, given that
     /// there were `before`.
     pub fn count_after(&self, shard: u16, range: &ElementRange<'_>, before: u64) -> u64 {
+        before.saturating_add_signed(self.totals_in(shard, range).growth)
+    }
+
+    fn totals_in(&self, shard: u16, range: &ElementRange<'_>) -> Totals {
         let (low, high) = range.bounds();
         if self.is_empty() || low >= high {
-            return before;
+            return Totals::default();
         }
-        let (low, high) = (in_shard(shard, low), in_shard(shard, high));
-        self.range(&low, &high).fold(before, |count, (_, change)| match (change.was_there, &change.value) {
-            (false, Some(_)) => count.saturating_add(1),
-            (true, None) => count.saturating_sub(1),
-            _ => count,
+
+        let low = in_shard(shard, low);
+        let high = in_shard(shard, high);
+        let mut totals = Totals::default();
+        for (_, change) in self.range(&low, &high) {
+            if totals.changes == BUCKET_CHANGES {
+                return self.totals_before(&high) - self.totals_before(&low);
+            }
+            totals = totals + change.totals();
+        }
+        totals
+    }
+
+    fn totals_before(&self, end: &[u8]) -> Totals {
+        self.totals.before(end, |first| {
+            let changes = self.many.range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
+            changes.map(|(key, change)| (key, change.totals()))
         })
     }
 
@@ -202,16 +244,33 @@ impl<'r> ElementChanges<'r> {
         shard: u16,
         range: &ElementRange<'_>,
         rank: u64,
-        below: impl FnOnce(u64) -> Result<Option<Anchor>, Stop>,
+        below: impl Fn(u64) -> Result<Option<Anchor>, Stop>,
     ) -> Result<Option<Anchor>, Stop> {
-        let (low, high) = range.bounds();
-        let (low, high) = (in_shard(shard, low), in_shard(shard, high));
+        let rank_after = |rest: &[u8], before| self.count_after(shard, &range.clone().before(rest), before);
+
         // Each pending change shifts a member's rank by at most one, so look up a rank that is lower by their
         // number.
-        let changed = if self.is_empty() { 0 } else { self.range(&low, &high).count() as u64 };
+        let changed = self.totals_in(shard, range).changes.unsigned_abs();
         let Some((rest, before)) = below(rank.saturating_sub(changed))? else { return Ok(None) };
-        let before = self.count_after(shard, &range.clone().before(&rest), before);
-        Ok(Some((rest, before)))
+        let found = rank_after(&rest, before);
+        let mut best = (rest, found);
+
+        // The shifts of many changes mostly cancel, so a few corrected guesses come much closer.
+        let near = 2 * BUCKET_CHANGES.unsigned_abs();
+        let mut guess = rank.saturating_sub(near / 2);
+        for _ in 0..ANCHOR_GUESSES_MAX {
+            if changed <= near || best.1 + near >= rank {
+                break;
+            }
+
+            let Some((rest, before)) = below(guess)? else { break };
+            let found = rank_after(&rest, before);
+            if (best.1..=rank).contains(&found) {
+                best = (rest, found);
+            }
+            guess = (before + rank).saturating_sub(found + near / 2);
+        }
+        Ok(Some(best))
     }
 
     /// Number of changed entries.
@@ -238,6 +297,7 @@ impl<'r> ElementChanges<'r> {
         self.many.clear();
         self.batch_bytes = 0;
         self.empty_ranges.clear();
+        self.totals.clear();
     }
 
     fn take(&mut self) -> impl Iterator<Item = (TreeKey, ElementChange<'r>)> + use<'r> {
@@ -258,10 +318,28 @@ impl<'r> ElementChanges<'r> {
     /// Removes the changes of one collection's elements, and returns them.
     pub(crate) fn take_elements(&mut self, shard: u16, incarnation: Incarnation) -> ElementChanges<'r> {
         let prefix = in_shard(shard, &[&[ELEMENT_KIND], incarnation.as_bytes()].concat());
-        let (few, others): (Vec<_>, Vec<_>) = self.take().partition(|(key, _)| key.starts_with(&prefix));
-        others.into_iter().for_each(|(key, change)| self.insert(key, change));
-        let batch_bytes = few.iter().map(|(key, change)| change.batch_bytes(tree_key(key).len())).sum();
-        ElementChanges { few, batch_bytes, ..ElementChanges::default() }
+        self.empty_ranges.clear();
+        self.take_range(&prefix, &prefix_end(prefix.clone()))
+    }
+
+    pub(crate) fn has_purge_marker(&self, shard: u16, incarnation: Incarnation) -> bool {
+        let prefix = in_shard(shard, &[&[PURGE_KIND], incarnation.as_bytes()].concat());
+        self.range(&prefix, &prefix_end(prefix.clone())).next().is_some()
+    }
+
+    /// Divides the changes into parts of about `piece_bytes`.
+    pub(crate) fn into_pieces(mut self, piece_bytes: u64) -> Vec<ElementChanges<'r>> {
+        let mut pieces = Vec::new();
+        let mut piece = ElementChanges::default();
+        for (key, change) in self.take() {
+            if !piece.is_empty() && piece.batch_bytes + change.batch_bytes(key.len()) > piece_bytes {
+                pieces.push(std::mem::take(&mut piece));
+            }
+            piece.insert(key, change);
+        }
+
+        pieces.extend((!piece.is_empty()).then_some(piece));
+        pieces
     }
 
     /// Replaces the placeholder ids (incarnations) of new collections in the changed keys with the final ids
@@ -367,6 +445,42 @@ mod tests {
         let was_there = value.is_none();
         let value = value.map(|value| Value::Owned(Bytes::from(vec![value])));
         ElementChange { owner: Value::Borrowed(OWNER), value, was_there }
+    }
+
+    #[test]
+    fn counts_and_anchors_follow_thousands_of_changes() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let stored = Vec::from_iter((0..6_000_u16).filter(|_| rng.bool()));
+        let mut members = std::collections::BTreeSet::from_iter(stored.iter().copied());
+        let mut changes = ElementChanges::default();
+        let all = ElementRange::all(OWNER, Incarnation::new(1, 0), Space::LIST);
+
+        for step in 0..4_000 {
+            let member = rng.u16(..6_000);
+            let was_there = !members.insert(member) && members.remove(&member);
+            changes.set(7, &key(&member.to_be_bytes()), change((!was_there).then_some(1)));
+            if step % 10 > 0 {
+                continue;
+            }
+
+            let low = rng.u16(..3_000);
+            let high = rng.u16(low..6_000);
+            let range = all.clone().from(&low.to_be_bytes()).before(&high.to_be_bytes());
+            let before = stored.iter().filter(|member| (low..high).contains(*member)).count();
+            assert_eq!(
+                changes.count_after(7, &range, before as u64),
+                members.range(low..high).count() as u64
+            );
+
+            let rank = rng.u64(..members.len() as u64);
+            let below = |rank: u64| {
+                let rank = rank.min(stored.len() as u64 - 1);
+                Ok(Some((TreeKey::from_slice(&stored[rank as usize].to_be_bytes()), rank)))
+            };
+            let (rest, found) = changes.anchor_after(7, &all, rank.max(10), below).unwrap().unwrap();
+            assert_eq!(members.range(..u16::from_be_bytes([rest[0], rest[1]])).count() as u64, found);
+            assert!(found <= rank.max(10) && rank < found + 400, "{found} for {rank}");
+        }
     }
 
     proptest! {

@@ -12,6 +12,7 @@
 
 mod access;
 mod builder;
+mod change_totals;
 mod changes;
 mod choice;
 mod copy;
