@@ -126,14 +126,14 @@ impl Entry {
 type Entries = BTreeMap<u64, Entry>;
 
 /// Returns the entries that may delay others. A claim on all keys does not while it waits for an older unit with named
-/// keys, which may run for minutes.
+/// keys, which may run, or wait for a thread, for minutes.
 fn delaying(all: &Entries) -> impl Iterator<Item = &Entry> {
     let named =
-        Vec::from_iter(all.iter().filter(|(_, unit)| unit.is_holding() && unit.claim.keys != Scope::All));
+        Vec::from_iter(all.iter().filter(|(_, unit)| unit.needs_keys() && unit.claim.keys != Scope::All));
     all.iter().filter_map(move |(id, entry)| {
         let can_be_passed = entry.phase == Phase::Queued
             && entry.claim.keys == Scope::All
-            && named.iter().any(|(older, unit)| *older < id && unit.claim.shares_shards(&entry.claim));
+            && named.iter().any(|(older, unit)| *older < id && unit.precedes(entry));
         (!can_be_passed).then_some(entry)
     })
 }

@@ -39,12 +39,12 @@ fn units_start_in_turn_and_after_the_writers_that_have_waited() {
     let first = queue(&holds, named(b"key"));
     let second = queue(&holds, Scope::All);
     let third = queue(&holds, named(b"other"));
-    assert!(!third.start(1, false) && !second.start(1, false) && first.start(1, false));
+    assert!(!second.start(1, false) && first.start(1, false));
 
     let writer = holds.meet_key(None, NAMESPACE, b"key").unwrap();
     drop(first);
     holds.all.lock().get_mut(&writer.id).unwrap().idle_since = None;
-    assert!(!second.start(2, false));
+    assert!(!second.start(2, false) && !third.start(2, false));
 
     drop(writer);
     assert!(second.start(2, false) && !third.start(2, false));
@@ -91,6 +91,7 @@ fn a_claim_on_all_keys_follows_the_first_unit_of_a_backlog() {
     let first = queue(&holds, named(b"key"));
     let second = queue(&holds, named(b"key"));
     let all = queue(&holds, Scope::All);
+    assert!(queue(&holds, named(b"other")).start(1, false), "the first one may be waiting for a thread");
     assert!(!all.start(1, false) && first.start(1, false));
     assert!(queue(&holds, named(b"other")).start(1, false));
     assert!(holds.queue_lock(ShardRange::all_of(NAMESPACE), &named(b"other")).is_none());
