@@ -9,19 +9,25 @@ use crate::route::gateway::retry::{
 };
 use crate::route::gateway::router::{Router, millis};
 use crate::route::gateway::split::{unknown, unknown_transaction};
+use crate::route::wire::commit_messages::{CommitReply, CommitRequest, LockRequest};
 use crate::runtime::now;
 use kvorum_catalog::{Mode, NamespaceId, ShardRange};
+use kvorum_commit::Scope;
 use kvorum_execute::{
     Deferral, Request, SPACE_WAIT_MAX, Task, TaskResult, TransactionMode, TransactionOutcome, Watched,
     Written, idempotency_record_key, replace_version,
 };
 use kvorum_model::{ErrorReply, Reply, Run};
+use kvorum_sync::Moment;
 use kvorum_transport::gather;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// The number of times that a task waits for a long unit outside of any batch.
+const WAITS_ASIDE_MAX: usize = 2;
 
 /// Why a task has no replies.
 enum Failure {
@@ -110,6 +116,7 @@ impl Router<'_> {
             sharing: if uses_versions { Sharing::Alone } else { Sharing::Any },
             attempt: None,
             arrived: now(),
+            waits_aside: 0,
         };
         let task = Arc::new(task);
         let mut locks = LockPlan::new(&task, requests, &self.node.inner.across.undeclared, whole);
@@ -143,7 +150,40 @@ impl Router<'_> {
                 Attempted::Aborted(shards, obstacle) => (shards, obstacle),
             };
             if locks.fail_at(shards) {
+                if matches!(obstacle, Obstacle::Occupied) && retries.may_wait_aside() {
+                    Box::pin(self.wait_aside(&task, &scopes, shards, retries.arrived)).await;
+                }
                 self.pause(retries.next(self, shards, obstacle).map_err(Failure::NotExecuted)?).await;
+            }
+        }
+    }
+
+    /// Waits until a long unit has released the task's keys in one group. A batch that waited instead would delay all
+    /// users of its other keys. The lock is not kept, because locks must be taken in the order of their groups.
+    async fn wait_aside(&self, task: &Task, scopes: &Scopes, shards: ShardRange, arrived: Moment) {
+        let mut scope = Scope::default();
+        task.for_each_key(|key| {
+            if shards.contains(key.shard) {
+                scope.insert(key.lock());
+            }
+        });
+        if scopes
+            .iter()
+            .any(|(namespace, keys)| namespace.id() == shards.first.namespace && *keys == Scope::All)
+        {
+            scope = Scope::All;
+        }
+
+        let request = LockRequest { shards, scope, may_wait: true, reads: Vec::new() };
+        while now().micros_since(arrived) / 1000 < LONG_TIMEOUT_MS {
+            match self.call(shards.first, CommitRequest::Lock { request: request.clone() }).await {
+                Ok(CommitReply::Occupied) => {}
+                Ok(CommitReply::Granted { grant, .. }) => {
+                    // If this request is lost, the lease ends the lock.
+                    _ = self.call(shards.first, CommitRequest::Release { grant }).await;
+                    return;
+                }
+                _ => return,
             }
         }
     }
@@ -184,10 +224,17 @@ struct Retries {
     sharing: Sharing,
     /// The deadline begins with the first failure, because the time of a long command does not count.
     attempt: Option<Attempt>,
-    arrived: kvorum_sync::Moment,
+    arrived: Moment,
+    waits_aside: usize,
 }
 
 impl Retries {
+    /// Another long unit may take the keys after each such wait, so the task finally waits with its batch.
+    fn may_wait_aside(&mut self) -> bool {
+        self.waits_aside += 1;
+        self.waits_aside <= WAITS_ASIDE_MAX
+    }
+
     /// Returns the pause before the next attempt in milliseconds, or the error for the client.
     fn next(
         &mut self,
