@@ -61,7 +61,7 @@ pub struct KeyChange {
 fields!(struct KeyChange { key, value, expires_at, tag });
 
 /// An [`ElementChange`](kvorum_model::ElementChange) with its tree key.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Hash)]
 pub struct ElementWrite {
     pub key: Bytes,
     pub value: Option<Bytes>,

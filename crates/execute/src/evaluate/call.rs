@@ -1,7 +1,9 @@
 //! A data command that is about to be evaluated, and the choice of how much work it may do.
 
 use super::admission::Admission;
-use kvorum_model::{Args, CommandSpec, DataFn, Effects, Pace, Reply, Stop, View, evaluate_at};
+use kvorum_model::{
+    Args, CommandSpec, DataFn, Effects, ElementChanges, Pace, Reply, Stop, View, evaluate_at,
+};
 
 /// A command that a client or a script has called.
 pub struct Call<'c, 'r> {
@@ -18,6 +20,16 @@ pub struct Call<'c, 'r> {
 pub trait Pacing {
     /// Fails with [`Stop::TooLong`] if the command's unit must take the [slow path](super::long).
     fn evaluate<'r>(&self, call: &Call<'_, 'r>, effects: &mut Effects<'r>) -> Result<Reply, Stop>;
+
+    /// Adds changes to the collection that a script's command `spec` has staged under `owner`.
+    fn store_piece(
+        &self,
+        _spec: &'static CommandSpec,
+        _owner: &[u8],
+        _piece: &ElementChanges<'_>,
+    ) -> Result<(), Stop> {
+        Err(Stop::TooLong)
+    }
 }
 
 impl<'r> Call<'_, 'r> {

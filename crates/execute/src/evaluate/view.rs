@@ -419,7 +419,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         let is_replicated = self.site.led_group().is_some();
         let sample = self.local.traffic.sample_script(self.namespace, is_replicated, script.keys);
         let env = ScriptEnv {
-            query_micros: None,
+            remote_reads: None,
             view: self,
             reaches: &|key| self.reaches(Some(key)).inspect(|()| sample.add(key)),
             reaches_all: &|| self.reaches(None),

@@ -96,7 +96,9 @@ impl OrphanSweep {
         let now = local.clock.monotonic();
         let mut round = self.round.lock();
         if round.next.is_none() {
-            if !local.settings.stress && round.began.is_some_and(|began| now.saturating_sub(began) < ROUND) {
+            // Each retry of an aborted script may leave a whole staged collection behind.
+            let is_urgent = local.long_commands.has_staged.swap(false, Relaxed) || local.settings.stress;
+            if !is_urgent && round.began.is_some_and(|began| now.saturating_sub(began) < ROUND) {
                 return Ok(());
             }
             round.began = Some(now);

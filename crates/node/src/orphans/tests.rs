@@ -154,3 +154,21 @@ fn elements_are_not_counted_as_keys() {
         assert!([&b"first"[..], b"large", b"another"].contains(&&key[..]));
     }
 }
+
+/// Regression: the copies of a script that was aborted again and again stayed on disk for five minutes.
+#[test]
+fn staging_a_collection_brings_the_next_sweep_forward() {
+    let (_dir, node) = open();
+    expand(&node, "overwritten", 1, Attributes { expires_at: None, tag: TAG_SET });
+    node.inner.sweep();
+
+    run(&node, "SET overwritten 1");
+    run(&node, &format!("RPUSH list{}", " 1".repeat(5_000)));
+    run(&node, &format!("RPUSH list{}", " 1".repeat(5_000)));
+    node.inner.sweep();
+    assert_eq!(node.stats().orphans_purged, 0);
+
+    run(&node, "COPY list copy");
+    node.inner.sweep();
+    assert_eq!(node.stats().orphans_purged, 1);
+}

@@ -140,6 +140,137 @@ fn a_script_moves_a_backlog_that_is_larger_than_a_batch() {
     move_backlog(cluster.server(1), "{b}queue");
 }
 
+/// Runs `test` with the keys that make a script run on one node, at a leader, and across groups.
+fn in_every_place(test: impl Fn(&mut Client, &[&str])) {
+    test(&mut start_with_memory(64 << 20).connect(), &["{a}k"]);
+
+    let cluster = Cluster::new();
+    test(&mut cluster.server(1).connect(), &["{a}k"]);
+    cluster.server(1).connect().script(&[("FLUSHDB", "+OK|")]);
+    cluster.regroup(2);
+    test(&mut cluster.server(1).connect(), &["{a}k", "{b}k"]);
+}
+
+/// Regression: the collection was copied for each batch of changes, until the script was aborted for those copies.
+#[test]
+fn a_script_keeps_changing_a_collection_that_it_has_staged() {
+    // The trim leaves a purge marker among the changes, which requires another copy.
+    let change = "local pad = ('x'):rep(20000) \
+        for i = 1, 1200 do \
+            redis.call('RPUSH', KEYS[1], i .. pad) redis.call('ZADD', '{a}z', i % 7, i) \
+            if i % 4 == 0 then redis.call('LPOP', KEYS[1]) redis.call('ZREM', '{a}z', i - 1) end \
+            if i == 700 then redis.call('LTRIM', KEYS[1], 200, -1) end \
+        end";
+    let check = "local pad = ('x'):rep(20000) \
+        for i = 0, 699 do assert(redis.call('LINDEX', KEYS[1], i) == (501 + i) .. pad) end \
+        return {redis.call('LLEN', KEYS[1]), #redis.call('ZRANGE', '{a}z', 0, -1)}";
+
+    in_every_place(|client, keys| {
+        assert_eq!(eval(client, change, keys), "$-1|");
+        assert_eq!(eval(client, check, keys), "*2|:700|:900|");
+    });
+}
+
+/// Regression: only collections with a sixteenth of a batch were staged.
+#[test]
+fn a_script_spreads_more_than_a_batch_over_many_collections() {
+    let push = "for i = 1, 480 do redis.call('RPUSH', KEYS[1] .. i % 40, ('x'):rep(20000)) end";
+    let count = "local count = 0 \
+        for i = 0, 39 do count = count + #redis.call('LRANGE', KEYS[1] .. i, 0, -1) end return count";
+
+    in_every_place(|client, keys| {
+        assert_eq!(eval(client, push, keys), "$-1|");
+        assert_eq!(eval(client, count, keys), ":480|");
+    });
+}
+
+/// Regression: a script kept its keys while one of its reads waited for an endless script's memory.
+#[test]
+fn a_script_releases_its_keys_while_it_waits_for_memory() {
+    let folder = Arc::new(tempfile::tempdir().unwrap());
+    let mut settings = NodeSettings::new(folder.path().join("data"));
+    settings.max_script_time_ms = Some(3_600_000);
+    let server = start_on(Node::open(settings).unwrap(), folder, |_| {});
+    let cluster = Cluster::with_settings(|settings| settings.max_script_time_ms = Some(3_600_000));
+
+    for servers in [vec![&server], Vec::from_iter((0..3).map(|index| cluster.server(index)))] {
+        let mut client = servers[0].connect();
+        let fill = "for i = 1, 200 do redis.call('RPUSH', KEYS[1], ('x'):rep(45000)) end";
+        assert_eq!(eval(&mut client, fill, &["list"]), "$-1|");
+
+        let read = "local all = redis.call('LRANGE', 'list', 0, -1)";
+        let mut endless = begin(servers[0], &format!("{read} while true do end"), "first");
+        until("a script runs", || servers.iter().any(|server| server.node.running_script().is_some()));
+        // This returns when the endless script has released its key, after it has read the list.
+        client.script(&[("SET first 1", "+OK|")]);
+
+        let mut waiting = begin(servers[0], &format!("{read} return redis.call('INCR', KEYS[1])"), "n");
+        for count in 1..=200 {
+            client.script(&[("INCR n", &format!(":{count}|"))]);
+        }
+
+        client.script(&[("SCRIPT KILL", "+OK|")]);
+        assert!(endless.reply().contains("killed"));
+        assert_eq!(waiting.reply(), ":201|");
+    }
+}
+
+/// Regression: a transaction across groups kept its place and its other locks while it waited for a held key.
+#[test]
+fn a_write_across_groups_waits_for_a_held_key_without_delaying_its_other_keys() {
+    let cluster = Cluster::new();
+    cluster.regroup(2);
+    let server = cluster.server(1);
+
+    // The script holds its key for ten seconds, because its writes keep growing. A busy machine may need another try.
+    let growing = "while true do redis.call('APPEND', KEYS[1], 'x') for i = 1, 1e5 do end end";
+    until("the other keys are written during the hold", || {
+        let mut holder = begin(server, growing, "{a}held");
+        until("a script runs", || (0..3).any(|index| cluster.server(index).node.running_script().is_some()));
+
+        let mut waiting = server.connect();
+        waiting.send(&encode(&["MSET", "{a}held", "1", "{b}free", "1"].map(str::as_bytes)));
+
+        let mut client = server.connect();
+        for _ in 0..10 {
+            client.script(&[("MSET {a}free 2 {b}free 2", "+OK|")]);
+        }
+        let is_still_held = client.call("EXISTS {a}held") == ":0|";
+
+        client.script(&[("SCRIPT KILL", "+OK|")]);
+        assert!(holder.reply().contains("killed"));
+        assert_eq!(waiting.reply(), "+OK|");
+        client.script(&[("GETDEL {a}held", "$1|1|")]);
+        is_still_held
+    });
+}
+
+/// Regression: the first page listed the keys that the script had written, and later pages listed them again.
+#[test]
+fn commands_over_all_keys_see_each_key_that_a_script_has_written_once() {
+    let script = "local function scanned(...) \
+            local cursor, count = '0', 0 \
+            repeat local page = redis.call('SCAN', cursor, ...) cursor, count = page[1], count + #page[2] \
+            until cursor == '0' \
+            return count \
+        end \
+        assert(redis.call('DBSIZE') == 100) \
+        for i = 1, 150 do redis.call('INCR', i) assert(redis.call('DBSIZE') == math.max(i, 100)) end \
+        redis.call('DEL', 1, 2, 150) redis.call('SADD', 2, 'member') \
+        local seen, drawn = {}, 0 \
+        for i = 1, 400 do \
+            local key = redis.call('RANDOMKEY') \
+            assert(redis.call('EXISTS', key) == 1) \
+            if not seen[key] then seen[key], drawn = true, drawn + 1 end \
+        end \
+        return {scanned(), scanned('TYPE', 'set'), scanned('TYPE', 'string'), redis.call('DBSIZE'), drawn > 100}";
+
+    in_every_place(|client, keys| {
+        assert_eq!(eval(client, "for i = 1, 100 do redis.call('SET', i, 0) end", keys), "$-1|");
+        assert_eq!(eval(client, script, keys), "*5|:148|:1|:147|:148|:1|");
+    });
+}
+
 /// Runs `test` on one node and on three. Its second argument waits until a script runs on any node.
 fn with_running_scripts(test: impl Fn(&TestServer, &dyn Fn())) {
     let cluster = Cluster::new();
@@ -171,6 +302,18 @@ fn an_endless_script_lets_other_scripts_use_its_keys() {
         assert!(endless.reply().contains("killed"));
         client.script(&[("GET n", "$1|2|")]);
     });
+}
+
+/// Regression: each read from another group counted as progress, so it locked all keys for a minute.
+#[test]
+fn a_script_across_groups_that_repeats_its_reads_is_aborted() {
+    let cluster = Cluster::new();
+    cluster.regroup(2);
+
+    let mut client = cluster.server(1).connect();
+    let reply = eval(&mut client, "while true do redis.call('SCAN', 0) end", &["{a}n", "{b}n"]);
+    assert!(reply.contains("without reading or writing anything new"), "{reply}");
+    client.script(&[("INCR {a}n", ":1|")]);
 }
 
 /// Regression: it kept the right to use much memory until its time limit.

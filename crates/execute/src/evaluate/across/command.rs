@@ -9,7 +9,8 @@ use crate::base::request::Request;
 use crate::evaluate::call::{Call, Pacing};
 use crate::evaluate::script::{self, ScriptEnv};
 use kvorum_model::{
-    Args, Cause, DataFn, Effects, ErrorReply, Pace, Reply, ScriptCall, StagedView, Stop, View,
+    Args, Cause, CommandSpec, DataFn, Effects, ElementChanges, ErrorReply, Pace, Reply, ScriptCall,
+    StagedView, Staging, Stop, View,
 };
 
 /// How often a script may exceed a limit in a dry run.
@@ -66,12 +67,12 @@ impl CommandState<'_> {
             namespace,
             all_keys: Some(&all_keys),
             pacing: self,
-            query_micros: Some(&groups.query_micros),
+            remote_reads: Some(&groups.script_reads),
             now_ms: groups.now_ms,
             holder: None,
         };
         self.final_abort().map_or(Ok(()), Err)?;
-        groups.query_micros.set(0);
+        groups.script_reads.reset();
         let was_dry_run = groups.is_dry_run();
         let code = env.local.scripts.find(call.name)?;
         match script::run_briefly(&env, &code, call, effects) {
@@ -143,5 +144,14 @@ impl Pacing for CommandState<'_> {
 
         self.stored.memory.drop_elements();
         outcome
+    }
+
+    fn store_piece(
+        &self,
+        _: &'static CommandSpec,
+        owner: &[u8],
+        piece: &ElementChanges<'_>,
+    ) -> Result<(), Stop> {
+        self.stored.write(owner, piece)
     }
 }

@@ -6,6 +6,7 @@ use super::read_ahead::ReadAhead;
 use super::task::Deferral;
 use crate::base::commit_records::lock_of;
 use crate::base::limits::ATOMIC_KEYS_MAX;
+use crate::evaluate::script::remote_reads::RemoteReads;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::boot_time::now;
@@ -53,8 +54,8 @@ pub struct Groups<'g> {
     entries: RefCell<Entries>,
     cached_bytes: Cell<usize>,
     read_ahead: RefCell<ReadAhead>,
-    /// The time that the reads of the current script have taken, in microseconds.
-    pub(super) query_micros: Cell<u64>,
+    /// The reads of the current script.
+    pub(super) script_reads: RemoteReads,
     pub(super) discovery: RefCell<Discovery>,
     /// Whether elements were staged, which changes a collection without changing its version.
     pub(super) has_staged: Cell<bool>,
@@ -77,7 +78,7 @@ impl<'g> Groups<'g> {
         now_ms: u64,
         entries: Entries,
     ) -> Groups<'g> {
-        let (read_ahead, query_micros, discovery, has_staged) = Default::default();
+        let (read_ahead, discovery, has_staged) = Default::default();
         let (cached_bytes, used, expired_ms, deferral, lost) = Default::default();
         Groups {
             local,
@@ -87,7 +88,7 @@ impl<'g> Groups<'g> {
             entries: entries.into(),
             cached_bytes,
             read_ahead,
-            query_micros,
+            script_reads: RemoteReads::default(),
             discovery,
             has_staged,
             used,
@@ -176,9 +177,14 @@ impl<'g> Groups<'g> {
 
     fn timed_ask(&self, grant: GrantId, shard: ShardId, query: Query) -> Result<QueryResult, QueryError> {
         // As in one group, storing the result of a long command does not count against a script.
-        let begun = (!matches!(query, Query::Stage { .. })).then(now);
+        if matches!(query, Query::Stage { .. }) {
+            return (self.ask)(grant, shard, query);
+        }
+
+        self.script_reads.note_sent((shard, &query));
+        let begun = now();
         let result = (self.ask)(grant, shard, query);
-        self.query_micros.update(|sum| sum + begun.map_or(0, |begun| now().micros_since(begun)));
+        self.script_reads.note_wait(now().micros_since(begun));
         result
     }
 

@@ -2,12 +2,14 @@
 
 use super::groups::{Groups, unexpected};
 use super::query::{Query, QueryResult};
+use super::view::GroupsView;
 use crate::base::request::Request;
 use crate::evaluate::keyspace::walk::{KEY_OVERHEAD_BYTES, too_many_keys};
-use crate::evaluate::keyspace::{Answer, KeyspaceCommand};
+use crate::evaluate::keyspace::{Answer, KeyspaceCommand, StoredKeys};
 use bytes::Bytes;
 use kvorum_catalog::ShardRange;
 use kvorum_model::{Effects, Keyspace, Reply, Stop};
+use std::collections::BTreeSet;
 
 /// Executes a command over all keys. `layers` has the writes that are not stored yet, oldest first.
 pub(super) fn read_all(
@@ -19,13 +21,14 @@ pub(super) fn read_all(
     let command = KeyspaceCommand::parse(groups.local, kind, request, groups.now_ms)?;
     groups.use_all(request.namespace)?;
 
-    let expiry_ms = groups.local.namespaces.expiry_time(request.namespace.id(), groups.now_ms);
-    command.run_with_changes(layers, expiry_ms, |hidden| {
+    let read = |hidden: BTreeSet<Vec<u8>>| {
         let hidden: Vec<Bytes> = hidden.into_iter().map(Bytes::from).collect();
         let mut answer = command.empty();
         read_stored(groups, request, &hidden, command.first_shard(), &mut answer)?;
         Ok(answer)
-    })
+    };
+    let view = GroupsView::new(groups, request.namespace);
+    command.run_with_changes(&StoredKeys { local: groups.local, view: &view, read: &read }, layers)
 }
 
 /// Combines the results of the groups in `answer`, beginning with the group of the shard `first`.

@@ -23,7 +23,7 @@ const FOLLOWING_MAX: usize = 64;
 const FOLLOWING_BYTES_MAX: usize = 16 << 10;
 
 /// A request about one shard, under a lock. Keys are tree keys, and ranges exclude `high`.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Hash)]
 pub enum Query {
     Entry {
         key: Bytes,
@@ -76,7 +76,7 @@ fields!(enum Query {
 });
 
 /// What is wanted of a range of elements.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Hash)]
 pub enum MemberRead {
     Page {
         is_backward: bool,

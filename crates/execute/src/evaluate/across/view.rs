@@ -202,7 +202,7 @@ impl View for GroupsView<'_> {
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        self.visit(range, &mut self.memory.counting(each))
+        self.memory.count_elements(each, || Ok(()), |each| self.visit(range, each))
     }
 
     fn shard(&self, key: &[u8]) -> u16 {

@@ -7,6 +7,8 @@ pub(crate) mod visible_keys;
 pub(crate) mod walk;
 mod with_changes;
 
+pub(crate) use with_changes::StoredKeys;
+
 use crate::cache::cursor::{Cursor, ScanPosition};
 use crate::evaluate::keyspace::visible_keys::VisibleKeys;
 use crate::evaluate::keyspace::walk::{Page, PastTrees, Walk};
@@ -37,20 +39,10 @@ pub struct KeyspaceCommand {
 
 #[derive(Debug)]
 enum Kind {
-    Scan {
-        cursor: Cursor,
-        count: u64,
-        pattern: Option<Vec<u8>>,
-        type_name: Option<Vec<u8>>,
-    },
-    Keys {
-        pattern: Vec<u8>,
-    },
+    Scan { cursor: Cursor, count: u64, pattern: Option<Vec<u8>>, type_name: Option<Vec<u8>> },
+    Keys { pattern: Vec<u8> },
     DbSize,
-    /// `RANDOMKEY`, with the seed for the random choice.
-    RandomKey {
-        seed: u64,
-    },
+    RandomKey,
 }
 
 /// The result of a keyspace command.
@@ -95,7 +87,7 @@ impl KeyspaceCommand {
         local.namespaces.check_access(namespace, request.spec)?;
         let kind = match kind {
             Keyspace::Keys => Kind::Keys { pattern: args.at(1).to_vec() },
-            Keyspace::RandomKey => Kind::RandomKey { seed: local.cursors.lock().draw() },
+            Keyspace::RandomKey => Kind::RandomKey,
             Keyspace::Scan => {
                 let options = ScanOptions::parse(args)?;
                 let cursor = local.cursors.lock().read(namespace, options.cursor)?;
@@ -133,7 +125,7 @@ impl KeyspaceCommand {
             Kind::Scan { .. } => Answer::Page(0, Vec::new()),
             Kind::Keys { .. } => Answer::Keys(Vec::new()),
             Kind::DbSize => Answer::Count(0),
-            Kind::RandomKey { .. } => Answer::Random(None),
+            Kind::RandomKey => Answer::Random(None),
         }
     }
 
@@ -178,7 +170,10 @@ impl KeyspaceCommand {
                 Answer::Keys(walk.keys(trees(), pattern, local.limits.reply_bytes_max)?)
             }
             Kind::DbSize => Answer::Count(walk.count(trees(), &local.key_counts)?),
-            Kind::RandomKey { seed } => Answer::Random(walk.random(&trees().collect::<Vec<_>>(), *seed)?),
+            Kind::RandomKey => {
+                let seed = local.cursors.lock().draw();
+                Answer::Random(walk.random(&trees().collect::<Vec<_>>(), seed)?)
+            }
         };
         Ok(KeyspaceResult { answer, depends_on: snapshot.sequence(), expired: walk.expired() })
     }

@@ -43,6 +43,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         transaction: Option<TransactionMode>,
     ) -> Needs {
         let state = &self.own_fetched().long;
+        let may_be_brief = matches!(obstacle, Obstacle::Needs(_));
         match obstacle {
             // The commands of an available namespace read only the strings that they name.
             Obstacle::Needs(needs) if self.namespace.mode() == Mode::Available => return needs,
@@ -58,7 +59,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         }
 
         let known = self.progress_of(state, requests).map(|progress| Arc::clone(&progress.unit));
-        Needs::Long(known.unwrap_or_else(|| Arc::new(self.copy(requests, transaction))))
+        Needs::Long(known.unwrap_or_else(|| Arc::new(self.copy(requests, transaction, may_be_brief))))
     }
 
     fn progress_of<'s>(&self, state: &'s LongState, requests: &[Request<'_>]) -> Option<&'s UnitProgress> {
@@ -73,7 +74,12 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         if flushes_all { self.local.namespaces.databases().all().collect() } else { Vec::new() }
     }
 
-    fn copy(&self, requests: &[Request<'_>], transaction: Option<TransactionMode>) -> LongUnit {
+    fn copy(
+        &self,
+        requests: &[Request<'_>],
+        transaction: Option<TransactionMode>,
+        may_be_brief: bool,
+    ) -> LongUnit {
         let databases = self.flushed_by(requests);
         let mut namespaces = BTreeSet::from_iter(requests.iter().map(|request| request.namespace));
         namespaces.extend(&databases);
@@ -85,6 +91,7 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
             shards: namespaces.into_iter().map(|namespace| self.shards(namespace)).collect(),
             databases,
             is_replicated,
+            may_be_brief,
             can_stage: self.local.has(Feature::LongCommands) && (is_replicated || self.site.can_hold_all()),
             seed: self.seeds.of(self.index, &self.local.cursors),
         }

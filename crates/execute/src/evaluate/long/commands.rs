@@ -8,17 +8,19 @@ use super::view::UnitView;
 use crate::base::limits::{content_bytes, effects_bytes};
 use crate::base::paths::ExecutionPath;
 use crate::base::request::Request;
+use crate::evaluate::admission::Admission;
 use crate::evaluate::atomic_unit::AtomicUnit;
 use crate::evaluate::call::{Call, Pacing};
 use crate::evaluate::errors::{not_a_data_command, single_shard_error};
-use crate::evaluate::keyspace::KeyspaceCommand;
+use crate::evaluate::keyspace::{KeyspaceCommand, StoredKeys};
 use crate::evaluate::script::{self, ScriptEnv};
 use crate::evaluate::seeds::seed_of;
 use crate::evaluate::transaction_steps::{CommandSteps, run_commands};
 use kvorum_catalog::{NamespaceId, reach};
 use kvorum_model::containment::contain;
 use kvorum_model::{
-    Args, Effects, Keyspace, Pace, Reply, Run, ScriptCall, StagedView, Stop, View, check_flush,
+    Args, CommandSpec, Effects, ElementChanges, Keyspace, Pace, Reply, Run, ScriptCall, StagedView, Staging,
+    Stop, View, check_flush,
 };
 
 /// The memory that a command needs for each of its arguments, in addition to `ARGUMENT_COPIES` times its size.
@@ -181,7 +183,7 @@ impl Command<'_> {
             namespace,
             all_keys: Some(&all_keys),
             pacing: self,
-            query_micros: None,
+            remote_reads: None,
             holder: Some(run),
             now_ms: run.basis.now_ms,
         };
@@ -199,12 +201,13 @@ impl Command<'_> {
         let command = KeyspaceCommand::parse(local, kind, request, basis.now_ms)?;
         self.stored.use_all()?;
 
-        command.run_with_changes(&[self.earlier, own], self.stored.expiry_time(basis.now_ms), |hidden| {
+        let read = |hidden| {
             let result =
                 command.read(local, &basis.snapshot, &hidden, None).map_err(|error| error.error_reply())?;
             self.stored.rely_on(result.expired);
             Ok(result.answer)
-        })
+        };
+        command.run_with_changes(&StoredKeys { local, view: &self.stored, read: &read }, &[self.earlier, own])
     }
 }
 
@@ -231,5 +234,15 @@ impl Pacing for Command<'_> {
 
         run.memory.drop_elements();
         outcome
+    }
+
+    fn store_piece(
+        &self,
+        spec: &'static CommandSpec,
+        owner: &[u8],
+        piece: &ElementChanges<'_>,
+    ) -> Result<(), Stop> {
+        let UnitView { run, namespace, .. } = self.stored;
+        CommandStaging { run, namespace, spec, admission: Admission::ScriptAdmitted }.write(owner, piece)
     }
 }

@@ -5,6 +5,7 @@ use super::footprint::Footprint;
 use super::memory::CommandMemory;
 use super::pieces::{PieceWriter, StandaloneWriter};
 use super::run::UnitRun;
+use super::slots::Slot;
 use super::state::{FinishedRun, LongState, Outcome, UnitProgress};
 use super::unit::LongUnit;
 use crate::base::request::Request;
@@ -12,16 +13,19 @@ use crate::local_store::LocalStore;
 use kvorum_catalog::boot_time::now;
 use kvorum_catalog::offload;
 use kvorum_model::Run;
+use kvorum_sync::Moment;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// A leader also logs items that no hold stops, such as those that record the time. So a script that needs the version
 /// of its write is promised a later one. The distance grows by this factor each time that it was too small.
 const VERSION_GAP_FACTOR: u64 = 8;
 const VERSION_GAP_MAX: u64 = 4_096;
+
+/// How long a run may take in a brief slot.
+const BRIEF_MICROS_MAX: u64 = 500_000;
 
 /// A long unit that is ready for its next run.
 pub struct LongJob {
@@ -29,7 +33,7 @@ pub struct LongJob {
     /// The writer of a group's leader. `None` on a standalone node.
     pub writer: Option<Box<dyn PieceWriter>>,
     /// The job's share of the limit on concurrent long units.
-    permits: Vec<OwnedSemaphorePermit>,
+    slot: Slot,
     is_abandoned: Arc<AtomicBool>,
 }
 
@@ -48,7 +52,7 @@ impl Drop for RunInterest {
 
 impl LongJob {
     pub(crate) fn new(unit: Arc<LongUnit>) -> LongJob {
-        LongJob { unit, writer: None, permits: Vec::new(), is_abandoned: Arc::default() }
+        LongJob { unit, writer: None, slot: Slot::default(), is_abandoned: Arc::default() }
     }
 
     pub(crate) fn interest(&self) -> RunInterest {
@@ -64,10 +68,13 @@ impl LongJob {
 
     pub(crate) async fn wait_for_turn(&mut self, local: &LocalStore, state: &mut LongState) {
         offload::begin().await;
-        let hold = state.queue(local, &self.unit).hold.as_ref().expect("the unit is queued");
+        let progress = state.queue(local, &self.unit);
+        let hold = progress.hold.as_ref().expect("the unit is queued");
         hold.set_busy(true);
         hold.wait_for_turn().await;
-        self.permits = local.long_commands.slots.acquire(self.unit.script_hash()).await;
+
+        let may_be_brief = self.unit.may_be_brief && !progress.plan.needs_lasting_slot;
+        self.slot = local.long_commands.slots.acquire(self.unit.script_hash(), may_be_brief).await;
     }
 
     /// Runs the unit, unless another one has come first. Blocks.
@@ -76,9 +83,19 @@ impl LongJob {
         let hold = progress.hold.as_ref().expect("the unit is queued");
 
         hold.set_busy(true);
-        let outcome = progress.unit.requests.with_requests(|requests| self.start(local, progress, requests));
+        let deadline = self.slot.is_brief.then(|| now().after_micros(BRIEF_MICROS_MAX));
+        let outcome =
+            progress.unit.requests.with_requests(|requests| self.start(local, progress, requests, deadline));
         hold.set_busy(false);
-        progress.outcome = outcome;
+
+        // Such a run has not lost to another request, so the next one holds no more.
+        let was_interrupted = matches!(&outcome, Some(Outcome::Ran(run)) if run.ended_after.is_none());
+        if was_interrupted && deadline.is_some_and(|deadline| now() >= deadline) {
+            progress.plan.needs_lasting_slot = true;
+            progress.claim(&local.long_commands.holds);
+        } else {
+            progress.outcome = outcome;
+        }
     }
 
     fn start(
@@ -86,6 +103,7 @@ impl LongJob {
         local: &Arc<LocalStore>,
         progress: &UnitProgress,
         requests: &[Request<'_>],
+        deadline: Option<Moment>,
     ) -> Option<Outcome> {
         let UnitProgress { unit, plan, .. } = progress;
         let hold = progress.hold.as_ref()?;
@@ -123,6 +141,7 @@ impl LongJob {
             basis: &basis,
             may_write: unit.may_write(),
             is_abandoned: &self.is_abandoned,
+            deadline,
             footprint: RefCell::new(Footprint::new(Arc::clone(&basis), plan.holds_all)),
             writer: RefCell::new(writer),
             staged: RefCell::default(),

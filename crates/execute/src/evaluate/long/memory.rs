@@ -2,11 +2,9 @@
 
 use super::memory_right::MemoryRight;
 use crate::local_store::LocalStore;
-use bytes::Bytes;
-use kvorum_model::Visit;
+use kvorum_model::{Stop, Visit};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -25,6 +23,7 @@ pub(crate) struct CommandMemory<'m> {
     borrowed: RefCell<BorrowedMemory>,
     /// Whether the command or script has the right to keep much data in memory.
     has_right: Cell<bool>,
+    lacks_right: Cell<bool>,
     /// Scripts share a right of their own, because they keep the replies of their commands until they end.
     is_script: Cell<bool>,
     /// The size of the last collection that was staged under each key, and of all those that it has replaced.
@@ -39,6 +38,7 @@ impl<'m> CommandMemory<'m> {
             local,
             borrowed,
             has_right: Cell::new(false),
+            lacks_right: Cell::new(false),
             is_script: Cell::new(false),
             staged_bytes: RefCell::default(),
             replaced_bytes: Cell::new(0),
@@ -103,19 +103,38 @@ impl<'m> CommandMemory<'m> {
         self.borrowed.borrow_mut().grow(2 * bytes, self.local.limits.reply_bytes_max);
     }
 
-    /// Wraps a visitor so that it accounts for its elements. Once they are many, it waits until no other command
-    /// keeps many.
-    pub(crate) fn counting(&self, each: Visit<'_>) -> impl FnMut(&[u8], &Bytes) -> ControlFlow<()> {
-        let bytes_max = if self.is_script.get() { SCRIPT_STREAMED_BYTES_MAX } else { STREAMED_BYTES_MAX };
+    /// Runs `visit` with a visitor that accounts for its elements, and passes them to `each`. Once they are many, a
+    /// command waits until no other one keeps many, or until `check` fails. A script's command stops instead, because
+    /// only the script can wait within its limits: see [`CommandMemory::take_lack_of_right`].
+    pub(crate) fn count_elements(
+        &self,
+        each: Visit<'_>,
+        check: impl Fn() -> Result<(), Stop>,
+        visit: impl FnOnce(Visit<'_>) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        let is_script = self.is_script.get();
+        let bytes_max = if is_script { SCRIPT_STREAMED_BYTES_MAX } else { STREAMED_BYTES_MAX };
         let mut bytes = 0;
-        move |rest, value| {
+        let mut acquired = Ok(());
+
+        visit(&mut |rest, value| {
             if bytes >= bytes_max {
-                let Ok(()) = self.acquire_right(|| Ok::<_, Infallible>(()));
+                acquired = self.acquire_right(|| if is_script { Err(Stop::WouldRead) } else { check() });
+                if acquired.is_err() {
+                    self.lacks_right.set(is_script);
+                    return ControlFlow::Break(());
+                }
                 self.grow(std::mem::take(&mut bytes));
             }
             bytes += 2 * (rest.len() + value.len()) as u64 + KEPT_ELEMENT_BYTES;
             each(rest, value)
-        }
+        })?;
+        acquired
+    }
+
+    /// Returns whether the script's last command has stopped for the right to keep much data.
+    pub(crate) fn take_lack_of_right(&self) -> bool {
+        self.lacks_right.take()
     }
 
     /// Gives up the right to keep much data at the end of a command, unless a script has called it.

@@ -33,6 +33,7 @@ use holds::KeyHolds;
 use memory_right::MemoryRight;
 use slots::Slots;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// The state that a node's long units share.
 #[derive(Default)]
@@ -40,4 +41,6 @@ pub struct LongCommands {
     pub holds: Arc<KeyHolds>,
     pub slots: Slots,
     pub(crate) much_memory: MemoryRight,
+    /// Whether a collection was staged on this node since the orphan sweep last reset this.
+    pub has_staged: AtomicBool,
 }

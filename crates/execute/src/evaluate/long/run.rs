@@ -10,8 +10,10 @@ use super::state::RunPlan;
 use super::unit::LongUnit;
 use crate::evaluate::script::time_limit::Holder;
 use crate::local_store::LocalStore;
+use kvorum_catalog::boot_time::now;
 use kvorum_catalog::{ShardId, reach};
 use kvorum_model::Incarnation;
+use kvorum_sync::Moment;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +29,8 @@ pub(super) struct UnitRun<'u> {
     pub(super) basis: &'u Basis,
     pub(super) may_write: bool,
     pub(super) is_abandoned: &'u AtomicBool,
+    /// When a run in a brief slot must end.
+    pub(super) deadline: Option<Moment>,
     pub(super) footprint: RefCell<Footprint>,
     pub(super) writer: RefCell<Box<dyn PieceWriter>>,
     /// The collections that the run has stored in pieces, after its snapshot.
@@ -37,7 +41,7 @@ pub(super) struct UnitRun<'u> {
 
 impl Holder for UnitRun<'_> {
     fn is_abandoned(&self) -> bool {
-        self.is_abandoned.load(Relaxed)
+        self.is_abandoned.load(Relaxed) || self.deadline.is_some_and(|deadline| now() >= deadline)
     }
 
     fn ended_after(&self) -> Option<Duration> {

@@ -12,6 +12,7 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{Error, NamespaceId, ShardId};
 use kvorum_model::containment::uncontained;
 use kvorum_model::{CommandSpec, ElementChanges, Incarnation, Staging, Stop};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How long a piece may wait for capacity in the write buffers or in the replicated log.
@@ -36,6 +37,7 @@ impl Staging for CommandStaging<'_> {
         self.run.hold.add(owner);
         self.run.footprint.borrow_mut().has_staged = true;
         self.run.memory.begin_staging(owner);
+        self.run.local.long_commands.has_staged.store(true, Relaxed);
 
         let shard = shard_of(self.namespace, owner);
         let version = self.run.retry(|writer| writer.write(shard, Piece::Owner(owner)))?;

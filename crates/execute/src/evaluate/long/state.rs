@@ -50,6 +50,8 @@ pub(super) struct RunPlan {
     pub(super) ended_after: Option<Duration>,
     /// The number of runs in which a script has asked for the version of its own write.
     pub(super) version_misses: u32,
+    /// Whether a run in a brief slot has taken too long.
+    pub(super) needs_lasting_slot: bool,
 }
 
 pub(super) enum Outcome {
@@ -154,7 +156,8 @@ impl UnitProgress {
         !self.unit.may_write() && self.plan.earlier_runs == 0
     }
 
-    fn claim(&mut self, holds: &Arc<KeyHolds>) {
+    /// Queues the unit again in its turn, and gives up what it holds.
+    pub(super) fn claim(&mut self, holds: &Arc<KeyHolds>) {
         let keys = match self.plan.holds_all {
             true => Scope::All,
             false => self.plan.keys.iter().map(|(_, key)| user_lock(key)).collect(),

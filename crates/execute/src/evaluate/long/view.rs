@@ -236,7 +236,7 @@ impl View for UnitView<'_> {
     }
 
     fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        self.visit(range, &mut self.run.memory.counting(each))
+        self.run.memory.count_elements(each, || self.check_wanted(), |each| self.visit(range, each))
     }
 
     fn shard(&self, key: &[u8]) -> u16 {

@@ -4,8 +4,10 @@
 pub(super) mod code;
 mod cpu_time;
 pub(super) mod guard;
+mod key_count;
 mod large_writes;
 pub(super) mod long_scripts;
+pub(super) mod remote_reads;
 pub(super) mod script_keys;
 pub(super) mod time_limit;
 
@@ -20,15 +22,17 @@ use crate::local_store::LocalStore;
 use code::{Code, INTERPRETER};
 use cpu_time::CpuTimer;
 use guard::ScriptGuard;
+use key_count::KeyCount;
 use kvorum_catalog::NamespaceId;
 use kvorum_model::{
     Args, Cause, CommandSpec, DataFn, Effects, ErrorReply, Publication, Reply, Run, ScriptCall,
     SessionCommand, StagedView, Stop, View,
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, Limits as LuaLimits, LogLevel, ScriptFlags};
+use large_writes::LargeWrites;
 use long_scripts::RunningCode;
+use remote_reads::RemoteReads;
 use script_keys::ReadAll;
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 use time_limit::{Holder, TimeLimit};
@@ -58,8 +62,8 @@ pub(crate) struct ScriptEnv<'s> {
     pub(super) pacing: &'s dyn Pacing,
     /// Set if the script runs on the slow path of one node.
     pub(super) holder: Option<&'s dyn Holder>,
-    /// The time that reads from other groups have taken so far, in microseconds.
-    pub(super) query_micros: Option<&'s Cell<u64>>,
+    /// Set if the script runs across groups.
+    pub(super) remote_reads: Option<&'s RemoteReads>,
     /// The time of the script, in Unix milliseconds.
     pub(super) now_ms: u64,
 }
@@ -140,9 +144,8 @@ pub(super) struct Running<'s, 'e, 'r> {
     calls: usize,
     /// The size of the effects in bytes, without the changes of elements.
     pub(super) bytes: u64,
-    /// The size of the changes that were [staged](large_writes), and of the effects that remained the last time.
-    staged_bytes: u64,
-    unstaged_bytes: u64,
+    large_writes: LargeWrites,
+    key_count: Option<KeyCount>,
     /// The messages that the script has published. They go out with the reply.
     messages: Vec<Publication>,
     unit: AtomicUnit<'s>,
@@ -164,8 +167,8 @@ impl<'s, 'e, 'r> Running<'s, 'e, 'r> {
             long,
             effects,
             seed: env.view.seed(),
-            staged_bytes: 0,
-            unstaged_bytes: 0,
+            large_writes: LargeWrites::default(),
+            key_count: None,
             calls: 0,
             bytes: 0,
             messages: Vec::new(),
@@ -259,6 +262,9 @@ impl Running<'_, '_, '_> {
         for effect in effects.as_slice() {
             let replaced_bytes = self.effects.get(effect.key()).map_or(0, effect_bytes);
             self.bytes = (self.bytes + effect_bytes(effect)).saturating_sub(replaced_bytes);
+            if let Some(key_count) = &mut self.key_count {
+                key_count.note_write(effect.key(), self.effects);
+            }
         }
         // Copy the effects: they borrow the command's words, which do not outlive the call.
         self.effects.extend_owned(effects);
@@ -331,14 +337,20 @@ impl Host for Running<'_, '_, '_> {
 
     fn call(&mut self, command: &'static CommandSpec, words: Args<'_>) -> Result<Reply, Ended> {
         self.calls += 1;
-        let mut reply = match self.command(command, words) {
+        let mut outcome = self.command(command, words);
+        if let Some(long) = self.long.as_ref().filter(|long| long.memory.take_lack_of_right()) {
+            long.acquire_memory(&self.timer)?;
+            outcome = self.command(command, words);
+        }
+
+        let mut reply = match outcome {
             Ok(reply) => reply,
             Err(Stop::Error(error)) => Reply::Error(error),
             Err(stop) => return Err(end_for(stop)),
         };
 
         if let Some(long) = &self.long
-            && self.batch_bytes() > USUAL_WRITTEN_BYTES
+            && self.batch_bytes() > USUAL_WRITTEN_BYTES.min(self.env.local.limits.batch_bytes_max)
         {
             long.acquire_memory(&self.timer)?;
         }
@@ -359,7 +371,10 @@ impl Host for Running<'_, '_, '_> {
         match &self.long {
             Some(long) => long
                 .limit
-                .check(&self.timer, self.batch_bytes() + self.staged_bytes + long.reserved_bytes as u64)
+                .check(
+                    &self.timer,
+                    self.batch_bytes() + self.large_writes.staged_bytes + long.reserved_bytes as u64,
+                )
                 .err(),
             None => self.timer.exceeds(LATCHED_CPU_TIME_MAX).then_some(Ended::OverBudget),
         }

@@ -2,6 +2,7 @@
 //! that calls them takes the slow path.
 
 use super::Running;
+use super::key_count::KeyCount;
 use kvorum_model::{Args, CommandSpec, Effects, ErrorReply, Keyspace, Publication, Reply, Stop, check_flush};
 
 /// A callback that runs a command over all keys, such as `KEYS`, for a script. The result includes the
@@ -23,6 +24,7 @@ impl Running<'_, '_, '_> {
                 (self.env.reaches_all)()?;
                 self.effects.clear_all();
                 self.bytes = 0;
+                self.key_count = None;
                 self.unit.admit_script();
                 if self.env.local.pubsub.publishes_writes() {
                     return Ok(Reply::Ok.publishing(vec![Publication::any_written()]));
@@ -35,7 +37,18 @@ impl Running<'_, '_, '_> {
             _ => {}
         }
         (self.env.reaches_all)()?;
-        self.env.all_keys.ok_or(Stop::TooLong)?(kind, command, words, self.effects)
+        let is_count = matches!(kind, Keyspace::DbSize);
+        if is_count && let Some(mut known) = self.key_count.take() {
+            let count = known.update(self.env.view, self.effects)?;
+            self.key_count = Some(known);
+            return Ok(Reply::Integer(count));
+        }
+
+        let reply = self.env.all_keys.ok_or(Stop::TooLong)?(kind, command, words, self.effects)?;
+        if is_count && let Reply::Integer(count) = reply {
+            self.key_count = Some(KeyCount::new(count));
+        }
+        Ok(reply)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::cpu_time::CpuTimer;
 use super::long_scripts::RunGuard;
+use super::remote_reads::RemoteReads;
 use super::{ScriptEnv, aborted};
 use crate::evaluate::long::memory::CommandMemory;
 use crate::settings::SCRIPT_TIME_DEFAULT_MS;
@@ -35,7 +36,7 @@ const KILLED: &str = "ERR Error running script: Script killed by user with SCRIP
 
 /// The run of a long unit, which holds the keys of its scripts.
 pub(crate) trait Holder {
-    /// Returns whether the request has ended, so that nothing would take the result.
+    /// Returns whether the run must stop without a result, for example because its request has ended.
     fn is_abandoned(&self) -> bool;
 
     /// Returns the duration of an earlier run that has reached its end.
@@ -50,11 +51,26 @@ pub(super) struct TimeLimit<'t> {
     memory: &'t CommandMemory<'t>,
     listed: RunGuard<'t>,
     begun: Moment,
-    /// The highest size of the data so far, and the time of the reads from other groups.
+    /// The highest size of the data so far, and the number of distinct reads from other groups.
     progress: Cell<[u64; 2]>,
     progressed: Cell<Moment>,
     is_suspected: Cell<bool>,
+    /// The elapsed time and the CPU time that the server has taken to store the script's writes.
+    paused_micros: Cell<u64>,
+    paused_cpu: Cell<Duration>,
     overtime: OnceCell<Option<OwnedSemaphorePermit>>,
+}
+
+/// The beginning of work that does not count against a script.
+pub(super) struct Pause {
+    begun: Moment,
+    used_cpu: Duration,
+}
+
+impl Pause {
+    pub(super) fn begin(timer: &CpuTimer) -> Pause {
+        Pause { begun: now(), used_cpu: timer.used() }
+    }
 }
 
 impl<'t> TimeLimit<'t> {
@@ -71,8 +87,20 @@ impl<'t> TimeLimit<'t> {
             progress: Cell::default(),
             progressed: Cell::new(now()),
             is_suspected: Cell::new(false),
+            paused_micros: Cell::new(0),
+            paused_cpu: Cell::default(),
             overtime: OnceCell::new(),
         }
+    }
+
+    pub(super) fn resume(&self, timer: &CpuTimer, pause: &Pause) {
+        self.paused_micros.update(|sum| sum + now().micros_since(pause.begun));
+        self.paused_cpu.update(|sum| sum + timer.used().saturating_sub(pause.used_cpu));
+        self.progressed.set(now());
+    }
+
+    fn has_used(&self, timer: &CpuTimer, cpu: Duration) -> bool {
+        timer.exceeds(cpu.saturating_add(self.paused_cpu.get()))
     }
 
     /// Fails if the script must end. `data_bytes` is the size of its writes, and of its Lua memory if that is large.
@@ -98,7 +126,7 @@ impl<'t> TimeLimit<'t> {
     }
 
     fn may_be_endless(&self, holder: &dyn Holder, idle_micros: u64) -> bool {
-        let elapsed_micros = now().micros_since(self.begun);
+        let elapsed_micros = now().micros_since(self.begun).saturating_sub(self.paused_micros.get());
         let is_trusted = holder.ended_after().is_some_and(|earlier| {
             let is_similar =
                 Duration::from_micros(elapsed_micros) < GUARANTEED.max(earlier * SLOWER_FACTOR_MAX);
@@ -108,12 +136,13 @@ impl<'t> TimeLimit<'t> {
     }
 
     fn query_micros(&self) -> u64 {
-        self.env.query_micros.map_or(0, Cell::get)
+        self.env.remote_reads.map_or(0, RemoteReads::micros)
     }
 
     fn idle_micros(&self, data_bytes: u64) -> u64 {
         let [most_bytes, _] = self.progress.get();
-        let progress = [most_bytes.max(data_bytes), self.query_micros()];
+        let reads = self.env.remote_reads.map_or(0, RemoteReads::distinct);
+        let progress = [most_bytes.max(data_bytes), reads];
         if self.progress.replace(progress) != progress {
             self.progressed.set(now());
         }
@@ -123,7 +152,7 @@ impl<'t> TimeLimit<'t> {
     fn reason_to_abort(&self, timer: &CpuTimer, idle_micros: u64) -> Option<String> {
         let setting = self.env.local.settings.max_script_time_ms;
         let limit_ms = setting.unwrap_or(SCRIPT_TIME_DEFAULT_MS);
-        if timer.exceeds(Duration::from_millis(limit_ms)) {
+        if self.has_used(timer, Duration::from_millis(limit_ms)) {
             return Some(format!("it is over the limit of {limit_ms} ms of CPU time (max_script_time)"));
         }
 
@@ -134,7 +163,8 @@ impl<'t> TimeLimit<'t> {
             ));
         }
 
-        if setting.is_some() || !timer.exceeds(GUARANTEED) {
+        let has_waited_long = u128::from(self.query_micros() / WAITING_FACTOR) > GUARANTEED.as_micros();
+        if setting.is_some() || !(has_waited_long || self.has_used(timer, GUARANTEED)) {
             return None;
         }
 
@@ -143,7 +173,7 @@ impl<'t> TimeLimit<'t> {
 
         // Across groups there is no snapshot, so a script cannot go on without its locks.
         let complaint = if is_idle && self.env.holder.is_none() {
-            "it has locked keys of several replica groups without reading or writing more"
+            "it has locked keys of several replica groups without reading or writing anything new"
         } else if is_idle && self.memory.is_awaited() {
             "another script needs its memory, and its data has not grown"
         } else if self.memory.replaced_bytes()

@@ -19,6 +19,7 @@ use kvorum_execute::{Prefetch, read_members};
 use kvorum_model::ElementChanges;
 use kvorum_replica::ShardReplica;
 use kvorum_replica::Trees;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The maximum size of one value that comes with a lock, and that of all of them.
 const GRANTED_VALUE_BYTES_MAX: usize = 16 << 10;
@@ -178,6 +179,8 @@ impl LeaderExecutor<'_> {
             (ElementChanges::default(), ReplicatedWriter::new(self, grant.epoch()));
         add_elements(&mut changes, self.shard.index, owner, elements);
         let piece = if elements.is_empty() { Piece::Owner(owner) } else { Piece::Elements(&changes) };
+        self.node.inner.long_commands.has_staged.store(true, Relaxed);
+
         loop {
             match writer.write(self.shard, piece).and_then(|version| writer.finish().map(|()| version)) {
                 Ok(version) => return Ok(version),
