@@ -1,8 +1,8 @@
 //! The effects of a command: exact puts and deletes.
 
 use crate::element::{ElementChanges, Expanded, Incarnation};
-use crate::pace::PIECE_BYTES;
 use crate::view::TAG_STRING;
+use crate::write_limits::PIECE_BYTES;
 use bytes::Bytes;
 use std::borrow::Borrow;
 use std::collections::HashMap;

@@ -8,14 +8,12 @@
 use crate::context::Context;
 use crate::element::{ElementChanges, ElementRange, Incarnation, Visit};
 use crate::error::{ErrorReply, Stop};
+use crate::write_limits::PIECE_BYTES;
 use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 /// An element counts as one more unit of work for each multiple of this size.
 const BYTES_PER_UNIT: usize = 512;
-
-/// The size of the staged entries, as in a write batch, at which they are stored as one piece.
-pub(crate) const PIECE_BYTES: u64 = 128 << 10;
 
 /// A long command builds a changed collection anew if it changes at least one in this many of its elements.
 const REBUILT_FROM_ONE_IN: u64 = 8;

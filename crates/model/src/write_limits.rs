@@ -2,6 +2,9 @@
 
 use crate::error::{Cause, ErrorReply};
 
+/// The size of the staged entries, as in a write batch, at which they are stored as one piece.
+pub(crate) const PIECE_BYTES: u64 = 128 << 10;
+
 /// The store's maximum overhead per written entry, in bytes.
 pub const WRITE_OVERHEAD_BYTES: u64 = 36;
 
