@@ -4,7 +4,7 @@ use crate::client::{Client, TestServer, encode, start_on};
 use crate::long_scripts::{eval, on_one_node_and_on_three};
 use crate::pubsub_cluster::Cluster;
 use kvorum_node::{Node, NodeSettings};
-use kvorum_testkit::until;
+use kvorum_testkit::{sized, until};
 use std::sync::Arc;
 
 /// Lua code that sets `now` to the time in milliseconds.
@@ -371,7 +371,7 @@ fn a_script_whose_client_has_left_is_stopped_only_if_it_cannot_write() {
 /// Regression: it wrote gigabytes until its time limit.
 #[test]
 fn an_endless_script_does_not_fill_the_disk_with_copies() {
-    for server in [&start_with_memory(64 << 20), Cluster::new().server(1)] {
+    for server in [&start_with_memory(64 << 20), Cluster::new().server(1)].into_iter().take(sized(1, 2)) {
         let script = "for i = 1, 2000 do redis.call('RPUSH', KEYS[1], ('x'):rep(3000)) end";
         assert_eq!(begin(server, script, "list").reply(), "$-1|");
 
@@ -386,7 +386,7 @@ fn an_endless_script_does_not_fill_the_disk_with_copies() {
 fn the_backlog_that_a_script_can_read_grows_with_the_memory() {
     let cluster = Cluster::with_settings(|settings| settings.memory_bytes = 1 << 30);
     cluster.regroup(2);
-    for server in [&start_with_memory(1 << 30), cluster.server(1)] {
+    for server in [&start_with_memory(1 << 30), cluster.server(1)].into_iter().take(sized(1, 2)) {
         let mut client = server.connect();
         for number in 0..70 {
             let add = format!("return redis.call('ZADD', KEYS[1], {number}, {number} .. ('x'):rep(1e6))");
