@@ -84,7 +84,8 @@ def main() -> None:
     tools, checks = Path(sys.argv[1]), Checks()
     promtool = partial(run, tools / "promtool")
     checks.run("the alert rules", lambda: promtool("check", "rules", OPS / "alerts.yml"))
-    checks.run("the tests of the alert rules", lambda: promtool("test", "rules", OPS / "alerts_test.yml"))
+    # These take most of a minute of CPU time, and share the cores with other stages.
+    checks.run("the tests of the alert rules", lambda: promtool("test", "rules", OPS / "alerts_test.yml", timeout=400))
     with Cluster() as cluster:
         nodes = cluster.start(3)
         prometheus = Prometheus(tools, cluster)
