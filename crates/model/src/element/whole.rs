@@ -40,7 +40,9 @@ impl<'r> Context<'_, 'r> {
 
     fn gather_members(&self, members: &Members<'_>, all: &Expanded) -> Result<Packed, Stop> {
         let (gone, range) = (self.expired_field_names(members, all, None)?, members.in_order());
-        let (mut packer, mut count, mut has_long_names) = (Packer::unlimited(), 0, false);
+        let mut packer = Packer::unlimited();
+        let mut count = 0;
+        let mut has_long_names = false;
         self.visit_members(members, &range, |_| true, 0, &mut |member| {
             count += 1;
             has_long_names |= member.0.len() > NAME_BYTES_MAX;
@@ -62,7 +64,8 @@ impl<'r> Context<'_, 'r> {
 
     fn gather_list(&self, key: &[u8], all: &Expanded) -> Result<Packed, Stop> {
         let list = LongList::new(key, all.clone()).ok_or_else(|| damaged(key, "is damaged"))?;
-        let (mut packer, bytes_max) = (Packer::unlimited(), self.reply_bytes_max());
+        let mut packer = Packer::unlimited();
+        let bytes_max = self.reply_bytes_max();
         let mut bytes = 0;
         for part in list.places(self, &(0..list.len()))? {
             self.elements(&part, &mut |_, element| {

@@ -93,7 +93,9 @@ impl Directory {
 
     /// Returns the reply to `INFO`, whatever sections were asked for.
     pub(super) fn info(&self, port: u16) -> Reply {
-        let (version, id, count) = (env!("CARGO_PKG_VERSION"), self.own_id(), self.listed().count());
+        let version = env!("CARGO_PKG_VERSION");
+        let id = self.own_id();
+        let count = self.listed().count();
         let mut text = format!(
             "# Server\r\nredis_version:{REDIS_VERSION}\r\nkvorum_version:{version}\r\nredis_mode:sentinel\r\nrun_id:{id}\r\n\
              tcp_port:{port}\r\n\r\n# Sentinel\r\nsentinel_masters:{count}\r\nsentinel_tilt:0\r\n"
