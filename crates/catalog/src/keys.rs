@@ -46,13 +46,14 @@ pub const PURGE_KEYS: PurgeKeys =
 /// its space (1).
 const ELEMENT_SECTIONS: KeySections = KeySections { first: KeyKind::Element as u8, bytes: 12 };
 
-/// Returns the storage engine's default settings, extended by the key prefixes of large collections' elements
-/// and of the markers that let compaction drop them. Every store of a node is opened with settings derived
-/// from these, in tests too.
+/// Returns the storage engine's default settings, extended by the key prefixes of large collections' elements,
+/// of the markers that let compaction drop them, and of change records. Every store of a node is opened with
+/// settings derived from these, in tests too.
 pub fn store_settings() -> Settings {
     let mut settings = Settings::default();
     settings.purge = Some(PURGE_KEYS);
     settings.sections = Some(ELEMENT_SECTIONS);
+    settings.past_keys = Some(KeyKind::History as u8);
     settings
 }
 

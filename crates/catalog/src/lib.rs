@@ -8,6 +8,7 @@ mod commit;
 mod error;
 pub mod eviction;
 pub mod files;
+pub mod full_disk;
 pub mod functions;
 pub mod keys;
 pub mod link;

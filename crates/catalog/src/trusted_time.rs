@@ -41,7 +41,12 @@ impl TrustedTime {
 
     /// Lets compaction drop the entries of a tree that have expired by this time.
     pub fn free_expired(self, tree: &Tree) -> kvorum_engine::Result<()> {
+        self.free_expired_keeping(tree, u64::MAX)
+    }
+
+    /// Like [`TrustedTime::free_expired`], but entries that still existed at `kept_ms` are only moved to the past.
+    pub fn free_expired_keeping(self, tree: &Tree, kept_ms: u64) -> kvorum_engine::Result<()> {
         // Subtract one, because a key still exists throughout the millisecond in which it expires.
-        tree.set_expiry_floor(self.0.saturating_sub(1))
+        tree.set_expiry_floor_keeping(self.0.saturating_sub(1), kept_ms.saturating_sub(1))
     }
 }

@@ -60,6 +60,10 @@ pub enum Feature {
     TypedErrors,
     /// The owners of function libraries, whose total size is limited.
     LibraryOwners,
+    /// Format 3 of the data directory, in which trees store their past apart from the present.
+    SeparatePast,
+    /// The [use of space](kvorum_model::SpaceUse) of a transaction across groups, in the messages to their leaders.
+    SpaceUses,
 }
 
 impl Feature {
@@ -88,6 +92,8 @@ impl Feature {
             Feature::ConditionalChanges => (5, "a conditional change of a namespace"),
             Feature::TypedErrors => (6, "the type of an error between nodes"),
             Feature::LibraryOwners => (6, "the owner of a function library"),
+            Feature::SeparatePast => (6, "storing the history apart from the present"),
+            Feature::SpaceUses => (6, "draining a full disk across replica groups"),
         }
     }
 

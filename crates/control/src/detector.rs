@@ -365,6 +365,11 @@ impl Detector {
         }
     }
 
+    /// Returns whether a live node reports a full disk.
+    pub(crate) fn has_full_node(&self, now: u64) -> bool {
+        self.nodes.iter().any(|(store, heard)| heard.replicas.has_full_disk() && self.is_alive(*store, now))
+    }
+
     /// Returns the protocol version of a live node.
     pub(crate) fn protocol(&self, store: StoreId, now: u64) -> Option<u16> {
         self.nodes.get(&store).filter(|_| self.is_alive(store, now)).map(|heard| heard.protocol)
@@ -414,6 +419,11 @@ impl Detector {
 }
 
 impl View {
+    /// Returns whether a live node reports a full disk.
+    pub(crate) fn is_full(&self, store: StoreId) -> bool {
+        self.replicas.get(&store).is_some_and(ReplicaReport::has_full_disk)
+    }
+
     fn take(&mut self, from: StoreId, report: &Report) {
         match *report {
             Report::Led { shard, epoch } => {

@@ -63,6 +63,23 @@ impl Control {
         health
     }
 
+    /// Returns the groups that have a member with a full disk, and no majority of members that accept writes.
+    pub fn full_groups(&self) -> BTreeSet<ShardId> {
+        if !self.0.detector.lock().has_full_node(self.0.now()) {
+            return BTreeSet::new();
+        }
+
+        let map = self.map();
+        let view = self.view();
+        let is_full = |row: &crate::map::GroupRow| {
+            let members = row.acting().as_slice().iter().copied();
+            let writable =
+                members.clone().filter(|store| view.is_running(*store) && !view.halted.contains(store));
+            members.clone().any(|store| view.is_full(store)) && !row.acting().is_majority(writable)
+        };
+        map.groups.iter().filter(|(_, row)| is_full(row)).map(|(shard, _)| *shard).collect()
+    }
+
     /// Whether a majority of the voters is running, and this node hears them or a node that does.
     pub fn reaches_majority(&self) -> bool {
         safety::has_majority(&self.map(), &self.view())

@@ -187,6 +187,7 @@ impl Reports {
             Report::Replicas(ref replicas) => {
                 let before = std::mem::replace(&mut self.replicas, replicas.bounded());
                 before.damaged != self.replicas.damaged
+                    || before.has_full_disk() != self.replicas.has_full_disk()
             }
             Report::Available(ref available) => {
                 std::mem::replace(&mut self.available, available.clone()) != *available

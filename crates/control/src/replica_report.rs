@@ -10,8 +10,7 @@ const SHARDS_MAX: usize = 1024;
 /// The maximum number of data transfers between replicas that one heartbeat reports.
 const TRANSFERS_MAX: usize = 64;
 
-/// The state of a node's replicas. It is empty on a healthy node with little data, and on nodes of earlier
-/// releases.
+/// The state of a node's replicas. Earlier releases leave out the fields that they do not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaReport {
@@ -25,6 +24,11 @@ pub struct ReplicaReport {
     pub damaged_shards: BTreeSet<ShardId>,
     /// Whether the disk is full, but all replicas still serve reads and deletes.
     pub is_full: bool,
+    /// The free space that further replicas may take, in bytes. It is 0 well before the disk is full, and `None`
+    /// from releases before 0.5.0.
+    pub spare_bytes: Option<u64>,
+    /// Whether the disk is so full that some replicas have halted.
+    pub is_exhausted: bool,
     /// Whether the node is about to shut down.
     pub is_stopping: bool,
     /// Nodes that have not caught up in some group that this node leads.
@@ -58,6 +62,10 @@ impl ReplicaReport {
         *self == ReplicaReport::default()
     }
 
+    pub(crate) fn has_full_disk(&self) -> bool {
+        self.is_full || self.is_exhausted
+    }
+
     /// Returns a copy of the report with its lists truncated so that it fits into a heartbeat.
     pub(crate) fn bounded(&self) -> ReplicaReport {
         let first = |shards: &BTreeSet<ShardId>| shards.iter().copied().take(SHARDS_MAX).collect();
@@ -67,6 +75,8 @@ impl ReplicaReport {
             damaged: first(&self.damaged),
             damaged_shards: first(&self.damaged_shards),
             is_full: self.is_full,
+            spare_bytes: self.spare_bytes,
+            is_exhausted: self.is_exhausted,
             is_stopping: self.is_stopping,
             lagging: self.lagging.clone(),
             shard_bytes: self.shard_bytes.clone(),

@@ -67,9 +67,8 @@ fn keep_log(shared: &Shared) {
 
 /// Checks the free disk space, updates write admission, and grows or releases the ballast file.
 pub(crate) fn check_disk_space(shared: &Shared) {
-    let Ok(free) = shared.parts.fs.free_bytes(&shared.path) else { return };
+    let free = shared.disk.measure();
     let now = shared.parts.clock.monotonic();
-    shared.stall.note_free(now, free);
     shared.ballast.adjust(&*shared.parts.fs, &shared.path, shared.settings.disk_reserve_bytes, free, now);
 }
 

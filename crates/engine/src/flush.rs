@@ -4,30 +4,17 @@
 //! sequence, then the table and its directory entry, then the manifest edit. Only then may log segments be
 //! freed.
 
-use crate::blob::BlobStore;
-use crate::compaction::{OutputFiles, sync_dirs};
-use crate::error::Result;
-use crate::iter::Cleared;
+use crate::compaction::{Rewritten, sync_dirs};
+use crate::error::{Error, Result};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
-use crate::sst::TableMeta;
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
-use crate::types::{Durability, Sequence, Version};
-use crate::version::{Change, IngestedMeta, Levels, TableFile};
+use crate::types::{Durability, Sequence};
+use crate::version::{Change, Levels};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-
-/// The files and metadata ingested from another store.
-pub(crate) struct IngestedFiles {
-    /// The tables, oldest first.
-    pub(crate) tables: Vec<(TableMeta, IngestedMeta)>,
-    pub(crate) blobs: Vec<Arc<BlobStore>>,
-    pub(crate) clears: Vec<Cleared>,
-    pub(crate) largest_version: Version,
-    pub(crate) blobs_added: Vec<Change>,
-}
 
 /// One tree's share of a flush.
 struct Part<'a> {
@@ -35,7 +22,7 @@ struct Part<'a> {
     memtables: Vec<Arc<dyn Memtable>>,
     upto: Sequence,
     bytes: u64,
-    written: Option<OutputFiles<'a>>,
+    written: Option<Rewritten<'a>>,
 }
 
 impl Shared {
@@ -53,14 +40,16 @@ impl Shared {
     }
 
     /// Flushes the memtables that need it: sealed ones, those with garbage that slows down scans, the largest
-    /// ones when memory is short, those that pin a long log, and those of idle trees that keep space from
+    /// ones when memory is short, all when the disk is, those that pin a long log, and those of idle trees that keep space from
     /// being freed. Returns whether there were any.
     pub(crate) fn flush_some(&self) -> Result<bool> {
         let chosen = self.choose();
         if chosen.is_empty() {
             return Ok(false);
         }
-        self.flush_trees(&chosen).inspect_err(|error| self.ballast.want_after(error))?;
+        let flushed = self.flush_trees(&chosen);
+        self.disk.note_flush(flushed.as_ref().is_err_and(Error::is_full));
+        flushed.inspect_err(|error| self.ballast.want_after(error))?;
         Ok(true)
     }
 
@@ -69,10 +58,17 @@ impl Shared {
         let log = self.log.usage();
         // When the log is long, flush everything that pins its older half in one job.
         let middle = log.oldest + (self.published.load(Acquire).saturating_sub(log.oldest)) / 2;
-        let pinned_below =
-            if log.bytes >= self.settings.wal_bytes_max / 2 && log.segments > 1 { middle } else { 0 };
+        let unflushed_bytes_max = self.disk.unflushed_bytes_max();
+        let log_bytes_max = self.settings.log_limit_bytes().min(unflushed_bytes_max).min(log.free_bytes);
+        let lacks_space =
+            self.wants_full_flush.swap(false, Relaxed) || self.stall.used() >= unflushed_bytes_max;
+        let pinned_below = match log.bytes >= log_bytes_max && log.segments > 1 {
+            _ if lacks_space => Sequence::MAX,
+            true => middle,
+            false => 0,
+        };
         let now = self.parts.clock.monotonic();
-        let is_full = self.stall.is_out_of_space() || self.log.out_of_space().is_some();
+        let is_full = self.disk.is_full() || self.log.out_of_space().is_some();
         let mut chosen = BTreeSet::new();
         let mut rest = Vec::new();
         for tree in &trees {
@@ -108,44 +104,6 @@ impl Shared {
         Ok(then(sequence))
     }
 
-    /// Installs ingested tables. They rank as newer than all flushed data and older than all later writes.
-    pub(crate) fn install_foreign(&self, tree: &Arc<TreeState>, foreign: IngestedFiles) -> Result<()> {
-        let _flushing = self.flushing.lock();
-        // Lookups search later writes before the ingested tables. Raise `sealed_largest`, the highest version
-        // outside the active memtable, so that a lookup stops at such a write only if its version is above
-        // all ingested versions.
-        let sealed = self.flush_held(std::slice::from_ref(tree), || {
-            tree.sealed_largest.fetch_max(foreign.largest_version, Relaxed);
-        })?;
-        let IngestedFiles { tables, blobs, clears, blobs_added: mut changes, .. } = foreign;
-        let arrive = |(meta, foreign): (TableMeta, IngestedMeta)| {
-            TableFile::new(&self.files, meta.arrived(sealed), Some(foreign))
-        };
-        let tables: Vec<_> = tables.into_iter().map(arrive).collect();
-        changes.extend(tables.iter().map(|file| {
-            let meta = Box::new(file.meta.clone());
-            Change::TableAdded { tree: tree.id, level: 0, meta, foreign: file.foreign }
-        }));
-        let voiding = (!is_mutated(Mutation::RowOutlivesArrival)).then(|| tree.era.invalidate());
-        self.edit(changes, || {
-            tree.sources.rcu(|sources| {
-                let mut next = Sources::clone(sources);
-                let mut levels = Levels::clone(&next.levels);
-                tables.iter().for_each(|table| levels.add(0, Arc::clone(table)));
-                next.levels = Arc::new(levels);
-                next.blobs = Arc::new(next.blobs.changed(&blobs, &[]));
-                let own = next.clears.as_deref().cloned().unwrap_or_default();
-                let all = clears.iter().fold(own, |all, cleared| all.with(*cleared));
-                next.clears = Some(Arc::new(all)).filter(|all| !all.marks.is_empty());
-                next
-            });
-        })?;
-        drop(voiding);
-        tree.unlogged_changes.fetch_add(1, std::sync::atomic::Ordering::Release);
-        self.signals.compaction_wanted();
-        Ok(())
-    }
-
     pub(crate) fn flush_trees(&self, trees: &[Arc<TreeState>]) -> Result<()> {
         let _flushing = self.flushing.lock();
         self.flush_held(trees, || ()).map(drop)
@@ -153,34 +111,30 @@ impl Shared {
 
     /// Flushes trees and returns the sequence at which they were sealed. The caller holds the flush lock.
     /// `at_seal` runs while writes are blocked.
-    fn flush_held(&self, trees: &[Arc<TreeState>], at_seal: impl FnOnce()) -> Result<Sequence> {
+    pub(crate) fn flush_held(&self, trees: &[Arc<TreeState>], at_seal: impl FnOnce()) -> Result<Sequence> {
         let begun = self.parts.clock.monotonic();
         let (sealed, mut parts) = self.seal(trees, at_seal);
         let Some(last) = parts.iter().map(|part| part.upto).max() else { return Ok(sealed) };
         if !is_mutated(Mutation::TableBeforeLog) {
             self.log.commit(last, Durability::Synced).wait()?;
         }
+        let mut loan = self.disk.lend_to_flush();
         for part in &mut parts {
-            part.written = Some(self.write_memtables(&part.tree, &part.memtables, part.upto)?);
+            part.written = Some(self.write_memtables(&part.tree, &part.memtables, part.upto, &mut loan)?);
         }
         if !is_mutated(Mutation::TableFolderNotSynced) {
-            sync_dirs(&self.files, parts.iter().filter_map(|part| part.written.as_ref()))?;
+            sync_dirs(&self.files, parts.iter().flat_map(|part| &part.written).flat_map(Rewritten::files))?;
         }
         let needed_from = self.needed_from(&parts);
         let edited =
             self.edit(edit_of(&parts, needed_from), || parts.iter().for_each(|part| self.install(part)));
         if edited.is_ok() || self.versions.has_failed() {
-            parts.iter_mut().filter_map(|part| part.written.as_mut()).for_each(OutputFiles::keep);
+            parts.iter_mut().filter_map(|part| part.written.as_mut()).for_each(Rewritten::keep);
         }
         edited?;
         let bytes = parts.iter().map(|part| part.bytes).sum();
         self.stall.sub(bytes);
-        let written = parts.iter().filter_map(|part| part.written.as_ref());
-        let files = written.map(|w| {
-            w.tables.iter().map(|t| t.file_bytes).sum::<u64>()
-                + w.blobs.iter().map(|b| b.file_bytes).sum::<u64>()
-        });
-        let flushed_bytes = files.sum();
+        let flushed_bytes = parts.iter().flat_map(|part| &part.written).map(Rewritten::bytes).sum();
         self.counters.flushed_bytes.fetch_add(flushed_bytes, Relaxed);
         self.rate_limiter.charge(flushed_bytes, self.parts.clock.monotonic());
         self.counters.flushes.fetch_add(1, Relaxed);
@@ -234,19 +188,23 @@ impl Shared {
     }
 
     fn install(&self, part: &Part<'_>) {
-        let (tables, blobs) = part.written.as_ref().map_or((&[][..], &[][..]), |w| (&w.tables, &w.blobs));
-        let tables: Vec<_> =
-            tables.iter().map(|meta| TableFile::new(&self.files, meta.clone(), None)).collect();
-        let blobs: Vec<_> = blobs.iter().map(|blob| BlobStore::new(&self.files, *blob)).collect();
+        let written = part.written.as_ref().expect("each part has been written");
+        let added = written.added(&self.files);
+        written.raise_watermarks(&part.tree);
         part.tree.flushed.fetch_max(part.upto, Release);
+
         part.tree.sources.rcu(|sources| {
             let mut next = Sources::clone(sources);
             next.sealed.retain(|sealed| !part.memtables.iter().any(|flushed| Arc::ptr_eq(flushed, sealed)));
-            if !tables.is_empty() {
-                let mut levels = Levels::clone(&next.levels);
-                tables.iter().for_each(|table| levels.add(0, Arc::clone(table)));
-                next.levels = Arc::new(levels);
-                next.blobs = Arc::new(next.blobs.changed(&blobs, &[]));
+            next.clears = written.remaining_clears(next.clears.as_ref());
+            let mut levels = Levels::clone(&next.levels);
+            added.tables.iter().for_each(|table| levels.add(0, Arc::clone(table)));
+            next.levels = Arc::new(levels);
+            if added.run.is_some() {
+                next.past = Arc::new(next.past.changed(&[], added.run.as_slice()));
+            }
+            if !added.blobs.is_empty() {
+                next.blobs = Arc::new(next.blobs.changed(&added.blobs, &[]));
             }
             next
         });
@@ -257,12 +215,7 @@ fn edit_of(parts: &[Part<'_>], needed_from: Sequence) -> Vec<Change> {
     let mut changes = Vec::with_capacity(parts.len() * 2 + 1);
     for part in parts {
         let tree = part.tree.id;
-        let written = part.written.as_ref();
-        for meta in written.iter().flat_map(|written| &written.tables) {
-            changes.push(Change::TableAdded { tree, level: 0, meta: Box::new(meta.clone()), foreign: None });
-        }
-        let blobs = written.iter().flat_map(|written| &written.blobs);
-        changes.extend(blobs.map(|blob| Change::BlobAdded { tree, blob: *blob }));
+        changes.extend(part.written.iter().flat_map(|written| written.changes(tree, 0)));
         changes.push(Change::Flushed { tree, upto: part.upto });
     }
     changes.push(Change::NeededFrom { sequence: needed_from });

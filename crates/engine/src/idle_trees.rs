@@ -11,31 +11,28 @@ use std::time::Duration;
 
 /// A tree counts as idle after this time without writes.
 const IDLE_AFTER: Duration = Duration::from_secs(15);
+/// The time for which a tree with a trickle of writes may keep a sealed segment of a quiet log.
+const PINS_FOR: Duration = Duration::from_secs(60);
 /// Reclaiming less space than this does not justify writing a small table.
 const WORTH_BYTES_MIN: u64 = 1 << 20;
 
-/// The last sequence in each tree's memtables, and the time when it was first observed.
+/// The observations of each tree that has memtables.
 #[derive(Default)]
 pub(crate) struct IdleTracker {
-    writes: Mutex<HashMap<TreeId, (Sequence, Duration)>>,
+    trees: Mutex<HashMap<TreeId, Observed>>,
+}
+
+struct Observed {
+    /// The last sequence in the memtables, and the time when it was first observed.
+    last: Sequence,
+    written_at: Duration,
+    /// The time since which the memtables have kept a sealed segment from being freed.
+    pins_since: Option<Duration>,
 }
 
 impl IdleTracker {
-    fn rests(&self, tree: TreeId, last: Sequence, now: Duration) -> bool {
-        let mut writes = self.writes.lock();
-        let seen = writes.entry(tree).or_insert((last, now));
-        if seen.0 != last {
-            *seen = (last, now);
-        }
-        now.saturating_sub(seen.1) >= IDLE_AFTER
-    }
-
-    fn forget(&self, tree: TreeId) {
-        self.writes.lock().remove(&tree);
-    }
-
-    /// Returns whether to flush a tree regardless of its memtable size, because the tree is idle and a flush
-    /// would free space in the log or through compaction. On a full disk, every tree counts as idle.
+    /// Returns whether to flush a tree regardless of its memtable size, because the tree is idle or nearly so, and a
+    /// flush would free space in the log or through compaction. On a full disk, every tree counts as idle.
     pub(crate) fn is_idle_with_garbage(
         &self,
         tree: &TreeState,
@@ -44,12 +41,23 @@ impl IdleTracker {
         now: Duration,
         is_full: bool,
     ) -> bool {
+        let mut trees = self.trees.lock();
         let Some(last) = sources.memtables().map(|memtable| memtable.summary().last_sequence).max() else {
-            self.forget(tree.id);
+            trees.remove(&tree.id);
             return false;
         };
-        let rests = self.rests(tree.id, last, now) || is_full;
-        rests && (sources.first_unflushed().is_some_and(|first| first < log.newest) || hides_garbage(sources))
+
+        let observed = trees.entry(tree.id).or_insert(Observed { last, written_at: now, pins_since: None });
+        if observed.last != last {
+            observed.last = last;
+            observed.written_at = now;
+        }
+        let pins = sources.first_unflushed().is_some_and(|first| first < log.newest);
+        observed.pins_since = pins.then(|| observed.pins_since.unwrap_or(now));
+
+        let rests = now.saturating_sub(observed.written_at) >= IDLE_AFTER || is_full;
+        let has_pinned_long = observed.pins_since.is_some_and(|since| now.saturating_sub(since) >= PINS_FOR);
+        rests && (pins || hides_garbage(sources)) || has_pinned_long && log.is_quiet
     }
 }
 

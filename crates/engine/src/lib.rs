@@ -147,6 +147,7 @@ mod codec;
 mod compaction;
 mod counters;
 mod damage;
+mod disk;
 mod error;
 #[cfg(test)]
 mod fixtures;

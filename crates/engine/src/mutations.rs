@@ -73,6 +73,20 @@ pub enum Mutation {
     PurgeMarkerBeforeTables,
     /// A table records purge markers as applied although they were not yet in effect.
     PurgeOverstated,
+    /// A read of an earlier version does not search the past.
+    PastIgnored,
+    /// A tombstone moves to the past while the present may hold an entry that it hides.
+    TombstoneMovedTooEarly,
+    /// An entry moves to the past although a snapshot does not see what shadows it.
+    MovedUnseen,
+    /// An entry moves to the past although its key and version may also be in another source.
+    MovedInPart,
+    /// A tombstone is dropped while the past may hold an entry that it hides.
+    TombstoneDroppedBeforePast,
+    /// A run of the past is dropped although its expired entries are still needed.
+    RunDroppedBeforeHorizon,
+    /// The runs of another store are ingested as runs, whatever the tree holds and whatever the ceiling is.
+    AnyRunIngested,
     /// Recovery replays only the first operation of each batch.
     HalfBatchReplayed,
     /// A batch becomes visible before it is applied to all its trees.

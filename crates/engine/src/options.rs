@@ -51,13 +51,16 @@ pub struct Settings {
     pub wal_dir: Option<PathBuf>,
     /// Whether log segments are freed once their content is in tables.
     pub wal_retention: WalRetention,
-    /// Size of one log segment. Default 64 MiB. It is raised to hold the largest batch.
+    /// The size up to which log segments grow with the rate of writes, from 2 MiB. Default 64 MiB. A batch that
+    /// does not fit into a segment gets a larger one.
     pub wal_segment_bytes: u64,
     /// The target size of the log. When the log reaches half of it, the trees that pin the oldest segment are
-    /// flushed. Default 512 MiB.
+    /// flushed. Default 512 MiB. It is raised to the size of the write buffers.
     pub wal_bytes_max: u64,
     /// Writes fail with [`Error::DiskFull`](crate::Error::DiskFull) when the free disk space is below this
-    /// size. Default 64 MiB, which lets a flush finish.
+    /// size, and resume when a quarter more is free. Before that, they are paced so that compaction can keep up.
+    /// The reserve is for deletions and the compactions that free their space, so it should be twice the size of a
+    /// table, which is 32 MiB or a sixteenth of a smaller device. Default 64 MiB.
     pub disk_reserve_bytes: u64,
     /// Values of at least this size are stored in blob files, separately from their keys. Default 4 KiB; 0
     /// separates every value.
@@ -79,6 +82,9 @@ pub struct Settings {
     pub purge: Option<PurgeKeys>,
     /// Divides keys with the same first byte into sections that are scanned independently. Default `None`.
     pub sections: Option<KeySections>,
+    /// The first byte of keys that only [reads of the past](crate::Tree::with_past) use, such as those of a change log.
+    /// If such an entry has an expiry time, it leaves the present as if it had already expired. Default `None`.
+    pub past_keys: Option<u8>,
     /// Whether the store runs its own background threads. Without them, background flushes and compactions
     /// run only in [`Store::run_background`](crate::Store::run_background), which lets a simulation control
     /// the schedule. Default on.
@@ -146,6 +152,7 @@ impl Default for Settings {
             open_files_max: 512,
             purge: None,
             sections: None,
+            past_keys: None,
             background_threads: true,
         }
     }
@@ -167,6 +174,11 @@ impl Settings {
     /// Returns the memory budget of all memtables, including sealed ones.
     pub(crate) fn write_budget_bytes(&self) -> u64 {
         self.write_buffer_bytes.unwrap_or(self.memory_bytes / 4).max(1 << 12)
+    }
+
+    /// Returns the size of the log at which the trees that pin its older half are flushed.
+    pub(crate) fn log_limit_bytes(&self) -> u64 {
+        self.wal_bytes_max.max(self.write_budget_bytes()) / 2
     }
 
     /// Returns the size at which a single memtable is sealed.

@@ -27,8 +27,11 @@ const FORMAT: &str = "FORMAT";
 /// The format of a new store, which release 0.1.0 can also read.
 const FORMAT_FIRST: u32 = 1;
 /// The format that adds purge markers and the keys that they cover.
-pub(crate) const FORMAT_NEWEST: u32 = 2;
-const FORMATS: &str = "1 and 2";
+pub(crate) const FORMAT_WITH_PURGES: u32 = 2;
+/// The format that adds past runs.
+pub(crate) const FORMAT_WITH_PAST: u32 = 3;
+pub(crate) const FORMAT_NEWEST: u32 = FORMAT_WITH_PAST;
+const FORMATS: &str = "1 to 3";
 /// The space in the log buffer in addition to the largest batch.
 const LOG_BUFFER_SLACK_BYTES: u64 = 1 << 20;
 
@@ -101,6 +104,7 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     }
     shared.fit_rows();
     ballast::allocate_ballast_from_free_space(&*fs, path, shared.settings.disk_reserve_bytes);
+    shared.disk.measure();
     if shared.settings.wal_retention == WalRetention::All {
         // A crash may have occurred between a change of tree names and the update of the catalog.
         shared.versions.read(|state| write_catalog(&*fs, &log_dir, state))?;

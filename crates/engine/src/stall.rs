@@ -1,12 +1,10 @@
-//! Write admission control. Throttles and then rejects writes as the memtables fill up, and rejects them when
-//! the disk is full.
+//! Throttles and then rejects writes as the memtables fill up, or as compaction falls behind.
 
 use crate::error::{Error, Result};
-use crate::options::{Clock, Parts, Settings};
+use crate::options::{Clock, Settings};
 use parking_lot::{Condvar, Mutex};
-use std::path::Path;
 use std::sync::atomic::{
-    AtomicBool, AtomicU64,
+    AtomicU64,
     Ordering::{Acquire, Relaxed, Release},
 };
 use std::task::Waker;
@@ -28,11 +26,6 @@ const DEBT_URGENT: u64 = 3;
 const DEBT_MOST: u64 = 16;
 /// The minimum write rate under throttling, as a percentage of the flush throughput.
 const ROOM_PERCENT_MIN: u64 = 5;
-/// Free disk space is checked whenever the bytes written since the last check reach the disk reserve (the
-/// space that is kept free) divided by this number. While the free space is below the reserve, it is checked
-/// every `DISK_RECHECK`.
-const DISK_CHECKS_PER_RESERVE: u64 = 16;
-const DISK_RECHECK: Duration = Duration::from_millis(100);
 
 pub(crate) struct Stall {
     /// Bytes in memtables, sealed ones included.
@@ -58,15 +51,6 @@ pub(crate) struct Stall {
     /// wait for the next time.
     easings: AtomicU64,
     awaiting: Mutex<Vec<Waker>>,
-    disk: Disk,
-}
-
-struct Disk {
-    reserve: u64,
-    /// The bytes written since the last check of the free space.
-    unchecked: AtomicU64,
-    low: AtomicBool,
-    last: Mutex<(Duration, u64)>,
 }
 
 impl Stall {
@@ -87,74 +71,31 @@ impl Stall {
             freed: Condvar::new(),
             easings: AtomicU64::new(0),
             awaiting: Mutex::default(),
-            disk: Disk {
-                reserve: settings.disk_reserve_bytes,
-                unchecked: AtomicU64::new(u64::MAX),
-                low: AtomicBool::new(false),
-                last: Mutex::default(),
-            },
         }
     }
 
     /// Admits or rejects a write of this size.
-    pub(crate) fn admit(&self, bytes: u64, parts: &Parts, path: &Path) -> Result<()> {
-        self.disk.admit(bytes, parts, path)?;
-        let used = self.used.load(Relaxed);
-        let debt = self.debt.load(Relaxed);
-        if used < self.slow_from && debt < self.limit * DEBT_SLOW {
-            return Ok(());
-        }
-        let admitted = self.rate_limiter(used, debt, bytes, &*parts.clock);
-        if admitted.is_err() {
-            self.refused.fetch_add(1, Relaxed);
-        }
-        admitted
+    pub(crate) fn admit(&self, bytes: u64, clock: &dyn Clock) -> Result<()> {
+        let (used, debt) = (self.used.load(Relaxed), self.debt.load(Relaxed));
+        if self.is_slow(used, debt) { self.rate_limiter(used, debt, bytes, clock) } else { Ok(()) }
     }
 
     /// Checks whether a write would be admitted now, without reserving anything.
-    pub(crate) fn admission(&self, parts: &Parts, path: &Path) -> Result<()> {
-        self.disk.admit(0, parts, path)?;
+    pub(crate) fn admission(&self, clock: &dyn Clock) -> Result<()> {
         let used = self.used.load(Relaxed);
         if !self.is_slow(used, self.debt.load(Relaxed)) {
             return Ok(());
         }
-        self.due(used, 0, now_nanos(&*parts.clock)).map(drop)
+        self.due(used, 0, now_nanos(clock)).map(drop)
     }
 
     /// Accounts for a write that cannot be retried. Other writes are delayed correspondingly longer.
-    pub(crate) fn admitted(&self, bytes: u64, parts: &Parts, path: &Path) -> Result<()> {
-        self.disk.admit(bytes, parts, path)?;
+    pub(crate) fn admitted(&self, bytes: u64, clock: &dyn Clock) {
         let (used, debt) = (self.used.load(Relaxed), self.debt.load(Relaxed));
         if self.is_slow(used, debt) {
-            let from = self.next_due.load(Relaxed).max(now_nanos(&*parts.clock));
+            let from = self.next_due.load(Relaxed).max(now_nanos(clock));
             self.next_due.store(from.saturating_add(self.cost_nanos(used, debt, bytes)), Relaxed);
         }
-        Ok(())
-    }
-
-    /// Admits a write that frees space or is essential to the store, and so may use the disk reserve. It is
-    /// not throttled while the disk is full, because memtables cannot be flushed then.
-    pub(crate) fn admit_to_reserve(&self, bytes: u64, clock: &dyn Clock) -> Result<()> {
-        let (used, debt) = (self.used.load(Relaxed), self.debt.load(Relaxed));
-        if self.is_out_of_space() || !self.is_slow(used, debt) {
-            return Ok(());
-        }
-        self.rate_limiter(used, debt, bytes, clock)
-    }
-
-    /// Returns whether the free space was below the reserve at the last check.
-    pub(crate) fn is_out_of_space(&self) -> bool {
-        self.disk.low.load(Relaxed)
-    }
-
-    /// The error that writes get while the device is full.
-    pub(crate) fn out_of_space(&self, path: &Path) -> Option<Error> {
-        self.is_out_of_space().then(|| self.disk.full(self.disk.last.lock().1, path))
-    }
-
-    /// Records the free disk space.
-    pub(crate) fn note_free(&self, now: Duration, free_bytes: u64) {
-        self.disk.note(&mut self.disk.last.lock(), now, free_bytes);
     }
 
     /// Returns whether writes would soon be throttled because of the compaction backlog.
@@ -244,8 +185,8 @@ impl Stall {
         self.longest_pause_micros.fetch_max(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    pub(crate) fn blocked_for(&self, clock: &dyn Clock) -> Duration {
-        if self.used() < self.limit || self.is_out_of_space() {
+    pub(crate) fn blocked_for(&self, is_disk_full: bool, clock: &dyn Clock) -> Duration {
+        if self.used() < self.limit || is_disk_full {
             self.blocked_since.store(0, Relaxed);
         }
         match self.blocked_since.load(Relaxed) {
@@ -275,6 +216,11 @@ impl Stall {
         self.used.load(Relaxed)
     }
 
+    /// Counts a write that was rejected as `Busy`.
+    pub(crate) fn note_refusal(&self) {
+        self.refused.fetch_add(1, Relaxed);
+    }
+
     /// Returns the number of writes that were rejected as `Busy`.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Relaxed)
@@ -295,34 +241,6 @@ fn now_nanos(clock: &dyn Clock) -> u64 {
 
 fn busy(nanos: u64) -> Error {
     Error::Busy { retry_after: Duration::from_nanos(nanos).clamp(RETRY_MIN, RETRY_MAX) }
-}
-
-impl Disk {
-    fn admit(&self, bytes: u64, parts: &Parts, path: &Path) -> Result<()> {
-        let unchecked = self.unchecked.load(Relaxed).saturating_add(bytes);
-        self.unchecked.store(unchecked, Relaxed);
-        if !self.low.load(Relaxed) && unchecked < self.reserve / DISK_CHECKS_PER_RESERVE {
-            return Ok(());
-        }
-        let now = parts.clock.monotonic();
-        let mut last = self.last.lock();
-        if !self.low.load(Relaxed) || now >= last.0 + DISK_RECHECK {
-            // If the free space is unknown, assume that there is enough. Otherwise the write itself will
-            // fail.
-            self.note(&mut last, now, parts.fs.free_bytes(path).unwrap_or(u64::MAX));
-        }
-        if self.low.load(Relaxed) { Err(self.full(last.1, path)) } else { Ok(()) }
-    }
-
-    fn note(&self, last: &mut (Duration, u64), now: Duration, free_bytes: u64) {
-        *last = (now, free_bytes);
-        self.unchecked.store(0, Relaxed);
-        self.low.store(free_bytes < self.reserve, Relaxed);
-    }
-
-    fn full(&self, available_bytes: u64, path: &Path) -> Error {
-        Error::DiskFull { path: path.to_owned(), available_bytes, needed_bytes: self.reserve }
-    }
 }
 
 #[cfg(test)]
@@ -364,23 +282,20 @@ mod tests {
     #[test]
     fn a_writer_that_cannot_retry_delays_the_others() {
         let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::of_server() });
-        let clock = std::sync::Arc::new(ManualClock(AtomicU64::new(1)));
-        let parts = Parts { clock: clock.clone(), ..Parts::real() };
-        let path = Path::new("/");
+        let clock = ManualClock(AtomicU64::new(1));
         stall.add(stall.slow_from);
-        assert!(stall.admission(&parts, path).is_ok());
-        assert!(stall.admission(&parts, path).is_ok(), "asking takes nothing");
+        assert!(stall.admission(&clock).is_ok());
+        assert!(stall.admission(&clock).is_ok(), "asking takes nothing");
         let wait = |writes: u64| {
-            (0..writes).for_each(|_| stall.admitted(10_000, &parts, path).expect("taken"));
+            (0..writes).for_each(|_| stall.admitted(10_000, &clock));
             stall.next_due.load(Relaxed)
         };
         let (one, three) = (wait(1), wait(2));
         assert!(one > 1 && three - 1 == (one - 1) * 3, "each one counts: {one}, {three}");
-        assert!(matches!(stall.admission(&parts, path), Err(Error::Busy { .. })));
+        assert!(matches!(stall.admission(&clock), Err(Error::Busy { .. })));
         clock.0.store(three, Relaxed);
-        assert!(stall.admission(&parts, path).is_ok());
+        assert!(stall.admission(&clock).is_ok());
         stall.add(stall.limit);
-        assert!(matches!(stall.admission(&parts, path), Err(Error::Busy { .. })));
-        assert!(stall.admitted(10_000, &parts, path).is_ok(), "over the limit, too");
+        assert!(matches!(stall.admission(&clock), Err(Error::Busy { .. })));
     }
 }

@@ -36,14 +36,20 @@ pub struct StoreStats {
     pub tables: u64,
     /// The total size of the tables, in bytes.
     pub table_bytes: u64,
-    /// Tables and bytes by level.
+    /// The part of `table_bytes` that belongs to [the past](crate::Tree::set_present_floor).
+    pub past_bytes: u64,
+    /// The size of the tables and blob files that are obsolete, but still have a reader or await their removal.
+    pub obsolete_bytes: u64,
+    /// The sum of [`TreeStats::skipped_entries`](crate::TreeStats::skipped_entries).
+    pub skipped_entries: u64,
+    /// Tables and bytes of the present by level.
     pub levels: [LevelStats; LEVELS],
     /// The maximum number of memtables and tables that a lookup in any tree may have to search.
     pub sources_max: u64,
     /// The number of memtables and tables that a lookup may have to search, in thousandths, averaged over all
     /// entries.
     pub read_amplification_milli: u64,
-    /// The size of each tree's deepest non-empty level plus the live values in blob files. This estimates the
+    /// The size of each tree's deepest non-empty level, its past and the live values in blob files. This estimates the
     /// size of the store without garbage.
     pub settled_bytes: u64,
     /// The number of entries, including old versions and tombstones.
@@ -79,6 +85,8 @@ pub struct StoreStats {
     pub wal_segments: u64,
     /// The total size of the log segments, in bytes.
     pub wal_bytes: u64,
+    /// The size of the log segment that is allocated for later records. It is not part of `wal_bytes`.
+    pub wal_next_bytes: u64,
     /// The tree that pins the oldest log segment, and the first sequence that it needs.
     pub wal_pinned_by: Option<(Arc<str>, Sequence)>,
     /// The number of writes that were rejected as `Busy`.
@@ -159,6 +167,8 @@ fn figures(shared: &Shared) -> StoreStats {
         retracts: counters.retracts.load(Relaxed),
         wal_segments: usage.segments,
         wal_bytes: usage.bytes,
+        wal_next_bytes: usage.next_segment_bytes,
+        obsolete_bytes: shared.files.graveyard.obsolete_bytes(),
         refused_writes: shared.stall.refused(),
         longest_pause: shared.stall.longest_pause(),
         snapshots: shared.snapshots.sequences().len() as u64,
@@ -178,16 +188,20 @@ fn add_tree(stats: &mut StoreStats, tree: &TreeState) -> u64 {
         level.tables += tables.len() as u64;
         level.bytes += tables.iter().map(|table| table.meta.file_bytes).sum::<u64>();
     }
-    for table in sources.levels.tables() {
+    for table in sources.tables() {
         stats.tables += 1;
         stats.table_bytes += table.meta.file_bytes;
         stats.entries += table.meta.properties.entries;
     }
+    let past_bytes: u64 = sources.past.runs().iter().map(|run| run.file_bytes).sum();
+    stats.past_bytes += past_bytes;
+    stats.settled_bytes += past_bytes;
+    stats.skipped_entries += sources.skipped.load(Relaxed);
     let asked = sources_asked(&sources);
     stats.sources_max = stats.sources_max.max(asked);
     let deepest = sources.levels.iter().filter(|tables| !tables.is_empty()).last();
     stats.settled_bytes += deepest.map_or(0, |level| level.iter().map(|table| table.meta.file_bytes).sum());
-    let live: u64 = live_bytes(sources.levels.tables().map(|table| &table.meta)).values().sum();
+    let live: u64 = live_bytes(sources.tables().map(|table| &table.meta)).values().sum();
     let all: u64 = sources.blobs.iter().map(|blob| blob.meta.value_bytes).sum();
     stats.blob_bytes += sources.blobs.iter().map(|blob| blob.meta.file_bytes).sum::<u64>();
     stats.dead_blob_bytes += all.saturating_sub(live);

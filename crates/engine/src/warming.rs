@@ -12,7 +12,7 @@
 use crate::cache::{RowKey, Rows};
 use crate::checksum::key_hash;
 use crate::error::Result;
-use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Scanned, Visibility};
+use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Scanned, Visibility, Waste};
 use crate::mutations::{Mutation, is_mutated};
 use crate::sst::{Access, Head, Reading};
 use crate::store::Shared;
@@ -222,9 +222,10 @@ impl<'s> Walk<'s> {
             backward: false,
             access: Access::Wait,
             pin: Arc::clone(&sources),
-            high: Bound::Unbounded,
+            bounds,
+            wanted: Wanted::All,
             reading: Reading::Bulk,
-            crossed: 0,
+            waste: Waste::new(false, 0),
         };
         let scan = Scan::new(parts, ScanLimit::NONE).without_blobs();
         Ok(Walk { shared, rows, tree, era, sources, upto, scan })

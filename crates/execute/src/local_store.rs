@@ -26,6 +26,7 @@ use crate::namespaces::standalone::{StandaloneGuard, StandaloneMode};
 use crate::pubsub::PubSub;
 use crate::settings::{Durability, NodeSettings};
 use kvorum_catalog::clock::{HybridClock, Time};
+use kvorum_catalog::full_disk::reserve_bytes;
 use kvorum_catalog::operations::Operations;
 use kvorum_catalog::system::System;
 use kvorum_catalog::version::{self, Feature};
@@ -39,6 +40,8 @@ use std::time::Duration;
 
 /// The data directory format that supports large collections stored with one entry per element.
 const FORMAT_WITH_ELEMENTS: u32 = 2;
+/// The format in which trees store their past apart from the present.
+const FORMAT_WITH_PAST: u32 = 3;
 
 /// The part of a node that needs no other node.
 pub struct LocalStore {
@@ -155,6 +158,7 @@ impl LocalStore {
         if is_new && local.settings.cluster.is_none() {
             local.store_version(local.founding_version)?;
         }
+        local.raise_format();
         local.timings.expired.follow(&local.namespaces);
         for namespace in local.namespaces.all() {
             local.cursors.lock().describe(namespace.id().id(), &namespace.settings());
@@ -177,8 +181,19 @@ impl LocalStore {
             self.write_with_retry(&batch, Durability::Synced)?.wait()?;
             self.version.fetch_max(version, Relaxed);
             self.cursors.lock().raise_version(version);
+            self.raise_format();
         }
         Ok(())
+    }
+
+    /// Raises the data directory's format as far as the cluster version allows. The node also works without that, so a
+    /// failure, as on a full disk, leaves it to the next call. Blocks.
+    pub fn raise_format(&self) {
+        if self.has(Feature::SeparatePast)
+            && let Err(error) = self.store.raise_format(FORMAT_WITH_PAST)
+        {
+            tracing::debug!("cannot raise the format of the data directory: {error}");
+        }
     }
 
     /// Returns a guard for standalone execution, or `None` if the node is replicated or does not know its
@@ -363,7 +378,8 @@ pub fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.max_value_bytes = settings.max_value_bytes;
     store.background_bytes_per_second = settings.background_bytes_per_second;
     store.open_files_max = settings.open_files_max.unwrap_or(store.open_files_max);
-    // Log segments are preallocated in full, and a node with little memory should not reserve much disk.
+    store.disk_reserve_bytes = reserve_bytes(&*parts.storage.fs, &settings.data_dir);
+    // A segment is freed only as a whole, so it should not be larger than the write buffers.
     store.wal_segment_bytes = (settings.memory_bytes / 4).clamp(1 << 20, 64 << 20);
     store.wal_dir = settings.wal_dir.clone();
     store.wal_retention = if settings.keep_whole_wal { WalRetention::All } else { WalRetention::Freed };

@@ -51,7 +51,7 @@ impl ShardHistory<'_> {
     }
 
     fn value_at(&self, tree_key: &[u8], version: Version) -> Result<Option<Found>> {
-        Ok(self.tree.get(tree_key, &View::at(version).of(self.snapshot))?.filter(Found::is_value))
+        Ok(self.whole_tree().get(tree_key, &View::at(version).of(self.snapshot))?.filter(Found::is_value))
     }
 
     fn old_record(&self, key: &[u8], before: Version) -> Result<Option<Record>> {

@@ -179,7 +179,7 @@ pub fn feed(
 
 impl ShardHistory<'_> {
     pub(crate) fn entry(&self, key: &[u8], view: &View<'_>) -> Result<Option<FoundVersion>> {
-        Ok(with_user_key(key, |key| self.tree.version_of(key, view))?)
+        Ok(with_user_key(key, |key| self.whole_tree().version_of(key, view))?)
     }
 
     /// Describes the change that has left `key` as `view` shows it. `versions` are those of its commit, if known.
@@ -199,7 +199,9 @@ impl ShardHistory<'_> {
         };
         let read = || {
             Result::<_>::Ok(
-                with_user_key(key, |key| self.tree.get(key, view))?.filter(Found::is_value).map(record_of),
+                with_user_key(key, |key| self.whole_tree().get(key, view))?
+                    .filter(Found::is_value)
+                    .map(record_of),
             )
         };
         let detailed = query.wanted.as_ref().zip(versions);

@@ -19,8 +19,9 @@ pub struct ShardHistory<'s> {
 }
 
 /// The versions of a shard's tree that make up its state at a stamp.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct PastState {
+    tree: Tree,
     at: Version,
     /// The commits up to `at` that have later stamps.
     hidden: Vec<Version>,
@@ -50,6 +51,14 @@ impl Retention {
         Ok(Retention { version: first.map_or(segment.top, |first| first.before), time_ms: horizon.time_ms() })
     }
 
+    /// Lets compaction take the versions that are overwritten at `floor` out of the present, and drop those that the
+    /// history does not need.
+    pub fn free_overwritten(self, tree: &Tree, floor: Version) -> kvorum_engine::Result<()> {
+        // In the other order, a compaction in between could move to the past what it may drop.
+        tree.set_floor(floor.min(self.version))?;
+        tree.set_present_floor(floor)
+    }
+
     /// Returns limits that satisfy both.
     #[must_use]
     pub fn and(self, other: Retention) -> Retention {
@@ -58,6 +67,11 @@ impl Retention {
 }
 
 impl PastState {
+    /// Returns the handle through which this state is read. It also finds the keys that have expired since.
+    pub fn tree(&self) -> &Tree {
+        &self.tree
+    }
+
     /// Returns the view of this state in the snapshot for which it was found.
     pub fn view<'v>(&'v self, snapshot: &'v Snapshot) -> View<'v> {
         View::at(self.at).hiding(&self.hidden).of(snapshot)
@@ -95,7 +109,9 @@ impl<'s> ShardHistory<'s> {
     /// Returns the shard's state at `stamp`, which must be closed and not before the horizon.
     pub fn state_at(&self, stamp: Stamp) -> Result<PastState> {
         let (segment, first) = self.first_after(stamp)?;
-        let Some(first) = first else { return Ok(PastState { at: segment.top, hidden: Vec::new() }) };
+        let tree = self.tree_since(stamp);
+        let Some(first) = first else { return Ok(PastState { tree, at: segment.top, hidden: Vec::new() }) };
+
         // Add the transactions across groups that belong to the state but were stored after `first`. Their keys
         // were locked in between, so they do not depend on the commits that are hidden.
         let (mut at, mut high) = (first.before, stamp);
@@ -110,7 +126,18 @@ impl<'s> ShardHistory<'s> {
             let op = record?.commit.op;
             hidden.extend((op < at && hidden.last() != Some(&op)).then_some(op));
         }
-        Ok(PastState { at, hidden })
+        Ok(PastState { tree, at, hidden })
+    }
+
+    /// Returns a handle that finds all entries that had not expired at `stamp`, and so all records with later stamps. It
+    /// leaves out the older parts of the past, which makes a scan near the present cheap.
+    fn tree_since(&self, stamp: Stamp) -> Tree {
+        self.tree.with_past(stamp.time_ms())
+    }
+
+    /// Returns a handle that finds all expired entries and tombstones that the tree still has.
+    pub(crate) fn whole_tree(&self) -> Tree {
+        self.tree.with_past(0)
     }
 
     /// Returns the segment of `stamp`, and the commit with the lowest version among those that it has after `stamp`.
@@ -141,7 +168,8 @@ impl<'s> ShardHistory<'s> {
             return Ok(all[index(upto.max(stamp))..=index(stamp)].to_vec());
         }
         let (mut segment, mut segments) = (Segment::whole(self.top), Vec::new());
-        while let Some(found) = self.tree.get(LAST_FLUSH_KEY, &View::at(segment.top).of(self.snapshot))?
+        let tree = self.tree_since(stamp);
+        while let Some(found) = tree.get(LAST_FLUSH_KEY, &View::at(segment.top).of(self.snapshot))?
             && found.is_value()
             && found.version > self.window.since
             && let (flush, before) = decode_flush(found)?
@@ -162,7 +190,8 @@ impl<'s> ShardHistory<'s> {
     fn scan(&self, top: Version, after: Stamp, upto: Stamp, direction: Direction) -> Result<Records> {
         let (low, high, view) =
             (first_key(after.next()), first_key(upto.next()), View::at(top).of(self.snapshot));
-        let range = (after < upto).then(|| self.tree.range(&low[..]..&high[..], &view, direction));
+        let range =
+            (after < upto).then(|| self.tree_since(after).range(&low[..]..&high[..], &view, direction));
         Ok(Records { range: range.transpose()?, since: self.window.since })
     }
 }

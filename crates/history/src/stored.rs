@@ -49,7 +49,7 @@ impl ShardHistory<'_> {
         let (state, first) = (self.state_at(stamp)?, user_key(&from.key));
         let end = if is_single { [&first[..], &[0]].concat() } else { USER_KEYS_END.to_vec() };
         let (view, mut page, mut room) = (state.view(self.snapshot), StoredPage::default(), bytes_max);
-        for entry in self.tree.range(&first[..]..&end[..], &view, Direction::Forward)? {
+        for entry in state.tree().range(&first[..]..&end[..], &view, Direction::Forward)? {
             let (key, found) = entry?;
             let (key, record) = (Bytes::copy_from_slice(&key[1..]), record_of(found));
             if is_internal_key(&key) {

@@ -132,6 +132,19 @@ pub struct Effects<'r> {
     /// The number of new incarnations (ids of newly expanded collections) that the command has requested.
     requested: u16,
     growth_bytes: u64,
+    space_use: SpaceUse,
+}
+
+/// How a write uses space, which decides whether it is accepted on a full disk. The order is that of increasing need.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SpaceUse {
+    /// The write cannot make the data grow by much, such as `DEL`, `LPOP`, `XTRIM` or `EXPIRE`.
+    #[default]
+    Removes,
+    /// The write adds data, but a worker needs it to drain a queue: `LMOVE`, or the rest of a script that has popped.
+    Moves,
+    /// Any other write.
+    Adds,
 }
 
 impl<'r> Effects<'r> {
@@ -219,6 +232,7 @@ impl<'r> Effects<'r> {
         self.events.clear();
         self.requested = 0;
         self.growth_bytes = 0;
+        self.space_use = SpaceUse::Removes;
     }
 
     /// Returns how much of the effects' size counts towards the `max-size` of their namespace.
@@ -230,6 +244,18 @@ impl<'r> Effects<'r> {
     /// Sets [`growth_bytes`](Effects::growth_bytes).
     pub fn set_growth_bytes(&mut self, bytes: u64) {
         self.growth_bytes = bytes;
+    }
+
+    /// Returns the highest use of space among the commands that have made these changes.
+    #[inline]
+    pub fn space_use(&self) -> SpaceUse {
+        self.space_use
+    }
+
+    /// Raises [`space_use`](Effects::space_use).
+    #[inline]
+    pub fn note_space_use(&mut self, space_use: SpaceUse) {
+        self.space_use = self.space_use.max(space_use);
     }
 
     /// Records a keyspace event for `key`.
@@ -286,6 +312,7 @@ impl<'r> Effects<'r> {
         self.elements.extend(&later.elements);
         self.requested = self.requested.saturating_add(later.requested);
         self.growth_bytes += later.growth_bytes;
+        self.note_space_use(later.space_use);
         later.list.into_iter().for_each(|effect| self.push(effect));
     }
 
@@ -299,6 +326,7 @@ impl<'r> Effects<'r> {
         }
         self.requested = self.requested.saturating_add(later.requested);
         self.growth_bytes += later.growth_bytes;
+        self.note_space_use(later.space_use);
         later.list.into_iter().for_each(|effect| self.push(effect.into_owned()));
     }
 
@@ -306,6 +334,7 @@ impl<'r> Effects<'r> {
     pub fn into_owned(self) -> Effects<'static> {
         let mut owned = Effects { clears: self.clears, requested: self.requested, ..Effects::default() };
         owned.growth_bytes = self.growth_bytes;
+        owned.space_use = self.space_use;
         owned.elements = self.elements.into_owned();
         owned.events = self.events.into_iter().map(|(key, event)| (key.into_owned(), event)).collect();
         self.list.into_iter().for_each(|effect| owned.push(effect.into_owned()));

@@ -58,7 +58,7 @@ pub use command::replicate::{CHECK_POSITION, FLUSH, PATCH, PUBLISH_STAGED, READ_
 pub use command::script::{script_name, script_words, with_caller_rules};
 pub use context::{Context, evaluate, evaluate_at};
 pub use duration::duration_ms;
-pub use effects::{Effect, Effects, Value};
+pub use effects::{Effect, Effects, SpaceUse, Value};
 pub use element::difference::{Difference, EntryChange, field_time_key};
 pub use element::edits::Edit;
 pub use element::patch::{Patch, PatchBuilder, PatchKind, entry_name, incarnation_of_value};

@@ -40,6 +40,7 @@ mod recovery;
 mod regroup;
 mod replica;
 mod seal;
+mod space;
 mod status;
 mod transactions;
 mod transfer;

@@ -116,6 +116,7 @@ impl ShardReplica {
             without_tombstones: gc_floor,
             lazy_since: None,
             awaited_learners: None,
+            is_group_full: false,
             halted: None,
             again: VecDeque::new(),
             effects: Effects::new(),

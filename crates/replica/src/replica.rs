@@ -13,7 +13,7 @@ use crate::outbox::{Done, Outbox, ReplicaInput};
 use crate::pause::Pause;
 use crate::pending_records::Records;
 use crate::seal::Seal;
-use crate::transfer::{OutgoingTransfers, Receiver, check_piece, may_use_reserve};
+use crate::transfer::{OutgoingTransfers, Receiver, check_piece};
 use crate::wire::ShardMessage;
 use crate::write_set::Payload;
 use bytes::Bytes;
@@ -86,6 +86,8 @@ pub struct ShardReplica {
     pub(super) lazy_since: Option<Moment>,
     /// The learners that take effect when this replica begins to lead.
     pub(super) awaited_learners: Option<Members>,
+    /// See [`ShardReplica::is_group_full`].
+    pub(super) is_group_full: bool,
     pub(super) halted: Option<kvorum_engine::Error>,
     pub(super) again: VecDeque<(Input, Attachment)>,
     /// A buffer for the effects that the replication state machine emits, kept to avoid allocation.
@@ -138,21 +140,15 @@ impl ShardReplica {
         let shards = self.group.shards.count;
         let attached = match &mut message {
             Message::Write { item, .. } => {
-                let only_frees = match self.store.admission() {
-                    Ok(()) => false,
-                    Err(error @ Error::DiskFull { .. }) => !may_use_reserve(&error),
-                    // The store accepts no writes now, so drop this one without acknowledging it. The leader
-                    // will resend it.
-                    Err(_) => return,
-                };
+                if !self.accepts_items() {
+                    // Drop the item without acknowledging it. The leader will resend it.
+                    return;
+                }
                 let Some(payload) = Payload::parse(payload).ok().filter(|payload| payload.fits(shards))
                 else {
                     tracing::warn!(%from, op = %item.op, "dropped an item with malformed writes");
                     return;
                 };
-                if only_frees && !payload.frees() {
-                    return;
-                }
                 // Compute the digest from the data to be stored instead of trusting the leader's; otherwise
                 // comparing digests would detect nothing.
                 if !payload.is_read_back() {

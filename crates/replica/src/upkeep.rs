@@ -42,8 +42,8 @@ impl ShardReplica {
             self.trees.iter().try_for_each(|(_, tree)| tree.set_tombstone_floor(tombstones.version()))?;
             self.floors.tombstones = tombstones;
         }
-        let passed = passed.at_most(self.floors.time_ms).at_most(retention.time_ms);
-        self.trees.iter().try_for_each(|(_, tree)| passed.free_expired(tree))?;
+        let passed = passed.at_most(self.floors.time_ms);
+        self.trees.iter().try_for_each(|(_, tree)| passed.free_expired_keeping(tree, retention.time_ms))?;
         self.announce_watermarks(now, out);
         Ok(())
     }
@@ -92,8 +92,8 @@ impl ShardReplica {
         self.floors.sample(now, self.floors.longest_micros);
         let pinned = self.sources.lowest_needed().min(self.pause.lowest_needed(now));
         let history = self.floors.aged(now, micros).min(pinned).min(self.replica.floor_limit()).min(limit);
-        let floor = history.version().min(self.retention().version);
-        self.trees.iter().try_for_each(|(_, tree)| tree.set_floor(floor))?;
+        let retention = self.retention();
+        self.trees.iter().try_for_each(|(_, tree)| retention.free_overwritten(tree, history.version()))?;
         self.floors.history = self.floors.history.max(history);
         Ok(history)
     }

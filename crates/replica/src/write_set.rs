@@ -31,10 +31,6 @@ const DELETE: u8 = 2;
 const EXPIRES: u8 = 16;
 const HAS_SHARD: u8 = 32;
 
-/// The number of bytes that a deleting item may add and still count as freeing space. This leaves room for
-/// the request's idempotency record.
-const FREES_BESIDE_BYTES_MAX: usize = 4 << 10;
-
 /// A larger item gets no element records, because with them it might not fit into a message.
 const ELEMENTS_RECORDED_BYTES_MAX: usize = 12 << 20;
 
@@ -148,12 +144,6 @@ impl WriteSet {
     /// so their digest may differ from that of the original writes.
     pub(super) fn mark_read_back(&mut self) {
         self.set(READ_BACK);
-    }
-
-    /// Returns whether the writes add no data, or delete something while adding very little. Such writes are
-    /// accepted on a full disk.
-    pub fn frees(&self) -> bool {
-        self.clone().finish().frees()
     }
 
     fn set(&mut self, flag: u8) {
@@ -353,18 +343,6 @@ impl Payload {
         self.keys == Keys::All
     }
 
-    /// Returns whether the writes add no data, or delete something while adding very little. Such writes are
-    /// accepted on a full disk.
-    pub(super) fn frees(&self) -> bool {
-        let (mut deletes, mut added) = (self.clears(), 0);
-        // The history does not count, or a full disk would keep it from being shortened.
-        for write in self.writes().filter(|write| write.key.first() != Some(&(KeyKind::History as u8))) {
-            deletes |= write.value.is_none();
-            added += write.value.map_or(0, |value| write.key.len() + value.len());
-        }
-        added == 0 || deletes && added <= FREES_BESIDE_BYTES_MAX
-    }
-
     pub(super) fn is_read_back(&self) -> bool {
         self.bytes.first().is_some_and(|flags| flags & READ_BACK != 0)
     }
@@ -448,28 +426,6 @@ mod tests {
         assert_ne!(other.finish().digest(op), digest);
         assert_ne!(some().finish().digest(OpId::from_version(6)), digest);
         assert_eq!(WriteSet::new().finish().digest(op), Digest::default());
-    }
-
-    #[test]
-    fn writes_that_free_space_are_distinguished_from_those_that_add_data() {
-        let of = |make: &dyn Fn(&mut WriteSet)| {
-            let mut writes = WriteSet::new();
-            make(&mut writes);
-            assert_eq!(writes.frees(), writes.clone().finish().frees());
-            writes.frees()
-        };
-        let none = Attributes::default();
-        assert!(of(&|_| ()), "the time alone");
-        assert!(of(&|writes| writes.delete(b"a", none)) && of(&WriteSet::clear));
-        assert!(of(&|writes| {
-            writes.delete(b"a", none);
-            writes.put(b"id", b"reply", none);
-        }));
-        assert!(!of(&|writes| writes.put(b"a", b"one", none)));
-        assert!(!of(&|writes| {
-            writes.delete(b"a", none);
-            writes.put(b"b", &[7; FREES_BESIDE_BYTES_MAX], none);
-        }));
     }
 
     #[test]

@@ -148,8 +148,10 @@ impl Round<'_> {
     fn move_member(&mut self, shard: ShardId, row: &GroupRow) -> Option<Change> {
         let (epoch, manager) = row.manager()?;
         let members = row.members().as_slice();
-        let candidates: Vec<StoreId> =
-            self.free_nodes(shard, row).filter(|store| self.is_up(*store)).collect();
+        let candidates: Vec<StoreId> = self
+            .free_nodes(shard, row)
+            .filter(|store| self.is_up(*store) && self.has_space(shard, *store))
+            .collect();
         let improvement = |from: StoreId| {
             let others: Vec<StoreId> = members.iter().copied().filter(|store| *store != from).collect();
             let (cost, to) = self.spread.cheapest(shard, candidates.iter().copied(), &others)?;

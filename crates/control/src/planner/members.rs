@@ -95,7 +95,7 @@ impl Round<'_> {
     }
 
     /// Returns the store to remove if `stores` has too many replicas: first one that is due to be replaced,
-    /// then an unreachable one, then the one that is worst for an even spread of replicas.
+    /// then an unreachable one, then one with a full disk, then the one that is worst for an even spread of replicas.
     fn member_to_remove(&self, shard: ShardId, stores: &[StoreId], manager: StoreId) -> Option<StoreId> {
         // The leader is never removed here. If it is the surplus member, it transfers its leadership first.
         if stores.len() - usize::from(self.needs_replacement(manager)) <= self.map.wanted(shard.namespace) {
@@ -106,6 +106,7 @@ impl Round<'_> {
             (
                 self.needs_replacement(*store),
                 !self.view.is_alive(*store),
+                self.view.is_full(*store),
                 cost,
                 placement::weight(shard, *store),
             )
@@ -139,7 +140,10 @@ impl Round<'_> {
         }
         let lost = |store: &StoreId| {
             let silent = self.view.dead.get(store).map_or(0, |since| self.view.now.saturating_sub(*since));
-            silent >= LEARNER_TIMEOUT_MICROS || !self.can_take(*store) || self.view.is_damaged(shard, *store)
+            silent >= LEARNER_TIMEOUT_MICROS
+                || !self.can_take(*store)
+                || self.view.is_damaged(shard, *store)
+                || self.full.contains(store)
         };
         let kept: Vec<StoreId> = learners.as_slice().iter().copied().filter(|store| !lost(store)).collect();
         if kept.len() < learners.as_slice().len() {
@@ -161,12 +165,12 @@ impl Round<'_> {
                 store
             }
             None if needed => self.spare(shard, row)?,
-            None => return None,
+            None => self.relief(shard, row)?,
         };
         Some(Members::of(&[next]))
     }
 
-    /// The best node for a new replica. A draining node is chosen only if there is no other.
+    /// The best node for a new replica. One that is draining or short of space is chosen only if there is no other.
     fn spare(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
         let staying: Vec<StoreId> = row
             .members()
@@ -175,11 +179,17 @@ impl Round<'_> {
             .copied()
             .filter(|store| !self.needs_replacement(*store))
             .collect();
-        let of = |drains: bool| {
-            let fits = |store: &StoreId| (self.map.state(*store) == NodeState::Draining) == drains;
+        let of = |drains: bool, has_space: bool| {
+            let fits = |store: &StoreId| {
+                (self.map.state(*store) == NodeState::Draining) == drains
+                    && self.has_space(shard, *store) == has_space
+            };
             self.spread.cheapest(shard, self.free_nodes(shard, row).filter(fits), &staying)
         };
-        let (_, chosen) = of(false).or_else(|| of(true))?;
+        let (_, chosen) = of(false, true)
+            .or_else(|| of(true, true))
+            .or_else(|| of(false, false))
+            .or_else(|| of(true, false))?;
         self.add_learner(shard, chosen);
         Some(chosen)
     }
@@ -192,6 +202,7 @@ impl Round<'_> {
                 && !all_replicas.contains(store)
                 && self.view.is_alive(*store)
                 && self.can_take(*store)
+                && !self.view.is_full(*store)
                 // Skip a node that reports a damaged replica of this group, because it has not deleted that
                 // replica yet.
                 && !self.view.is_damaged(shard, *store)
@@ -207,6 +218,7 @@ impl Round<'_> {
     pub(super) fn add_learner(&mut self, shard: ShardId, store: StoreId) {
         *self.learning.entry(store).or_default() += 1;
         self.learner_count += 1;
+        *self.incoming_bytes.entry(store).or_default() += self.spread.bytes_of(shard);
         self.spread.add(shard, store);
     }
 

@@ -7,6 +7,7 @@ mod balance;
 mod balance_tests;
 mod config;
 mod congestion;
+mod full_disks;
 mod leaders;
 #[cfg(test)]
 mod load_tests;
@@ -61,6 +62,7 @@ pub(crate) struct Planner {
     /// The nodes whose store or clock was unfit for leading, and when that was last observed.
     unfit: BTreeMap<StoreId, u64>,
     slow_disks: slow_disks::SlowDisks,
+    full_disks: full_disks::FullDisks,
     congestion: congestion::Congestion,
     policy: policy::Policy,
     balanced: u64,
@@ -94,6 +96,8 @@ struct Round<'a> {
     unfit: &'a BTreeMap<StoreId, u64>,
     /// The nodes whose disks are much slower than the others'.
     slow: BTreeSet<StoreId>,
+    /// The nodes whose disks have been full for a while.
+    full: BTreeSet<StoreId>,
     /// The distribution of replicas over the nodes, including the changes of this planning round.
     spread: spread::Spread<'a>,
     congested: &'a BTreeSet<StoreId>,
@@ -105,6 +109,8 @@ struct Round<'a> {
     /// The number of learners per node.
     learning: BTreeMap<StoreId, usize>,
     learner_count: usize,
+    /// The size of the learners on each node.
+    incoming_bytes: BTreeMap<StoreId, u64>,
     /// The members that each group needs for a split, a merge or a move of its leader.
     wanted_members: BTreeMap<ShardId, Members>,
     /// The leaders that running decisions have chosen.
@@ -120,10 +126,16 @@ impl Planner {
     /// Returns the changes to propose now.
     pub(crate) fn plan(&mut self, map: &Map, view: &View) -> Vec<Change> {
         self.observe(map, view);
+        let spread = spread::Spread::of(map, view);
         let mut learning = BTreeMap::new();
-        for learner in map.groups.values().flat_map(|row| row.learners.as_slice()) {
-            *learning.entry(*learner).or_insert(0) += 1;
+        let mut incoming_bytes = BTreeMap::new();
+        for (shard, row) in &map.groups {
+            for learner in row.learners.as_slice() {
+                *learning.entry(*learner).or_insert(0) += 1;
+                *incoming_bytes.entry(*learner).or_insert(0) += spread.bytes_of(*shard);
+            }
         }
+
         let mut round = Round {
             map,
             view,
@@ -131,7 +143,9 @@ impl Planner {
             unfit: &self.unfit,
             congested: &self.congestion.suspects,
             slow: self.slow_disks.slow(view.now).collect(),
-            spread: spread::Spread::of(map, view),
+            full: self.full_disks.lasting(view.now),
+            incoming_bytes,
+            spread,
             places: places::Places::of(map, view),
             surplus: BTreeMap::new(),
             managed: map.managed(),
@@ -215,6 +229,7 @@ impl Planner {
             }
         }
         self.slow_disks.observe(view);
+        self.full_disks.observe(view);
         let slow = self.slow_disks.slow(now).collect();
         self.congestion.observe(view, &slow);
         let cut_off = view.broken_links.iter().flat_map(|(one, other)| [*one, *other]);

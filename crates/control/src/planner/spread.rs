@@ -28,24 +28,22 @@ pub(super) struct Cost {
 pub(super) struct Spread<'a> {
     map: &'a Map,
     view: &'a View,
-    /// The approximate size of one shard of each namespace, in multiples of `SMALL_SHARD_BYTES`.
-    shard_weights: BTreeMap<u16, u64>,
+    /// The size of one shard of each namespace, unless it is small.
+    shard_bytes: BTreeMap<u16, u64>,
     of_namespace: BTreeMap<(u16, StoreId), u64>,
     weights: BTreeMap<StoreId, u64>,
 }
 
 impl<'a> Spread<'a> {
     pub(super) fn of(map: &'a Map, view: &'a View) -> Spread<'a> {
-        let mut shard_weights = BTreeMap::new();
+        let mut shard_bytes = BTreeMap::new();
         for (namespace, bytes) in view.replicas.values().flat_map(|report| &report.shard_bytes) {
-            // Round the shard size to a power of two, so that replicas do not move whenever a compaction
-            // changes their size a little.
-            let weight = (bytes / ReplicaReport::SMALL_SHARD_BYTES).next_power_of_two();
-            let known: &mut u64 = shard_weights.entry(*namespace).or_default();
-            *known = weight.max(*known);
+            let known: &mut u64 = shard_bytes.entry(*namespace).or_default();
+            *known = (*bytes).max(*known);
         }
+
         let mut spread =
-            Spread { map, view, shard_weights, of_namespace: BTreeMap::new(), weights: BTreeMap::new() };
+            Spread { map, view, shard_bytes, of_namespace: BTreeMap::new(), weights: BTreeMap::new() };
         for (shard, row) in &map.groups {
             row.planned().into_iter().for_each(|store| spread.add(*shard, store));
         }
@@ -54,7 +52,16 @@ impl<'a> Spread<'a> {
 
     fn weight_of(&self, shard: ShardId) -> u64 {
         let shards = self.map.groups.get(&shard).map_or(1, |row| u64::from(row.shards));
-        self.shard_weights.get(&shard.namespace).map_or(1, |weight| weight * shards)
+        // Round the shard size to a power of two, so that replicas do not move whenever a compaction changes their
+        // size a little.
+        let weight = |bytes: &u64| (bytes / ReplicaReport::SMALL_SHARD_BYTES).next_power_of_two() * shards;
+        self.shard_bytes.get(&shard.namespace).map_or(1, weight)
+    }
+
+    /// Returns the size of a replica of the group in bytes, or 0 if its shards are too small to be reported.
+    pub(super) fn bytes_of(&self, shard: ShardId) -> u64 {
+        let shards = self.map.groups.get(&shard).map_or(1, |row| u64::from(row.shards));
+        self.shard_bytes.get(&shard.namespace).map_or(0, |bytes| bytes * shards)
     }
 
     pub(super) fn add(&mut self, shard: ShardId, store: StoreId) {

@@ -109,7 +109,9 @@ impl BlobStore {
     /// Records that the blob file was durably removed from the manifest. It is deleted after the last
     /// reference is dropped.
     pub(crate) fn remove_when_unused(&self) {
-        self.removed.store(true, Relaxed);
+        if !self.removed.swap(true, Relaxed) {
+            self.files.graveyard.expect_file(self.meta.file_bytes);
+        }
     }
 }
 
@@ -118,7 +120,7 @@ impl Drop for BlobStore {
         self.files.cache.forget(self.key);
         if self.removed.load(Relaxed) {
             self.files.cache.damaged.forget(&self.path());
-            self.files.graveyard.bury(&self.path());
+            self.files.graveyard.bury(&self.path(), self.meta.file_bytes);
         }
     }
 }

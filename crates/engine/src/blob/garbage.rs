@@ -1,12 +1,14 @@
 //! Selects the blob files that are worth garbage collecting.
 
-use super::BlobSet;
 use crate::sst::TableMeta;
+use crate::tree::Sources;
+use crate::version::BlobFile;
+use std::cmp::Reverse;
 use std::collections::HashMap;
 
 /// A blob file is garbage collected when its dead bytes reach its size divided by this number.
 const DEAD_PART: u64 = 2;
-/// The blob file with the most dead bytes is garbage collected, whatever its own ratio, when the dead bytes
+/// The blob file with the largest share of dead bytes is garbage collected, whatever its own ratio, when the dead bytes
 /// of all blob files reach their total size divided by this number.
 const DEAD_PART_OF_ALL: u64 = 4;
 
@@ -19,22 +21,56 @@ pub(crate) fn live_bytes<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Has
     live
 }
 
-/// Returns the blob files to garbage collect. Only a few are chosen at a time, because their live values are
-/// moved out table by table.
-pub(crate) fn victims(blobs: &BlobSet, live: &HashMap<u64, u64>) -> Vec<u64> {
-    let mut files: Vec<(u64, u64, u64)> = blobs
-        .iter()
-        .map(|blob| (blob.meta.id, blob.meta.value_bytes, live.get(&blob.meta.id).copied().unwrap_or(0)))
-        .map(|(id, all, live)| (all.saturating_sub(live), all, id))
-        .filter(|&(dead, all, _)| dead > 0 && dead < all)
-        .collect();
-    files.sort_unstable_by(|a, b| b.cmp(a));
-    let all: u64 = blobs.iter().map(|blob| blob.meta.value_bytes).sum();
-    let dead: u64 = files.iter().map(|(dead, ..)| dead).sum();
-    let worst = files.first().filter(|_| dead >= all / DEAD_PART_OF_ALL).map(|(_, _, id)| *id);
-    let half = files.iter().filter(|(dead, all, _)| *dead >= all / DEAD_PART).map(|(_, _, id)| *id);
-    let mut victims: Vec<u64> = worst.into_iter().chain(half).collect();
-    victims.sort_unstable();
-    victims.dedup();
+/// The sizes of the values in a blob file.
+struct Usage {
+    file: u64,
+    all: u64,
+    dead: u64,
+    /// The bytes that the present refers to. The past is never rewritten for their sake, because it ends by itself.
+    movable: u64,
+}
+
+impl Usage {
+    fn dead_thousandths(&self) -> u64 {
+        self.dead * 1000 / self.all.max(1)
+    }
+}
+
+/// Returns the blob files to garbage collect, whose live values are then moved out table by table. The files with the
+/// largest share of dead bytes come first, and more than one is chosen only if their values fit into `moved_bytes_max`.
+///
+/// If space is short, `dead_min` is the share in thousandths that makes a file worth collecting.
+pub(crate) fn victims(sources: &Sources, dead_min: Option<u64>, moved_bytes_max: u64) -> Vec<u64> {
+    let present = live_bytes(sources.levels.tables().map(|table| &table.meta));
+    let past = live_bytes(sources.past.tables().map(|table| &table.meta));
+    let usage = |blob: &BlobFile| {
+        let movable = present.get(&blob.id).copied().unwrap_or(0);
+        let live = movable + past.get(&blob.id).copied().unwrap_or(0);
+        Usage { file: blob.id, all: blob.value_bytes, dead: blob.value_bytes.saturating_sub(live), movable }
+    };
+
+    let mut files: Vec<Usage> = sources.blobs.iter().map(|blob| usage(&blob.meta)).collect();
+    let all: u64 = files.iter().map(|usage| usage.all).sum();
+    // A file with values of the past cannot be freed now, so copying its other values would only take more space.
+    files.retain(|usage| {
+        usage.dead > 0 && usage.movable > 0 && !(dead_min.is_some() && past.contains_key(&usage.file))
+    });
+    files.sort_unstable_by_key(|usage| (Reverse(usage.dead_thousandths()), usage.file));
+    let has_much_garbage = files.iter().map(|usage| usage.dead).sum::<u64>() >= all / DEAD_PART_OF_ALL;
+
+    let mut victims = Vec::new();
+    let mut moved_bytes = 0;
+    for usage in files {
+        moved_bytes += usage.movable;
+        let is_worth_it = usage.dead_thousandths() >= dead_min.unwrap_or(1000 / DEAD_PART);
+        let is_chosen = match victims.is_empty() {
+            true => is_worth_it || has_much_garbage,
+            false => is_worth_it && moved_bytes <= moved_bytes_max,
+        };
+        if !is_chosen {
+            break;
+        }
+        victims.push(usage.file);
+    }
     victims
 }

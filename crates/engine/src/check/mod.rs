@@ -129,7 +129,7 @@ pub struct CheckProgress {
 }
 
 fn file_bytes(record: &TreeRecord) -> u64 {
-    let tables = record.levels.iter().flatten().map(|(meta, _)| meta.file_bytes);
+    let tables = record.tables().map(|(meta, _)| meta.file_bytes);
     tables.chain(record.blobs.values().map(|blob| blob.file_bytes)).sum()
 }
 
@@ -194,7 +194,7 @@ impl Source {
         checked: &mut Checked,
         show: &mut dyn FnMut(u64),
     ) -> Result<()> {
-        for (meta, _) in record.levels.iter().flatten() {
+        for (meta, _) in record.tables() {
             checked.files += 1;
             show(checked.bytes);
             checked.bytes += meta.file_bytes;

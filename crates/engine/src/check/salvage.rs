@@ -7,7 +7,7 @@ use crate::blob::BlobSet;
 use crate::error::{Error, Result};
 use crate::options::{Parts, PurgeKeys, Settings, TreeSettings};
 use crate::record::{CLEAR_BELOW_TAG, Operations};
-use crate::recovery::FORMAT_NEWEST;
+use crate::recovery::FORMAT_WITH_PURGES;
 use crate::sst::{Space, Table, TableIter};
 use crate::store::Store;
 use crate::tree::Tree;
@@ -106,14 +106,14 @@ struct Saver<'a> {
 }
 
 impl Saver<'_> {
-    /// Copies the tables of a tree, starting with the deepest level and, in level 0, with the oldest table.
+    /// Copies the tables of a tree, oldest first.
     fn tables(&mut self, source: &Source, record: &TreeRecord, tree: &Tree) -> Result<()> {
         let blobs = BlobSet::new(&source.files, record.blobs.values().copied());
         let mut checked = std::mem::take(&mut self.salvaged.checked);
-        checked.files += (record.levels.iter().flatten().count() + record.blobs.len()) as u64;
+        checked.files += (record.tables().count() + record.blobs.len()) as u64;
         checked.bytes += file_bytes(record);
         let mut unread = Unread::default();
-        for (meta, foreign) in record.levels.iter().rev().flatten() {
+        for (meta, foreign) in record.tables() {
             let properties = &meta.properties;
             let mut missing = properties.entries + properties.notes + properties.clears;
             let path = source.files.table_path(meta.id);
@@ -226,7 +226,7 @@ impl Saver<'_> {
 
     fn write(&mut self) -> Result<()> {
         if self.has_purges {
-            self.store.raise_format(FORMAT_NEWEST)?;
+            self.store.raise_format(FORMAT_WITH_PURGES)?;
         }
         let batch = std::mem::take(&mut self.batch);
         loop {

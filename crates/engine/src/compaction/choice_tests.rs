@@ -1,17 +1,23 @@
 //! Tests of the compaction strategy without files: its choices, and that it converges to a tree that needs no
 //! compaction.
 
-use super::garbage::{Baseline, GcLimits};
+use super::garbage::{Baseline, GARBAGE_MIN, GcLimits};
 use super::purge::Purges;
 use super::rules::MemorySpan;
-use super::strategy::{Choice, LEVELS, Shape, Sizes, choose};
-use crate::sst::{BlobUse, Compression, Properties, TableMeta};
+use super::strategy::{Choice, Demands, LEVELS, Shape, Sizes, choose};
+use crate::sst::{BlobUse, Compression, ExpirySampler, Properties, TableMeta};
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-const SIZES: Sizes = Sizes { level_0_bytes: 1000, table_bytes: 400, idle: false, is_disk_full: false };
+const SIZES: Sizes = Sizes {
+    level_0_bytes: 1000,
+    table_bytes: 400,
+    idle: false,
+    garbage_min: GARBAGE_MIN,
+    step_bytes: u64::MAX,
+};
 
 static NO_PURGES: LazyLock<Purges> = LazyLock::new(Purges::default);
 static NO_BASELINE: LazyLock<HashMap<u64, Baseline>> = LazyLock::new(HashMap::new);
@@ -19,6 +25,9 @@ static NO_BASELINE: LazyLock<HashMap<u64, Baseline>> = LazyLock::new(HashMap::ne
 fn keep_all() -> GcLimits<'static> {
     GcLimits {
         floor: Some(0),
+        present: None,
+        present_clear: None,
+        smallest_in_past: u64::MAX,
         tombstone_floor: 0,
         expiry_floor: 0,
         notes_floor: 0,
@@ -54,8 +63,17 @@ fn levels(filled: Vec<(usize, TableMeta)>) -> Levels {
 }
 
 fn chosen(levels: &Levels, gc_limits: &GcLimits<'_>) -> Option<Choice> {
+    chosen_with(levels, &SIZES, gc_limits, &Demands::default())
+}
+
+fn chosen_with(
+    levels: &Levels,
+    sizes: &Sizes,
+    gc_limits: &GcLimits<'_>,
+    demands: &Demands,
+) -> Option<Choice> {
     let shape = Shape { levels: std::array::from_fn(|level| levels[level].iter().collect()) };
-    choose(&shape, &SIZES, gc_limits, &[])
+    choose(&shape, sizes, gc_limits, demands)
 }
 
 #[test]
@@ -99,7 +117,7 @@ fn an_idle_store_compacts_level_0_if_that_is_cheap() {
     let shape = |bytes| levels(vec![(0, table(9, 0, 50, 100)), (6, table(1, 0, 30, bytes))]);
     let quiet = |levels: &Levels| {
         let shape = Shape { levels: std::array::from_fn(|level| levels[level].iter().collect()) };
-        choose(&shape, &Sizes { idle: true, ..SIZES }, &keep_all(), &[])
+        choose(&shape, &Sizes { idle: true, ..SIZES }, &keep_all(), &Demands::default())
     };
     assert_eq!(chosen(&shape(900), &keep_all()), None);
     assert_eq!(quiet(&shape(900)), Some(Choice::Merge { inputs: vec![9, 1], to: 6 }));
@@ -132,7 +150,7 @@ fn garbage_is_rewritten_though_no_level_is_too_large() {
     assert_eq!(chosen(&tree, &may), Some(Choice::Merge { inputs: vec![1], to: 6 }));
     let looked_at = GcLimits { oldest_view: 0, ..may };
     assert_eq!(chosen(&tree, &looked_at), None, "a snapshot may still need it");
-    let tried = HashMap::from([(1, may.baseline_of(&tree[6][0].properties))]);
+    let tried = HashMap::from([(1, may.baseline_of(&tree[6][0].properties, 6))]);
     assert_eq!(chosen(&tree, &GcLimits { baseline: &tried, ..may }), None, "it was tried");
     let shadowed = levels(vec![(6, with(table(1, 0, 9, 500), |p| p.shadowed = 40))]);
     assert_eq!(chosen(&shadowed, &may), Some(Choice::Merge { inputs: vec![1], to: 6 }));
@@ -169,6 +187,7 @@ fn fully_expired_tables_are_dropped_unless_older_entries_would_reappear() {
         GcLimits { expiry_floor: 7, ..may },
         GcLimits { tombstone_floor: 99, ..may },
         GcLimits { oldest_view: 0, ..may },
+        GcLimits { smallest_in_past: 100, ..may },
         GcLimits { memory: MemorySpan { smallest_version: 100, has_retracts: false }, ..may },
     ] {
         assert_ne!(chosen(&tree(vec![]), &blocked), drop);
@@ -196,11 +215,15 @@ fn cleared_tables_and_released_notes_are_dropped_unread() {
 
 #[test]
 fn tables_that_refer_to_a_collected_blob_file_are_rewritten() {
+    let emptying = |file| Demands { victims: vec![file], ..Demands::default() };
     let points = |p: &mut Properties| p.blobs.push(BlobUse { file: 70, bytes: 10, values: 1 });
     let tree = levels(vec![(6, table(1, 0, 9, 50)), (6, with(table(2, 10, 19, 50), points))]);
     let shape = Shape { levels: std::array::from_fn(|level| tree[level].iter().collect()) };
-    assert_eq!(choose(&shape, &SIZES, &keep_all(), &[71]), None);
-    assert_eq!(choose(&shape, &SIZES, &keep_all(), &[70]), Some(Choice::Merge { inputs: vec![2], to: 6 }));
+    assert_eq!(choose(&shape, &SIZES, &keep_all(), &emptying(71)), None);
+    assert_eq!(
+        choose(&shape, &SIZES, &keep_all(), &emptying(70)),
+        Some(Choice::Merge { inputs: vec![2], to: 6 })
+    );
 }
 
 /// Simulates a choice using only properties. The outputs cover the inputs' keys, split at the table size.
@@ -218,9 +241,22 @@ fn carry_out(levels: &mut Levels, choice: &Choice, next_id: &mut u64) {
             assert!(from < *to, "tables move down");
             insert(levels, *to, table);
         }
+        Choice::Split { inputs, level, cuts, .. } => {
+            let inputs: Vec<_> = inputs.iter().map(|id| take(*id).unwrap().1).collect();
+            let low = inputs.iter().map(|t| number(&t.properties.smallest_key)).min().unwrap();
+            let high = inputs.iter().map(|t| number(&t.properties.largest_key)).max().unwrap();
+            let bytes: u64 = inputs.iter().map(|t| t.file_bytes).sum();
+            let age = inputs.iter().map(|t| t.properties.largest_sequence).max().unwrap();
+            let bounds: Vec<u32> =
+                [low].into_iter().chain(cuts.iter().map(number)).chain([high + 1]).collect();
+            for piece in bounds.windows(2) {
+                *next_id += 1;
+                let output = table(*next_id, piece[0], piece[1] - 1, bytes / (bounds.len() as u64 - 1));
+                insert(levels, *level, with(output, |p| p.largest_sequence = age));
+            }
+        }
         Choice::Merge { inputs, to } => {
             let inputs: Vec<_> = inputs.iter().map(|id| take(*id).unwrap().1).collect();
-            let number = |key: &Bytes| u32::from_be_bytes(key[..].try_into().unwrap());
             let low = inputs.iter().map(|t| number(&t.properties.smallest_key)).min().unwrap();
             let high = inputs.iter().map(|t| number(&t.properties.largest_key)).max().unwrap();
             let bytes: u64 = inputs.iter().map(|t| t.file_bytes).sum();
@@ -239,6 +275,10 @@ fn carry_out(levels: &mut Levels, choice: &Choice, next_id: &mut u64) {
             }
         }
     }
+}
+
+fn number(key: &Bytes) -> u32 {
+    u32::from_be_bytes(key[..].try_into().unwrap())
 }
 
 fn insert(levels: &mut Levels, level: usize, table: TableMeta) {
@@ -277,14 +317,91 @@ proptest! {
     }
 }
 
+/// Returns a table of 100 entries, of which `early` expire at the time 5 and the others at 9000.
+fn expiring(early: u64) -> TableMeta {
+    let mut sampler = ExpirySampler::default();
+    (0..100).for_each(|entry| sampler.add(50, Some(if entry < early { 5 } else { 9000 }), entry));
+    with(table(1, 0, 9, 50), |p| {
+        (p.expiring, p.expiry) = (100, Some((5, 9000)));
+        p.expiry_spread = sampler.finish().map(Box::new);
+    })
+}
+
+/// Regression test: the estimate assumed that the expiry times are evenly spread between the first and the last.
 #[test]
-fn one_entry_that_expires_late_does_not_keep_the_others_on_a_full_disk() {
-    let tree =
-        levels(vec![(6, with(table(1, 0, 9, 50), |p| (p.expiring, p.expiry) = (100, Some((5, 9000)))))]);
-    let shape = Shape { levels: std::array::from_fn(|level| tree[level].iter().collect()) };
-    let (may, full) =
-        (GcLimits { floor: Some(100), expiry_floor: 8, ..keep_all() }, Sizes { is_disk_full: true, ..SIZES });
-    assert_eq!(chosen(&tree, &may), None);
-    assert_eq!(choose(&shape, &full, &may, &[]), Some(Choice::Merge { inputs: vec![1], to: 6 }));
-    assert_eq!(choose(&shape, &full, &GcLimits { expiry_floor: 4, ..may }, &[]), None);
+fn one_entry_that_expires_late_does_not_keep_the_others() {
+    let may = GcLimits { floor: Some(100), expiry_floor: 8, ..keep_all() };
+    let rewritten = Some(Choice::Merge { inputs: vec![1], to: 6 });
+    let most = levels(vec![(6, expiring(99))]);
+    assert_eq!(chosen(&most, &may), rewritten);
+    assert_eq!(chosen(&most, &GcLimits { expiry_floor: 4, ..may }), None);
+
+    let of_earlier_release = levels(vec![(6, with(expiring(99), |p| p.expiry_spread = None))]);
+    assert_eq!(chosen(&of_earlier_release, &may), rewritten);
+
+    let one = levels(vec![(6, expiring(1))]);
+    assert_eq!(chosen(&one, &may), None);
+    assert_eq!(chosen_with(&one, &Sizes { garbage_min: 0, ..SIZES }, &may, &Demands::default()), rewritten);
+}
+
+#[test]
+fn a_fresh_table_is_cleaned_in_place_before_it_meets_a_much_larger_level() {
+    let deleted = |p: &mut Properties| (p.tombstones, p.largest_tombstone) = (90, Some(80));
+    let tree = levels(vec![(0, with(table(2, 0, 9, 50), deleted)), (6, table(1, 0, 9, 5000))]);
+    let may = GcLimits { floor: Some(100), tombstone_floor: 100, ..keep_all() };
+    assert_eq!(chosen(&tree, &may), Some(Choice::Merge { inputs: vec![2], to: 0 }));
+
+    let survived = HashMap::from([(2, may.baseline_of(&tree[0][0].properties, 0))]);
+    let again = chosen(&tree, &GcLimits { baseline: &survived, ..may });
+    assert_eq!(again, Some(Choice::Merge { inputs: vec![2, 1], to: 6 }));
+}
+
+#[test]
+fn a_few_tombstones_are_removed_once_scans_have_paid_for_it() {
+    let deleted = |p: &mut Properties| (p.tombstones, p.largest_tombstone) = (5, Some(80));
+    let tree = levels(vec![(6, with(table(1, 0, 9, 500), deleted))]);
+    let may = GcLimits { floor: Some(100), tombstone_floor: 100, ..keep_all() };
+    let skipped = |entries| Demands { skipped: HashMap::from([(1, entries)]), ..Demands::default() };
+
+    assert_eq!(chosen_with(&tree, &SIZES, &may, &skipped(1 << 17)), None);
+    assert_eq!(
+        chosen_with(&tree, &SIZES, &may, &skipped(1 << 18)),
+        Some(Choice::Merge { inputs: vec![1], to: 6 })
+    );
+    assert_eq!(chosen_with(&tree, &SIZES, &keep_all(), &skipped(1 << 18)), None, "they are still needed");
+}
+
+/// Regression test: a merge that needed more than a quarter of the free space never ran on a full disk. The steps must
+/// also end, although splits and merges within level 0 can undo each other.
+#[test]
+fn on_a_full_disk_everything_reaches_the_last_level_in_small_steps() {
+    for upper_tables in 1..10 {
+        for upper_bytes in [50, 100, 200] {
+            for step_bytes in [600, 1000, 1500] {
+                compact_in_steps(upper_tables, upper_bytes, step_bytes);
+            }
+        }
+    }
+}
+
+fn compact_in_steps(upper_tables: u64, upper_bytes: u64, step_bytes: u64) {
+    let lower = (0..40).map(|index| (6, table(u64::from(index) + 1, index * 10, index * 10 + 9, 400)));
+    let upper = (0..upper_tables).map(|index| (0, table(60 - index, 0, 399, upper_bytes)));
+    let mut tree = levels(upper.chain(lower).collect());
+    let full = Sizes { garbage_min: 0, step_bytes, ..SIZES };
+    let may = GcLimits { floor: Some(100), ..keep_all() };
+
+    let mut next_id = 1000;
+    for _ in 0..1000 {
+        let Some(choice) = chosen_with(&tree, &full, &may, &Demands::default()) else { break };
+        if let Choice::Merge { inputs, .. } | Choice::Split { inputs, .. } = &choice {
+            let bytes: u64 =
+                tree.iter().flatten().filter(|t| inputs.contains(&t.id)).map(|t| t.file_bytes).sum();
+            // The simulated merges leave tables of up to twice the usual size, and a step needs at least one.
+            assert!(bytes <= step_bytes.max(2 * SIZES.table_bytes + upper_bytes), "{choice:?}");
+        }
+        carry_out(&mut tree, &choice, &mut next_id);
+        assert!(tree[0].len() < 32, "flushes would stop");
+    }
+    assert!(tree[..6].iter().all(Vec::is_empty), "{upper_tables} of {upper_bytes} in steps of {step_bytes}");
 }

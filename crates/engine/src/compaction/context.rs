@@ -1,11 +1,12 @@
 //! Captures the state of a tree that determines what its compactions and flushes may drop.
 
-use super::garbage::{Baseline, GcLimits, spans};
+use super::cleaning::SKIPPED_ENTRIES_MIN;
+use super::garbage::{Baseline, GcLimits};
 use super::purge::{PurgeCollector, Purges};
-use super::rules::{MemorySpan, Rules, Span};
+use super::rules::{MemorySpan, Present, Rules, Span, spans};
 use super::state::ChoiceInputs;
-use super::strategy::{Choice, Shape, Sizes, choose};
-use crate::blob::{live_bytes, victims};
+use super::strategy::{Choice, Demands, Shape, Sizes, choose};
+use crate::blob::victims;
 use crate::error::Result;
 use crate::iter::{Bounds, Cursor, MemoryCursor, Merge, TableCursor};
 use crate::memtable::Memtable;
@@ -13,13 +14,14 @@ use crate::options::PurgeKeys;
 use crate::sst::{Access, Reading};
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
-use crate::types::{Kind, Space, Version};
+use crate::types::{Durability, Kind, Space, Version};
 use crate::version::{FloorKind, LEVELS, TableFile};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl ChoiceInputs {
-    pub(super) fn of(shared: &Shared, tree: &TreeState, idle: bool) -> ChoiceInputs {
+    pub(super) fn of(shared: &Shared, tree: &TreeState, sizes: &Sizes) -> ChoiceInputs {
         let sources = tree.sources.load();
         ChoiceInputs {
             tables: sources.levels.tables().count(),
@@ -29,8 +31,15 @@ impl ChoiceInputs {
             oldest_view: shared.snapshots.sequences().first().copied(),
             memory: memory_of(sources.memtables()),
             clears: sources.clears.as_ref().map_or(0, |clears| clears.marks.len()),
-            idle,
-            is_disk_full: shared.stall.is_out_of_space(),
+            runs: sources.past.runs().len(),
+            present: [tree.present_floor(), tree.expired_by(), tree.expiry_horizon()],
+            skipped: sources
+                .levels
+                .tables()
+                .map(|file| file.skipped.load(Relaxed) / SKIPPED_ENTRIES_MIN)
+                .sum(),
+            idle: sizes.idle,
+            garbage_min: sizes.garbage_min,
         }
     }
 }
@@ -45,28 +54,39 @@ pub(super) struct CompactionContext {
 impl CompactionContext {
     /// Captures the state for a compaction of tables, or for a flush of the memtables in `flushed`, newest
     /// first.
-    pub(super) fn of(shared: &Shared, tree: &TreeState, flushed: &[Arc<dyn Memtable>]) -> CompactionContext {
+    pub(super) fn of(
+        shared: &Shared,
+        tree: &TreeState,
+        flushed: &[Arc<dyn Memtable>],
+    ) -> Result<CompactionContext> {
         // Read the garbage collection limits ("floors") first, so that any write that was admitted before
         // they rose is in the memtables that are read afterwards.
         let floor = (!tree.settings.newest_only).then(|| tree.floor(FloorKind::History));
         let tombstone_floor = tree.floor(FloorKind::Tombstone);
         let (expiry_floor, notes_floor) = (tree.floor(FloorKind::Expiry), tree.floor(FloorKind::Notes));
         let collected = tree.floor(FloorKind::Gc);
+        let present = present_of(shared, tree, floor);
         drop(shared.writer.lock());
         let sources = tree.sources.load_full();
         if shared.is_replaying() {
-            return CompactionContext {
-                rules: Rules::of_replay(&sources, shared.snapshots.sequences()),
-                sources,
-                tombstone_floor: 0,
-            };
+            let rules = Rules::of_replay(&sources, shared.snapshots.sequences());
+            return Ok(CompactionContext { rules, sources, tombstone_floor: 0 });
         }
+
+        // Clears take effect on tables while they are still in a memtable, so a crash must not lose them.
+        let marks = sources.clears.iter().flat_map(|clears| &clears.marks);
+        if let Some(last) = marks.map(|mark| mark.retracted.unwrap_or(mark.cleared.sequence)).max() {
+            shared.log.commit(last, Durability::Synced).wait()?;
+        }
+
         let views = shared.snapshots.sequences();
         let others = sources.memtables().filter(|m| !flushed.iter().any(|flushed| Arc::ptr_eq(flushed, m)));
         let mut rules = Rules {
             views,
             floor,
-            drop_upto: tombstone_floor.min(collected),
+            present,
+            // Only the GC floor keeps a tree without history from accepting what a dropped tombstone would hide.
+            drop_upto: if floor.is_some() { tombstone_floor } else { tombstone_floor.min(collected) },
             expiry_floor,
             notes_floor,
             clears: sources.clears.clone().unwrap_or_default(),
@@ -74,6 +94,7 @@ impl CompactionContext {
             purged_upto: 0,
             older: Vec::new(),
             newer: Vec::new(),
+            past: sources.past.runs().iter().map(|run| Span::of_run(run)).collect(),
             memory: memory_of(others),
         };
         if let Some(keys) = shared.settings.purge.filter(|keys| tree.name.read().starts_with(keys.trees)) {
@@ -82,7 +103,7 @@ impl CompactionContext {
                     // Record purge markers (range deletions) as applied only up to the floor, the version at
                     // or below which writes are rejected. Above it, further markers can still be written.
                     rules.purged_upto = known_upto.min(floor.unwrap_or(collected));
-                    let all = spans(sources.levels.tables().map(|file| &file.meta));
+                    let all = [spans(sources.levels.tables()), rules.past.clone()].concat();
                     let to_come = Rules { drop_upto: tombstone_floor, ..rules.clone() };
                     rules.purges = Arc::new(purges.judged(&to_come, &all));
                 }
@@ -93,7 +114,7 @@ impl CompactionContext {
                 }
             }
         }
-        CompactionContext { sources, rules, tombstone_floor }
+        Ok(CompactionContext { sources, rules, tombstone_floor })
     }
 
     pub(super) fn shape(&self) -> Shape<'_> {
@@ -108,21 +129,26 @@ impl CompactionContext {
         baseline: &HashMap<u64, Baseline>,
     ) -> Option<Choice> {
         let gc_limits = self.rules.gc_limits(tombstone_floor, baseline);
-        choose(&self.shape(), sizes, &gc_limits, &self.victims())
+        let skipped = self.sources.levels.tables().map(|file| (file.id(), file.skipped.load(Relaxed)));
+        let skipped = skipped.filter(|(_, entries)| *entries >= SKIPPED_ENTRIES_MIN).collect();
+        choose(&self.shape(), sizes, &gc_limits, &Demands { victims: self.victims(sizes), skipped })
     }
 
     /// Returns the blob files whose live values should be moved out.
-    pub(super) fn victims(&self) -> Vec<u64> {
-        let tables = self.sources.levels.tables().map(|file| &file.meta);
-        victims(&self.sources.blobs, &live_bytes(tables))
+    pub(super) fn victims(&self, sizes: &Sizes) -> Vec<u64> {
+        victims(&self.sources, sizes.is_short().then_some(sizes.garbage_min), sizes.step_bytes / 2)
     }
 
-    /// Returns an upper bound on the versions of the deletions that the compaction `choice` would drop.
+    /// Returns the version to which the GC floor must rise before the compaction `choice`: an upper bound on the
+    /// versions of the deletions that it would drop. A merge in a tree with history raises the floor afterwards, by
+    /// what it has really dropped.
     pub(super) fn collects(&self, choice: &Choice, baseline: &HashMap<u64, Baseline>) -> Version {
         let inputs = match choice {
             Choice::Drop { collects, .. } => return *collects,
-            Choice::Move { .. } => return 0,
-            Choice::Merge { inputs, .. } => inputs,
+            Choice::Merge { inputs, .. } | Choice::Split { inputs, .. } if self.rules.floor.is_none() => {
+                inputs
+            }
+            _ => return 0,
         };
         let GcLimits { settled_clear, expiry_floor, .. } =
             self.rules.gc_limits(self.tombstone_floor, baseline);
@@ -137,9 +163,15 @@ impl CompactionContext {
             let cleared = settled_clear.filter(|&clear| p.smallest_version <= clear);
             p.largest_tombstone.max(expired).max(cleared).max(marker).unwrap_or(0)
         });
-        let upto = self.rules.floor.map_or(self.tombstone_floor, |floor| floor.min(self.tombstone_floor));
-        highest.max().unwrap_or(0).min(upto)
+        highest.max().unwrap_or(0).min(self.tombstone_floor)
     }
+}
+
+/// Returns the limits of a tree's present, if it has any. `floor` is its history floor.
+fn present_of(shared: &Shared, tree: &TreeState, floor: Option<Version>) -> Option<Present> {
+    let present_floor = Some(tree.present_floor()).filter(|floor| *floor > 0)?;
+    let past_keys = shared.settings.past_keys;
+    Some(Present { floor: present_floor.max(floor?), expired_by: tree.expired_by(), past_keys })
 }
 
 /// Finds the purge markers (range deletions) that compaction may apply. Only tables and the memtables being
@@ -183,7 +215,7 @@ pub(super) fn purges_for(sources: &Sources, rules: &Rules, inputs: &HashSet<u64>
         return Purges::default();
     }
     let others = sources.levels.tables().filter(|file| !inputs.contains(&file.id()));
-    Purges::clone(&rules.purges).judged(rules, &spans(others.map(|file| &file.meta)))
+    Purges::clone(&rules.purges).judged(rules, &[spans(others), rules.past.clone()].concat())
 }
 
 /// Summarizes the contents of these memtables.
@@ -207,17 +239,17 @@ pub(super) fn rules_for(context: &CompactionContext, inputs: &[u64], to: usize) 
     for level in 0..LEVELS {
         let tables = levels.level(level);
         if level < to {
-            newer.extend(spans(tables.iter().filter(other).map(|file| &file.meta)));
+            newer.extend(spans(tables.iter().filter(other)));
         } else if level > to {
-            older.extend(spans(tables.iter().map(|file| &file.meta)));
+            older.extend(spans(tables.iter()));
         } else if level == 0 {
             let first = tables.iter().position(|file| inputs.contains(&file.id())).unwrap_or(0);
-            newer.extend(spans(tables[..first].iter().map(|file| &file.meta)));
-            older.extend(spans(tables[first..].iter().filter(other).map(|file| &file.meta)));
+            newer.extend(spans(tables[..first].iter()));
+            older.extend(spans(tables[first..].iter().filter(other)));
         } else {
             // The other tables of the output level share no keys with the inputs, but still count as older,
             // because a tombstone for the whole tree (a "clear") applies to all keys.
-            let apart = spans(tables.iter().filter(other).map(|file| &file.meta));
+            let apart = spans(tables.iter().filter(other));
             older.extend(apart.into_iter().map(|span| Span { has_data: false, ..span }));
         }
     }

@@ -2,20 +2,26 @@
 //! worth rewriting although no level is too large.
 
 use super::purge::Purges;
-use super::rules::{MemorySpan, Rules, Span};
-use super::strategy::{LEVELS, Shape, overlap};
+use super::rules::{MemorySpan, Present, Rules};
+use super::strategy::{Shape, overlap};
 use crate::sst::{Properties, TableMeta};
 use crate::types::{Sequence, Version};
 use std::collections::HashMap;
 
-/// A table is rewritten when at least one entry in this many is garbage.
-const GARBAGE_PART: u64 = 5;
+/// Unless space is short, a table is rewritten when this share of its entries is garbage, in thousandths.
+pub(super) const GARBAGE_MIN: u64 = 200;
 
 /// The limits that a tree's GC watermarks (floors) and snapshots put on garbage collection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GcLimits<'a> {
     /// The version below which history may be dropped, or `None` for a tree without history.
     pub(crate) floor: Option<Version>,
+    /// The limits up to which entries move to the past, if any do.
+    pub(crate) present: Option<Present>,
+    /// The version of the highest clear below which entries move to the past.
+    pub(crate) present_clear: Option<Version>,
+    /// The smallest version in the past, or `u64::MAX` if there is none.
+    pub(crate) smallest_in_past: Version,
     /// Tombstones up to this version may be purged.
     pub(crate) tombstone_floor: Version,
     /// Entries that expired by this time are deleted.
@@ -60,26 +66,58 @@ impl GcLimits<'_> {
         self.floor.map_or(self.tombstone_floor, |floor| floor.min(self.tombstone_floor))
     }
 
-    /// Returns the baseline of a table that was written under these limits.
-    pub(crate) fn baseline_of(&self, p: &Properties) -> Baseline {
-        Baseline { entries: self.estimate(p, true) + self.purged(p), passed_limits: self.passed_limits(p) }
+    /// Returns the version up to which shadowed entries leave the present, or `None` if all do.
+    fn shadowed_upto(&self) -> Option<Version> {
+        self.present.map(|present| present.floor).or(self.floor)
     }
 
-    /// Returns how much of a table's estimated garbage does not justify a rewrite.
+    /// Returns the version up to which tombstones leave the present.
+    fn deleted_upto(&self) -> Version {
+        self.present.map_or(self.forget_upto(), |present| present.floor)
+    }
+
+    /// Returns the time by which expired entries leave the present.
+    fn expired_by(&self) -> u64 {
+        self.present.map_or(self.expiry_floor, |present| present.expired_by)
+    }
+
+    /// Returns whether the entries that a table shadows in older tables can all be dropped.
+    pub(super) fn is_settled(&self, p: &Properties) -> bool {
+        self.floor.is_none_or(|floor| p.largest_version <= floor) && p.largest_sequence <= self.oldest_view
+    }
+
+    /// Returns the baseline of a table that was written to `level` under these limits.
+    pub(crate) fn baseline_of(&self, p: &Properties, level: usize) -> Baseline {
+        let mut garbage = self.garbage(p);
+        if level == 0 && p.largest_tombstone.is_some_and(|largest| largest <= self.deleted_upto()) {
+            // These tombstones have survived because they shadow deeper entries, which a further merge would free.
+            garbage.tombstones = 0;
+        }
+        Baseline { entries: garbage.total(p, true) + self.purged(p), passed_limits: self.passed_limits(p) }
+    }
+
+    /// Returns the baseline of a table, if a compaction has written it and that baseline still holds.
     ///
     /// The estimate assumes evenly distributed versions. If a GC watermark lies within a table whose versions have a
     /// gap, the baseline can include entries that become garbage only later. It is therefore ignored once another
     /// watermark is above all entries of the table.
-    fn excused(&self, table: &TableMeta) -> u64 {
+    pub(super) fn baseline(&self, table: &TableMeta) -> Option<&Baseline> {
         let holds = |baseline: &&Baseline| baseline.passed_limits >= self.passed_limits(&table.properties);
-        self.baseline.get(&table.id).filter(holds).map_or(0, |baseline| baseline.entries)
+        self.baseline.get(&table.id).filter(holds)
+    }
+
+    /// Returns how much of a table's estimated garbage does not justify a rewrite.
+    pub(super) fn excused(&self, table: &TableMeta) -> u64 {
+        self.baseline(table).map_or(0, |baseline| baseline.entries)
     }
 
     fn passed_limits(&self, p: &Properties) -> usize {
+        let waits_for_floor = p.shadowed > 0 || self.present.is_some() && p.expiring > 0;
         let passed = [
-            p.shadowed == 0 || self.floor.is_none_or(|floor| floor >= p.largest_version),
-            p.largest_tombstone.is_none_or(|largest| self.forget_upto() >= largest),
+            !waits_for_floor || self.shadowed_upto().is_none_or(|floor| floor >= p.largest_version),
+            p.largest_tombstone.is_none_or(|largest| self.deleted_upto() >= largest),
             p.note_versions.is_none_or(|(_, largest)| self.notes_floor > largest),
+            p.expiry.is_none_or(|(_, latest)| self.expired_by() >= latest),
             p.expiry.is_none_or(|(_, latest)| self.expiry_floor >= latest),
         ];
         passed.into_iter().filter(|has_passed| *has_passed).count()
@@ -135,7 +173,7 @@ impl GcLimits<'_> {
         expired
             && p.largest_version <= self.forget_upto()
             && p.largest_sequence <= self.oldest_view
-            && self.memory.smallest_version > p.largest_version
+            && self.memory.smallest_version.min(self.smallest_in_past) > p.largest_version
             && !self.memory.has_retracts
             && shape.levels.iter().enumerate().all(|(level, tables)| {
                 tables.iter().enumerate().all(|(at, other)| {
@@ -146,45 +184,36 @@ impl GcLimits<'_> {
             })
     }
 
-    /// Returns the table with the largest share of garbage, if that share justifies a rewrite.
-    pub(crate) fn worst<'t>(&self, shape: &Shape<'t>) -> Option<(usize, &'t TableMeta)> {
-        let garbage = |level: usize, table: &'t TableMeta| {
+    /// Returns the table with the largest share of garbage, if that is at least `garbage_min` thousandths.
+    pub(crate) fn worst<'t>(&self, shape: &Shape<'t>, garbage_min: u64) -> Option<(usize, &'t TableMeta)> {
+        let share = |(level, table): (usize, &'t TableMeta)| {
             let p = &table.properties;
             let all = (p.entries + p.notes + p.clears).max(1);
+            let share_of = |entries: u64| entries.saturating_mul(1000) / all;
+
             // Checking whether any deeper table overlaps this one costs more than estimating garbage from its
             // properties. So compute the best-case estimate first, and check only if that would justify a
             // rewrite.
             let most = self.estimate(p, true);
-            let bottom =
-                || (level + 1..LEVELS).all(|below| !shape.levels[below].iter().any(|t| overlap(t, table)));
-            let deep = level > 0 && most >= all / GARBAGE_PART && bottom();
-            let found = if deep { most } else { self.estimate(p, false) };
-            let found = found + self.idle_clears(shape, table) + self.purged(p);
-            let found = found.saturating_sub(self.excused(table));
-            (found.saturating_mul(1000) / all, level, table)
+            let is_deep =
+                level > 0 && most > 0 && share_of(most) >= garbage_min && shape.is_bottom(level, table);
+            let found = if is_deep { most } else { self.estimate(p, false) };
+            let found = (found + self.purged(p)).saturating_sub(self.excused(table));
+
+            // A clear takes no space, so a shortage does not make it more urgent.
+            let with_clears = share_of(found + self.idle_clears(shape, table));
+            let is_worth_it = found > 0 && share_of(found) >= garbage_min || with_clears >= GARBAGE_MIN;
+            is_worth_it.then_some((with_clears, level, table))
         };
-        let tables = shape
-            .levels
-            .iter()
-            .enumerate()
-            .flat_map(|(level, tables)| tables.iter().map(move |t| (level, *t)));
-        let worst = tables
-            .map(|(level, table)| garbage(level, table))
-            .max_by_key(|(part, _, table)| (*part, table.id));
-        worst.filter(|(part, _, _)| *part >= 1000 / GARBAGE_PART).map(|(_, level, table)| (level, table))
+        let worst = shape.tables().filter_map(share).max_by_key(|(share, _, table)| (*share, table.id));
+        worst.map(|(_, level, table)| (level, table))
     }
 
-    /// Returns a table with any expired value, of which a rewrite leaves none. The usual
-    /// estimate misses a few large values, and any number of them beside one entry that expires much later.
+    /// Returns a table with any expired value, of which a rewrite leaves none. The usual estimate misses a small share.
     pub(crate) fn any_expired<'t>(&self, shape: &Shape<'t>) -> Option<(usize, &'t TableMeta)> {
-        let mut tables = shape
-            .levels
-            .iter()
-            .enumerate()
-            .flat_map(|(level, tables)| tables.iter().map(move |t| (level, *t)));
-        tables.find(|(_, table)| {
-            table.properties.expiry.is_some_and(|(earliest, _)| earliest <= self.expiry_floor)
-        })
+        let has_expired =
+            |p: &Properties| p.expiry.is_some_and(|(earliest, _)| earliest <= self.expiry_floor);
+        shape.tables().find(|(_, table)| has_expired(&table.properties))
     }
 
     /// Estimates the number of a table's entries that purge markers (range deletions that only compaction
@@ -193,13 +222,13 @@ impl GcLimits<'_> {
         self.purges.garbage_in(p) + self.purges.idle_in(p)
     }
 
-    /// Returns whether purge markers (range deletions that only compaction applies) cover at least `1 /
-    /// GARBAGE_PART` of a table's entries. That justifies rewriting the table on its own, without merging it
+    /// Returns whether purge markers (range deletions that only compaction applies) cover a large
+    /// share of a table's entries. That justifies rewriting the table on its own, without merging it
     /// with others.
     pub(crate) fn is_purged(&self, table: &TableMeta) -> bool {
         let baseline = self.excused(table);
         let purged = self.purged(&table.properties).saturating_sub(baseline);
-        purged > 0 && purged >= table.properties.entries / GARBAGE_PART
+        purged > 0 && purged >= scale(table.properties.entries, GARBAGE_MIN)
     }
 
     /// Returns the number of a table's clears (tombstones for the whole tree) that can be dropped because
@@ -213,35 +242,78 @@ impl GcLimits<'_> {
         };
         let above = |other: &&TableMeta| other.id == table.id || other.properties.smallest_version > highest;
         let idle = p.largest_sequence <= self.oldest_view
-            && self.memory.smallest_version > highest
+            && self.memory.smallest_version.min(self.smallest_in_past) > highest
             && shape.levels.iter().flatten().all(above);
         if idle { p.clears } else { 0 }
     }
 
-    /// Estimates how many of a table's entries a rewrite would drop. `bottom` means that no deeper table
-    /// overlaps its keys. Versions and expiry times are assumed to be evenly distributed.
+    /// Estimates how many of a table's entries a rewrite would take out of the present. `bottom` means that no deeper
+    /// table overlaps its keys.
     pub(crate) fn estimate(&self, p: &Properties, bottom: bool) -> u64 {
+        self.garbage(p).total(p, bottom)
+    }
+
+    /// Returns whether a rewrite may remove more than `excused` entries from a table, however few that are.
+    pub(super) fn may_have_garbage(&self, p: &Properties, excused: u64) -> bool {
+        let has_expired = p.expiry.is_some_and(|(earliest, _)| earliest <= self.expired_by());
+        self.estimate(p, true) > excused || has_expired
+    }
+
+    /// Versions are assumed to be evenly distributed.
+    fn garbage(&self, p: &Properties) -> Garbage {
         if p.largest_sequence > self.oldest_view {
-            return 0;
+            return Garbage::default();
         }
+
         let below = |upto: Version| part_of(p.smallest_version, p.largest_version, upto);
-        let shadowed = scale(p.shadowed, self.floor.map_or(1000, below));
-        let released = p
-            .note_versions
-            .map_or(0, |(low, high)| scale(p.notes, part_of(low, high, self.notes_floor.saturating_sub(1))));
-        let cleared = self.settled_clear.map_or(0, |clear| scale(p.entries, below(clear)));
-        let expired =
-            p.expiry.map_or(0, |(low, high)| scale(p.expiring, part_of(low, high, self.expiry_floor)));
-        let forgotten = if self.memory.has_retracts || self.memory.smallest_version <= p.smallest_version {
-            0
-        } else {
-            let largest = p.largest_tombstone.unwrap_or(p.largest_version);
-            scale(p.tombstones, part_of(p.smallest_version, largest, self.forget_upto()))
-        };
+        let past_keys = self.present.and_then(|present| p.first_bytes.of(present.past_keys?));
+        let superseded = p.shadowed + past_keys.unwrap_or(0).min(p.expiring);
+        let cleared =
+            self.present_clear.or(self.settled_clear).map_or(0, |clear| scale(p.entries, below(clear)));
+        let notes_upto = self.notes_floor.saturating_sub(1);
+
+        let tombstones_wait = self.memory.has_retracts || self.memory.smallest_version <= p.smallest_version;
+        let largest_tombstone = p.largest_tombstone.unwrap_or(p.largest_version);
+        let tombstones =
+            scale(p.tombstones, part_of(p.smallest_version, largest_tombstone, self.deleted_upto()));
+
+        Garbage {
+            hidden: scale(superseded, self.shadowed_upto().map_or(1000, below)) + cleared,
+            expired: expired_entries(p, self.expired_by()),
+            tombstones: if tombstones_wait { 0 } else { tombstones },
+            notes: p.note_versions.map_or(0, |(low, high)| scale(p.notes, part_of(low, high, notes_upto))),
+        }
+    }
+}
+
+/// The estimated numbers of a table's entries that need not stay in the present.
+#[derive(Default)]
+struct Garbage {
+    /// The entries that leave wherever the table is rewritten.
+    hidden: u64,
+    expired: u64,
+    tombstones: u64,
+    notes: u64,
+}
+
+impl Garbage {
+    fn total(&self, p: &Properties, bottom: bool) -> u64 {
         // In upper levels, it pays to move tombstones down to the entries that they shadow. Expired entries
         // become tombstones.
-        let deleted = if bottom { expired + forgotten } else { expired.max(forgotten) };
-        (shadowed + cleared + deleted).min(p.entries) + released
+        let deleted = if bottom { self.expired + self.tombstones } else { self.expired.max(self.tombstones) };
+        (self.hidden + deleted).min(p.entries) + self.notes
+    }
+}
+
+/// Estimates the part of a table that has expired by `time`, as a number of entries of average size.
+fn expired_entries(p: &Properties, time: u64) -> u64 {
+    match (p.expiry, &p.expiry_spread) {
+        (Some((earliest, _)), Some(spread)) if earliest <= time => {
+            (p.entries * spread.expired_by(time)).div_ceil(1000)
+        }
+        // The rewrite of a table from an earlier release records the distribution.
+        (Some((earliest, _)), None) if earliest <= time => p.expiring,
+        _ => 0,
     }
 }
 
@@ -270,11 +342,6 @@ fn scale(count: u64, thousandths: u64) -> u64 {
     (u128::from(count) * u128::from(thousandths) / 1000) as u64
 }
 
-/// Returns a summary of each table's key and version ranges.
-pub(crate) fn spans<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Vec<Span> {
-    tables.map(|table| Span::of(&table.properties)).collect()
-}
-
 impl Rules {
     /// Returns the garbage collection limits of these rules, which the compaction strategy uses to estimate
     /// garbage.
@@ -283,14 +350,16 @@ impl Rules {
         tombstone_floor: Version,
         baseline: &'a HashMap<u64, Baseline>,
     ) -> GcLimits<'a> {
+        let forget_upto = self.floor.map_or(tombstone_floor, |floor| floor.min(tombstone_floor));
         GcLimits {
             floor: self.floor,
+            present: self.present,
+            present_clear: self.present_clear(),
+            smallest_in_past: self.smallest_in_past(),
             tombstone_floor,
             expiry_floor: self.expiry_floor,
             notes_floor: self.notes_floor,
-            settled_clear: Rules { drop_upto: tombstone_floor, ..self.clone() }
-                .settled_clear()
-                .map(|(version, _)| version),
+            settled_clear: self.settled_clear_upto(forget_upto).map(|(version, _)| version),
             oldest_view: self.views.first().copied().unwrap_or(Sequence::MAX),
             purges: &self.purges,
             memory: self.memory,

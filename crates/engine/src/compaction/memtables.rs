@@ -2,13 +2,13 @@
 //! view can see never reach a table.
 
 use super::context::{CompactionContext, memory_of, purges_for};
-use super::garbage::spans;
-use super::output::{OutputFiles, Outputs};
-use super::rules::Rules;
+use super::rewrite::{Layout, Rewritten, Sink};
+use super::rules::{Rules, spans};
+use crate::disk::Loan;
 use crate::error::Result;
 use crate::iter::{Bounds, Cursor, MemoryCursor, Merge};
 use crate::memtable::Memtable;
-use crate::sst::{ALL_SPACES, Access, Head, TableOptions};
+use crate::sst::{Access, Head};
 use crate::store::Shared;
 use crate::tree::TreeState;
 use crate::types::{Sequence, Space};
@@ -16,31 +16,36 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 impl Shared {
-    /// Writes sealed memtables of a tree, given newest first, as one table of level 0, and their large values
-    /// as blob files. `upto` is their last sequence. The caller must sync the directories and then commit the
-    /// manifest edit.
-    pub(crate) fn write_memtables(
-        &self,
+    /// Writes sealed memtables of a tree, given newest first, as tables of level 0 and a run of the past, and their
+    /// large values as blob files. `upto` is their last sequence. The caller must sync the directories and then
+    /// commit the manifest edit.
+    pub(crate) fn write_memtables<'f>(
+        &'f self,
         tree: &TreeState,
         memtables: &[Arc<dyn Memtable>],
         upto: Sequence,
-    ) -> Result<OutputFiles<'_>> {
-        let context = CompactionContext::of(self, tree, memtables);
+        loan: &mut Loan<'f>,
+    ) -> Result<Rewritten<'f>> {
+        let context = CompactionContext::of(self, tree, memtables)?;
         let sources = &context.sources;
         let rules = Rules {
-            older: spans(sources.levels.tables().map(|file| &file.meta)),
+            older: spans(sources.levels.tables()),
             purges: Arc::new(purges_for(sources, &context.rules, &HashSet::new())),
             ..context.rules.clone()
         };
-        let new_id = || self.versions.new_file_id();
-        let apart = self.apart(&[], &sources.blobs);
-        let options = TableOptions { purged_upto: rules.purged_upto, ..self.table_options(0) };
-        let mut outputs = Outputs::new(&self.files, &new_id, options, apart, u64::MAX, upto);
-        for space in ALL_SPACES {
-            let merge = merged(memtables, space, &rules)?;
-            self.judge(tree, &rules, space, merge, &mut outputs, &mut |_, _| Ok(()))?;
-        }
-        outputs.finish()
+        let layout = Layout {
+            level: 0,
+            table_bytes: self.file_bytes_max(),
+            cuts: &[],
+            victims: &[],
+            blobs: &sources.blobs,
+            largest_sequence: upto,
+            purged_upto: rules.purged_upto,
+        };
+
+        let mut unthrottled = |_, _| Ok(());
+        let sink = Sink::new(self, layout, loan, &mut unthrottled);
+        self.rewrite(tree, &rules, |space| merged(memtables, space, &rules), sink)
     }
 }
 

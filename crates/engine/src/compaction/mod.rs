@@ -2,15 +2,21 @@
 
 #[cfg(test)]
 mod choice_tests;
+mod cleaning;
 mod context;
+mod departures;
 mod expired;
 mod garbage;
 mod job;
 mod memtables;
 mod output;
+mod past_runs;
 mod purge;
+mod replace;
+mod rewrite;
 mod rules;
 mod state;
+mod steps;
 mod strategy;
 mod stream;
 #[cfg(test)]
@@ -21,7 +27,8 @@ mod view_tests;
 #[cfg(test)]
 mod view_world;
 
-pub(crate) use output::{OutputFiles, sync_dirs};
+pub(crate) use output::sync_dirs;
 pub use purge::PurgeRange;
+pub(crate) use rewrite::Rewritten;
 pub use state::CompactionStats;
 pub(crate) use state::Compactions;

@@ -5,19 +5,18 @@ use crate::blob::{BlobSet, BlobWriter};
 use crate::error::{Error, Result};
 use crate::sst::{BlobPointer, TableMeta, TableOptions, TableWriter};
 use crate::types::{InternalEntry, Kind, Sequence, Space};
-use crate::version::{BlobFile, Files};
+use crate::version::{BlobFile, Files, VersionSet};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// The size at which a blob file is closed.
-const BLOB_FILE_BYTES: u64 = 64 << 20;
 
 /// The settings for storing values in blob files.
 #[derive(Clone, Copy)]
 pub(crate) struct BlobOptions<'a> {
     /// Values of at least this size are stored in blob files.
     pub(crate) threshold_bytes: u64,
+    /// The size at which a blob file is closed.
+    pub(crate) file_bytes: u64,
     pub(crate) compress: bool,
     /// The blob files that are being emptied. Their values are rewritten.
     pub(crate) victims: &'a [u64],
@@ -29,10 +28,14 @@ pub(crate) struct BlobOptions<'a> {
 /// all its files.
 pub(crate) struct Outputs<'f, 'a> {
     files: &'f Files,
-    new_id: &'a dyn Fn() -> Result<u64>,
+    versions: &'f VersionSet,
     options: TableOptions,
     apart: BlobOptions<'a>,
     table_bytes: u64,
+    /// The keys that must begin a table, or at least not continue one, in ascending order.
+    cuts: &'a [Bytes],
+    /// The size of the keys and values that were added, including those that were read from blob files.
+    raw_bytes: u64,
     /// The largest sequence number in the input tables. The output tables record it, although their entries
     /// no longer store their own sequence numbers.
     largest_sequence: Sequence,
@@ -45,20 +48,22 @@ pub(crate) struct Outputs<'f, 'a> {
 impl<'f, 'a> Outputs<'f, 'a> {
     pub(crate) fn new(
         files: &'f Files,
-        new_id: &'a dyn Fn() -> Result<u64>,
+        versions: &'f VersionSet,
         options: TableOptions,
         apart: BlobOptions<'a>,
         table_bytes: u64,
         largest_sequence: Sequence,
     ) -> Outputs<'f, 'a> {
-        let done = OutputFiles { files, tables: Vec::new(), blobs: Vec::new(), installed: false };
+        let done = OutputFiles::none(files);
         let (writer, values, last_key) = (None, None, Bytes::new());
         Outputs {
             files,
-            new_id,
+            versions,
             options,
             apart,
             table_bytes,
+            cuts: &[],
+            raw_bytes: 0,
             largest_sequence,
             writer,
             values,
@@ -67,29 +72,42 @@ impl<'f, 'a> Outputs<'f, 'a> {
         }
     }
 
+    /// Closes the current table before each of these ascending keys.
+    pub(crate) fn cut_at(self, cuts: &'a [Bytes]) -> Outputs<'f, 'a> {
+        Outputs { cuts, ..self }
+    }
+
+    /// Returns the uncompressed size of the keys and values that were added. Unlike [`Outputs::bytes`], it is cheap
+    /// enough to be asked for after each entry.
+    pub(crate) fn raw_bytes(&self) -> u64 {
+        self.raw_bytes
+    }
+
     /// Returns the number of bytes written so far.
     pub(crate) fn bytes(&self) -> u64 {
-        let tables: u64 = self.done.tables.iter().map(|table| table.file_bytes).sum();
-        let blobs: u64 = self.done.blobs.iter().map(|blob| blob.file_bytes).sum();
         let open = self.writer.as_ref().map_or(0, TableWriter::estimated_bytes)
             + self.values.as_ref().map_or(0, BlobWriter::bytes);
-        tables + blobs + open
+        self.done.bytes() + open
     }
 
     /// Adds an entry. A table is closed only between keys, because below level 0 all entries of a key must be
     /// in one table.
     pub(crate) fn add(&mut self, space: Space, kept: KeptEntry) -> Result<()> {
-        let KeptEntry { mut entry, keep_sequence } = kept;
+        let KeptEntry { mut entry, keep_sequence, .. } = kept;
         self.separate_value(&mut entry)?;
+        self.raw_bytes += (entry.key.len() + entry.payload.len()) as u64;
+
+        let passed_cuts = self.cuts.partition_point(|cut| *cut <= entry.key);
+        self.cuts = &self.cuts[passed_cuts..];
         if let Some(writer) = &self.writer
-            && writer.estimated_bytes() >= self.table_bytes
+            && (writer.estimated_bytes() >= self.table_bytes || passed_cuts > 0)
             && space == Space::Data
             && entry.key != self.last_key
         {
             self.close()?;
         }
         if self.writer.is_none() {
-            let id = (self.new_id)()?;
+            let id = self.versions.new_file_id()?;
             let path = self.files.table_path(id);
             let options = self.options.clone();
             self.writer = Some(TableWriter::new(Arc::clone(&self.files.fs), &path, id, options)?);
@@ -113,17 +131,18 @@ impl<'f, 'a> Outputs<'f, 'a> {
             }
             _ => return Ok(()),
         };
-        if self.values.as_ref().is_some_and(|values| values.bytes() >= BLOB_FILE_BYTES) {
+        if self.values.as_ref().is_some_and(|values| values.bytes() >= self.apart.file_bytes) {
             self.close_values()?;
         }
         if self.values.is_none() {
-            let id = (self.new_id)()?;
+            let id = self.versions.new_file_id()?;
             let path = self.files.blob_path(id);
             self.values = Some(BlobWriter::new(&self.files.fs, &path, id, self.apart.compress)?);
         }
         if let Some(values) = &mut self.values {
             entry.payload = values.add(&entry.key, entry.version, &value)?.encode();
             entry.kind = Kind::BlobPointer;
+            self.raw_bytes += value.len() as u64;
         }
         Ok(())
     }
@@ -177,7 +196,17 @@ pub(crate) struct OutputFiles<'a> {
     installed: bool,
 }
 
-impl OutputFiles<'_> {
+impl<'a> OutputFiles<'a> {
+    pub(crate) fn none(files: &'a Files) -> OutputFiles<'a> {
+        OutputFiles { files, tables: Vec::new(), blobs: Vec::new(), installed: false }
+    }
+
+    /// Returns the total size of the files.
+    pub(crate) fn bytes(&self) -> u64 {
+        let tables: u64 = self.tables.iter().map(|table| table.file_bytes).sum();
+        tables + self.blobs.iter().map(|blob| blob.file_bytes).sum::<u64>()
+    }
+
     /// Keeps the files, because the manifest refers to them or may do so: a failed edit may still have
     /// reached the disk.
     pub(crate) fn keep(&mut self) {

@@ -2,11 +2,15 @@
 //! which views may still read it, and which other sources may hold its key.
 
 use super::purge::Purges;
+use crate::checksum::key_hash;
 use crate::iter::{ClearMark, Clears};
-use crate::sst::Properties;
+use crate::mutations::{Mutation, is_mutated};
+use crate::sst::{Properties, Table};
 use crate::tree::Sources;
 use crate::types::{InternalEntry, Sequence, Version};
+use crate::version::{Run, TableFile};
 use bytes::Bytes;
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 /// The key and version ranges of a table that is not an input of the compaction.
@@ -24,10 +28,43 @@ pub(crate) struct Span {
     /// All purge markers (range deletions that only compaction applies) up to this version were applied when
     /// the table was written.
     pub(crate) purged_upto: Version,
+    pub(crate) filter: Option<KeyFilter>,
+}
+
+/// The filter of a table that is already open. It shows that most keys in the table's range are not in the table, so
+/// that a key which was created and deleted between two flushes leaves no tombstone.
+#[derive(Clone)]
+pub(crate) struct KeyFilter(Arc<Table>);
+
+impl std::fmt::Debug for KeyFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("KeyFilter").finish_non_exhaustive()
+    }
+}
+
+/// Returns a summary of each table's keys and versions.
+pub(crate) fn spans<'a>(tables: impl Iterator<Item = &'a Arc<TableFile>>) -> Vec<Span> {
+    let span = |file: &Arc<TableFile>| Span {
+        filter: file.table_if_open().cloned().map(KeyFilter),
+        ..Span::of(&file.meta.properties)
+    };
+    tables.map(span).collect()
 }
 
 impl Span {
-    pub(crate) fn of(properties: &Properties) -> Span {
+    /// Returns the summary of a run of the past, which has no notes and nothing that could undo another source.
+    pub(crate) fn of_run(run: &Run) -> Span {
+        let mut properties = run.tables.iter().map(|file| &file.meta.properties);
+        let first = Span::of(properties.next().expect("a run has a table"));
+        let span = properties.fold(first, |span, next| Span {
+            largest_key: next.largest_key.clone(),
+            purged_upto: span.purged_upto.min(next.purged_upto),
+            ..span
+        });
+        Span { smallest_version: run.smallest_version, largest_version: run.largest_version, ..span }
+    }
+
+    fn of(properties: &Properties) -> Span {
         Span {
             smallest_key: properties.smallest_key.clone(),
             largest_key: properties.largest_key.clone(),
@@ -38,6 +75,7 @@ impl Span {
             has_retracts: properties.retracts > 0,
             note_versions: properties.note_versions,
             purged_upto: properties.purged_upto,
+            filter: None,
         }
     }
 
@@ -62,6 +100,17 @@ impl MemorySpan {
     pub(crate) const UNKNOWN: MemorySpan = MemorySpan { smallest_version: 0, has_retracts: true };
 }
 
+/// The limits up to which entries move from the present to the past.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Present {
+    /// Entries that are shadowed or deleted at this version move. Nothing at or below it can be written any more.
+    pub(crate) floor: Version,
+    /// Entries that expired by this time move.
+    pub(crate) expired_by: u64,
+    /// Entries whose key begins with this byte move before their expiry time.
+    pub(crate) past_keys: Option<u8>,
+}
+
 /// The rules of one compaction, fixed before it begins.
 #[derive(Debug, Clone)]
 pub(crate) struct Rules {
@@ -70,8 +119,10 @@ pub(crate) struct Rules {
     pub(crate) views: Vec<Sequence>,
     /// The version below which history may be dropped, or `None` for a tree without history.
     pub(crate) floor: Option<Version>,
-    /// Tombstones, including clears (tombstones for the whole tree), may be dropped up to this version. The
-    /// durable `FloorKind::Gc` limit, which records that they may be gone, is at least this high.
+    /// The limits of the present, or `None` if no entry moves to the past.
+    pub(crate) present: Option<Present>,
+    /// Tombstones, including clears (tombstones for the whole tree), may be dropped up to this version. Writes at
+    /// or below it, or below `floor`, are already rejected.
     pub(crate) drop_upto: Version,
     /// Entries that expired by this time are deleted.
     pub(crate) expiry_floor: u64,
@@ -87,6 +138,8 @@ pub(crate) struct Rules {
     pub(crate) older: Vec<Span>,
     /// Tables that are newer than the inputs.
     pub(crate) newer: Vec<Span>,
+    /// The runs of the past.
+    pub(crate) past: Vec<Span>,
     /// A summary of the memtables, which are newer than any table.
     pub(crate) memory: MemorySpan,
 }
@@ -99,6 +152,7 @@ impl Rules {
         Rules {
             views,
             floor: Some(0),
+            present: None,
             drop_upto: 0,
             expiry_floor: 0,
             notes_floor: 0,
@@ -107,6 +161,7 @@ impl Rules {
             purged_upto: 0,
             older: Vec::new(),
             newer: Vec::new(),
+            past: Vec::new(),
             memory: MemorySpan::UNKNOWN,
         }
     }
@@ -133,12 +188,27 @@ impl Rules {
     /// Returns the highest clear (a tombstone for the whole tree) that every reader sees and that can no
     /// longer be undone, as its version and the first sequence of its batch.
     pub(crate) fn settled_clear(&self) -> Option<(Version, Sequence)> {
+        self.settled_clear_upto(self.forget_upto())
+    }
+
+    /// Returns the version of the highest clear below which all entries move to the past.
+    pub(crate) fn present_clear(&self) -> Option<Version> {
+        self.settled_clear_upto(self.present?.floor).map(|(version, _)| version)
+    }
+
+    /// Like [`Rules::settled_clear`], among the clears up to `version`.
+    pub(super) fn settled_clear_upto(&self, version: Version) -> Option<(Version, Sequence)> {
         let settled = |mark: &&ClearMark| {
             mark.retracted.is_none()
-                && mark.cleared.version <= self.forget_upto()
+                && mark.cleared.version <= version
                 && self.stripe(mark.cleared.sequence) == 0
         };
         self.clears.marks.iter().rev().find(settled).map(|mark| (mark.cleared.version, mark.cleared.batch))
+    }
+
+    /// Returns the smallest version in the past, or `u64::MAX` if there is none.
+    pub(crate) fn smallest_in_past(&self) -> Version {
+        self.past.iter().map(|span| span.smallest_version).min().unwrap_or(Version::MAX)
     }
 
     /// Returns whether the entry must keep its sequence number, which shows that it survives a clear (a
@@ -156,6 +226,7 @@ impl Rules {
     pub(crate) fn clear_may_go(&self, version: Version) -> bool {
         version <= self.forget_upto()
             && self.older.iter().chain(&self.newer).all(|span| span.smallest_version > version)
+            && self.smallest_in_past() > version
             && self.memory.smallest_version > version
     }
 
@@ -174,44 +245,82 @@ pub(crate) struct KeyRules<'r> {
     rules: &'r Rules,
     older: Sweep<'r>,
     newer: Sweep<'r>,
+    smallest_in_past: Version,
+    key: Option<Bytes>,
+    /// The hash of the current key, once a filter has needed it.
+    hash: OnceCell<u64>,
 }
 
 impl<'r> KeyRules<'r> {
     pub(crate) fn new(rules: &'r Rules) -> KeyRules<'r> {
-        KeyRules { rules, older: Sweep::new(&rules.older), newer: Sweep::new(&rules.newer) }
+        KeyRules {
+            rules,
+            older: Sweep::new(&rules.older),
+            newer: Sweep::new(&rules.newer),
+            smallest_in_past: rules.smallest_in_past(),
+            key: None,
+            hash: OnceCell::new(),
+        }
     }
 
-    pub(crate) fn enter(&mut self, key: &[u8]) {
-        self.older.enter(key);
-        self.newer.enter(key);
+    pub(crate) fn enter(&mut self, key: Bytes) {
+        self.older.enter(&key);
+        self.newer.enter(&key);
+        self.key = Some(key);
+        self.hash.take();
+    }
+
+    /// Returns the current key, or `None` before the first.
+    pub(crate) fn key(&self) -> Option<&Bytes> {
+        self.key.as_ref()
+    }
+
+    /// Returns whether a table in `tables` satisfies `test` and may have the current key.
+    fn any(&self, tables: &Sweep<'_>, test: impl Fn(&Span) -> bool) -> bool {
+        let hash = || *self.hash.get_or_init(|| key_hash(self.key.as_deref().unwrap_or_default()));
+        let may_have_key =
+            |span: &Span| span.filter.as_ref().is_none_or(|filter| filter.0.filter_admits(hash()));
+        tables.active.iter().any(|span| test(span) && may_have_key(span))
     }
 
     /// Returns whether an older table outside the compaction's inputs may hold the current key at this
     /// version.
     pub(crate) fn older_may_hold(&self, version: Version) -> bool {
-        self.older.any(|span| span.holds(version))
+        self.any(&self.older, |span| span.holds(version))
     }
 
-    /// Returns whether an older table outside the compaction's inputs may hold the current key at a higher
-    /// version.
-    pub(crate) fn older_may_surpass(&self, version: Version) -> bool {
-        self.older.any(|span| span.largest_version > version)
+    /// Returns whether an older table outside the compaction's inputs may hold the current key at this or a
+    /// higher version.
+    pub(crate) fn older_may_reach(&self, version: Version) -> bool {
+        self.any(&self.older, |span| span.largest_version >= version)
     }
 
     /// Returns whether a memtable or a newer table may hold a retract marker that undoes an entry of the
     /// current key.
     pub(crate) fn newer_may_retract(&self) -> bool {
-        self.rules.memory.has_retracts || self.newer.any(|span| span.has_retracts)
+        self.rules.memory.has_retracts || self.any(&self.newer, |span| span.has_retracts)
+    }
+
+    /// Returns whether a memtable or a newer table may hold the current key at this or a lower version, or may undo
+    /// one of its entries.
+    pub(crate) fn newer_may_interfere(&self, version: Version) -> bool {
+        self.rules.memory.smallest_version <= version
+            || self.newer_may_retract()
+            || self.any(&self.newer, |span| span.smallest_late.is_some_and(|late| late <= version))
+    }
+
+    /// Returns whether the present may hold the current key at this or a lower version outside the compaction's
+    /// inputs.
+    pub(crate) fn others_may_be_below(&self, version: Version) -> bool {
+        self.newer_may_interfere(version) || self.any(&self.older, |span| span.smallest_version <= version)
     }
 
     /// Returns whether a tombstone of the current key may be dropped, given that every snapshot sees it and
     /// that it shadows all lower versions in the compaction's inputs.
     pub(crate) fn tombstone_may_go(&self, version: Version) -> bool {
         version <= self.rules.forget_upto()
-            && self.rules.memory.smallest_version > version
-            && !self.newer_may_retract()
-            && !self.older.any(|span| span.smallest_version <= version)
-            && !self.newer.any(|span| span.smallest_late.is_some_and(|late| late <= version))
+            && (self.smallest_in_past > version || is_mutated(Mutation::TombstoneDroppedBeforePast))
+            && !self.others_may_be_below(version)
     }
 }
 
@@ -236,9 +345,5 @@ impl<'r> Sweep<'r> {
             self.next += 1;
         }
         self.active.retain(|span| *span.largest_key >= *key);
-    }
-
-    fn any(&self, test: impl Fn(&Span) -> bool) -> bool {
-        self.active.iter().any(|span| test(span))
     }
 }

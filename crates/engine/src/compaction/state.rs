@@ -93,8 +93,13 @@ pub(super) struct ChoiceInputs {
     pub(super) oldest_view: Option<Sequence>,
     pub(super) memory: MemorySpan,
     pub(super) clears: usize,
+    pub(super) runs: usize,
+    /// The present floor, and the two limits of expiry.
+    pub(super) present: [u64; 3],
+    /// A number that rises when scans have skipped many more entries of a table.
+    pub(super) skipped: u64,
     pub(super) idle: bool,
-    pub(super) is_disk_full: bool,
+    pub(super) garbage_min: u64,
 }
 
 /// The number of callers that are waiting for a compaction that they requested.

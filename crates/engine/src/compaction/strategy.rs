@@ -4,8 +4,12 @@
 //! disjoint tables as in LevelDB. Level targets are derived from the largest level, so that space usage stays
 //! close to the size of the live data at any tree size.
 
-use super::garbage::{DroppableTables, GcLimits};
+use super::cleaning::clean;
+use super::garbage::{DroppableTables, GARBAGE_MIN, GcLimits};
+use super::steps::within_step;
 use crate::sst::TableMeta;
+use bytes::Bytes;
+use std::collections::HashMap;
 
 /// The number of levels, including level 0.
 pub(crate) const LEVELS: usize = crate::version::LEVELS;
@@ -17,7 +21,7 @@ const LEVEL_FACTOR: u64 = 10;
 const LEVEL_0_TABLES_MAX: usize = 8;
 /// Level 0 is compacted into the base level, rather than within itself, if the overlapping data there is at
 /// most this multiple of its size.
-const MEETS_FACTOR_MAX: u64 = 8;
+pub(super) const MEETS_FACTOR_MAX: u64 = 8;
 /// When the store is idle, level 0 is compacted unless the overlapping data in the base level exceeds this
 /// multiple of its size.
 const SETTLED_PART: u64 = 16;
@@ -34,14 +38,47 @@ pub(crate) struct Sizes {
     /// Whether to run compactions that are not urgent, because there have been no writes for a while or a
     /// caller requested it.
     pub(crate) idle: bool,
-    /// Whether the store refuses writes for lack of space, so that any garbage is worth a rewrite.
-    pub(crate) is_disk_full: bool,
+    /// The share of garbage that justifies a rewrite, in thousandths. It falls to 0 as the disk fills up.
+    pub(crate) garbage_min: u64,
+    /// The size of the inputs for which the disk has space.
+    pub(crate) step_bytes: u64,
+}
+
+impl Sizes {
+    /// Returns whether the disk is short of space.
+    pub(crate) fn is_short(&self) -> bool {
+        self.garbage_min < GARBAGE_MIN
+    }
+}
+
+/// The reasons to rewrite a table that its properties do not show.
+#[derive(Debug, Default)]
+pub(crate) struct Demands {
+    /// The blob files that should be emptied.
+    pub(crate) victims: Vec<u64>,
+    /// The number of dead entries that scans have passed over, by table id, where that is large.
+    pub(crate) skipped: HashMap<u64, u64>,
 }
 
 /// The tables of a tree by level. Level 0 is ordered newest first, and the other levels by key.
 #[derive(Debug, Clone)]
 pub(crate) struct Shape<'a> {
     pub(crate) levels: [Vec<&'a TableMeta>; LEVELS],
+}
+
+impl<'a> Shape<'a> {
+    /// Iterates over all tables with their levels, the newest first.
+    pub(super) fn tables(&self) -> impl Iterator<Item = (usize, &'a TableMeta)> {
+        self.levels
+            .iter()
+            .enumerate()
+            .flat_map(|(level, tables)| tables.iter().map(move |table| (level, *table)))
+    }
+
+    /// Returns whether no table below `level` overlaps `table`.
+    pub(super) fn is_bottom(&self, level: usize, table: &TableMeta) -> bool {
+        !self.levels[level + 1..].iter().flatten().any(|other| overlap(other, table))
+    }
 }
 
 /// A compaction to run.
@@ -54,38 +91,30 @@ pub(crate) enum Choice {
     Move { table: u64, to: usize },
     /// Merge tables into new tables in level `to`.
     Merge { inputs: Vec<u64>, to: usize },
+    /// Rewrite tables within their level as smaller ones, which end before the keys in `cuts` and at `table_bytes`.
+    Split { inputs: Vec<u64>, level: usize, cuts: Vec<Bytes>, table_bytes: u64 },
 }
 
-/// Returns the next compaction for a tree, or `None` if none is needed. `victims` are the blob files that
-/// should be emptied.
+/// Returns the next compaction for a tree, or `None` if none is needed.
 pub(crate) fn choose(
     shape: &Shape<'_>,
     sizes: &Sizes,
     gc_limits: &GcLimits<'_>,
-    victims: &[u64],
+    demands: &Demands,
 ) -> Option<Choice> {
     if let Some(DroppableTables { tables, collects }) = gc_limits.unread(shape) {
         return Some(Choice::Drop { tables, collects });
     }
+
     let targets = Targets::of(shape, sizes);
-    let pressing = targets.most_oversized(shape);
-    match pressing {
-        Some(0) => Some(from_level_0(shape, sizes, targets.base)),
-        Some(level) => Some(down(shape, level, cheapest(shape, level)?)),
-        None => {
-            let wasteful = gc_limits
-                .worst(shape)
-                .or_else(|| points_into(shape, victims))
-                .or_else(|| sizes.is_disk_full.then(|| gc_limits.any_expired(shape))?);
-            if let Some((level, table)) = wasteful {
-                if gc_limits.is_purged(table) {
-                    return Some(Choice::Merge { inputs: vec![table.id], to: level });
-                }
-                return Some(rewrite(shape, level, table, targets.base));
-            }
+    let choice = match targets.most_oversized(shape) {
+        Some(0) => from_level_0(shape, sizes, targets.base),
+        Some(level) => down(shape, level, cheapest(shape, level)?),
+        None => clean(shape, sizes, gc_limits, demands, targets.base).or_else(|| {
             (sizes.idle && worth_settling(shape, targets.base)).then(|| all_of_level_0(shape, targets.base))
-        }
-    }
+        })?,
+    };
+    Some(within_step(shape, choice, sizes.step_bytes, targets.base))
 }
 
 /// Returns the bytes that await compaction: all of level 0, and the excess of other levels over their
@@ -155,7 +184,12 @@ fn from_level_0(shape: &Shape<'_>, sizes: &Sizes, base: usize) -> Choice {
     }
     let met = overlapping(&shape.levels[base], &inputs);
     let level_0 = bytes_of(&inputs);
+    // Merging within the level would join the pieces into which a step has split its oldest tables.
+    let oldest_meets = overlapping(&shape.levels[base], &inputs[..inputs.len().min(1)]).len();
+    let has_pieces = level_0 + bytes_of(&met) > sizes.step_bytes && oldest_meets < met.len();
+
     if bytes_of(&met) > level_0 * MEETS_FACTOR_MAX
+        && !has_pieces
         && bytes_of(tables) < sizes.level_0_bytes
         && let Some(run) = youngest_run(tables)
     {
@@ -204,7 +238,7 @@ fn cheapest<'a>(shape: &Shape<'a>, level: usize) -> Option<&'a TableMeta> {
 }
 
 /// Compacts one table into the next level.
-fn down(shape: &Shape<'_>, level: usize, table: &TableMeta) -> Choice {
+pub(super) fn down(shape: &Shape<'_>, level: usize, table: &TableMeta) -> Choice {
     let met = overlapping(&shape.levels[level + 1], &[table]);
     if met.is_empty() {
         return Choice::Move { table: table.id, to: level + 1 };
@@ -212,34 +246,7 @@ fn down(shape: &Shape<'_>, level: usize, table: &TableMeta) -> Choice {
     Choice::Merge { inputs: ids([table].into_iter().chain(met)), to: level + 1 }
 }
 
-/// Chooses a compaction that merges a table with garbage into the next level that overlaps it, or rewrites it
-/// in place if none does.
-fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> Choice {
-    if level == 0 {
-        // Include all older tables, because the garbage shadows their entries or is shadowed by them.
-        let index = shape.levels[0].iter().position(|other| other.id == table.id).unwrap_or(0);
-        let inputs: Vec<_> = shape.levels[0][index..].to_vec();
-        let met = overlapping(&shape.levels[base], &inputs);
-        return Choice::Merge { inputs: ids(inputs.into_iter().chain(met)), to: base };
-    }
-    let next = (level + 1..LEVELS).find(|&below| !overlapping(&shape.levels[below], &[table]).is_empty());
-    match next {
-        Some(below) if below == level + 1 => down(shape, level, table),
-        // Move the table down to just above the first level that overlaps it.
-        Some(below) => Choice::Move { table: table.id, to: below - 1 },
-        None => Choice::Merge { inputs: vec![table.id], to: level },
-    }
-}
-
-/// Returns a table that refers to a blob file that should be emptied. Deeper levels come first, because their
-/// data is the most long-lived.
-fn points_into<'a>(shape: &Shape<'a>, victims: &[u64]) -> Option<(usize, &'a TableMeta)> {
-    let points = |table: &&&TableMeta| table.blobs().iter().any(|blob| victims.contains(&blob.file));
-    let level = |level: usize| shape.levels[level].iter().find(points).map(|table| (level, *table));
-    (0..LEVELS).rev().find_map(level)
-}
-
-fn ids<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Vec<u64> {
+pub(super) fn ids<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> Vec<u64> {
     tables.map(|table| table.id).collect()
 }
 
@@ -253,7 +260,7 @@ pub(super) fn overlap(a: &TableMeta, b: &TableMeta) -> bool {
 }
 
 /// Returns the tables of `level` that overlap the combined key range of `others`.
-fn overlapping<'a>(level: &[&'a TableMeta], others: &[&TableMeta]) -> Vec<&'a TableMeta> {
+pub(super) fn overlapping<'a>(level: &[&'a TableMeta], others: &[&TableMeta]) -> Vec<&'a TableMeta> {
     let others: Vec<_> = others.iter().map(|t| &t.properties).filter(|p| p.entries > 0).collect();
     let smallest = others.iter().map(|p| &p.smallest_key).min();
     let largest = others.iter().map(|p| &p.largest_key).max();

@@ -5,6 +5,7 @@
 //! sequences that readers may use. An entry's *stripe* is the set of views that see it and do not see the
 //! next newer entry of its pair.
 
+use super::departures::{Departure, Departures};
 use super::purge::Sweep;
 use super::rules::{KeyRules, Rules};
 use crate::iter::Cleared;
@@ -19,6 +20,8 @@ pub(crate) struct KeptEntry {
     /// Whether the output table must store the entry's sequence number, for example because a live snapshot
     /// must not see the entry.
     pub(crate) keep_sequence: bool,
+    /// Whether the entry moves to the past.
+    pub(crate) is_past: bool,
 }
 
 /// A summary of the dropped entries, for the caller.
@@ -33,6 +36,21 @@ pub(crate) struct DropSummary {
     pub(crate) clears: Vec<(Version, Sequence)>,
     /// The keys whose newest entry has expired, with its version, until the caller takes them.
     pub(crate) expired: Vec<(Bytes, Version)>,
+    /// The highest version of a tombstone or an expired value that has moved to the past without being shadowed.
+    pub(crate) moved_deletion: Version,
+    /// The latest expiry time of such a value.
+    pub(crate) moved_expiry: u64,
+}
+
+impl DropSummary {
+    /// Adds the summary of another key space.
+    pub(crate) fn add(&mut self, other: DropSummary) {
+        self.entries += other.entries;
+        self.tombstone = self.tombstone.max(other.tombstone);
+        self.clears.extend(other.clears);
+        self.moved_deletion = self.moved_deletion.max(other.moved_deletion);
+        self.moved_expiry = self.moved_expiry.max(other.moved_expiry);
+    }
 }
 
 /// Decides which entries a flush or compaction keeps, within one key space: user data, the caller's opaque
@@ -43,7 +61,7 @@ pub(crate) struct Stream<'r> {
     at: KeyRules<'r>,
     clear: Option<(Version, Sequence)>,
     purges: Sweep<'r>,
-    key: Option<Bytes>,
+    departures: Option<Departures>,
     /// Versions of the current key below this are garbage, because a purge marker (a range deletion that only
     /// compaction applies) covers them.
     garbage_below: Version,
@@ -73,7 +91,7 @@ impl<'r> Stream<'r> {
             at: KeyRules::new(rules),
             clear: rules.settled_clear(),
             purges: Sweep::new(&rules.purges),
-            key: None,
+            departures: Departures::new(rules).filter(|_| space == Space::Data),
             garbage_below: 0,
             covered: vec![false; rules.views.len() + 1],
             covered_next: Vec::new(),
@@ -91,14 +109,14 @@ impl<'r> Stream<'r> {
             self.clears.push(entry);
             return;
         }
-        let same_key = self.key.as_ref() == Some(&entry.key);
+        let same_key = self.at.key() == Some(&entry.key);
         if !same_key || self.pair.first().is_none_or(|(_, first)| first.version != entry.version) {
             self.close_pair(out);
         }
         if !same_key {
-            self.at.enter(&entry.key);
+            self.at.enter(entry.key.clone());
             self.garbage_below = if self.space == Space::Data { self.purges.enter(&entry.key) } else { 0 };
-            self.key = Some(entry.key.clone());
+            self.departures.iter_mut().for_each(Departures::enter);
             self.is_newest = true;
             self.covered.fill(false);
         }
@@ -127,7 +145,11 @@ impl<'r> Stream<'r> {
         let stripe = self.rules.stripe(entry.sequence);
         let hidden = self.pair.last().is_some_and(|(newer, _)| *newer <= stripe);
         let purged = entry.version < self.garbage_below;
-        if hidden || released || purged || under_clear && self.space == Space::Data {
+        let cleared = self.clear.filter(|_| under_clear && self.space == Space::Data);
+        if let Some((version, _)) = cleared {
+            self.forgot(version);
+        }
+        if hidden || released || purged || cleared.is_some() {
             self.dropped.entries += 1;
             return;
         }
@@ -146,6 +168,7 @@ impl<'r> Stream<'r> {
     fn close_pair(&mut self, out: &mut Vec<KeptEntry>) {
         let Some(version) = self.pair.first().map(|(_, entry)| entry.version) else { return };
         let before = self.pair.len();
+        let is_newest = self.is_newest;
         self.note_expired(version);
         if self.space == Space::Data {
             self.cover(version);
@@ -158,22 +181,39 @@ impl<'r> Stream<'r> {
             self.drop_markers();
         }
         self.dropped.entries += (before - self.pair.len()) as u64;
-        let surpassed = self.space == Space::Data && self.at.older_may_surpass(version);
+        let is_past = self.departs(version, is_newest);
         for (stripe, mut entry) in self.pair.drain(..) {
-            entry.late &= surpassed && !is_mutated(Mutation::LateBitCleared);
+            entry.late =
+                entry.late && self.at.older_may_reach(version) && !is_mutated(Mutation::LateBitCleared);
             let keep_sequence =
                 // Notes (the caller's opaque records) keep their sequence, because the table that a note is
                 // in does not indicate its age.
                 stripe > 0 || self.space == Space::Notes || self.rules.stands_with_clear(&entry);
-            out.push(KeptEntry { entry, keep_sequence });
+            out.push(KeptEntry { entry, keep_sequence, is_past });
         }
+    }
+
+    /// Returns whether the remaining entries of the current key and version move to the past.
+    fn departs(&mut self, version: Version, is_newest: bool) -> bool {
+        let departure =
+            self.departures.as_mut().and_then(|departures| departures.decide(&self.pair, &self.at));
+        if let Some(Departure::Deleted | Departure::Expired(_)) = departure {
+            self.dropped.moved_deletion = self.dropped.moved_deletion.max(version);
+        }
+        if let Some(Departure::Expired(time)) = departure {
+            self.dropped.moved_expiry = self.dropped.moved_expiry.max(time);
+            if is_newest && self.rules.present.is_some_and(|present| time <= present.expired_by) {
+                self.dropped.expired.extend(self.at.key().map(|key| (key.clone(), version)));
+            }
+        }
+        departure.is_some()
     }
 
     /// Records the current key and version as expired, if the entry has expired and is the newest of its key.
     fn note_expired(&mut self, version: Version) {
         let has_expired = std::mem::take(&mut self.has_expired);
         if has_expired && self.is_newest {
-            self.dropped.expired.extend(self.key.clone().map(|key| (key, version)));
+            self.dropped.expired.extend(self.at.key().map(|key| (key.clone(), version)));
         }
         self.is_newest &= self.pair.iter().all(|(_, entry)| entry.kind == Kind::Retract);
     }
@@ -277,7 +317,7 @@ impl<'r> Stream<'r> {
         kept.sort_by_key(|entry| (!entry.version, !entry.sequence));
         self.dropped.entries += gone.len() as u64;
         self.dropped.clears.append(&mut gone);
-        out.extend(kept.into_iter().map(|entry| KeptEntry { entry, keep_sequence: true }));
+        out.extend(kept.into_iter().map(|entry| KeptEntry { entry, keep_sequence: true, is_past: false }));
     }
 
     fn clear_goes(&mut self, clear: &InternalEntry) -> bool {

@@ -1,6 +1,7 @@
 //! Limits compactions to the configured background I/O rate. They sleep between steps, on the compaction
 //! thread. That can only delay other compactions, so they do not sleep while a caller is waiting for one.
 
+use crate::disk::EASE_MAX;
 use crate::error::{Error, Result};
 use crate::store::Shared;
 use crate::version::TableFile;
@@ -60,7 +61,8 @@ impl Shared {
     /// Returns the time to wait, which is zero if a caller is waiting for compaction or soon would be.
     fn owed(&self) -> Duration {
         let now = self.parts.clock.monotonic();
-        if self.stall.is_backlog_urgent() || self.compactions.hurry.0.load(Acquire) > 0 {
+        let is_urgent = self.stall.is_backlog_urgent() || self.disk.ease(self.stall.used()) < EASE_MAX;
+        if is_urgent || self.compactions.hurry.0.load(Acquire) > 0 {
             self.rate_limiter.forgive(now);
         }
         let owed = self.rate_limiter.owed(now);

@@ -9,7 +9,7 @@ fn play(newest_only: bool, actions: &[Action]) -> World {
     let mut world = World::new(newest_only);
     for action in actions {
         world.act(action);
-        if matches!(action, Action::Compact { .. } | Action::Seal) {
+        if matches!(action, Action::Compact { .. } | Action::Seal | Action::DropRuns) {
             world.check();
         }
     }
@@ -25,7 +25,9 @@ fn settle(newest_only: bool, actions: &[Action]) {
     for last in [
         Action::Floor(VERSIONS),
         Action::TombstoneFloor(VERSIONS),
+        Action::ExpiryFloor(world.expired_by),
         Action::Seal,
+        Action::DropRuns,
         Action::Compact { from: 0, count: 99 },
     ] {
         world.act(&last);
@@ -34,7 +36,9 @@ fn settle(newest_only: bool, actions: &[Action]) {
     // dropped, then the clear itself, and then the entries of the clear's batch lose their sequence numbers.
     world.act(&Action::Compact { from: 0, count: 99 });
     world.act(&Action::Compact { from: 0, count: 99 });
+    world.act(&Action::DropRuns);
     world.check();
+    assert!(world.past.is_empty(), "{:#?}", world.past);
     let [source] = &world.sources[..] else { panic!("one source: {:#?}", world.sources) };
     assert!(source.clears.is_empty(), "{:#?}", source.clears);
     assert!(source.data.len() <= usize::from(KEYS));
@@ -81,6 +85,10 @@ fn mutations_are_caught() {
         Mutation::PurgeMarkerBeforeMemtables,
         Mutation::PurgeMarkerBeforeTables,
         Mutation::PurgeOverstated,
+        Mutation::TombstoneMovedTooEarly,
+        Mutation::MovedUnseen,
+        Mutation::MovedInPart,
+        Mutation::TombstoneDroppedBeforePast,
     ];
     let caught = kvorum_testkit::sampled(4, bugs).map(|bug| {
         let config = ProptestConfig {

@@ -3,12 +3,13 @@
 //! deletions) cover may be missing, and must all be gone in the end.
 
 use super::purge::{PurgeCollector, Purges};
-use super::rules::{MemorySpan, Rules, Span};
+use super::rules::{MemorySpan, Present, Rules, Span};
 use super::stream::{KeptEntry, Stream};
 use crate::iter::{Cleared, Clears, Lookup, Step, Visibility};
 use crate::options::PurgeKeys;
 use crate::sst::{Compression, Head, Properties};
 use crate::types::{InternalEntry, Kind, Sequence, Space, Version};
+use crate::version::Until;
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::sync::Arc;
@@ -80,6 +81,11 @@ pub(super) enum Action {
     Floor(Version),
     TombstoneFloor(Version),
     ExpiryFloor(u64),
+    PresentFloor(Version),
+    /// Lets the entries that expired by this time leave the present.
+    ExpiredBy(u64),
+    /// Drops the oldest runs of the past, as far as the floors allow.
+    DropRuns,
     Compact {
         from: usize,
         count: usize,
@@ -105,6 +111,9 @@ pub(super) fn action() -> impl Strategy<Value = Action> {
         2 => version().prop_map(Action::Floor),
         2 => version().prop_map(Action::TombstoneFloor),
         1 => (1u64..8).prop_map(Action::ExpiryFloor),
+        2 => version().prop_map(Action::PresentFloor),
+        1 => (1u64..8).prop_map(Action::ExpiredBy),
+        2 => Just(Action::DropRuns),
         6 => (0usize..5, 1usize..5).prop_map(|(from, count)| Action::Compact { from, count }),
     ]
 }
@@ -135,6 +144,7 @@ impl Source {
             has_retracts: self.data.iter().any(|e| e.kind == Kind::Retract),
             note_versions: None,
             purged_upto: self.purged_upto,
+            filter: None,
         }
     }
 
@@ -157,6 +167,10 @@ pub(super) struct World {
     memory: Source,
     /// The simulated tables, newest first.
     pub(super) sources: Vec<Source>,
+    /// The runs of the past, oldest first.
+    pub(super) past: Vec<(Until, Source)>,
+    present_floor: Version,
+    pub(super) expired_by: u64,
     sequence: Sequence,
     sealed_largest: Version,
     pub(super) snapshots: Vec<Sequence>,
@@ -219,7 +233,7 @@ impl World {
     }
 
     fn refuses(&self, version: Version) -> bool {
-        version <= if self.newest_only { self.collected } else { self.floor }
+        version <= if self.newest_only { self.collected } else { self.floor.max(self.present_floor) }
     }
 
     pub(super) fn act(&mut self, action: &Action) {
@@ -265,7 +279,12 @@ impl World {
             Action::Snapshot => self.snapshots.push(self.sequence),
             Action::Release => drop(self.snapshots.pop()),
             Action::Floor(version) if !self.newest_only => self.floor = self.floor.max(version),
-            Action::Floor(_) => {}
+            Action::PresentFloor(version) if !self.newest_only => {
+                self.present_floor = self.present_floor.max(version);
+            }
+            Action::Floor(_) | Action::PresentFloor(_) => {}
+            Action::ExpiredBy(time) => self.expired_by = self.expired_by.max(time),
+            Action::DropRuns => self.drop_runs(),
             Action::TombstoneFloor(version) => self.tombstone_floor = self.tombstone_floor.max(version),
             Action::ExpiryFloor(time) => self.expiry_floor = self.expiry_floor.max(time),
             Action::Compact { from, count } => self.compact(from, count),
@@ -296,6 +315,11 @@ impl World {
         let mut rules = Rules {
             views,
             floor: (!self.newest_only).then_some(self.floor),
+            present: (self.present_floor > 0).then(|| Present {
+                floor: self.present_floor.max(self.floor),
+                expired_by: self.expired_by.max(self.expiry_floor),
+                past_keys: None,
+            }),
             drop_upto: self.collected,
             expiry_floor: self.expiry_floor,
             notes_floor: 0,
@@ -304,6 +328,7 @@ impl World {
             purged_upto: 0,
             older: Vec::new(),
             newer: Vec::new(),
+            past: self.past.iter().map(|(_, run)| run.span()).collect(),
             memory: MemorySpan {
                 smallest_version: memory.iter().map(|e| e.version).min().unwrap_or(Version::MAX),
                 has_retracts: memory.iter().any(|e| e.kind == Kind::Retract),
@@ -341,17 +366,29 @@ impl World {
             self.sources[end..].iter().map(Source::span).collect(),
             self.sources[..from].iter().map(Source::span).collect(),
         );
-        let others: Vec<_> = older.iter().chain(&newer).cloned().collect();
+        let others: Vec<_> = older.iter().chain(&newer).chain(&rules.past).cloned().collect();
         let purges = Arc::new(Purges::clone(&rules.purges).judged(&rules, &others));
         let rules = Rules { older, newer, purges, ..rules };
         let inputs: Vec<_> = self.sources.drain(from..end).collect();
-        let data = run(&rules, Space::Data, inputs.iter().map(|s| &s.data[..]));
-        let clears = run(&rules, Space::Clears, inputs.iter().map(|s| &s.clears[..]));
+        let (data, past, time) = run(&rules, Space::Data, inputs.iter().map(|s| &s.data[..]));
+        let (clears, ..) = run(&rules, Space::Clears, inputs.iter().map(|s| &s.clears[..]));
         self.sources.insert(from, Source { data, clears, purged_upto: rules.purged_upto });
+        if let Some(present) = rules.present.filter(|_| !past.is_empty()) {
+            let run = Source { data: past, clears: Vec::new(), purged_upto: rules.purged_upto };
+            self.past.push((Until { version: present.floor, time }, run));
+        }
     }
 
-    /// Looks up a key in the sources, as the store does.
-    fn stored(&self, key: u8, view: &Visibility<&[Version]>) -> Answer {
+    fn drop_runs(&mut self) {
+        let floor = self.floor.min(self.tombstone_floor);
+        let is_passed =
+            |(until, _): &&(Until, Source)| until.version <= floor && until.time <= self.expiry_floor;
+        let passed = self.past.iter().take_while(is_passed).count();
+        self.past.drain(..passed);
+    }
+
+    /// Looks up a key in the sources, as the store does for a reader to whom everything up to `time` has expired.
+    fn stored(&self, key: u8, view: &Visibility<&[Version]>, time: u64) -> Answer {
         let mut lookup = Lookup::new(Visibility { at: view.at, upto: view.upto, hidden: view.hidden });
         'sources: for source in [&self.memory].into_iter().chain(&self.sources) {
             for entry in source.data.iter().filter(|e| e.key == key_of(key) && e.version <= view.at) {
@@ -362,7 +399,14 @@ impl World {
                 }
             }
         }
-        self.answer(lookup.into_best(), self.clears().seen(view))
+
+        let sees_all_upto = view.hidden.iter().map(|hidden| hidden - 1).fold(view.at, Version::min);
+        let needed =
+            self.past.iter().skip_while(|(until, _)| until.version <= sees_all_upto && until.time <= time);
+        for entry in needed.flat_map(|(_, run)| &run.data).filter(|e| e.key == key_of(key)) {
+            lookup.offer(&head_of(entry), || Ok(entry.payload.clone())).expect("in memory");
+        }
+        answer(lookup.into_best(), self.clears().seen(view), time)
     }
 
     /// Records the purge markers (range deletions) that compaction may now apply: the history at their
@@ -406,7 +450,7 @@ impl World {
 
     /// Returns the expected result of reading `key`, computed from the plain list of all operations, and the
     /// version of the entry that determines it.
-    fn true_answer(&self, key: u8, view: &Visibility<&[Version]>) -> (Answer, Version) {
+    fn true_answer(&self, key: u8, view: &Visibility<&[Version]>, time: u64) -> (Answer, Version) {
         let mut seen: Vec<_> = self
             .truth
             .iter()
@@ -421,18 +465,18 @@ impl World {
             clears_of(self.truth.iter().filter(|(space, _)| *space == Space::Clears).map(|(_, e)| e));
         let found = seen.into_iter().find(|e| e.kind != Kind::Retract);
         let version = found.map_or(0, |e| e.version);
-        (self.answer(found.map(|e| (head_of(e), e.payload.clone())), clears.seen(view)), version)
-    }
-
-    fn answer(&self, found: Option<(Head, Bytes)>, cleared: Option<Cleared>) -> Answer {
-        let (head, payload) =
-            found.filter(|(h, _)| h.kind == Kind::Value && !cleared.is_some_and(|c| c.deletes(h)))?;
-        let expired = head.expires_at.is_some_and(|at| at <= self.expiry_floor);
-        (!expired).then_some((head.version, payload))
+        (answer(found.map(|e| (head_of(e), e.payload.clone())), clears.seen(view), time), version)
     }
 
     pub(super) fn check(&self) {
         self.check_markers();
+        self.check_at(self.expiry_floor);
+        if self.expired_by > self.expiry_floor && !self.past.is_empty() {
+            self.check_at(self.expired_by);
+        }
+    }
+
+    fn check_at(&self, time: u64) {
         let garbage_below: Vec<Version> = (0..KEYS).map(|key| self.garbage_below(key)).collect();
         let floor = if self.newest_only { Version::MAX } else { self.floor };
         for &upto in self.snapshots.iter().chain([&self.sequence]) {
@@ -444,17 +488,28 @@ impl World {
                     let view = Visibility { at, upto, hidden: &hidden[..] };
                     for key in 0..KEYS {
                         let (stored, (truth, decided_at)) =
-                            (self.stored(key, &view), self.true_answer(key, &view));
+                            (self.stored(key, &view, time), self.true_answer(key, &view, time));
                         let below = garbage_below[usize::from(key)];
                         if decided_at < below && stored.as_ref().is_none_or(|(version, _)| *version < below) {
                             continue;
                         }
-                        assert_eq!(stored, truth, "key {key} by {view:?} of {:#?}", self.sources);
+                        assert_eq!(
+                            stored, truth,
+                            "key {key} by {view:?} of {:#?} and {:#?}",
+                            self.sources, self.past
+                        );
                     }
                 }
             }
         }
     }
+}
+
+fn answer(found: Option<(Head, Bytes)>, cleared: Option<Cleared>, time: u64) -> Answer {
+    let (head, payload) =
+        found.filter(|(h, _)| h.kind == Kind::Value && !cleared.is_some_and(|c| c.deletes(h)))?;
+    let expired = head.expires_at.is_some_and(|at| at <= time);
+    (!expired).then_some((head.version, payload))
 }
 
 fn clears_of<'a>(entries: impl Iterator<Item = &'a InternalEntry>) -> Clears {
@@ -464,12 +519,13 @@ fn clears_of<'a>(entries: impl Iterator<Item = &'a InternalEntry>) -> Clears {
     })
 }
 
-/// Merges the inputs, given newest first, and filters them through the stream.
+/// Merges the inputs, given newest first, and filters them through the stream. Returns the entries of the present,
+/// those of the past, and the time until which the latter are needed.
 fn run<'a>(
     rules: &Rules,
     space: Space,
     inputs: impl Iterator<Item = &'a [InternalEntry]>,
-) -> Vec<InternalEntry> {
+) -> (Vec<InternalEntry>, Vec<InternalEntry>, u64) {
     let mut entries: Vec<_> = inputs.flatten().cloned().collect();
     // The sort is stable, so for the same key and version the newer input's entries come first, in their
     // original order.
@@ -481,9 +537,10 @@ fn run<'a>(
     if space == Space::Data {
         assert_eq!(count, out.len() + dropped.entries as usize);
     }
-    let strip = |KeptEntry { entry, keep_sequence }: KeptEntry| InternalEntry {
+    let strip = |KeptEntry { entry, keep_sequence, .. }: KeptEntry| InternalEntry {
         sequence: if keep_sequence { entry.sequence } else { 0 },
         ..entry
     };
-    out.into_iter().map(strip).collect()
+    let (past, present): (Vec<_>, Vec<_>) = out.into_iter().partition(|kept| kept.is_past);
+    (present.into_iter().map(strip).collect(), past.into_iter().map(strip).collect(), dropped.moved_expiry)
 }

@@ -9,6 +9,7 @@ pub use self::replace::{replace_file, replace_file_with};
 pub use self::std::StdFs;
 
 use ::std::io;
+use ::std::ops::Range;
 use ::std::path::Path;
 use ::std::sync::Arc;
 
@@ -61,6 +62,11 @@ pub trait Fs: Send + Sync + 'static {
     }
     /// Returns the available bytes on the device that holds `path`.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Returns the size of the device that holds `path`, or `u64::MAX` if it is unknown.
+    fn total_bytes(&self, path: &Path) -> io::Result<u64> {
+        let _ = path;
+        Ok(u64::MAX)
+    }
     /// Returns an unpredictable number, which salts the log's checksums. A simulation derives it from its
     /// seed.
     fn random(&self) -> u64;
@@ -87,6 +93,12 @@ pub trait File: Send + Sync {
     /// Allocates space for the first `len` bytes, so that later writes within them need no more. The length
     /// becomes at least `len`.
     fn allocate(&self, len: u64) -> io::Result<()>;
+    /// Returns the space of a part of the file to the file system. That part then reads as zeros, and the length
+    /// stays the same. Fails if the file system cannot do this.
+    fn discard(&self, offsets: Range<u64>) -> io::Result<()> {
+        let _ = offsets;
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// An entry of a directory.

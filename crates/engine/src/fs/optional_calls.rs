@@ -10,6 +10,8 @@ pub(super) struct OptionalCalls {
     pub(super) read_cached: fn(&File, &mut [u8], u64) -> Result<usize>,
     /// Reserves space up to a length, and never shortens the file.
     pub(super) allocate: fn(&File, u64) -> Result<()>,
+    /// Frees the space at an offset and with a length, and keeps the length of the file.
+    pub(super) punch_hole: fn(&File, u64, u64) -> Result<()>,
 }
 
 impl OptionalCalls {
@@ -21,6 +23,10 @@ impl OptionalCalls {
             rustix::io::preadv2(file, buffers, offset, rustix::io::ReadWriteFlags::NOWAIT)
         },
         allocate: |file, len| rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, len),
+        punch_hole: |file, offset, len| {
+            let flags = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
+            rustix::fs::fallocate(file, flags, offset, len)
+        },
     };
 
     /// The calls of this system. The `fallocate` that rustix emulates on macOS would truncate a longer file.
@@ -32,5 +38,6 @@ impl OptionalCalls {
     pub(super) const UNSUPPORTED: OptionalCalls = OptionalCalls {
         read_cached: |_, _, _| Err(rustix::io::Errno::NOSYS),
         allocate: |_, _| Err(rustix::io::Errno::NOSYS),
+        punch_hole: |_, _, _| Err(rustix::io::Errno::NOSYS),
     };
 }

@@ -6,6 +6,7 @@ use rustix::fs::{FlockOperation, StatVfsMountFlags};
 use rustix::io::Errno;
 use std::fs::{OpenOptions, Permissions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -107,6 +108,12 @@ impl Fs for StdFs {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
+    fn total_bytes(&self, path: &Path) -> io::Result<u64> {
+        let stat = rustix::fs::statvfs(path)?;
+        // A file system without a limit reports no blocks.
+        Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_blocks.saturating_mul(stat.f_frsize) })
+    }
+
     fn random(&self) -> u64 {
         // The standard library seeds its hash maps from the system's random source; every new state is another hash function.
         use std::hash::{BuildHasher, Hasher, RandomState};
@@ -202,6 +209,10 @@ impl File for StdFile {
             Err(error) => Err(error.into()),
         }
     }
+
+    fn discard(&self, offsets: Range<u64>) -> io::Result<()> {
+        Ok((self.calls.punch_hole)(&self.file, offsets.start, offsets.end - offsets.start)?)
+    }
 }
 
 #[cfg(test)]
@@ -266,6 +277,21 @@ mod tests {
         assert_eq!(file.read_at(&mut bytes, 0).unwrap(), 10_000);
         assert_eq!(&bytes[..4], b"kept");
         assert!(bytes[4..].iter().all(|&byte| byte == 0));
+    }
+
+    #[test]
+    fn a_discarded_part_reads_as_zeros_and_takes_no_space() {
+        let dir = folder();
+        let path = dir.path().join("a");
+        let file = StdFs.create(&path).unwrap();
+        file.write_at(&vec![1; 1 << 20], 0).unwrap();
+        // The file system need not support holes, but any result must be correct.
+        if file.discard(100..900_000).is_ok() {
+            let bytes = std::fs::read(&path).unwrap();
+            assert_eq!(bytes.len(), 1 << 20);
+            assert!(bytes.iter().enumerate().all(|(at, byte)| (*byte == 0) == (100..900_000).contains(&at)));
+            assert!(path.metadata().unwrap().blocks() * 512 < 1 << 19);
+        }
     }
 
     #[test]

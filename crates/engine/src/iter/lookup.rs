@@ -33,6 +33,11 @@ impl<'v> Lookup<'v> {
         Lookup { view, best: None, retracted: Vec::new() }
     }
 
+    /// Returns the highest version that has been found so far.
+    pub(crate) fn best_version(&self) -> Option<Version> {
+        self.best.as_ref().map(|(head, _)| head.version)
+    }
+
     pub(crate) fn into_best(self) -> Option<(Head, Bytes)> {
         self.best
     }

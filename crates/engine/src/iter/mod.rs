@@ -4,6 +4,7 @@
 mod lookup;
 mod memory;
 mod merge;
+mod parts;
 mod range;
 mod scan;
 mod table;
@@ -12,9 +13,10 @@ mod visible;
 pub(crate) use lookup::{Lookup, Step};
 pub(crate) use memory::MemoryCursor;
 pub(crate) use merge::Merge;
+pub(crate) use parts::{ScanParts, Waste};
 pub use range::Range;
+pub(crate) use scan::ENTRY_OVERHEAD_BYTES;
 pub use scan::{CountBudget, Scan, ScanLimit, Scanned, Visited};
-pub(crate) use scan::{ENTRY_OVERHEAD_BYTES, ScanParts};
 pub(crate) use table::{LevelCursor, TableCursor};
 pub(crate) use visible::{Bounds, ClearMark, Cleared, Clears, Visibility};
 

@@ -1,21 +1,15 @@
 //! Incremental range scans, which can be restricted to memory and which pause when they reach a work limit.
 
-use super::visible::{Bounds, Cleared, Visibility};
+use super::parts::ScanParts;
+use super::visible::{Bounds, Cleared};
 use super::{Cursor, Merge};
 use crate::error::{Error, Result};
-use crate::sst::{Access, BlobPointer, Head, Reading};
-use crate::tree::{Sources, Wanted};
+use crate::sst::{Access, BlobPointer, Head};
+use crate::tree::Sources;
 use crate::types::{Kind, Space, Version};
 use crate::view::{Found, FoundKind};
 use bytes::Bytes;
 use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
-
-/// The number of entries that a scan may examine per returned key without any counting as wasted work.
-const ENTRIES_FOR_KEY: i64 = 4;
-/// The minimum number of entries that a scan must have skipped before it reports them to the active memtable,
-/// where they count towards an early flush.
-const SKIPPED_MIN: i64 = 64;
 
 /// After this many older entries of one key, the scan seeks to the next key. A seek takes about as long as
 /// skipping them.
@@ -98,32 +92,6 @@ pub struct Scan {
     /// the next step.
     taken: bool,
     ended: Option<Visited>,
-}
-
-/// The inputs of a scan.
-pub(crate) struct ScanParts {
-    pub(crate) merge: Merge,
-    pub(crate) view: Visibility,
-    pub(crate) cleared: Option<Cleared>,
-    pub(crate) backward: bool,
-    /// Whether the scan may wait for the disk.
-    pub(crate) access: Access,
-    /// Keeps the files from being removed.
-    pub(crate) pin: Arc<Sources>,
-    /// The upper bound of the keys. It is needed, with `reading`, to create new cursors.
-    pub(crate) high: Bound<Bytes>,
-    pub(crate) reading: Reading,
-    /// The scan's wasted work, such as skipping tombstones: the number of examined entries, minus an
-    /// allowance of `ENTRIES_FOR_KEY` for each returned key.
-    pub(crate) crossed: i64,
-}
-
-impl Drop for ScanParts {
-    fn drop(&mut self) {
-        if let Some(active) = self.pin.active.as_ref().filter(|_| self.crossed >= SKIPPED_MIN) {
-            active.record_skipped(self.crossed.unsigned_abs());
-        }
-    }
 }
 
 /// The newest visible entry of a key, and its payload, which may still be a pointer into a blob file.
@@ -362,7 +330,7 @@ impl Scan {
         each: &mut dyn FnMut(&[u8], Found) -> ControlFlow<()>,
     ) -> Result<Option<Visited>> {
         let (limit, ahead, taken) = (&mut self.limit, &mut self.ahead, &mut self.taken);
-        let ScanParts { merge, view, cleared, access, pin, crossed, .. } = &mut self.parts;
+        let ScanParts { merge, view, cleared, access, pin, waste, .. } = &mut self.parts;
         let Some(source) = merge.only() else { return Ok(Some(Visited::End)) };
         let (cleared, access, tombstones, apart) = (*cleared, *access, self.tombstones, self.apart);
         let sight = EntryFilter { cleared, tombstones, apart, access, pin };
@@ -375,7 +343,7 @@ impl Scan {
                     return ControlFlow::Break(());
                 }
                 limit.entries -= 1;
-                *crossed += 1;
+                waste.examine();
                 ahead.go_to(key);
                 if ahead.hidden >= HIDDEN_MAX {
                     return ControlFlow::Break(());
@@ -386,7 +354,7 @@ impl Scan {
                 let found = payload().and_then(|payload| sight.found(key, (*head, payload)));
                 let shown = found.map(|found| {
                     limit.count(key, &found);
-                    *crossed -= ENTRIES_FOR_KEY;
+                    waste.excuse(&found);
                     each(key, found)
                 });
                 match shown {
@@ -425,9 +393,9 @@ impl Scan {
     /// have millions.
     fn seek_next_key(&mut self) -> Result<()> {
         let low = Bound::Included([&self.ahead.key[..], &[0]].concat().into());
-        let bounds = Bounds { low, high: self.parts.high.clone() };
+        let bounds = Bounds { low, high: self.parts.bounds.high.clone() };
         let cursors =
-            self.parts.pin.cursors_of(Space::Data, &bounds, false, Wanted::All, self.parts.reading)?;
+            self.parts.pin.cursors_of(Space::Data, &bounds, false, self.parts.wanted, self.parts.reading)?;
         self.parts.merge = Merge::new(cursors, Space::Data, false);
         (self.ahead.hidden, self.taken) = (0, false);
         Ok(())
@@ -464,7 +432,7 @@ impl Scan {
                 return Ok(Next::LimitReached);
             }
             self.limit.entries -= 1;
-            self.parts.crossed += 1;
+            self.parts.waste.examine();
             self.taken = true;
             self.ahead.go_to(merge.key());
             if self.ahead.hidden >= HIDDEN_MAX {
@@ -475,7 +443,7 @@ impl Scan {
             if is_seen && self.ahead.decides(head) && self.is_there(head) {
                 let found = self.found(&self.ahead.key, (*head, merge.payload()?))?;
                 self.limit.count(&self.ahead.key, &found);
-                self.parts.crossed -= ENTRIES_FOR_KEY;
+                self.parts.waste.excuse(&found);
                 return Ok(Next::Entry(found));
             }
         }
@@ -495,7 +463,7 @@ impl Scan {
                 if let Some((key, decided)) = decided.filter(|(_, (head, _))| self.is_there(head)) {
                     let found = self.found(&key, decided)?;
                     self.limit.count(&key, &found);
-                    self.parts.crossed -= ENTRIES_FOR_KEY;
+                    self.parts.waste.excuse(&found);
                     return Ok(Next::Entry((key, found)));
                 }
             }
@@ -504,7 +472,7 @@ impl Scan {
                 return Ok(Next::LimitReached);
             }
             self.limit.entries -= 1;
-            self.parts.crossed += 1;
+            self.parts.waste.examine();
             self.taken = true;
             let new = || BackwardState { key: merge.key_bytes(), decided: None, lower: None };
             let at = self.behind.get_or_insert_with(new);

@@ -162,10 +162,9 @@ impl LevelCursor {
         backward: bool,
         reading: Reading,
     ) -> Result<LevelCursor> {
-        let start = tables.partition_point(|table| bounds.lie_above(&table.meta.properties.largest_key));
-        let end = tables.partition_point(|table| !bounds.lie_below(&table.meta.properties.smallest_key));
+        let rest = bounds.within(tables);
         let (tables, bounds) = (Arc::clone(tables), bounds.clone());
-        let mut cursor = LevelCursor { tables, rest: start..end, current: None, bounds, backward, reading };
+        let mut cursor = LevelCursor { tables, rest, current: None, bounds, backward, reading };
         cursor.settle()?;
         Ok(cursor)
     }

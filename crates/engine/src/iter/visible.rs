@@ -3,7 +3,9 @@
 
 use crate::sst::Head;
 use crate::types::{Sequence, Version};
-use std::ops::Bound;
+use crate::version::TableFile;
+use std::ops::{Bound, Range};
+use std::sync::Arc;
 
 /// A view with its snapshot resolved to a sequence.
 #[derive(Debug, Clone, Default)]
@@ -119,6 +121,13 @@ impl Bounds {
     /// Returns whether the bounds overlap the range from `smallest` to `largest`.
     pub(crate) fn overlaps(&self, smallest: &[u8], largest: &[u8]) -> bool {
         !self.lie_above(largest) && !self.lie_below(smallest)
+    }
+
+    /// Returns the indexes of the tables that overlap the bounds, among tables with disjoint keys in their order.
+    pub(crate) fn within(&self, tables: &[Arc<TableFile>]) -> Range<usize> {
+        let start = tables.partition_point(|table| self.lie_above(&table.meta.properties.largest_key));
+        let end = tables.partition_point(|table| !self.lie_below(&table.meta.properties.smallest_key));
+        start..end
     }
 
     /// Returns whether all keys within the bounds are above `key`.

@@ -50,6 +50,11 @@ impl TableMeta {
         self
     }
 
+    /// Returns the size of the table with the values that it refers to.
+    pub(crate) fn bytes_with_blobs(&self) -> u64 {
+        self.file_bytes + self.blobs().iter().map(|blob| blob.bytes).sum::<u64>()
+    }
+
     /// Returns the blob files that the table refers to.
     pub(crate) fn blobs(&self) -> &[BlobUse] {
         &self.properties.blobs

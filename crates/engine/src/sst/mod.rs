@@ -2,6 +2,7 @@
 
 mod block;
 mod block_builder;
+mod expiry_spread;
 mod filter;
 mod first_bytes;
 mod format;
@@ -19,6 +20,8 @@ mod writer;
 pub(crate) use crate::types::Space;
 pub(crate) use block::Block;
 pub(crate) use block_builder::Head;
+#[cfg(test)]
+pub(crate) use expiry_spread::ExpirySampler;
 pub(crate) use format::{Compression, RAW_BLOCK_BYTES_MAX as VALUE_BYTES_MAX};
 pub(crate) use iter::{Reading, TableIter};
 pub(crate) use meta::{BlobPointer, TableMeta};

@@ -3,6 +3,7 @@
 
 #![warn(clippy::indexing_slicing)]
 
+use super::expiry_spread::ExpirySpread;
 use super::first_bytes::FirstBytes;
 use super::format::{BlockHandle, Compression};
 use super::{SPACES, Space};
@@ -83,6 +84,8 @@ pub(crate) struct Properties {
     pub(crate) note_versions: Option<(Version, Version)>,
     /// Earliest and latest expiry.
     pub(crate) expiry: Option<(u64, u64)>,
+    /// The distribution of the expiry times. Tables of release 0.4.0 and earlier lack it.
+    pub(crate) expiry_spread: Option<Box<ExpirySpread>>,
     /// The largest sequence that any entry had, whether or not it is stored.
     pub(crate) largest_sequence: Sequence,
     /// The creation time in Unix milliseconds, by the store's clock.
@@ -133,6 +136,7 @@ mod tag {
     pub(super) const FIRST_BYTES: u64 = 20;
     pub(super) const PURGED_UPTO: u64 = 21;
     pub(super) const LATE_BITS: u64 = 22;
+    pub(super) const EXPIRY_SPREAD: u64 = 23;
 }
 
 impl Properties {
@@ -159,6 +163,7 @@ impl Properties {
             late_bits: LateBits::Correct,
             note_versions: None,
             expiry: None,
+            expiry_spread: None,
             largest_sequence: 0,
             created_at_ms,
             raw_bytes: 0,
@@ -230,6 +235,9 @@ impl Properties {
         if let Some((earliest, latest)) = self.expiry {
             fields.numbers(tag::EXPIRY, &[earliest, latest]);
         }
+        if let Some(spread) = &self.expiry_spread {
+            fields.bytes(tag::EXPIRY_SPREAD, &spread.encode());
+        }
         fields.numbers(tag::LARGEST_SEQUENCE, &[self.largest_sequence]);
         fields.numbers(tag::CREATED_AT, &[self.created_at_ms]);
         fields.numbers(tag::SIZES, &[self.raw_bytes, self.stored_bytes]);
@@ -297,6 +305,7 @@ impl Properties {
             }
             tag::NOTE_VERSIONS => self.note_versions = Some((number()?, number()?)),
             tag::EXPIRY => self.expiry = Some((number()?, number()?)),
+            tag::EXPIRY_SPREAD => self.expiry_spread = Some(Box::new(ExpirySpread::decode(value)?)),
             tag::LARGEST_SEQUENCE => self.largest_sequence = number()?,
             tag::CREATED_AT => self.created_at_ms = number()?,
             tag::SIZES => (self.raw_bytes, self.stored_bytes) = (number()?, number()?),

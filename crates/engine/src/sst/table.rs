@@ -136,8 +136,13 @@ impl Table {
     /// negatives.
     #[inline]
     pub(crate) fn may_contain(&self, lookup: &Lookup<'_>) -> bool {
-        self.meta.properties.covers(lookup.key)
-            && self.filter.as_ref().is_none_or(|filter| filter.may_contain(lookup.hash))
+        self.meta.properties.covers(lookup.key) && self.filter_admits(lookup.hash)
+    }
+
+    /// Returns whether the filter allows the table to have the key with this hash.
+    #[inline]
+    pub(crate) fn filter_admits(&self, hash: u64) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.may_contain(hash))
     }
 
     /// Passes the entries of the key to `visit`, by descending version and then sequence, until it breaks.

@@ -2,6 +2,7 @@
 //! name before it is complete and durable.
 
 use super::block_builder::{BlockBuilder, Head};
+use super::expiry_spread::ExpirySampler;
 use super::filter::Filter;
 use super::format::{BlockHandle, BlockSealer, Compression, Footer};
 use super::index::IndexBuilder;
@@ -58,6 +59,7 @@ pub(crate) struct TableWriter {
     sealer: BlockSealer,
     indexes: [IndexBuilder; SPACES],
     hashes: Vec<u64>,
+    expiry: ExpirySampler,
     properties: Properties,
     last: Option<(Vec<u8>, Version, Sequence)>,
     scratch: Vec<u8>,
@@ -78,6 +80,7 @@ impl TableWriter {
             sealer: BlockSealer::new(options.compression),
             indexes: Default::default(),
             hashes: Vec::new(),
+            expiry: ExpirySampler::default(),
             properties,
             options,
             last: None,
@@ -108,11 +111,17 @@ impl TableWriter {
         }
         let &InternalEntry { version, kind, late, expires_at, tag, .. } = entry;
         let head = Head { version, sequence, kind, late, expires_at, tag };
+        let mut bytes = (entry.key.len() + entry.payload.len()) as u64 + 1;
         if kind == Kind::BlobPointer {
             let pointer = self.localise(&entry.payload)?;
-            self.block.add(&entry.key, hash, &head, &pointer);
+            bytes += pointer.stored_bytes;
+            self.block.add(&entry.key, hash, &head, &pointer.encode());
         } else {
             self.block.add(&entry.key, hash, &head, &entry.payload);
+        }
+        if let Some(hash) = hash {
+            let is_value = matches!(kind, Kind::Value | Kind::BlobPointer);
+            self.expiry.add(bytes, expires_at.filter(|_| is_value), hash);
         }
         self.count(space, entry, new_key);
         let last = self.last.get_or_insert_default();
@@ -151,7 +160,7 @@ impl TableWriter {
     }
 
     /// Replaces the file id in a blob pointer with its index in the table's list of blob files.
-    fn localise(&mut self, payload: &[u8]) -> Result<Bytes> {
+    fn localise(&mut self, payload: &[u8]) -> Result<BlobPointer> {
         let pointer = BlobPointer::decode(payload);
         let mut pointer = pointer.ok_or_else(|| Error::Invalid("invalid blob pointer".into()))?;
         let blobs = &mut self.properties.blobs;
@@ -162,7 +171,7 @@ impl TableWriter {
         blobs[position].bytes += pointer.stored_bytes;
         blobs[position].values += 1;
         pointer.file = position as u64;
-        Ok(pointer.encode())
+        Ok(pointer)
     }
 
     fn count(&mut self, space: Space, entry: &InternalEntry, new_key: bool) {
@@ -243,6 +252,7 @@ impl TableWriter {
     /// because it may have more files.
     pub(crate) fn finish(mut self) -> Result<TableMeta> {
         self.close_block(None)?;
+        self.properties.expiry_spread = std::mem::take(&mut self.expiry).finish().map(Box::new);
         let mut layout = Layout::default();
         let mut plain = BlockSealer::new(Compression::None);
         if self.options.filter_bits_per_key > 0 && !self.hashes.is_empty() {

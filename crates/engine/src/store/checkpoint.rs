@@ -57,7 +57,7 @@ impl Store {
             fs.create_dir_all(folder).map_err(|e| Error::io("create", folder, e))?;
         }
         for record in state.trees.values() {
-            for (meta, _) in record.levels.iter().flatten() {
+            for (meta, _) in record.tables() {
                 let to = tables.join(format!("{:012}.sst", meta.id));
                 link(fs, &shared.files.table_path(meta.id), &to)?;
                 checkpoint.files.push((to, meta.file_bytes, meta.hash));

@@ -6,14 +6,14 @@ use crate::recovery::{FORMAT_NEWEST, write_format};
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Store {
-    /// Returns the format of the directory: 1, or 2 once [`Store::raise_format`] was called.
+    /// Returns the format of the directory: 1, until [`Store::raise_format`] is called.
     pub fn format(&self) -> u32 {
         self.shared.format.load(Acquire)
     }
 
     /// Permanently upgrades the directory's format, so that releases that do not support it refuse to open
-    /// the store. Call this before writing the first entry that those releases would misinterpret; for format
-    /// 2, these are [purge markers](crate::PurgeKeys) and the keys that they cover.
+    /// the store. Format 2 must precede the first [purge marker](crate::PurgeKeys) and the keys that it covers.
+    /// Format 3 lets trees store [their past](crate::Tree::set_present_floor) apart from the present.
     ///
     /// Blocks until the change is durable. Does nothing if the directory already has the format.
     ///

@@ -1,5 +1,6 @@
 //! The store: many trees that share one log, one cache and one memory budget.
 
+mod admission;
 mod checkpoint;
 mod format;
 mod replay;
@@ -9,10 +10,10 @@ mod trees;
 mod verify;
 mod write;
 
+pub use admission::Room;
 pub use checkpoint::Checkpoint;
 pub(crate) use shared::{Recovered, Shared, Trees};
 pub use verify::Verified;
-pub use write::Room;
 
 use crate::background::{self, Workers};
 use crate::ballast::allocate_ballast_from_free_space;

@@ -5,41 +5,84 @@ use super::write::insert_operation;
 use crate::checksum::key_hash;
 use crate::error::Result;
 use crate::mutations::{Mutation, is_mutated};
+use crate::options::WalRetention;
 use crate::record::Operations;
 use crate::recovery::{bad_record, log_without_manifest};
+use crate::tree::TreeState;
 use crate::types::{Sequence, Space};
-use crate::wal::{Recovered, UnreplayedLog};
+use crate::wal::{Recovered, Replay, UnreplayedLog};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+
+/// The least that is flushed at a time to make space, so that a full disk does not get thousands of tables.
+const FLUSHED_BYTES_MIN: u64 = 256 << 10;
+
+/// The progress of a replay.
+struct Replayer<'s> {
+    shared: &'s Shared,
+    /// Whether there is no manifest, so that the log must have no records.
+    is_fresh: bool,
+    operations: u64,
+    /// The size of the memtables at which the next flush for lack of memory is tried.
+    flush_from: u64,
+    /// Whether flushing may free space in the log.
+    can_make_space: bool,
+}
+
+impl Replay for Replayer<'_> {
+    fn record(&mut self, first: Sequence, record: &[u8]) -> Result<()> {
+        let shared = self.shared;
+        let log_dir = || shared.settings.log_dir(&shared.path);
+        if self.is_fresh {
+            return Err(log_without_manifest(&shared.path, &log_dir()));
+        }
+
+        let (last, added, count) =
+            shared.replay_record(first, record).map_err(|what| bad_record(&log_dir(), first, what))?;
+        self.operations += count;
+        shared.stall.add(added);
+        shared.published.store(last, Release);
+
+        if shared.stall.excess() > 0 && shared.stall.used() >= self.flush_from {
+            shared.flush_replayed(&shared.largest_trees())?;
+            // If the flush failed because the disk is full, do not retry it for every record.
+            self.flush_from = shared.stall.used() + shared.settings.write_budget_bytes() / 4;
+        }
+        Ok(())
+    }
+
+    /// A log that has filled the disk cannot be flushed as a whole. It is then turned into tables piece by piece.
+    fn needs_space(&mut self) -> Result<bool> {
+        let shared = self.shared;
+        let piece_bytes = (shared.disk.free_bytes() / 2).max(FLUSHED_BYTES_MIN);
+        if !self.can_make_space || shared.stall.used() < piece_bytes {
+            return Ok(false);
+        }
+
+        // The previous piece has been discarded since the last measurement.
+        if shared.stall.used() < shared.disk.measure() / 2 {
+            return Ok(false);
+        }
+        self.can_make_space = shared.flush_replayed(&shared.tree_states())?;
+        Ok(self.can_make_space)
+    }
+}
 
 impl Shared {
     /// Inserts the log's records into the memtables, skipping those that are already in tables. Also returns
     /// the number of replayed operations.
     ///
     /// A log that was written with larger settings may exceed the write buffers; memtables are then flushed
-    /// during the replay. `fresh` means that there is no manifest, so the log must have no records.
-    pub(crate) fn replay(&self, stored: &UnreplayedLog, fresh: bool) -> Result<(Recovered, u64)> {
-        let log_dir = self.settings.log_dir(&self.path);
+    /// during the replay. `is_fresh` means that there is no manifest, so the log must have no records.
+    pub(crate) fn replay(&self, stored: &UnreplayedLog, is_fresh: bool) -> Result<(Recovered, u64)> {
+        let can_make_space = self.settings.wal_retention == WalRetention::Freed;
+        let mut replayer = Replayer { shared: self, is_fresh, operations: 0, flush_from: 0, can_make_space };
+
         self.replaying.store(true, Release);
-        let (mut flush_from, mut operations) = (0, 0);
-        let recovered = stored.replay(&*self.parts.fs, &mut |first, record| {
-            if fresh {
-                return Err(log_without_manifest(&self.path, &log_dir));
-            }
-            let (last, added, count) =
-                self.replay_record(first, record).map_err(|what| bad_record(&log_dir, first, what))?;
-            operations += count;
-            self.stall.add(added);
-            self.published.store(last, Release);
-            if self.stall.used() >= flush_from {
-                self.flush_replayed()?;
-                // If the flush failed because the disk is full, do not retry it for every record.
-                flush_from = self.stall.used() + self.settings.write_budget_bytes() / 4;
-            }
-            Ok(())
-        })?;
+        let recovered = stored.replay(&*self.parts.fs, &mut replayer)?;
         self.published.store(stored.next_sequence() - 1, Release);
         self.replaying.store(false, Release);
-        Ok((recovered, operations))
+        Ok((recovered, replayer.operations))
     }
 
     /// Returns the record's last sequence, the memory used, and the number of operations that were not in
@@ -65,13 +108,9 @@ impl Shared {
         Ok((last, added, count))
     }
 
-    /// Flushes the largest memtables if they use too much memory in total. A full disk is not an error: the
-    /// data stays in memory, over budget, so that the store can open and space can be freed.
-    fn flush_replayed(&self) -> Result<()> {
+    /// Returns the trees with the largest memtables, as many as must be flushed to get back within the budget.
+    fn largest_trees(&self) -> Vec<Arc<TreeState>> {
         let mut excess = self.stall.excess();
-        if excess == 0 {
-            return Ok(());
-        }
         let mut trees: Vec<_> =
             self.tree_states().into_iter().map(|tree| (tree.memory().bytes, tree)).collect();
         trees.sort_by_key(|(bytes, tree)| (std::cmp::Reverse(*bytes), tree.id));
@@ -82,12 +121,18 @@ impl Shared {
                 chosen.push(tree);
             }
         }
-        match self.flush_trees(&chosen) {
+        chosen
+    }
+
+    /// Flushes trees and returns whether that succeeded. A full disk is not an error: the data stays in memory,
+    /// over budget, so that the store can open and space can be freed.
+    fn flush_replayed(&self, trees: &[Arc<TreeState>]) -> Result<bool> {
+        match self.flush_trees(trees) {
             Err(error) if error.is_full() && !self.versions.has_failed() => {
-                tracing::warn!(%error, "the log holds more than the memory setting allows, and cannot be flushed because the disk is full");
-                Ok(())
+                tracing::warn!(%error, "the log cannot be flushed because the disk is full, so it stays in memory");
+                Ok(false)
             }
-            flushed => flushed,
+            flushed => flushed.map(|()| true),
         }
     }
 

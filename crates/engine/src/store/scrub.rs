@@ -70,8 +70,7 @@ impl Shared {
 
     fn files_of(&self, tree: &TreeState) -> Vec<ManifestFile> {
         let sources = tree.sources.load_full();
-        let tables =
-            sources.levels.tables().map(|table| (table.path(), table.meta.file_bytes, table.meta.hash));
+        let tables = sources.tables().map(|table| (table.path(), table.meta.file_bytes, table.meta.hash));
         let blobs = sources
             .blobs
             .iter()

@@ -4,12 +4,14 @@ use crate::ballast::Ballast;
 use crate::cache::Rows;
 use crate::compaction::Compactions;
 use crate::counters::Counters;
+use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::idle_trees::IdleTracker;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::{Parts, Settings, WalRetention};
 use crate::panics::Changing;
 use crate::rate_limiter::RateLimiter;
+use crate::recovery::FORMAT_WITH_PAST;
 use crate::signals::Signals;
 use crate::snapshot::Snapshots;
 use crate::sst::{Compression, TableOptions};
@@ -43,6 +45,9 @@ pub(crate) struct Shared {
     pub(crate) trees: RwLock<Trees>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) stall: Stall,
+    pub(crate) disk: Disk,
+    /// Whether a write is waiting for the space that flushing all memtables would free.
+    pub(crate) wants_full_flush: AtomicBool,
     /// Limits the I/O of flushes and compactions.
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) signals: Arc<Signals>,
@@ -102,6 +107,7 @@ impl Shared {
         let Recovered { path, settings, parts, files, log, versions, trees, published, lock, format } =
             recovered;
         let stall = Stall::new(&settings);
+        let disk = Disk::new(&files, &parts.clock, &path, settings.disk_reserve_bytes);
         let rate_limiter = RateLimiter::new(settings.background_bytes_per_second);
         let rows = Rows::new(settings.rows_bytes(), &files.cache);
         let signals = Arc::default();
@@ -118,6 +124,8 @@ impl Shared {
             trees: RwLock::new(trees),
             snapshots: Arc::default(),
             stall,
+            disk,
+            wants_full_flush: AtomicBool::new(false),
             rate_limiter,
             signals,
             counters: Counters::default(),
@@ -145,6 +153,11 @@ impl Shared {
         } else {
             published
         }
+    }
+
+    /// Returns whether the format of the directory allows runs of the past.
+    pub(crate) fn may_store_past(&self) -> bool {
+        self.format.load(Acquire) >= FORMAT_WITH_PAST
     }
 
     pub(crate) fn check_open(&self) -> Result<()> {

@@ -156,7 +156,7 @@ impl Shared {
         let voiding = (!is_mutated(Mutation::RowOutlivesTree)).then(|| state.era.invalidate());
         let sources = state.sources.swap(Arc::new(Sources::default()));
         drop(voiding);
-        sources.levels.tables().for_each(|table| table.remove_when_unused());
+        sources.tables().for_each(|table| table.remove_when_unused());
         sources.blobs.iter().for_each(|blob| blob.remove_when_unused());
     }
 }

@@ -4,7 +4,8 @@
 use super::{Shared, Store};
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cursor, Merge};
-use crate::tree::TreeState;
+use crate::sst::Reading;
+use crate::tree::{TreeState, Wanted};
 use crate::types::{Kind, Space, Version};
 use bytes::Bytes;
 use std::sync::atomic::Ordering::Acquire;
@@ -75,7 +76,7 @@ impl Shared {
             (tree.sources.load_full(), blobs.unwrap_or_default())
         });
         let mut whole = true;
-        for table in pin.levels.tables() {
+        for table in pin.tables() {
             verified.files += 1;
             verified.bytes += table.meta.file_bytes;
             if let Err(error) = table.table().and_then(|table| table.verify_hash()) {
@@ -92,9 +93,9 @@ impl Shared {
         }
         // Damaged tables have been reported, and the entries cannot be merged without them.
         if whole {
-            let merged = pin
-                .cursors(Space::Data, &Bounds::all(), false)
-                .map(|cursors| Merge::new(cursors, Space::Data, false));
+            let wanted = Wanted::WithPast { first_run: 0, at: Version::MAX };
+            let cursors = pin.cursors_of(Space::Data, &Bounds::all(), false, wanted, Reading::Cache);
+            let merged = cursors.map(|cursors| Merge::new(cursors, Space::Data, false));
             if let Err(error) = merged.and_then(|merge| verify_entries(merge, verified)) {
                 verified.damaged(error);
             }

@@ -1,6 +1,7 @@
 //! The write path: checks, sequence assignment and logging, memtable insertion, and publication. These run
 //! under the writer lock, so that all steps see batches in the same order.
 
+use super::admission::Admission;
 use super::{Shared, Store};
 use crate::batch::{Batch, BatchTree};
 use crate::cache::RowWriteGuard;
@@ -14,11 +15,8 @@ use crate::tree::{TreeState, clear_payload};
 use crate::types::{Durability, Kind, Sequence, Space};
 use crate::wal::Commit;
 use std::borrow::Borrow;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
-use std::task::{Context, Poll};
 
 /// The maximum size of a batch that may no longer be rejected (see `Store::write_admitted`). Only the file
 /// formats limit such a batch.
@@ -26,47 +24,6 @@ const ADMITTED_BYTES_MAX: u64 = u32::MAX as u64 - (1 << 20);
 
 /// The maximum number of keys of a batch to prefetch. More would evict each other from the CPU cache.
 const PREFETCHED_KEYS_MAX: usize = 4096;
-
-/// Whether a batch may still be rejected as `Busy`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Admission {
-    Asked,
-    Granted,
-    /// The batch is already admitted, and may also use the reserved space of a full disk.
-    Reserved,
-}
-
-/// A future that waits for space in the write buffers. See [`Store::room`].
-#[must_use = "futures do nothing unless they are awaited"]
-pub struct Room {
-    shared: Arc<Shared>,
-    /// The number of times that write buffer memory had been freed or compaction had caught up
-    /// (`Stall::easings`) when this future was created.
-    seen: u64,
-}
-
-impl Future for Room {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Shared { stall, log, parts, path, .. } = &*self.shared;
-        let busy = |looked: Result<()>| matches!(looked, Err(Error::Busy { .. }));
-        if !busy(stall.admission(parts, path)) && !busy(log.admission()) {
-            return Poll::Ready(());
-        }
-        if stall.register_capacity_waker(self.seen, context.waker()) {
-            Poll::Pending
-        } else {
-            Poll::Ready(())
-        }
-    }
-}
-
-impl std::fmt::Debug for Room {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Room").finish_non_exhaustive()
-    }
-}
 
 impl Store {
     /// Writes a batch atomically, without blocking. Readers see it when this returns, and the commit resolves
@@ -79,24 +36,6 @@ impl Store {
     /// and the batch can be retried.
     pub fn write(&self, batch: impl Borrow<Batch>, durability: Durability) -> Result<Commit> {
         self.write_as(batch.borrow(), durability, Admission::Asked)
-    }
-
-    /// Checks whether the store would accept a write now. This is for callers that must know before they
-    /// commit to a write, and then use [`Store::write_admitted`]. It reserves nothing, so several writers may
-    /// pass the check at the same time.
-    ///
-    /// It is slightly stricter than [`Store::write`]: it fails when half of the log buffer is waiting to be
-    /// written, so that admitted batches fit into the other half. The buffer is written by a caller that
-    /// waits for a commit, or by [`Store::lead`].
-    ///
-    /// # Errors
-    /// The errors of [`Store::write`] that depend on the store's state: `Busy` with the retry delay,
-    /// `DiskFull`, `Poisoned`, `Closed`.
-    pub fn admission(&self) -> Result<()> {
-        let shared = &*self.shared;
-        shared.check_open()?;
-        shared.stall.admission(&shared.parts, &shared.path)?;
-        shared.log.admission()
     }
 
     /// Like [`Store::write`], but never returns `Busy`. This is for a caller that checked
@@ -123,31 +62,6 @@ impl Store {
         self.write_as(batch.borrow(), durability, Admission::Reserved)
     }
 
-    /// Returns the error for writes that add data, if the free disk space is below the reserve. Such writes
-    /// resume automatically once there is space.
-    pub fn out_of_space(&self) -> Option<Error> {
-        self.shared.stall.out_of_space(&self.shared.path).or_else(|| self.shared.log.out_of_space())
-    }
-
-    /// Returns a future that resolves when memory is freed or compaction catches up, or immediately if
-    /// [`Store::admission`] is not `Busy`. After `Busy`, a caller should retry when this resolves or the
-    /// retry delay has passed, whichever is first, because throttling also ends with time.
-    pub fn room(&self) -> Room {
-        Room { seen: self.shared.stall.easings(), shared: Arc::clone(&self.shared) }
-    }
-
-    /// Returns how long all writes have been refused because the write buffers are full and no flush has ended.
-    pub fn blocked_for(&self) -> std::time::Duration {
-        self.shared.stall.blocked_for(&*self.shared.parts.clock)
-    }
-
-    /// Reports how long a writer that got `Busy` has been delayed so far. The maximum appears in
-    /// [`StoreStats::longest_pause`](crate::StoreStats::longest_pause). [`Store::write_waiting`] reports its
-    /// own delays.
-    pub fn held_back(&self, time: std::time::Duration) {
-        self.shared.stall.paused(time);
-    }
-
     fn write_as(&self, batch: &Batch, durability: Durability, admission: Admission) -> Result<Commit> {
         let _changing = Changing::begin();
         let shared = &*self.shared;
@@ -166,28 +80,13 @@ impl Store {
         let writer = shared.writer.lock();
         shared.check_open()?;
         let bytes = batch.record.len() as u64;
-        let (stall, parts, path) = (&shared.stall, &shared.parts, &*shared.path);
         // Validate the batch's trees and versions before admission control, so that an invalid batch does not
         // delay other writers.
         batch.trees.iter().try_for_each(|tree| check_tree(tree, batch.takes_over))?;
-        let frees = batch.frees();
-        if frees && stall.is_out_of_space() {
-            shared.ballast.want();
-        }
+        shared.admit(bytes, batch.frees(), admission)?;
         let first = match admission {
-            Admission::Asked => {
-                if frees {
-                    stall.admit_to_reserve(bytes, &*parts.clock)?;
-                } else {
-                    stall.admit(bytes, parts, path)?;
-                }
-                shared.log.push(&batch.record, batch.operations, durability)?
-            }
+            Admission::Asked => shared.log.push(&batch.record, batch.operations, durability)?,
             Admission::Granted | Admission::Reserved => {
-                let has_room = stall.admitted(bytes, parts, path);
-                if admission == Admission::Granted && !frees {
-                    has_room?;
-                }
                 shared.log.push_admitted(&batch.record, batch.operations, durability)?
             }
         };
@@ -300,7 +199,7 @@ impl Shared {
     /// Seals memtables that have become large or whose garbage slows down scans, and wakes the flush thread.
     fn after_insert(&self, trees: &[(&Arc<TreeState>, Arc<dyn Memtable>)], added: u64) {
         let limit = self.settings.memtable_limit_bytes();
-        let mut wanted = self.stall.add(added);
+        let mut wanted = self.stall.add(added) || self.stall.used() >= self.disk.unflushed_bytes_max();
         for (state, memtable) in trees {
             let summary = memtable.summary();
             let wants_garbage_flush =

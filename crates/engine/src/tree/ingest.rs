@@ -1,16 +1,16 @@
 //! Exports a tree as hard links to its files, and ingests such files from another store.
 
 use super::Tree;
-use super::origin::{ORIGIN, Origin};
+use super::arrival::IngestedFiles;
+use super::sidecar::{ExportedRun, ORIGIN, Origin, RUN};
 use super::state::with_operation;
 use crate::blob::BlobStore;
 use crate::error::{Error, Result};
-use crate::flush::IngestedFiles;
 use crate::fs::Fs;
 use crate::iter::{Cleared, Clears};
 use crate::sst::{TableIter, TableMeta};
 use crate::types::{Space, Version};
-use crate::version::{BlobFile, Change, Files, IngestedMeta, TableFile};
+use crate::version::{BlobFile, Change, Files, IngestedMeta, RunRecord, TableFile};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ impl Tree {
         let record = record.ok_or_else(|| Error::Invalid(format!("tree {} was dropped", self.state.id)))?;
         // Verify the files first: the receiver computes new checksums, so damage that is passed on would
         // never be found.
-        for table in pin.levels.tables() {
+        for table in pin.tables() {
             table.table()?.verify_hash()?;
         }
         for blob in record.blobs.values() {
@@ -58,12 +58,15 @@ impl Tree {
                 .watch(blob.verify(&*shared.parts.fs, &shared.files.blob_path(blob.id)))?;
         }
         let mut exported = Exported { files: Vec::new(), largest_version: 0 };
-        for table in pin.levels.tables() {
+        for table in pin.tables() {
             let to = dir.join(format!("{:012}.sst", table.id()));
             link(&*shared.parts.fs, &table.path(), &to)?;
             exported.files.push((to, table.meta.file_bytes));
             exported.files.extend(Origin::write(&*shared.parts.fs, dir, table)?);
             exported.largest_version = exported.largest_version.max(table.meta.properties.largest_version);
+        }
+        for run in pin.past.runs() {
+            exported.files.push(ExportedRun::write(&*shared.parts.fs, dir, run)?);
         }
         for blob in record.blobs.values() {
             let to = dir.join(format!("{:012}.blob", blob.id));
@@ -79,6 +82,10 @@ impl Tree {
     /// ordinary writes, the entries are not checked against the tree's GC watermarks. The ingested data is
     /// visible to every snapshot, so the tree should not be read in the meantime; see `docs/decisions/015`.
     ///
+    /// The source's past becomes that of this tree if the tree is empty, the store has format 3, and the source's
+    /// present floor was not above `ceiling`. This tree then has that present floor. Otherwise all entries join the
+    /// present.
+    ///
     /// The source files are not moved. They are linked, or copied if that is not possible.
     ///
     /// # Errors
@@ -89,7 +96,7 @@ impl Tree {
         shared.check_open()?;
         self.state.check_exists()?;
         let fs = &*shared.parts.fs;
-        let mut taken = IngestProgress::default();
+        let mut taken = IngestProgress { ceiling, ..IngestProgress::default() };
         let result = self.take_in(files, ceiling, &mut taken);
         // A manifest update that reported a failure may still have reached the disk. The manifest would then
         // refer to the ingested files, so they are kept in that case.
@@ -125,6 +132,9 @@ impl Tree {
         for path in named("sst") {
             self.take_table(path, ceiling, taken)?;
         }
+        for path in named(RUN) {
+            self.take_run(path, taken)?;
+        }
         for dir in [&shared.files.tables_dir, &shared.files.blobs_dir] {
             shared.parts.fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
         }
@@ -137,26 +147,32 @@ impl Tree {
         let added = |&blob: &BlobFile| Change::BlobAdded { tree, blob };
         let blobs_added = taken.blobs_added.iter().map(added).collect();
         let blobs = taken.blobs_added.iter().map(|&blob| BlobStore::new(files, blob)).collect();
-        let tables: Vec<(TableMeta, IngestedMeta)> = taken.tables.drain(..).rev().collect();
-        let seen = |(meta, foreign): &(TableMeta, IngestedMeta)| {
-            meta.properties.largest_version.min(foreign.ceiling)
-        };
-        let largest_version = tables.iter().map(seen).max();
+        let tables: Vec<_> = taken.tables.drain(..).rev().map(|(_, meta, foreign)| (meta, foreign)).collect();
         let clears = foreign_clears(files, &tables)?;
-        Ok(IngestedFiles {
-            tables,
-            blobs,
-            clears,
-            largest_version: largest_version.unwrap_or(0),
-            blobs_added,
-        })
+        let runs = std::mem::take(&mut taken.runs);
+        Ok(IngestedFiles { tables, runs, blobs, clears, ceiling: taken.ceiling, blobs_added })
+    }
+
+    /// Takes the tables of a run out of the list of tables. Runs must be taken oldest first.
+    fn take_run(&self, path: &Path, taken: &mut IngestProgress) -> Result<()> {
+        let run = ExportedRun::read(&*self.shared.parts.fs, path)?;
+        let mut tables = Vec::new();
+        for theirs in run.tables {
+            let missing =
+                || Error::Invalid(format!("{} lists table {theirs}, which was not given", path.display()));
+            let index = taken.tables.iter().position(|(id, ..)| *id == Some(theirs)).ok_or_else(missing)?;
+            let (_, meta, foreign) = taken.tables.remove(index);
+            tables.push((meta, Some(foreign)));
+        }
+
+        taken.runs.push((self.shared.versions.new_file_id()?, RunRecord { until: run.until, tables }));
+        Ok(())
     }
 
     fn take_blob(&self, from: &Path, taken: &mut IngestProgress) -> Result<()> {
         let shared = &self.shared;
-        let stem = from.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse::<u64>().ok());
-        let theirs =
-            stem.ok_or_else(|| Error::Invalid(format!("{} is not a valid blob file name", from.display())))?;
+        let theirs = id_in_name(from)
+            .ok_or_else(|| Error::Invalid(format!("{} is not a valid blob file name", from.display())))?;
         let id = shared.versions.new_file_id()?;
         let to = shared.files.blob_path(id);
         taken.paths.push(to.clone());
@@ -198,7 +214,7 @@ impl Tree {
             };
             blob.file = *taken.blobs.get(&theirs).ok_or_else(missing)?;
         }
-        taken.tables.push((meta, IngestedMeta { ceiling }));
+        taken.tables.push((id_in_name(from), meta, IngestedMeta { ceiling }));
         Ok(())
     }
 }
@@ -212,8 +228,16 @@ struct IngestProgress {
     /// Maps the source's blob file ids to this store's.
     blobs: HashMap<u64, u64>,
     blobs_added: Vec<BlobFile>,
-    tables: Vec<(TableMeta, IngestedMeta)>,
+    /// The highest version that is admitted.
+    ceiling: Version,
+    /// The tables that belong to no run, each with its id in the source.
+    tables: Vec<(Option<u64>, TableMeta, IngestedMeta)>,
+    runs: Vec<(u64, RunRecord)>,
     paths: Vec<PathBuf>,
+}
+
+fn id_in_name(path: &Path) -> Option<u64> {
+    path.file_stem()?.to_str()?.parse().ok()
 }
 
 /// Returns the clears (tombstones for the whole tree) in the ingested tables, with sequence 0 so that they

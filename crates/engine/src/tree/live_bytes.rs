@@ -3,7 +3,6 @@
 use super::Tree;
 use crate::error::Result;
 use crate::iter::{CountBudget, ScanLimit};
-use crate::version::FloorKind;
 use crate::view::{Direction, View};
 
 impl Tree {
@@ -17,6 +16,6 @@ impl Tree {
     /// `Io` and `Damaged` from reading files.
     pub fn live_bytes(&self, budget: &mut CountBudget) -> Result<Option<u64>> {
         let scan = self.scan(.., &View::newest(), Direction::Forward, ScanLimit::NONE)?;
-        scan.sum_bytes(self.state.floor(FloorKind::Expiry), budget)
+        scan.sum_bytes(self.state.expired_by(), budget)
     }
 }

@@ -1,6 +1,6 @@
 //! Point lookups, which search the row cache, the memtables and the tables.
 
-use super::{Sources, Tree};
+use super::{Sources, Tree, Wanted};
 use crate::cache::{Answer, AppendHeader, RowKey, RowLookup, Rows};
 use crate::checksum::key_hash;
 use crate::error::Result;
@@ -176,7 +176,7 @@ impl Tree {
     ) -> std::result::Result<Answer<T>, LookupRequest<'t, 'k>> {
         let hash = key_hash(key);
         let newest = view.at == Version::MAX && view.hidden.is_empty() && view.snapshot.is_none();
-        let newest = newest || is_mutated(Mutation::RowForAnyView);
+        let newest = newest && self.past_since.is_none() || is_mutated(Mutation::RowForAnyView);
         let poisoned = || self.shared.log.is_poisoned() && !is_mutated(Mutation::RowAfterPoison);
         let rows =
             self.shared.rows.as_ref().filter(|_| newest && !poisoned() && !self.state.misses.are_expected());
@@ -219,6 +219,11 @@ impl Tree {
         if in_memory != Some(Step::Done)
             && (sought.in_memtables
                 || find_in_tables(sources, &key, access, &mut lookup)? == LookupOutcome::WouldRead)
+        {
+            return Ok(Cached::WouldRead);
+        }
+        if let wanted @ Wanted::WithPast { .. } = self.wanted_by(sources, view)
+            && find_in_past(sources, wanted, &key, access, &mut lookup)? == LookupOutcome::WouldRead
         {
             return Ok(Cached::WouldRead);
         }
@@ -300,6 +305,25 @@ fn find_in_tables(
                 Some(Step::Done) => return Ok(LookupOutcome::Done),
                 Some(Step::Next | Step::NextSource) => {}
             }
+        }
+    }
+    Ok(LookupOutcome::Done)
+}
+
+/// Searches every run that may have a higher version than the best so far.
+fn find_in_past(
+    sources: &Sources,
+    wanted: Wanted,
+    key: &TableLookup<'_>,
+    access: Access,
+    lookup: &mut Lookup<'_>,
+) -> Result<LookupOutcome> {
+    for run in sources.runs_with(wanted) {
+        if lookup.best_version() < Some(run.largest_version)
+            && let Some(file) = run.covering(key.key)
+            && find_in_table(file, key, access, lookup)?.is_none()
+        {
+            return Ok(LookupOutcome::WouldRead);
         }
     }
     Ok(LookupOutcome::Done)

@@ -1,14 +1,17 @@
 //! A tree: one map `(key, version) → entry` of a store.
 
+mod arrival;
 mod changed_keys;
 mod delta;
+mod floors;
 mod ingest;
 mod landmarks;
 mod live_bytes;
 mod lookup;
 mod misses;
-mod origin;
 mod scan;
+mod sidecar;
+mod skipped;
 mod state;
 
 pub use changed_keys::Baseline;
@@ -19,22 +22,24 @@ pub(crate) use state::{Sources, TreeState, Wanted, clear_payload};
 
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cursor, Merge, Range, ScanLimit};
+use crate::mutations::{Mutation, is_mutated};
 use crate::options::TreeSettings;
 use crate::sst::Access;
 use crate::store::Shared;
 use crate::types::{Kind, Sequence, Space, TreeId, Version};
-use crate::version::FloorKind;
 use crate::view::{Cached, Direction, Found, FoundVersion, View};
 use bytes::Bytes;
 use std::ops::RangeBounds;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 /// A handle to a tree. Cheap to clone.
 #[derive(Clone)]
 pub struct Tree {
     shared: Arc<Shared>,
     state: Arc<TreeState>,
+    /// The argument of [`Tree::with_past`].
+    past_since: Option<u64>,
 }
 
 impl Tree {
@@ -45,7 +50,32 @@ impl Tree {
     }
 
     pub(crate) fn new(shared: Arc<Shared>, state: Arc<TreeState>) -> Tree {
-        Tree { shared, state }
+        Tree { shared, state, past_since: None }
+    }
+
+    /// Returns a handle whose reads also find the entries that have moved to [the past](Tree::set_present_floor)
+    /// because they expired at or after the time `since`. With 0, they find the tombstones there too.
+    ///
+    /// Any handle finds the older versions that its view asks for.
+    #[must_use]
+    pub fn with_past(&self, since: u64) -> Tree {
+        Tree { past_since: Some(since), ..self.clone() }
+    }
+
+    /// Returns the entries that a read through `view` needs.
+    #[inline]
+    fn wanted_by(&self, sources: &Sources, view: &View<'_>) -> Wanted {
+        let sees_all_upto =
+            view.hidden.iter().map(|hidden| hidden.saturating_sub(1)).fold(view.at, Version::min);
+        let first_run = sources.past.count_passed(|until| {
+            (until.version <= sees_all_upto || is_mutated(Mutation::PastIgnored))
+                && self.past_since.is_none_or(|since| until.time < since)
+        });
+        if first_run == sources.past.runs().len() {
+            Wanted::All
+        } else {
+            Wanted::WithPast { first_run, at: view.at }
+        }
     }
 
     pub(crate) fn state(&self) -> &Arc<TreeState> {
@@ -183,7 +213,7 @@ impl Tree {
     /// # Errors
     /// As [`Tree::range`].
     pub fn prefix(&self, prefix: &[u8], view: &View<'_>, direction: Direction) -> Result<Range> {
-        let scan = self.scan_by(&Bounds::prefix(prefix), view, direction, Access::Wait, ScanLimit::NONE)?;
+        let scan = self.scan_by(Bounds::prefix(prefix), view, direction, Access::Wait, ScanLimit::NONE)?;
         Ok(Range::new(scan))
     }
 
@@ -225,73 +255,7 @@ impl Tree {
         Ok(notes)
     }
 
-    /// Allows compaction to drop the notes (opaque records stored with `Batch::note`) below a version. A
-    /// crash soon after may bring some back.
-    pub fn retain_notes_from(&self, version: Version) {
-        self.state.raise_floor(FloorKind::Notes, version);
-        self.shared.floors_rose();
-    }
-
-    /// Raises the history floor. Reads below it fail with `HistoryGone`, writes at or below it fail with
-    /// `BelowFloor`, and compaction may drop entries that are shadowed at it. An attempt to lower it is
-    /// ignored. The floor becomes durable shortly, and always before any data is dropped because of it.
-    ///
-    /// # Errors
-    /// `Invalid` for a tree without history, or a dropped one.
-    pub fn set_floor(&self, floor: Version) -> Result<()> {
-        self.state.check_exists()?;
-        if self.state.settings.newest_only {
-            return Err(Error::Invalid(format!("tree {} keeps no history and so has no floor", self.name())));
-        }
-        self.raise(FloorKind::History, floor)
-    }
-
-    /// Raises the version up to which compaction may drop tombstones and clears (tombstones for the whole
-    /// tree).
-    ///
-    /// # Errors
-    /// `Invalid` for a dropped tree.
-    pub fn set_tombstone_floor(&self, floor: Version) -> Result<()> {
-        self.state.check_exists()?;
-        self.raise(FloorKind::Tombstone, floor)
-    }
-
-    /// Returns the version up to which compaction may drop tombstones and clears (tombstones for the whole
-    /// tree). This is the highest value ever set, also before a restart, unless a crash occurred before it
-    /// was durable. In that case nothing was dropped because of it.
-    pub fn tombstone_floor(&self) -> Version {
-        self.state.floor(FloorKind::Tombstone)
-    }
-
-    /// Returns the version up to which compaction may have dropped tombstones and clears (tombstones for the
-    /// whole tree). Those with higher versions still exist. The value is raised before anything is dropped.
-    pub fn dropped_tombstones(&self) -> Version {
-        self.state.floor(FloorKind::Gc)
-    }
-
-    /// Sets the time up to which compaction turns expired entries into tombstones. It may be lowered, because
-    /// a clock may have been wrong. It must be set again after each restart; until then nothing counts as
-    /// expired.
-    ///
-    /// # Errors
-    /// `Invalid` for a dropped tree.
-    pub fn set_expiry_floor(&self, floor: u64) -> Result<()> {
-        self.state.check_exists()?;
-        self.state.set_expiry_floor(floor);
-        Ok(())
-    }
-
-    fn raise(&self, floor: FloorKind, value: u64) -> Result<()> {
-        if value <= self.state.floor(floor) {
-            return Ok(());
-        }
-        self.state.check_exists()?;
-        self.state.raise_floor(floor, value);
-        self.shared.floors_rose();
-        Ok(())
-    }
-
-    /// Estimates the number of entries whose key begins with this byte, including old versions and
+    /// Estimates the number of entries in the present whose key begins with this byte, including old versions and
     /// tombstones. For tables written by release 0.1.0, all entries are counted.
     pub fn entries_with(&self, first: u8) -> u64 {
         let sources = self.state.sources.load();
@@ -316,7 +280,7 @@ impl Tree {
     pub fn stats(&self) -> TreeStats {
         let memory = self.state.memory();
         let sources = self.state.sources.load();
-        let tables = sources.levels.tables();
+        let tables = sources.tables();
         let (count, entries, bytes) = tables.fold((0, 0, 0), |(count, entries, bytes), table| {
             (count + 1, entries + table.meta.properties.entries, bytes + table.meta.file_bytes)
         });
@@ -325,6 +289,8 @@ impl Tree {
             memtable_bytes: memory.bytes,
             tables: count,
             table_bytes: bytes,
+            past_bytes: sources.past.runs().iter().map(|run| run.file_bytes).sum(),
+            skipped_entries: sources.skipped.load(Relaxed),
             blob_bytes: sources.blobs.iter().map(|blob| blob.meta.file_bytes).sum(),
         }
     }
@@ -349,6 +315,11 @@ pub struct TreeStats {
     pub tables: u64,
     /// The size of the tables on disk, in bytes.
     pub table_bytes: u64,
+    /// The part of `table_bytes` that belongs to the past.
+    pub past_bytes: u64,
+    /// The number of deleted, expired and overwritten entries that scans of the present have passed over since the
+    /// store was opened. Scans that meet few of them are not counted.
+    pub skipped_entries: u64,
     /// The size of the blob files on disk, in bytes, including values that no table refers to any more.
     pub blob_bytes: u64,
 }

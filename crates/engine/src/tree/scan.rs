@@ -2,7 +2,7 @@
 
 use super::{Tree, Wanted};
 use crate::error::{Error, Result};
-use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Visibility};
+use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Visibility, Waste};
 use crate::sst::{Access, Reading};
 use crate::types::Space;
 use crate::view::{Direction, View};
@@ -41,7 +41,7 @@ impl Tree {
         direction: Direction,
         limit: ScanLimit,
     ) -> Result<Scan> {
-        self.scan_by(&owned(&keys), view, direction, Access::Wait, limit)
+        self.scan_by(owned(&keys), view, direction, Access::Wait, limit)
     }
 
     /// Like [`Tree::scan`], but reads only from memory. Any step, including the first, returns
@@ -57,7 +57,7 @@ impl Tree {
         direction: Direction,
         limit: ScanLimit,
     ) -> Result<Scan> {
-        self.scan_by(&owned(&keys), view, direction, Access::Cached, limit)
+        self.scan_by(owned(&keys), view, direction, Access::Cached, limit)
     }
 
     /// Sorts all unsorted memtable entries in this key range, however many there are, so that
@@ -71,7 +71,7 @@ impl Tree {
 
     pub(super) fn scan_by(
         &self,
-        bounds: &Bounds,
+        bounds: Bounds,
         view: &View<'_>,
         direction: Direction,
         access: Access,
@@ -79,18 +79,20 @@ impl Tree {
     ) -> Result<Scan> {
         let (pin, upto) = self.pin(view);
         self.state.check_readable(view.at)?;
+        let wanted = self.wanted_by(&pin, view);
         let backward = direction == Direction::Backward;
         let view = Visibility { at: view.at, upto, hidden: view.hidden.to_vec() };
         let cleared = pin.clears.as_ref().and_then(|clears| clears.seen(&view));
         let reading = if access == Access::Cached { Reading::Memory } else { Reading::Cache };
-        let (cursors, would_read) = match pin.cursors_of(Space::Data, bounds, backward, Wanted::All, reading)
-        {
+        let (cursors, would_read) = match pin.cursors_of(Space::Data, &bounds, backward, wanted, reading) {
             Err(Error::WouldRead) => (Vec::new(), true),
             cursors => (cursors?, false),
         };
         let merge = Merge::new(cursors, Space::Data, backward);
-        let high = bounds.high.clone();
-        let parts = ScanParts { merge, view, cleared, backward, access, pin, high, reading, crossed: 0 };
+        // A reader of the past wants entries that are dead in the present, so cleaning would not help it.
+        let is_of_present = matches!(wanted, Wanted::All) && self.past_since.is_none();
+        let waste = Waste::new(is_of_present, self.state.expired_by());
+        let parts = ScanParts { merge, view, cleared, backward, access, pin, bounds, wanted, reading, waste };
         let scan = Scan::new(parts, limit);
         Ok(if would_read { scan.that_would_read() } else { scan })
     }

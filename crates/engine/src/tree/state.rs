@@ -10,7 +10,7 @@ use crate::memtable::{HashMemtable, Memtable, Summary};
 use crate::options::{KeySections, TreeSettings};
 use crate::sst::{Access, Head, Reading};
 use crate::types::{Kind, Sequence, Space, TreeId, Version};
-use crate::version::{Files, FloorKind, Levels, TableFile, TreeRecord};
+use crate::version::{Files, FloorKind, Levels, Past, Run, TableFile, TreeRecord};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -30,6 +30,14 @@ pub(crate) struct TreeState {
     pub(crate) name: RwLock<Arc<str>>,
     pub(crate) sources: ArcSwap<Sources>,
     floors: [AtomicU64; FloorKind::ALL.len()],
+    /// The version up to which dead entries may move to the past, or 0 if none may.
+    present_floor: AtomicU64,
+    /// The highest version of a deletion that may have moved to the past.
+    pub(crate) moved_deletions: AtomicU64,
+    /// Entries that expired by this time leave the present.
+    expired_by: AtomicU64,
+    /// Entries that expired after this time are kept for reads of the past. It is 0 until the caller has set it.
+    expiry_horizon: AtomicU64,
     /// The largest version in the sealed memtables and the tables. A write at or below it is marked as late,
     /// so that lookups do not stop at it but also search the older memtables and tables.
     pub(crate) sealed_largest: AtomicU64,
@@ -48,7 +56,11 @@ pub(crate) struct TreeState {
 /// The entries that a reader needs, so that sources without any can be skipped.
 #[derive(Clone, Copy)]
 pub(crate) enum Wanted {
+    /// All entries of the present.
     All,
+    /// The same, and those up to the version `at` in the runs of the past from this index on.
+    WithPast { first_run: usize, at: Version },
+    /// The entries of the present and the past with a higher version.
     VersionsAbove(Version),
     /// The entries of tables with a higher sequence. Memtables are left out.
     FlushedAbove(Sequence),
@@ -61,13 +73,21 @@ pub(crate) struct Sources {
     /// Full memtables that wait to be flushed, the newest first.
     pub(crate) sealed: Vec<Arc<dyn Memtable>>,
     pub(crate) levels: Arc<Levels>,
+    pub(crate) past: Arc<Past>,
     pub(crate) blobs: Arc<BlobSet>,
     pub(crate) clears: Option<Arc<Clears>>,
+    /// The number of dead entries that scans have passed over. All states of a tree share it.
+    pub(crate) skipped: Arc<AtomicU64>,
 }
 
 impl Sources {
     pub(crate) fn memtables(&self) -> impl Iterator<Item = &Arc<dyn Memtable>> {
         self.active.iter().chain(self.sealed.iter())
+    }
+
+    /// Iterates over the tables of the present and of the past, the newest first.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<TableFile>> {
+        self.levels.tables().chain(self.past.tables())
     }
 
     /// Returns whether the active memtable should be flushed to remove its garbage. Returns `false` while
@@ -99,7 +119,7 @@ impl Sources {
     ) -> Result<Vec<Box<dyn Cursor>>> {
         let access = if reading == Reading::Memory { Access::Cached } else { Access::Wait };
         let has_wanted = |table: &&Arc<TableFile>| match wanted {
-            Wanted::All => true,
+            Wanted::All | Wanted::WithPast { .. } => true,
             Wanted::VersionsAbove(version) => table.meta.properties.largest_version > version,
             Wanted::FlushedAbove(sequence) => table.meta.properties.largest_sequence > sequence,
         };
@@ -110,7 +130,7 @@ impl Sources {
         }
         for (level, tables) in self.levels.iter().enumerate() {
             let tables = match wanted {
-                Wanted::All => Arc::clone(tables),
+                Wanted::All | Wanted::WithPast { .. } => Arc::clone(tables),
                 _ => Arc::new(tables.iter().filter(has_wanted).cloned().collect()),
             };
             if level > 0 && space == Space::Data {
@@ -129,7 +149,24 @@ impl Sources {
                 }
             }
         }
+
+        for run in self.runs_with(wanted).filter(|_| space == Space::Data) {
+            cursors.push(Box::new(LevelCursor::new(&run.tables, bounds, backward, reading)?));
+        }
         Ok(cursors)
+    }
+
+    /// Returns the runs of the past that may have a `wanted` entry, the newest first.
+    pub(super) fn runs_with(&self, wanted: Wanted) -> impl Iterator<Item = &Arc<Run>> {
+        let runs = self.past.runs();
+        let (first_run, above, at) = match wanted {
+            Wanted::All | Wanted::FlushedAbove(_) => (runs.len(), None, 0),
+            Wanted::WithPast { first_run, at } => (first_run, None, at),
+            Wanted::VersionsAbove(version) => (0, Some(version), Version::MAX),
+        };
+        let has_wanted =
+            move |run: &&Arc<Run>| run.smallest_version <= at && Some(run.largest_version) > above;
+        runs.iter().skip(first_run).rev().filter(has_wanted)
     }
 
     /// Returns the first sequence that is not yet in tables.
@@ -145,7 +182,9 @@ impl TreeState {
         let largest = levels.tables().map(|t| t.meta.properties.largest_version).max().unwrap_or(0);
         let clears = read_clears(&levels)?;
         let blobs = Arc::new(BlobSet::new(files, record.blobs.values().copied()));
-        let sources = Sources { levels: Arc::new(levels), blobs, clears, ..Sources::default() };
+        let past = Arc::new(Past::of(&record.past, files));
+        let present_floor = past.until().version;
+        let sources = Sources { levels: Arc::new(levels), past, blobs, clears, ..Sources::default() };
         Ok(TreeState {
             id,
             settings: if record.newest_only {
@@ -156,6 +195,10 @@ impl TreeState {
             name: RwLock::new(record.name.as_str().into()),
             sources: ArcSwap::from_pointee(sources),
             floors: FloorKind::ALL.map(|floor| AtomicU64::new(record.lasting_floor(floor))),
+            present_floor: AtomicU64::new(present_floor),
+            moved_deletions: AtomicU64::new(present_floor),
+            expired_by: AtomicU64::new(0),
+            expiry_horizon: AtomicU64::new(0),
             sealed_largest: AtomicU64::new(largest),
             flushed: AtomicU64::new(record.flushed),
             dropped: AtomicBool::new(false),
@@ -185,10 +228,32 @@ impl TreeState {
         self.floors[floor as usize - 1].fetch_max(value, Release);
     }
 
-    /// Sets the expiry floor: entries that expired by this time may become tombstones. It is the only garbage
-    /// collection limit that may be lowered.
-    pub(crate) fn set_expiry_floor(&self, time: u64) {
-        if self.floors[FloorKind::Expiry as usize - 1].swap(time, Release) > time {
+    pub(crate) fn present_floor(&self) -> Version {
+        self.present_floor.load(Acquire)
+    }
+
+    pub(crate) fn raise_present_floor(&self, floor: Version) {
+        self.present_floor.fetch_max(floor, Release);
+    }
+
+    /// Returns the time by which expired entries leave the present.
+    pub(crate) fn expired_by(&self) -> u64 {
+        self.expired_by.load(Acquire)
+    }
+
+    /// Returns the time after which expired entries are kept for reads of the past.
+    pub(crate) fn expiry_horizon(&self) -> u64 {
+        self.expiry_horizon.load(Acquire)
+    }
+
+    /// Sets the limits of expiry, which are the only ones that may be lowered. Entries that expired by the lower of
+    /// the two times may become tombstones.
+    pub(crate) fn set_expiry(&self, expired_by: u64, horizon: u64) {
+        let floor = expired_by.min(horizon);
+        self.expiry_horizon.store(horizon, Release);
+        let floor_before = self.floors[FloorKind::Expiry as usize - 1].swap(floor, Release);
+        let expired_by_before = self.expired_by.swap(expired_by, Release);
+        if floor_before > floor || expired_by_before > expired_by {
             self.unlogged_changes.fetch_add(1, Release);
         }
     }
@@ -236,7 +301,10 @@ impl TreeState {
 
     /// Returns the version at or below which writes are rejected.
     pub(crate) fn write_floor(&self) -> Version {
-        self.floor(if self.settings.newest_only { FloorKind::Gc } else { FloorKind::History })
+        if self.settings.newest_only {
+            return self.floor(FloorKind::Gc);
+        }
+        self.floor(FloorKind::History).max(self.present_floor())
     }
 
     /// Must be called after the sources were loaded, because they may be replaced at any time before.

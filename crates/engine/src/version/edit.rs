@@ -8,6 +8,7 @@
 //! `FORMAT`.
 #![warn(clippy::indexing_slicing)]
 
+use super::past::{RunRecord, Until};
 use crate::codec::{Reader, put_prefixed, put_varint};
 use crate::error::{Error, Result};
 use crate::fs::Fs;
@@ -30,6 +31,10 @@ pub(crate) enum Change {
     TableRemoved { tree: TreeId, table: u64 },
     /// A table moves to a level unchanged. In level 0 it becomes the newest table.
     TableMoved { tree: TreeId, table: u64, level: u8 },
+    /// A run is added to the past.
+    RunAdded { tree: TreeId, number: u64, run: RunRecord },
+    /// A run of the past is removed, with its tables.
+    RunRemoved { tree: TreeId, number: u64 },
     /// A blob file is added.
     BlobAdded { tree: TreeId, blob: BlobFile },
     /// A blob file is removed.
@@ -128,6 +133,8 @@ mod tag {
     pub(super) const NEXT_IDS: u64 = 12;
     pub(super) const CLOSED: u64 = 13;
     pub(super) const LOG_BEGINS: u64 = 14;
+    pub(super) const RUN_ADDED: u64 = 15;
+    pub(super) const RUN_REMOVED: u64 = 16;
 }
 
 /// Appends an edit.
@@ -177,6 +184,8 @@ impl Change {
             | Change::TableAdded { tree, .. }
             | Change::TableRemoved { tree, .. }
             | Change::TableMoved { tree, .. }
+            | Change::RunAdded { tree, .. }
+            | Change::RunRemoved { tree, .. }
             | Change::BlobAdded { tree, .. }
             | Change::BlobRemoved { tree, .. }
             | Change::Flushed { tree, .. }
@@ -202,12 +211,18 @@ impl Change {
                 tag::TREE_NAMED
             }
             Change::TableAdded { tree, level, meta, foreign } => {
-                numbers(&[u64::from(*tree), u64::from(*level), u64::from(foreign.is_some())]);
-                if let Some(foreign) = foreign {
-                    put_varint(out, foreign.ceiling);
-                }
-                meta.encode(out);
+                numbers(&[u64::from(*tree), u64::from(*level)]);
+                put_table(out, meta, *foreign);
                 tag::TABLE_ADDED
+            }
+            Change::RunAdded { tree, number, run } => {
+                numbers(&[u64::from(*tree), *number, run.until.version, run.until.time]);
+                run.tables.iter().for_each(|(meta, foreign)| put_table(out, meta, *foreign));
+                tag::RUN_ADDED
+            }
+            Change::RunRemoved { tree, number } => {
+                numbers(&[u64::from(*tree), *number]);
+                tag::RUN_REMOVED
             }
             Change::TableRemoved { tree, table } => {
                 numbers(&[u64::from(*tree), *table]);
@@ -260,9 +275,13 @@ impl Change {
             tag::TREE_NAMED => Change::TreeNamed { tree: tree_id(body)?, name: name(body)? },
             tag::TABLE_ADDED => {
                 let (tree, level) = (tree_id(body)?, u8::try_from(body.varint()?).ok()?);
-                let foreign = if flag(body)? { Some(IngestedMeta { ceiling: body.varint()? }) } else { None };
-                Change::TableAdded { tree, level, foreign, meta: Box::new(TableMeta::decode(body)?) }
+                let (meta, foreign) = table(body)?;
+                Change::TableAdded { tree, level, foreign, meta: Box::new(meta) }
             }
+            tag::RUN_ADDED => {
+                Change::RunAdded { tree: tree_id(body)?, number: body.varint()?, run: run(body)? }
+            }
+            tag::RUN_REMOVED => Change::RunRemoved { tree: tree_id(body)?, number: body.varint()? },
             tag::TABLE_REMOVED => Change::TableRemoved { tree: tree_id(body)?, table: body.varint()? },
             tag::TABLE_MOVED => {
                 let (tree, table) = (tree_id(body)?, body.varint()?);
@@ -290,6 +309,29 @@ impl Change {
         };
         body.is_empty().then_some(change)
     }
+}
+
+fn put_table(out: &mut Vec<u8>, meta: &TableMeta, foreign: Option<IngestedMeta>) {
+    put_varint(out, u64::from(foreign.is_some()));
+    if let Some(foreign) = foreign {
+        put_varint(out, foreign.ceiling);
+    }
+    meta.encode(out);
+}
+
+fn table(body: &mut Reader<'_>) -> Option<(TableMeta, Option<IngestedMeta>)> {
+    let foreign = if flag(body)? { Some(IngestedMeta { ceiling: body.varint()? }) } else { None };
+    Some((TableMeta::decode(body)?, foreign))
+}
+
+/// Reads a run, which has at least one table and extends to the end of the body.
+fn run(body: &mut Reader<'_>) -> Option<RunRecord> {
+    let until = Until { version: body.varint()?, time: body.varint()? };
+    let mut tables = vec![table(body)?];
+    while !body.is_empty() {
+        tables.push(table(body)?);
+    }
+    Some(RunRecord { until, tables })
 }
 
 fn tree_id(body: &mut Reader<'_>) -> Option<TreeId> {
@@ -330,7 +372,16 @@ mod tests {
                 meta: Box::new(meta.clone()),
                 foreign: Some(IngestedMeta { ceiling: 12 }),
             },
-            Change::TableAdded { tree: 3, level: 0, meta: Box::new(meta), foreign: None },
+            Change::TableAdded { tree: 3, level: 0, meta: Box::new(meta.clone()), foreign: None },
+            Change::RunAdded {
+                tree: 3,
+                number: 9,
+                run: RunRecord {
+                    until: Until { version: 40, time: 1 << 41 },
+                    tables: vec![(meta.clone(), None), (meta, Some(IngestedMeta { ceiling: 50 }))],
+                },
+            },
+            Change::RunRemoved { tree: 3, number: 9 },
             Change::TableRemoved { tree: 3, table: 300 },
             Change::TableMoved { tree: 3, table: 300, level: 6 },
             Change::BlobAdded {

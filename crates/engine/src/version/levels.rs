@@ -13,7 +13,7 @@ use crate::mutations::{Mutation, is_mutated};
 use crate::sst::{LateBits, Table, TableMeta};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 /// The directories of a store's tables and blob files, and the file system and cache that are used to read
@@ -40,21 +40,34 @@ impl Files {
 /// thread removes the file.
 #[derive(Default)]
 pub(crate) struct Graveyard {
-    dead: Mutex<Vec<PathBuf>>,
+    /// The path and the size of each file.
+    dead: Mutex<Vec<(PathBuf, u64)>>,
+    obsolete_bytes: AtomicU64,
 }
 
 impl Graveyard {
-    pub(crate) fn bury(&self, path: &Path) {
-        self.dead.lock().push(path.to_owned());
+    /// Counts a file that has left the manifest, and that will be buried when its last reader is done.
+    pub(crate) fn expect_file(&self, bytes: u64) {
+        self.obsolete_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    pub(crate) fn bury(&self, path: &Path, bytes: u64) {
+        self.dead.lock().push((path.to_owned(), bytes));
+    }
+
+    /// Returns the size of the files that have left the manifest and have not been removed yet.
+    pub(crate) fn obsolete_bytes(&self) -> u64 {
+        self.obsolete_bytes.load(Relaxed)
     }
 
     /// Removes the queued files. A file that cannot be removed now is found as an orphan at the next start.
     pub(crate) fn sweep(&self, fs: &dyn Fs) {
         let dead = std::mem::take(&mut *self.dead.lock());
-        for path in dead {
+        for (path, bytes) in dead {
             if let Err(error) = fs.remove(&path) {
                 tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete file");
             }
+            self.obsolete_bytes.fetch_sub(bytes, Relaxed);
         }
     }
 }
@@ -67,6 +80,8 @@ pub(crate) struct TableFile {
     files: Arc<Files>,
     open: OnceLock<Arc<Table>>,
     removed: AtomicBool,
+    /// The number of dead entries that scans have passed over and that may be in this table.
+    pub(crate) skipped: AtomicU64,
 }
 
 impl TableFile {
@@ -77,6 +92,7 @@ impl TableFile {
             files: Arc::clone(files),
             open: OnceLock::new(),
             removed: AtomicBool::new(false),
+            skipped: AtomicU64::new(0),
         })
     }
 
@@ -113,7 +129,9 @@ impl TableFile {
     /// Records that the table was durably removed from the manifest. Its file is deleted after the last
     /// reference is dropped.
     pub(crate) fn remove_when_unused(&self) {
-        self.removed.store(true, Relaxed);
+        if !self.removed.swap(true, Relaxed) {
+            self.files.graveyard.expect_file(self.meta.file_bytes);
+        }
     }
 }
 
@@ -123,12 +141,18 @@ impl Drop for TableFile {
             // Close the table first, so that the cache releases it.
             self.open.take();
             self.files.cache.damaged.forget(&self.path());
-            self.files.graveyard.bury(&self.path());
+            self.files.graveyard.bury(&self.path(), self.meta.file_bytes);
         }
     }
 }
 
-/// The tables of a tree. The value is never modified, only replaced.
+/// Returns the table that may hold the key, among tables with disjoint keys in their order.
+pub(super) fn covering<'t>(tables: &'t [Arc<TableFile>], key: &[u8]) -> Option<&'t Arc<TableFile>> {
+    let index = tables.partition_point(|t| *t.meta.properties.largest_key < *key);
+    tables.get(index).filter(|t| t.meta.properties.covers(key))
+}
+
+/// The tables of a tree's present. The value is never modified, only replaced.
 #[derive(Clone, Default)]
 pub(crate) struct Levels {
     levels: [Arc<Vec<Arc<TableFile>>>; LEVELS],
@@ -163,9 +187,7 @@ impl Levels {
 
     /// Returns the table that may hold the key, in a level other than 0.
     pub(crate) fn covering(&self, level: usize, key: &[u8]) -> Option<&Arc<TableFile>> {
-        let tables = self.level(level);
-        let index = tables.partition_point(|t| *t.meta.properties.largest_key < *key);
-        tables.get(index).filter(|t| t.meta.properties.covers(key))
+        covering(self.level(level), key)
     }
 
     /// Adds a table to a level. In level 0 it becomes the newest table.

@@ -1,10 +1,11 @@
-//! Tracks the set of files that a store consists of: edits, the manifest that logs them, and the levels of
-//! tables.
+//! Tracks the set of files that a store consists of: edits, the manifest that logs them, the levels of
+//! tables, and the runs of the past.
 
 mod edit;
 mod legacy_order;
 mod levels;
 mod manifest;
+mod past;
 mod rescue;
 mod set;
 mod state;
@@ -15,6 +16,7 @@ pub(crate) use edit::{BlobFile, Change, FloorKind, IngestedMeta};
 pub(crate) use legacy_order::{may_hide_newer, repair_legacy_order, sort_legacy_level_0};
 pub(crate) use levels::{Files, Graveyard, Levels, TableFile};
 pub(crate) use manifest::{MANIFEST_BYTES_MAX, Manifest, copy_of, read as read_manifest, read_whole};
+pub(crate) use past::{Past, Run, RunRecord, Until};
 pub(crate) use rescue::{current_is_missing, rescue};
 pub(crate) use set::VersionSet;
 pub(crate) use state::{LEVELS, StoreState, TreeRecord};

@@ -74,6 +74,7 @@ fn intact_changes(body: &[u8]) -> Vec<Change> {
             change,
             Change::TreeCreated { .. }
                 | Change::TableAdded { .. }
+                | Change::RunAdded { .. }
                 | Change::BlobAdded { .. }
                 | Change::Flushed { .. }
                 | Change::Floor { .. }
@@ -100,7 +101,7 @@ fn intact_changes(body: &[u8]) -> Vec<Change> {
 fn take(state: &mut StoreState, change: Change) {
     if let Some(tree) = change.needs_tree()
         && !state.trees.contains_key(&tree)
-        && matches!(change, Change::TableAdded { .. } | Change::BlobAdded { .. })
+        && matches!(change, Change::TableAdded { .. } | Change::RunAdded { .. } | Change::BlobAdded { .. })
     {
         let name = format!("lost+found/{tree}");
         let _ = state.apply(Change::TreeCreated { tree, name, newest_only: false });

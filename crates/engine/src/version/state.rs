@@ -2,6 +2,7 @@
 //! and a new manifest begins with it.
 
 use super::edit::{BlobFile, Change, FloorKind, IngestedMeta};
+use super::past::RunRecord;
 use crate::sst::TableMeta;
 use crate::types::{Sequence, TreeId};
 use std::collections::BTreeMap;
@@ -32,6 +33,8 @@ pub(crate) struct TreeRecord {
     pub(crate) floors: [u64; FloorKind::ALL.len()],
     /// The tables of each level. Level 0 is ordered from oldest to newest.
     pub(crate) levels: [Vec<(TableMeta, Option<IngestedMeta>)>; LEVELS],
+    /// The runs of the past, by number.
+    pub(crate) past: BTreeMap<u64, RunRecord>,
     pub(crate) blobs: BTreeMap<u64, BlobFile>,
 }
 
@@ -62,6 +65,15 @@ impl StoreState {
                 let taken = record.take_table(table)?;
                 record.level(level)?.push(taken);
             }
+            Change::RunAdded { tree, number, run } => {
+                if self.tree(tree)?.past.insert(number, run).is_some() {
+                    return Err(format!("run {number} added to tree {tree} a second time"));
+                }
+            }
+            Change::RunRemoved { tree, number } => {
+                let removed = self.tree(tree)?.past.remove(&number);
+                removed.ok_or_else(|| format!("removal of run {number}, which is not in tree {tree}"))?;
+            }
             Change::BlobAdded { tree, blob } => drop(self.tree(tree)?.blobs.insert(blob.id, blob)),
             Change::BlobRemoved { tree, blob } => {
                 let removed = self.tree(tree)?.blobs.remove(&blob);
@@ -91,7 +103,7 @@ impl StoreState {
 
     /// Iterates over the tables of all trees.
     pub(crate) fn tables(&self) -> impl Iterator<Item = &TableMeta> {
-        self.trees.values().flat_map(|tree| tree.levels.iter().flatten()).map(|(meta, _)| meta)
+        self.trees.values().flat_map(TreeRecord::tables).map(|(meta, _)| meta)
     }
 
     fn tree(&mut self, tree: TreeId) -> Result<&mut TreeRecord, String> {
@@ -140,6 +152,11 @@ impl StoreState {
                 };
                 changes.extend(tables.iter().map(added));
             }
+            changes.extend(record.past.iter().map(|(&number, run)| Change::RunAdded {
+                tree,
+                number,
+                run: run.clone(),
+            }));
             changes.extend(record.blobs.values().map(|blob| Change::BlobAdded { tree, blob: *blob }));
         }
         changes
@@ -147,6 +164,11 @@ impl StoreState {
 }
 
 impl TreeRecord {
+    /// Iterates over the tables of the past and of the present, oldest first.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &(TableMeta, Option<IngestedMeta>)> {
+        self.past.values().flat_map(|run| &run.tables).chain(self.levels.iter().rev().flatten())
+    }
+
     /// Iterates over the tree's garbage collection limits ("floors") that are above 0.
     pub(crate) fn risen_floors(&self) -> impl Iterator<Item = (FloorKind, u64)> {
         FloorKind::ALL.into_iter().map(|floor| (floor, self.floor(floor))).filter(|(_, value)| *value > 0)

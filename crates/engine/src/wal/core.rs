@@ -4,10 +4,13 @@
 //! [`Log`](super::Log) protects it with one briefly held lock.
 
 mod leading;
+mod next_segment;
 
 pub(super) use leading::{GroupWrite, LogSync, Work};
+pub(super) use next_segment::SegmentRequest;
 
-use super::format::{self, GROUP_HEADER_BYTES, HEADER_BYTES, RECORD_HEADER_BYTES};
+use super::format::{self, GROUP_HEADER_BYTES, RECORD_HEADER_BYTES};
+use super::segments::Prepared;
 use super::waiters::{Ticket, Waiters};
 use crate::error::{Error, Result};
 use crate::types::{Durability, Sequence};
@@ -18,16 +21,15 @@ use std::time::Duration;
 /// The retry delay after `Busy`. A sync takes only a fraction of this time.
 const RETRY_AFTER: Duration = Duration::from_millis(5);
 
-/// The log is out of space when there is no next segment and less than the segment size divided by this
-/// number is left.
-const SHORT_PART: u64 = 8;
 /// The maximum size of a group, whose length must fit into 32 bits.
 pub(super) const GROUP_BYTES_MAX: usize = u32::MAX as usize - 4096;
 
 /// The state of the log that its lock protects.
 #[derive(Debug)]
 pub(super) struct Core {
-    limits: Limits,
+    /// The maximum size of a commit group, and thus of a record. A record whose writer cannot retry is exempt
+    /// from this limit.
+    buffer_bytes_max: usize,
     /// The group that is being formed: space for its header, followed by records.
     forming: Vec<u8>,
     /// The buffer of the previous group, kept for reuse.
@@ -50,16 +52,16 @@ pub(super) struct Core {
     unsynced_bytes: u64,
     /// The free bytes in the current segment, or 0 before the first segment.
     room_bytes: u64,
-    /// The size of the prepared segment, or 0 if there is none. On a nearly full disk it is smaller than
-    /// usual.
-    ready_bytes: u64,
-    /// The size of the most recently prepared segment, or 0 if the last attempt failed.
-    made_bytes: u64,
-    /// The segment size that a waiting group needs, which exceeds the usual size for a large group. 0 if no
-    /// group is waiting.
-    wanted_bytes: u64,
+    /// The id and the size of the current segment, or 0 before the first segment.
+    current_id: u64,
+    current_bytes: u64,
+    /// The next segment. It has space for the forming group, unless the current segment does.
+    ready: Option<Prepared>,
+    /// The bytes that were written in about the last four seconds.
+    recent_bytes: u64,
+    /// Whether a thread is preparing the next segment ahead of its use.
     preparing: bool,
-    /// The reason why the last attempt to prepare a full-size segment failed.
+    /// The reason why the last attempt to prepare a segment failed.
     unavailable: Option<Error>,
     /// Whether a group was written after the last marker, which is an empty group that records on disk that
     /// all earlier groups are durable.
@@ -72,14 +74,13 @@ pub(super) struct Core {
     waiters: Waiters,
 }
 
-/// The size limits for pushed records.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
-    /// The size of a segment, in bytes.
-    pub(super) segment_bytes: u64,
-    /// The maximum size of a commit group, and thus of a record. A record whose writer cannot retry is exempt
-    /// from this limit.
-    pub(super) buffer_bytes_max: usize,
+/// The result of [`Core::push`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Pushed {
+    /// The record was added, and begins at this sequence.
+    At(Sequence),
+    /// The record was not added, because no segment has space for it.
+    NeedsSegment(SegmentRequest),
 }
 
 /// The result of polling the log for a commit.
@@ -103,10 +104,10 @@ pub(super) struct Watermarks {
 impl Core {
     /// Creates the state of a log whose next sequence is `next` (at least 1). All earlier sequences are
     /// durable.
-    pub(super) fn new(limits: Limits, next: Sequence) -> Core {
+    pub(super) fn new(buffer_bytes_max: usize, next: Sequence) -> Core {
         let last = next - 1;
         Core {
-            limits,
+            buffer_bytes_max,
             forming: vec![0; GROUP_HEADER_BYTES],
             spare: vec![0; GROUP_HEADER_BYTES],
             next,
@@ -120,9 +121,10 @@ impl Core {
             is_syncing: false,
             unsynced_bytes: 0,
             room_bytes: 0,
-            ready_bytes: 0,
-            made_bytes: 0,
-            wanted_bytes: 0,
+            current_id: 0,
+            current_bytes: 0,
+            ready: None,
+            recent_bytes: 0,
             preparing: false,
             unavailable: None,
             marker_due: false,
@@ -133,18 +135,22 @@ impl Core {
         }
     }
 
-    /// Adds a record to the forming group and returns its first sequence. `admitted` means that the writer
-    /// cannot retry; such a record may be larger than the buffer.
+    /// Adds a record to the forming group. Its space on disk is reserved before a sequence is assigned.
+    /// `admitted` means that the writer cannot retry; such a record may be larger than the buffer.
     pub(super) fn push(
         &mut self,
         record: &[u8],
         operations: u64,
         durability: Durability,
         admitted: bool,
-    ) -> Result<Sequence> {
+    ) -> Result<Pushed> {
         self.check_open()?;
         let operations = plausible(record, operations)?;
-        self.check_room(record.len(), admitted)?;
+        self.check_buffer(record.len(), admitted)?;
+        if let Some(request) = self.segment_needed_for(record.len()) {
+            return Ok(Pushed::NeedsSegment(request));
+        }
+
         let first = self.next;
         format::append_record(&mut self.forming, record, operations);
         self.next += u64::from(operations);
@@ -155,7 +161,7 @@ impl Core {
             Durability::Synced => {}
         }
         self.want(last, durability);
-        Ok(first)
+        Ok(Pushed::At(first))
     }
 
     fn check_open(&self) -> Result<()> {
@@ -166,11 +172,11 @@ impl Core {
         }
     }
 
-    /// Checks that a record of this size fits into the buffer and on disk, where space is reserved before a
-    /// sequence is assigned. If `admitted` is set, the writer cannot retry, and the record may be larger than
-    /// the buffer. Such a record joins the forming commit group if that group is within its limit.
-    fn check_room(&mut self, record_bytes: usize, admitted: bool) -> Result<()> {
-        let limit = self.limits.buffer_bytes_max;
+    /// Checks that a record of this size fits into the buffer. If `admitted` is set, the writer cannot retry,
+    /// and the record may be larger than the buffer. Such a record joins the forming commit group if that
+    /// group is within its limit.
+    fn check_buffer(&self, record_bytes: usize, admitted: bool) -> Result<()> {
+        let limit = self.buffer_bytes_max;
         let with_header = RECORD_HEADER_BYTES + record_bytes;
         let needed = self.forming.len() + with_header;
         let is_large = GROUP_HEADER_BYTES + with_header > limit;
@@ -184,28 +190,7 @@ impl Core {
             });
         }
         let is_full = if is_large { self.forming.len() > limit } else { needed > limit };
-        if is_full {
-            return Err(Error::Busy { retry_after: RETRY_AFTER });
-        }
-        // For an oversized record, request a segment that also fits a full buffer of other records, which may
-        // join the commit group before the segment is ready.
-        let largest = if is_large { limit + with_header } else { 0 };
-        self.check_segment(needed, HEADER_BYTES as u64 + format::aligned(largest as u64))
-    }
-
-    /// Checks that the forming group still fits on disk at `group_bytes`. If it does not, requests a segment
-    /// of `wanted_bytes`.
-    fn check_segment(&mut self, group_bytes: usize, wanted_bytes: u64) -> Result<()> {
-        let needed = format::aligned(group_bytes as u64);
-        let with_header = needed + HEADER_BYTES as u64;
-        if needed <= self.room_bytes || with_header <= self.ready_bytes {
-            return Ok(());
-        }
-        self.wanted_bytes = self.wanted_bytes.max(wanted_bytes);
-        // If the commit group fits a log segment of the last prepared size, report `Busy` even after a failed
-        // allocation: another such segment will be ready soon.
-        let full = self.unavailable.as_ref().filter(|_| with_header > self.made_bytes);
-        Err(full.cloned().unwrap_or(Error::Busy { retry_after: RETRY_AFTER }))
+        if is_full { Err(Error::Busy { retry_after: RETRY_AFTER }) } else { Ok(()) }
     }
 
     /// Checks that a record would fit, with space to spare for other writers that check at the same time.
@@ -214,15 +199,11 @@ impl Core {
         if self.half_full() {
             return Err(Error::Busy { retry_after: RETRY_AFTER });
         }
-        self.check_segment(self.forming.len() + RECORD_HEADER_BYTES, 0)
-    }
 
-    /// Returns the error if the log is nearly out of space: the disk has no space for the next segment, and
-    /// the current one is nearly full.
-    pub(super) fn out_of_space(&self) -> Option<Error> {
-        let full = self.unavailable.as_ref().filter(|error| error.is_full())?;
-        let is_short = self.room_bytes.max(self.ready_bytes) < self.limits.segment_bytes / SHORT_PART;
-        is_short.then(|| full.clone())
+        match &self.unavailable {
+            Some(error) if self.segment_needed_for(0).is_some() => Err(error.clone()),
+            _ => Ok(()),
+        }
     }
 
     /// Records that a caller is waiting for `sequence` to reach `durability`.
@@ -238,7 +219,7 @@ impl Core {
     /// Returns whether the log buffer is more than half full, and if so requests that it be written to the
     /// file.
     pub(super) fn half_full(&mut self) -> bool {
-        let half_full = self.forming.len() > self.limits.buffer_bytes_max / 2;
+        let half_full = self.forming.len() > self.buffer_bytes_max / 2;
         if half_full {
             self.want(self.last(), Durability::Written);
         }
@@ -322,47 +303,6 @@ impl Core {
     /// Returns whether nothing was pushed since the previous call.
     pub(super) fn was_idle(&mut self) -> bool {
         std::mem::replace(&mut self.seen_next, self.next) == self.next
-    }
-
-    #[cfg(test)]
-    /// Makes the next group go to a new segment.
-    pub(super) fn rotate(&mut self) {
-        if self.ready_bytes > 0 {
-            self.room_bytes = 0;
-        }
-    }
-
-    /// Asks the caller to prepare a segment if none is ready, or if the prepared one is too small. A new
-    /// segment has the usual size. It is made as large as a waiting group needs only when it replaces a
-    /// prepared segment, which is kept if there is no space.
-    ///
-    /// Leaders (`eager` is false) prepare a segment only if none is ready, the current one is half full, and
-    /// the last attempt did not fail. The background thread does so earlier, and retries.
-    ///
-    /// Returns the requested size and the size of the segment that is already prepared. No group is assigned
-    /// to the latter until [`Core::finish_segment`].
-    pub(super) fn begin_segment(&mut self, eager: bool) -> Option<(u64, u64)> {
-        let usual = self.limits.segment_bytes;
-        let bytes = if self.ready_bytes == 0 { usual } else { self.wanted_bytes.max(usual) };
-        let may_succeed = self.unavailable.is_none() || self.made_bytes > 0;
-        let soon = self.room_bytes < usual / 2 && may_succeed;
-        let wanted = self.ready_bytes < bytes && (eager || soon && self.ready_bytes == 0);
-        // Space for the forming group may already be reserved in the prepared segment.
-        let is_promised = self.forming.len() > GROUP_HEADER_BYTES
-            && format::aligned(self.forming.len() as u64) > self.room_bytes;
-        if !wanted || self.preparing || self.poisoned.is_some() || (is_promised && self.ready_bytes > 0) {
-            return None;
-        }
-        self.preparing = true;
-        Some((bytes, std::mem::take(&mut self.ready_bytes)))
-    }
-
-    /// Records that a segment of `ready_bytes` is prepared, or none if that is 0. `unavailable` is the reason
-    /// why it is smaller than requested.
-    pub(super) fn finish_segment(&mut self, ready_bytes: u64, unavailable: Option<Error>) {
-        (self.preparing, self.wanted_bytes) = (false, 0);
-        (self.ready_bytes, self.made_bytes) = (ready_bytes, ready_bytes);
-        self.unavailable = unavailable;
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn read_intact_records(
         let end = next.filter(|next| next.previous_id == segment.header.id).map(|next| next.previous_end);
         // If the next segment does not link to this one, this one was cut off or a segment is missing. Its
         // end is then unknown, so all intact groups are read.
-        read_segment(fs, segment, end, reaches, &mut damages, replay)?;
+        read_segment(fs, segment, end, needed_from, reaches, &mut damages, replay)?;
     }
     Ok(damages)
 }
@@ -36,6 +36,7 @@ fn read_segment(
     fs: &dyn Fs,
     segment: &Segment,
     end: Option<u64>,
+    needed_from: Sequence,
     reaches: Sequence,
     damages: &mut Vec<Error>,
     replay: &mut dyn FnMut(Sequence, &[u8]),
@@ -58,6 +59,10 @@ fn read_segment(
             }
             Err(bad) => bad,
         };
+        if let Some(group) = reader.skip_unneeded(at, next, needed_from)? {
+            at = group.offset;
+            continue;
+        }
         // In the newest segment, a bad group that is not known to have been durable is a torn tail.
         let torn = end.is_none() && next > reaches && reader.proof_of_durability(at, next)?.is_none();
         if torn {

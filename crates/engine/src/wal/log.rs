@@ -1,12 +1,12 @@
 //! The log, which combines the [`Core`] state machine, under a briefly held lock, with the segment writer.
 
 mod leading;
+mod sizing;
 
 use super::commit::Commit;
-use super::core::{Core, GROUP_BYTES_MAX, Limits, PollOutcome};
-use super::format::{self, HEADER_BYTES};
+use super::core::{Core, GROUP_BYTES_MAX, PollOutcome, Pushed};
 use super::recovery::UnreplayedLog;
-use super::segments::{self, Prepared};
+use super::segments;
 use super::waiters::Ticket;
 use super::writer::{SealedSegment, Writer};
 use crate::error::{Error, Result};
@@ -17,7 +17,6 @@ use crate::options::WalRetention;
 use crate::signals::Signals;
 use crate::types::{Durability, Sequence};
 use parking_lot::{Condvar, Mutex};
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,14 +24,11 @@ use std::task::Waker;
 
 /// The lock file that keeps a second store from using the log directory.
 const LOCK_NAME: &str = "LOCK";
-/// On a nearly full disk, the segment size is repeatedly divided by this number until a segment fits.
-const SMALL_PART: u64 = 16;
-const SMALL_BYTES_MIN: u64 = 16 << 10;
 
 /// The configuration of the log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogSettings {
-    /// The size of a segment in bytes. It is raised if necessary to hold the largest group.
+    /// The size up to which segments grow with the rate of writes. A group that is larger gets a larger one.
     pub(crate) segment_bytes: u64,
     /// The maximum size of the records that are buffered for the next group commit, and thus of a single
     /// record. A second buffer of this size may be in the process of being written.
@@ -48,7 +44,7 @@ pub(crate) struct LogSettings {
     /// The first sequence of a log without segments. This is 1, or more if the tables were copied without
     /// their log.
     pub(crate) begins_at: Sequence,
-    /// The disk space that must remain free after a full-size segment is created.
+    /// The disk space that the store keeps free. Segments become smaller as the free space approaches it.
     pub(crate) reserve_bytes: u64,
 }
 
@@ -66,6 +62,12 @@ pub(crate) struct LogUsage {
     pub(crate) segments: u64,
     /// The total size of the log segments that hold records, in bytes.
     pub(crate) bytes: u64,
+    /// The size of the segment that is allocated for later records.
+    pub(crate) next_segment_bytes: u64,
+    /// The free space on the log's device when it was last checked.
+    pub(crate) free_bytes: u64,
+    /// Whether so little is written that segments have their smallest size.
+    pub(crate) is_quiet: bool,
     /// The first sequence of the oldest segment.
     pub(crate) oldest: Sequence,
     /// The first sequence of the newest segment.
@@ -87,11 +89,6 @@ pub(crate) struct Log {
     /// Wakes the thread that calls [`Log::maintain`].
     signals: OnceLock<Arc<Signals>>,
     writer: Mutex<Writer>,
-    /// The preallocated segments, which are added here before `core` learns of them. There may be one that is
-    /// assigned to the current commit leader, and the next one.
-    ready: Mutex<VecDeque<Prepared>>,
-    /// Held while a segment is being prepared.
-    preparing: Mutex<()>,
     segments: Mutex<Segments>,
     /// Copies of the written, synced and acknowledged sequences, which can be read without locking `core`.
     written: AtomicU64,
@@ -99,6 +96,7 @@ pub(crate) struct Log {
     acknowledged: AtomicU64,
     poisoned: AtomicBool,
     written_bytes: AtomicU64,
+    free_bytes: AtomicU64,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -107,13 +105,14 @@ struct Segments {
     sealed: Vec<SealedSegment>,
     /// The first sequence of the current segment.
     current_first: Option<Sequence>,
+    current_bytes: u64,
     next_id: u64,
 }
 
 impl Log {
     /// Opens the log in `dir`, creating the directory if necessary, and finds its end. The caller must replay
-    /// the records and prepare a segment ([`Log::prepare`]) before pushing. This works on a full disk: unused
-    /// segments are removed, and pushes are rejected until there is space for a segment.
+    /// the records before pushing. This works on a full disk: unused segments are removed, and pushes are
+    /// rejected until there is space for a segment.
     ///
     /// # Errors
     /// `Damaged` with file and offset, `Locked`, or an error of the file system.
@@ -123,7 +122,6 @@ impl Log {
         settings: &LogSettings,
     ) -> Result<(Arc<Log>, UnreplayedLog)> {
         let lock = open_directory(&*fs, dir)?;
-        let limits = limits(settings);
         let chain = segments::resolve(&*fs, dir, settings.needed_from)?;
         let stored = UnreplayedLog::settle(&*fs, dir, settings, &chain, true)?;
         for path in &chain.void {
@@ -135,20 +133,19 @@ impl Log {
         let log = Arc::new(Log {
             dir: dir.to_owned(),
             retention: settings.retention,
-            segment_bytes: limits.segment_bytes,
-            core: Mutex::new(Core::new(limits, last + 1)),
+            segment_bytes: settings.segment_bytes,
+            core: Mutex::new(Core::new(settings.buffer_bytes_max.min(GROUP_BYTES_MAX / 2), last + 1)),
             finished: Condvar::new(),
             signals: OnceLock::new(),
             writer: Mutex::new(Writer::new(fs.clone(), previous)),
-            ready: Mutex::default(),
             reserve_bytes: settings.reserve_bytes,
-            preparing: Mutex::new(()),
-            segments: Mutex::new(Segments { sealed, current_first: None, next_id: chain.highest_id + 1 }),
+            segments: Mutex::new(Segments { sealed, next_id: chain.highest_id + 1, ..Segments::default() }),
             written: AtomicU64::new(last),
             synced: AtomicU64::new(last),
             acknowledged: AtomicU64::new(last),
             poisoned: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),
+            free_bytes: AtomicU64::new(u64::MAX),
             fs,
             _lock: lock,
         });
@@ -170,7 +167,7 @@ impl Log {
     }
 
     /// Adds a record that takes `operations` (at least 1) sequence numbers to the forming group, and returns
-    /// the first of them. Never blocks.
+    /// the first of them. Never waits for a write or a sync, but may have to allocate a segment.
     ///
     /// # Errors
     /// `Busy` when the buffer is full, `DiskFull`, `TooLarge`, `Poisoned`, `Closed`. No sequence is assigned
@@ -186,12 +183,21 @@ impl Log {
         durability: Durability,
         admitted: bool,
     ) -> Result<Sequence> {
-        let mut core = self.core.lock();
-        let first = core.push(record, operations, durability, admitted)?;
-        if durability == Durability::Buffered {
-            self.publish(&core);
+        loop {
+            let mut core = self.core.lock();
+            match core.push(record, operations, durability, admitted)? {
+                Pushed::At(first) => {
+                    if durability == Durability::Buffered {
+                        self.publish(&core);
+                    }
+                    return Ok(first);
+                }
+                Pushed::NeedsSegment(request) => {
+                    drop(core);
+                    self.allocate_for(request)?;
+                }
+            }
         }
-        Ok(first)
     }
 
     /// Like [`Log::push`], but never returns `Busy`, for writers that cannot retry. It makes space by writing
@@ -218,8 +224,8 @@ impl Log {
     /// [`Log::lead`] writes the buffer out.
     ///
     /// # Errors
-    /// `Busy` when half of the buffer is used or no segment is ready for it; `DiskFull` or `Io` if preparing
-    /// a segment failed.
+    /// `Busy` when half of the buffer is used; `DiskFull` or `Io` if the current segment is full and preparing
+    /// the next one failed.
     pub(crate) fn admission(&self) -> Result<()> {
         self.core.lock().admission()
     }
@@ -315,16 +321,28 @@ impl Log {
         self.core.lock().rotate();
     }
 
+    /// Returns the space that the log has allocated and not yet used.
+    pub(crate) fn unused_bytes(&self) -> u64 {
+        self.core.lock().unused_bytes()
+    }
+
     /// Returns the disk usage of the log.
     pub(crate) fn usage(&self) -> LogUsage {
+        let core = self.core.lock();
+        let next_segment_bytes = core.ready_bytes();
+        let is_quiet = sizing::is_quiet(core.recent_bytes());
+        drop(core);
+
         let segments = self.segments.lock();
-        let current = segments.current_first.map_or(0, |_| self.segment_bytes);
         let sealed: u64 = segments.sealed.iter().map(|segment| segment.file_bytes).sum();
         let oldest = segments.sealed.first().map(|segment| segment.first).or(segments.current_first);
         let newest = segments.current_first.or(segments.sealed.last().map(|segment| segment.first));
         LogUsage {
             segments: segments.sealed.len() as u64 + u64::from(segments.current_first.is_some()),
-            bytes: sealed + current,
+            bytes: sealed + segments.current_bytes,
+            next_segment_bytes,
+            free_bytes: self.free_bytes.load(Ordering::Relaxed),
+            is_quiet,
             oldest: oldest.unwrap_or_else(|| self.synced() + 1),
             newest: newest.unwrap_or_else(|| self.synced() + 1),
             written_bytes: self.written_bytes.load(Ordering::Relaxed),
@@ -343,55 +361,6 @@ impl Log {
         };
         self.commit(last, Durability::Synced).wait()?;
         self.mark();
-        Ok(())
-    }
-
-    /// Prepares a segment if none is ready or the prepared one is too small. If a full-size segment would use
-    /// up the disk reserve, prepares a small one, so that deletions can still be logged.
-    pub(crate) fn prepare(&self, eager: bool) {
-        let Some((wanted_bytes, ready_bytes)) = self.core.lock().begin_segment(eager) else { return };
-        let _preparing = self.preparing.lock();
-        let free_bytes = self.fs.free_bytes(&self.dir).unwrap_or(u64::MAX);
-        let needed_bytes = wanted_bytes.saturating_add(self.reserve_bytes);
-        let made = if free_bytes >= needed_bytes {
-            self.prepare_one(wanted_bytes)
-        } else {
-            Err(Error::DiskFull { path: self.dir.clone(), available_bytes: free_bytes, needed_bytes })
-        };
-        let (ready_bytes, unavailable) = match made {
-            Ok(()) if ready_bytes > 0 => {
-                let mut ready = self.ready.lock();
-                let before_last = ready.len().saturating_sub(2);
-                let smaller = ready.remove(before_last);
-                drop(ready);
-                // If the removal fails, the next open removes the segment as unused.
-                smaller.into_iter().for_each(|smaller| drop(self.fs.remove(&smaller.path)));
-                (wanted_bytes, None)
-            }
-            Ok(()) => (wanted_bytes, None),
-            Err(error) if ready_bytes > 0 || !error.is_full() => (ready_bytes, Some(error)),
-            Err(error) => {
-                let mut sizes = std::iter::successors(Some(wanted_bytes / SMALL_PART), |bytes| {
-                    (*bytes > SMALL_BYTES_MIN).then_some(bytes / SMALL_PART)
-                });
-                let made = sizes.find(|bytes| self.prepare_one((*bytes).max(SMALL_BYTES_MIN)).is_ok());
-                (made.map_or(0, |bytes| bytes.max(SMALL_BYTES_MIN)), Some(error))
-            }
-        };
-        if let (0, Some(error)) = (ready_bytes, &unavailable) {
-            tracing::warn!(%error, "cannot prepare the next log segment: writes will be rejected when the current one is full");
-        }
-        self.core.lock().finish_segment(ready_bytes, unavailable);
-    }
-
-    fn prepare_one(&self, bytes: u64) -> Result<()> {
-        let id = {
-            let mut segments = self.segments.lock();
-            segments.next_id += 1;
-            segments.next_id - 1
-        };
-        let prepared = segments::prepare(&*self.fs, &self.dir, id, bytes)?;
-        self.ready.lock().push_back(prepared);
         Ok(())
     }
 
@@ -452,12 +421,6 @@ impl Log {
         drop(core);
         wakers.into_iter().for_each(Waker::wake);
     }
-}
-
-fn limits(settings: &LogSettings) -> Limits {
-    let buffer_bytes_max = settings.buffer_bytes_max.min(GROUP_BYTES_MAX / 2);
-    let largest = HEADER_BYTES as u64 + format::aligned(buffer_bytes_max as u64);
-    Limits { segment_bytes: settings.segment_bytes.max(largest), buffer_bytes_max }
 }
 
 /// Durably creates the directory if necessary, and locks it.

@@ -1,7 +1,7 @@
 //! The write-ahead log: one record for each batch, one write and one sync for all waiting callers.
 //!
 //! ```text
-//! NNNNNNNNNNNN.wal   reserved in full and made durable before it is used
+//! NNNNNNNNNNNN.wal   allocated in full and made durable before its header is written
 //! ┌──────────────┬─────────┬─────────┬───┬──────────────────────┐
 //! │ header, 4096 │ group   │ group   │ … │ zeros to the end     │
 //! └──────────────┴─────────┴─────────┴───┴──────────────────────┘
@@ -50,4 +50,4 @@ pub(crate) use catalog::{read_catalog, write_catalog};
 pub use commit::Commit;
 pub(crate) use lenient::read_intact_records;
 pub(crate) use log::{Log, LogSettings, LogUsage};
-pub(crate) use recovery::{Recovered, Torn, UnreplayedLog, inspect};
+pub(crate) use recovery::{Recovered, Replay, Torn, UnreplayedLog, inspect};

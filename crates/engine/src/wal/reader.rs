@@ -7,6 +7,7 @@ use crate::codec::is_zero;
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
 use crate::types::Sequence;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The number of bytes read from a segment file at a time. More are read if one group of records is larger.
@@ -134,6 +135,34 @@ impl SegmentReader {
     /// `first`.
     pub(super) fn next_group(&mut self, bad: u64, first: Sequence) -> Result<Option<u64>> {
         self.search(bad, first, |header| header.first_sequence >= first)
+    }
+
+    /// Returns the next valid group after the bad group at `bad`, which began at sequence `first`, if only records
+    /// below `needed_from` lie between them. Recovery on a full disk discards such records, beginning with the
+    /// first group of the segment.
+    pub(super) fn skip_unneeded(
+        &mut self,
+        bad: u64,
+        first: Sequence,
+        needed_from: Sequence,
+    ) -> Result<Option<Group>> {
+        if first >= needed_from || !self.group_at(FIRST_GROUP_AT)?.is_err_and(|first| first.blank) {
+            return Ok(None);
+        }
+
+        let Some(offset) = self.next_group(bad, first)? else { return Ok(None) };
+        Ok(self.group_at(offset)?.ok().filter(|group| group.header.first_sequence <= needed_from))
+    }
+
+    /// Returns the space of the groups in `offsets` to the file system.
+    pub(super) fn discard(&self, fs: &dyn Fs, offsets: Range<u64>) -> std::io::Result<()> {
+        let file = fs.open(&self.segment.path, true)?;
+        if offsets.start == FIRST_GROUP_AT {
+            // A crash may keep any part of what is discarded. The blank first group then tells this from damage.
+            file.write_at(&[0; GROUP_HEADER_BYTES], FIRST_GROUP_AT)?;
+            file.sync()?;
+        }
+        file.discard(offsets)
     }
 
     /// Returns the number of bytes from `at` to the last non-zero byte.

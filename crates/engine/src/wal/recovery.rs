@@ -41,7 +41,27 @@ pub(crate) struct Torn {
 pub(crate) struct UnreplayedLog {
     segments: Vec<SegmentEnd>,
     next_sequence: Sequence,
+    /// The lowest sequence that may be missing from the tables.
+    needed_from: Sequence,
     torn: Option<Torn>,
+}
+
+/// The receiver of the records of a log.
+pub(crate) trait Replay {
+    /// Applies the record whose first operation has the sequence `first`.
+    fn record(&mut self, first: Sequence, record: &[u8]) -> Result<()>;
+
+    /// Called after each group of records. Returns whether all records so far are durable elsewhere, and their
+    /// space in the log is needed now.
+    fn needs_space(&mut self) -> Result<bool> {
+        Ok(false)
+    }
+}
+
+impl<F: FnMut(Sequence, &[u8]) -> Result<()> + ?Sized> Replay for F {
+    fn record(&mut self, first: Sequence, record: &[u8]) -> Result<()> {
+        self(first, record)
+    }
 }
 
 /// A segment and the offset at which its groups end.
@@ -76,8 +96,12 @@ impl UnreplayedLog {
         writable: bool,
     ) -> Result<UnreplayedLog> {
         refuse_foreign(dir, settings.begins_at, chain)?;
-        let mut stored =
-            UnreplayedLog { segments: Vec::new(), next_sequence: settings.begins_at, torn: None };
+        let mut stored = UnreplayedLog {
+            segments: Vec::new(),
+            next_sequence: settings.begins_at,
+            needed_from: settings.needed_from,
+            torn: None,
+        };
         for (index, segment) in chain.live.iter().enumerate() {
             let segment = segment.clone();
             let (end, last) = match chain.live.get(index + 1) {
@@ -106,9 +130,12 @@ impl UnreplayedLog {
         let mut reader = SegmentReader::open(fs, segment.clone())?;
         let mut unproven = Unproven::default();
         let mut next = segment.header.first_sequence;
-        let (at, bad) = read_groups(&mut reader, None, &mut next, &mut |reader, group| {
+        let (at, bad) = read_groups(&mut reader, None, self.needed_from, &mut next, &mut |reader, group| {
             let next = reader.records(group, &mut |_, _| Ok(()))?;
-            unproven.add(group, next);
+            // Flushed records are durable, and there may be gaps between them.
+            if next > self.needed_from {
+                unproven.add(group, next);
+            }
             Ok(next)
         })?;
         if let Some(bad) = bad {
@@ -148,23 +175,30 @@ impl UnreplayedLog {
     /// # Errors
     /// `Damaged` for an invalid group, since all groups are known to have been durable. Any error from
     /// `replay`.
-    pub(crate) fn replay(
-        &self,
-        fs: &dyn Fs,
-        replay: &mut dyn FnMut(Sequence, &[u8]) -> Result<()>,
-    ) -> Result<Recovered> {
+    pub(crate) fn replay(&self, fs: &dyn Fs, replay: &mut (impl Replay + ?Sized)) -> Result<Recovered> {
         let (mut records, mut record_bytes) = (0, 0);
+        let mut can_discard = true;
         let mut next = self.before_first() + 1;
         for (index, settled) in self.segments.iter().enumerate() {
             self.check_link(index, next)?;
             let mut reader = SegmentReader::open(fs, settled.segment.clone())?;
-            let (at, bad) = read_groups(&mut reader, Some(settled.end), &mut next, &mut |reader, group| {
-                reader.records(group, &mut |sequence, record| {
+            let mut kept_from = FIRST_GROUP_AT;
+            let mut each = |reader: &mut SegmentReader, group: Group| {
+                let after = reader.records(group, &mut |sequence, record| {
                     records += 1;
                     record_bytes += record.len() as u64;
-                    replay(sequence, record)
-                })
-            })?;
+                    replay.record(sequence, record)
+                })?;
+
+                // The group itself stays, because it may be the only evidence of how far the log reaches.
+                if can_discard && replay.needs_space()? && kept_from < group.offset {
+                    can_discard = reader.discard(fs, kept_from..group.offset).is_ok();
+                    kept_from = group.offset;
+                }
+                Ok(after)
+            };
+            let (at, bad) =
+                read_groups(&mut reader, Some(settled.end), self.needed_from, &mut next, &mut each)?;
             if let Some(bad) = bad {
                 let expected =
                     format!("a group that begins at sequence {next} (the segment ends at {})", settled.end);
@@ -195,11 +229,12 @@ impl UnreplayedLog {
 }
 
 /// Calls `each` for the groups of a segment, up to `end` or the first invalid group. `each` returns the
-/// sequence after its group. Returns the offset at which reading stopped, and the invalid group if there is
-/// one.
+/// sequence after its group. Records below `needed_from` may be missing. Returns the offset at which reading
+/// stopped, and the invalid group if there is one.
 fn read_groups(
     reader: &mut SegmentReader,
     end: Option<u64>,
+    needed_from: Sequence,
     next: &mut Sequence,
     each: &mut dyn FnMut(&mut SegmentReader, Group) -> Result<Sequence>,
 ) -> Result<(u64, Option<BadGroup>)> {
@@ -223,7 +258,13 @@ fn read_groups(
             Err(bad) => bad,
         };
         if read_again {
-            return Ok((at, Some(bad)));
+            let Some(group) = reader.skip_unneeded(at, *next, needed_from)? else {
+                return Ok((at, Some(bad)));
+            };
+            at = group.offset;
+            *next = group.header.first_sequence;
+            read_again = false;
+            continue;
         }
         // Read again, so that a transient misread is not taken for the end of the log.
         read_again = true;

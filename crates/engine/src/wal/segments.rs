@@ -185,44 +185,84 @@ pub(super) fn read_some(file: &dyn File, path: &Path, buffer: &mut [u8], offset:
     file.read_at(buffer, offset).map_err(|error| Error::io("read", path, error))
 }
 
-/// A prepared segment: its space is allocated, and its name and length are durable.
+/// A segment whose space is allocated, and which has no header yet.
 pub(super) struct Prepared {
     pub(super) id: u64,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
+    /// The size of the file.
+    pub(super) bytes: u64,
+    /// Whether the name and the length are durable, as they must be before the header is written.
+    is_durable: bool,
 }
 
-/// Creates segment `id`. On failure, the file is removed.
-///
-/// # Errors
-/// `DiskFull` if there is no space for it, otherwise the error of the file system.
-pub(super) fn prepare(fs: &dyn Fs, dir: &Path, id: u64, segment_bytes: u64) -> Result<Prepared> {
-    let path = segment_path(dir, id);
-    let full = |error: std::io::Error, action| match error.kind() {
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => Error::DiskFull {
-            path: dir.to_owned(),
-            available_bytes: fs.free_bytes(dir).unwrap_or(0),
-            needed_bytes: segment_bytes,
-        },
-        _ => Error::io(action, &path, error),
-    };
-    let file = fs.create(&path).map_err(|error| full(error, "create"))?;
-    let reserved = file
-        .allocate(segment_bytes)
-        .map_err(|error| full(error, "reserve space for"))
-        .and_then(|()| file.sync().map_err(|error| full(error, "sync")))
-        .and_then(|()| match is_mutated(Mutation::SegmentFolderNotSynced) {
-            true => Ok(()),
-            false => fs.sync_dir(dir).map_err(|error| Error::io("sync", dir, error)),
-        });
-    match reserved {
-        Ok(()) => Ok(Prepared { id, path, file }),
-        Err(error) => {
-            // If the removal fails, the next open removes the segment as unused.
-            let _ = fs.remove(&path);
-            Err(error)
+impl Prepared {
+    /// Creates segment `id` without a sync. On failure, the file is removed.
+    ///
+    /// # Errors
+    /// `DiskFull` if there is no space for it, otherwise the error of the file system.
+    pub(super) fn create(fs: &dyn Fs, dir: &Path, id: u64, bytes: u64) -> Result<Prepared> {
+        let path = segment_path(dir, id);
+        let file = fs.create(&path).map_err(|error| failure(fs, "create", &path, bytes, error))?;
+        let segment = Prepared { id, path, file, bytes, is_durable: false };
+
+        match segment.file.allocate(bytes) {
+            Ok(()) => Ok(segment),
+            Err(error) => {
+                let path = segment.path.clone();
+                segment.remove(fs);
+                Err(failure(fs, "reserve space for", &path, bytes, error))
+            }
         }
     }
+
+    /// Makes the name and the length durable, unless they already are.
+    pub(super) fn make_durable(&mut self, fs: &dyn Fs) -> Result<()> {
+        if self.is_durable {
+            return Ok(());
+        }
+
+        self.file.sync().map_err(|error| failure(fs, "sync", &self.path, self.bytes, error))?;
+        if !is_mutated(Mutation::SegmentFolderNotSynced) {
+            let dir = directory_of(&self.path);
+            fs.sync_dir(dir).map_err(|error| Error::io("sync", dir, error))?;
+        }
+        self.is_durable = true;
+        Ok(())
+    }
+
+    /// Removes the file. If that fails, the next open removes the segment as unused.
+    pub(super) fn remove(self, fs: &dyn Fs) {
+        drop(self.file);
+        let _ = fs.remove(&self.path);
+    }
+}
+
+impl std::fmt::Debug for Prepared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Prepared").field("id", &self.id).field("bytes", &self.bytes).finish_non_exhaustive()
+    }
+}
+
+fn directory_of(segment: &Path) -> &Path {
+    segment.parent().expect("the path of a segment includes its directory")
+}
+
+/// Converts an error that occurred while the segment at `path` was prepared.
+fn failure(
+    fs: &dyn Fs,
+    action: &'static str,
+    path: &Path,
+    needed_bytes: u64,
+    error: std::io::Error,
+) -> Error {
+    let error = Error::io(action, path, error);
+    if !error.is_full() {
+        return error;
+    }
+
+    let dir = directory_of(path);
+    Error::DiskFull { path: dir.to_owned(), available_bytes: fs.free_bytes(dir).unwrap_or(0), needed_bytes }
 }
 
 #[cfg(test)]

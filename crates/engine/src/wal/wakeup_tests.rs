@@ -4,8 +4,9 @@
 //! explored. A seeded generator chooses which thread pushes, polls, leads, yields or is dropped, and when a
 //! leader's write ends.
 
-use super::core::{Core, Limits, PollOutcome, Work};
+use super::core::{Core, PollOutcome, Pushed, Work};
 use super::format::HEADER_BYTES;
+use super::segment_tests::segment;
 use super::waiters::Ticket;
 use super::*;
 use crate::error::Error;
@@ -39,6 +40,7 @@ struct Actor {
 
 struct World {
     core: Core,
+    segment_bytes: u64,
     actors: Vec<Actor>,
     /// The I/O that leaders have not finished yet.
     work: Vec<Work>,
@@ -49,11 +51,9 @@ struct World {
 impl World {
     fn new(dice: &mut Dice) -> World {
         // With the smaller segments, every few groups need a switch.
-        let segment_bytes = if dice.coin() { 1 << 30 } else { HEADER_BYTES as u64 + 200 };
-        let limits = Limits { segment_bytes, buffer_bytes_max: 1 << 20 };
-        let mut core = Core::new(limits, 1);
-        assert_eq!(core.begin_segment(true), Some((limits.segment_bytes, 0)));
-        core.finish_segment(limits.segment_bytes, None);
+        let segment_bytes = if dice.coin() { 1 << 20 } else { HEADER_BYTES as u64 + 200 };
+        let mut core = Core::new(1 << 20, 1);
+        core.offer(segment(1, segment_bytes));
         let actor = |dice: &mut Dice| Actor {
             woken: Arc::new(Flag(AtomicBool::new(true))),
             waits_for: None,
@@ -65,6 +65,7 @@ impl World {
         let actors = (0..2 + dice.index(4)).map(|_| actor(dice)).collect();
         World {
             core,
+            segment_bytes,
             actors,
             work: Vec::new(),
             fails_at: if dice.one_in(4) { dice.below(60) } else { u64::MAX },
@@ -99,8 +100,9 @@ impl World {
             None => self.core.finish_sync(&work.sync.take().unwrap(), result, &mut wakers),
         }
         self.work.retain(|work| work.write.is_some() || work.sync.is_some());
-        if let Some((bytes, _)) = self.core.begin_segment(true) {
-            self.core.finish_segment(bytes, None);
+        if self.core.begin_preparing(true) {
+            self.core.offer(segment(self.steps + 1, self.segment_bytes));
+            self.core.finish_preparing(None);
         }
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -110,8 +112,8 @@ impl World {
         let Some((sequence, durability)) = actor.waits_for else {
             let durability = [Durability::Written, Durability::Synced][dice.index(2)];
             match self.core.push(b"record", 1, Durability::Buffered, false) {
-                Ok(sequence) => actor.waits_for = Some((sequence, durability)),
-                Err(Error::Busy { .. }) => {}
+                Ok(Pushed::At(sequence)) => actor.waits_for = Some((sequence, durability)),
+                Ok(Pushed::NeedsSegment(_)) | Err(Error::Busy { .. }) => {}
                 Err(_) => actor.left = 0,
             }
             return;

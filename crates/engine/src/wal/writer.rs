@@ -130,7 +130,11 @@ impl Writer {
     /// Switches to the prepared segment, whose first sequence is `first`, and returns the previous segment.
     /// Syncs the previous segment first, so that the new header can record its end. Then syncs the new
     /// header, so that no group follows a header that could be lost.
-    pub(super) fn switch(&mut self, prepared: Prepared, first: Sequence) -> Result<Option<SealedSegment>> {
+    pub(super) fn switch(
+        &mut self,
+        mut prepared: Prepared,
+        first: Sequence,
+    ) -> Result<Option<SealedSegment>> {
         let mut sealed = None;
         if let Some(current) = self.current.take() {
             if !is_mutated(Mutation::SegmentLeftUnsynced) {
@@ -139,16 +143,16 @@ impl Writer {
             self.previous = (current.header.id, current.at);
             sealed = Some(SealedSegment {
                 id: current.header.id,
-                file_bytes: current.file.len().unwrap_or(current.at),
+                file_bytes: current.header.reserved_bytes,
                 path: current.path,
                 first: current.header.first_sequence,
                 last: first - 1,
                 end: current.at,
             });
         }
-        let Prepared { id, path, file } = prepared;
+        prepared.make_durable(&*self.fs)?;
+        let Prepared { id, path, file, bytes: reserved_bytes, .. } = prepared;
         let (previous_id, previous_end) = self.previous;
-        let reserved_bytes = file.len().map_err(|error| Error::io("measure", &path, error))?;
         let salt = self.fs.random();
         let header =
             SegmentHeader { id, previous_id, previous_end, first_sequence: first, salt, reserved_bytes };
@@ -169,11 +173,11 @@ mod tests {
     /// each.
     fn after_syncs(file_bytes: u64, syncs: u32, each_bytes: u64) -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("segment");
-        let file = StdFs.create(&path).unwrap();
+        let segment = Prepared::create(&StdFs, dir.path(), 1, file_bytes).unwrap();
+        let file = Arc::clone(&segment.file);
         file.write_at(&vec![1; file_bytes as usize], 0).unwrap();
         let mut writer = Writer::new(Arc::new(StdFs), (0, 0));
-        writer.switch(Prepared { id: 1, path: path.clone(), file: Arc::clone(&file) }, 1).unwrap();
+        writer.switch(segment, 1).unwrap();
         let current = writer.current.as_mut().unwrap();
         for _ in 0..syncs {
             file.write_at(&vec![1; each_bytes as usize], current.at).unwrap();

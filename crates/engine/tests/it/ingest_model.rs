@@ -1,6 +1,6 @@
 //! Compares a replica's tree with the list of all its writes. Ingests, purge markers (range deletions),
 //! retractions of single writes, raised garbage collection limits and restarts are mixed with single turns of
-//! background work, and lookups and scans are compared after each step. `SEED=n` replays one seed, `SEEDS=n`
+//! background work, some of them on a nearly full disk, and lookups and scans are compared after each step. `SEED=n` replays one seed, `SEEDS=n`
 //! runs more.
 
 use crate::settings::{PURGE, server_settings};
@@ -32,6 +32,8 @@ struct Run {
     entries: Entries,
     last_version: u64,
     floor: u64,
+    /// The version above which writes are accepted. It is the present floor, if the store has format 3.
+    settled: u64,
     tombstone_floor: u64,
 }
 
@@ -49,9 +51,25 @@ fn open(fs: &SimFs) -> Store {
 impl Run {
     fn new(seed: u64) -> Run {
         let fs = SimFs::new(seed);
+        if seed.is_multiple_of(3) {
+            // A device that reports so small a size gets a table for each key.
+            fs.set_total_bytes(16);
+            fs.set_capacity(u64::MAX);
+        }
         let (store, entries) = (open(&fs), Entries::new());
+        store.raise_format(if seed.is_multiple_of(4) { 2 } else { 3 }).expect("raised");
         let dice = Dice::new(seed);
-        Run { dice, fs, store, generation: 0, entries, last_version: 0, floor: 0, tombstone_floor: 0 }
+        Run {
+            dice,
+            fs,
+            store,
+            generation: 0,
+            entries,
+            last_version: 0,
+            floor: 0,
+            settled: 0,
+            tombstone_floor: 0,
+        }
     }
 
     fn tree(&self) -> Tree {
@@ -67,9 +85,11 @@ impl Run {
         match self.dice.below(20) {
             0..7 => self.write(),
             7..11 => self.store.flush().expect("flushed"),
-            11..15 => drop(self.store.run_background().expect("background work")),
+            11 => self.squeeze(),
+            12..15 => drop(self.store.run_background().expect("background work")),
             15 | 16 => {
-                self.floor = self.version_from(self.floor);
+                self.settled = self.version_from(self.settled);
+                self.floor += self.dice.below(self.settled - self.floor + 1);
                 self.tombstone_floor = self.tombstone_floor.max(self.dice.below(self.floor + 1));
                 self.set_floors();
             }
@@ -84,9 +104,23 @@ impl Run {
         }
     }
 
+    /// Runs background work with so little space that compactions must take small steps, or fail.
+    fn squeeze(&mut self) {
+        let used: u64 = self.fs.files().iter().map(|(_, bytes)| bytes).sum();
+        self.fs.set_capacity(used + self.dice.below(8 << 10));
+        for _ in 0..self.dice.below(12) {
+            if let Err(error) = self.store.run_background() {
+                assert!(error.is_full(), "{error}");
+            }
+        }
+        self.fs.set_capacity(u64::MAX);
+        self.store.run_background().expect("background work");
+    }
+
     fn set_floors(&self) {
         let tree = self.tree();
         tree.set_floor(self.floor).expect("raised");
+        tree.set_present_floor(self.settled).expect("raised");
         tree.set_tombstone_floor(self.tombstone_floor).expect("raised");
     }
 
@@ -102,7 +136,7 @@ impl Run {
     fn write(&mut self) {
         self.last_version += 1;
         let is_late = self.dice.one_in(10);
-        let version = if is_late { self.version_from(self.floor + 1) } else { self.last_version };
+        let version = if is_late { self.version_from(self.settled + 1) } else { self.last_version };
         let (tree, mut batch) = (self.tree(), Batch::new());
         for _ in 0..=self.dice.below(4) {
             let (key, value) = self.draw_entry();
@@ -129,10 +163,10 @@ impl Run {
 
     /// Retracts all entries of one version, as a replica does with a cancelled write.
     fn retract(&mut self) {
-        if self.floor == self.last_version {
+        if self.settled == self.last_version {
             return;
         }
-        let version = self.version_from(self.floor + 1);
+        let version = self.version_from(self.settled + 1);
         let (tree, mut batch) = (self.tree(), Batch::new());
         for (key, versions) in &mut self.entries {
             if versions.remove(&version).is_some() {
@@ -148,6 +182,7 @@ impl Run {
         let exported = source.export(format!("/export-{}", self.generation)).expect("exported");
         let files: Vec<_> = exported.files.into_iter().map(|(path, _)| path).collect();
         let ceiling = if self.dice.coin() { self.last_version } else { self.version_from(self.floor) };
+        self.settled = self.settled.min(ceiling);
         self.tree().ingest(&files, ceiling).expect("ingested");
         self.store.drop_tree(&source.name()).expect("dropped");
         self.entries.values_mut().for_each(|versions| versions.retain(|version, _| *version <= ceiling));

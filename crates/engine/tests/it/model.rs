@@ -8,6 +8,7 @@ use kvorum_engine::{
     Snapshot, Store, SystemClock, Tree, TreeSettings, View, Visited,
 };
 use proptest::prelude::*;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -42,8 +43,10 @@ enum Step {
     /// Allows tombstones and clears up to this version to be dropped, which makes deleted keys
     /// indistinguishable from missing ones.
     TombstoneFloor(u64),
-    /// Allows entries that expired by this time to be deleted eventually.
-    ExpiryFloor(usize, u64),
+    /// Allows dead entries up to this version to move to the past, in one of the trees with history.
+    PresentFloor(usize, u64),
+    /// Allows entries that expired by the first time to leave the present, and by the second also the past.
+    ExpiryFloor(usize, u64, u64),
     Check {
         at: u64,
         hidden: Vec<u64>,
@@ -74,7 +77,8 @@ fn a_step() -> impl Strategy<Value = Step> {
         1 => (0..4_usize).prop_map(Step::DropSnapshot),
         1 => (0..VERSIONS / 2).prop_map(Step::Floor),
         1 => (0..VERSIONS / 2).prop_map(Step::TombstoneFloor),
-        1 => (0..NAMES.len(), 0..TIMES).prop_map(|(tree, at)| Step::ExpiryFloor(tree, at)),
+        2 => (0..NEWEST, 0..VERSIONS).prop_map(|(tree, floor)| Step::PresentFloor(tree, floor)),
+        2 => (0..NAMES.len(), 0..TIMES, 0..TIMES).prop_map(|(tree, at, horizon)| Step::ExpiryFloor(tree, at, horizon)),
         6 => (0..=VERSIONS + 1, prop::collection::vec(1..=VERSIONS, 0..3)).prop_map(|(at, hidden)| Step::Check { at, hidden }),
     ]
 }
@@ -91,7 +95,11 @@ struct Done {
 struct Model {
     trees: [Vec<Done>; NAMES.len()],
     floors: [u64; NAMES.len()],
+    present_floors: [u64; NAMES.len()],
     expiry_floors: [u64; NAMES.len()],
+    expiry_horizons: [u64; NAMES.len()],
+    /// The time by which entries have expired for the reader that is being checked.
+    expired_by: Cell<u64>,
 }
 
 /// A version and value, or `None` for a deleted or missing key.
@@ -104,7 +112,7 @@ fn value_of(x: u8) -> Vec<u8> {
 
 impl Model {
     fn lowest(&self, tree: usize, write: &Write) -> bool {
-        let floor = self.floors[tree];
+        let floor = self.floors[tree].max(self.present_floors[tree]);
         let (Write::Put(_, v, ..)
         | Write::Delete(_, v)
         | Write::Retract(_, v)
@@ -125,7 +133,7 @@ impl Model {
         for done in &self.trees[tree] {
             match &done.write {
                 Write::Put(k, v, x, expires_at) if *k == key && sees(*v, done.sequence) => {
-                    let lives = expires_at.is_none_or(|at| at > self.expiry_floors[tree]);
+                    let lives = expires_at.is_none_or(|at| at > self.expired_by.get());
                     drop(versions.insert(*v, (done, lives.then(|| value_of(*x)), true)));
                 }
                 Write::Delete(k, v) if *k == key && sees(*v, done.sequence) => {
@@ -181,6 +189,7 @@ impl Run {
     fn new() -> Run {
         let mut run = Run { fs: SimFs::new(1), store: None, model: Model::default(), snapshots: Vec::new() };
         run.open();
+        run.store().raise_format(3).expect("raised");
         for (index, name) in NAMES.into_iter().enumerate() {
             let settings =
                 if index == NEWEST { TreeSettings::newest_only() } else { TreeSettings::with_history() };
@@ -217,6 +226,8 @@ impl Run {
                 self.snapshots.clear();
                 self.store = None;
                 self.open();
+                (0..NEWEST)
+                    .for_each(|tree| self.step(&Step::PresentFloor(tree, self.model.present_floors[tree])));
             }
             Step::Snapshot => self.snapshots.push(self.store().snapshot()),
             Step::DropSnapshot(index) if *index < self.snapshots.len() => drop(self.snapshots.remove(*index)),
@@ -226,8 +237,13 @@ impl Run {
                 self.model.floors[0] = self.model.floors[0].max(*floor);
             }
             Step::TombstoneFloor(floor) => self.tree(0).set_tombstone_floor(*floor).expect("raised"),
-            Step::ExpiryFloor(tree, floor) => {
-                self.tree(*tree).set_expiry_floor(*floor).expect("raised");
+            Step::PresentFloor(tree, floor) => {
+                self.tree(*tree).set_present_floor(*floor).expect("raised");
+                self.model.present_floors[*tree] = self.model.present_floors[*tree].max(*floor);
+            }
+            Step::ExpiryFloor(tree, floor, horizon) => {
+                self.tree(*tree).set_expiry_floor_keeping(*floor, *horizon).expect("raised");
+                self.model.expiry_horizons[*tree] = self.model.expiry_horizons[*tree].max(*horizon);
                 self.model.expiry_floors[*tree] = self.model.expiry_floors[*tree].max(*floor);
             }
             Step::Check { at, hidden } => self.check(*at, hidden),
@@ -288,7 +304,12 @@ impl Run {
                     assert!(matches!(tree.get(&[0], &view), Err(Error::HistoryGone { .. })));
                     continue;
                 }
+                self.model.expired_by.set(self.model.expiry_floors[index]);
                 self.check_view(index, &tree, &view, upto);
+
+                let horizon = self.model.expiry_floors[index].min(self.model.expiry_horizons[index]);
+                self.model.expired_by.set(horizon);
+                self.check_view(index, &tree.with_past(horizon + 1), &view, upto);
             }
             let notes: Vec<_> =
                 tree.notes(..).expect("readable").into_iter().map(|(v, n)| (v, n.to_vec())).collect();
@@ -298,15 +319,15 @@ impl Run {
 
     /// Returns whether `found` is an unexpired value. An expired one may still exist or may already be a
     /// tombstone.
-    fn lives(&self, tree: usize, found: &Found) -> bool {
-        found.is_value() && found.expires_at.is_none_or(|at| at > self.model.expiry_floors[tree])
+    fn lives(&self, found: &Found) -> bool {
+        found.is_value() && found.expires_at.is_none_or(|at| at > self.model.expired_by.get())
     }
 
     fn check_view(&self, index: usize, tree: &Tree, view: &View<'_>, upto: u64) {
         let mut expected = Vec::new();
         for key in 0..KEYS {
             let answer = self.model.get(index, key, view.at, upto, view.hidden);
-            let lives = |found: &Found| self.lives(index, found);
+            let lives = |found: &Found| self.lives(found);
             let is_newest = view.at == u64::MAX && view.hidden.is_empty() && view.snapshot.is_none();
             if is_newest && let Cached::Ready(found) = tree.get_to_write(&[key]).expect("readable") {
                 assert_eq!(found.filter(lives).map(|f| (f.version, f.value.to_vec())), answer);
@@ -336,7 +357,7 @@ impl Run {
         let read = |range: kvorum_engine::Range| -> Vec<_> {
             range
                 .map(|pair| pair.expect("readable"))
-                .filter(|(_, found)| self.lives(index, found))
+                .filter(|(_, found)| self.lives(found))
                 .map(|(key, f)| (key.to_vec(), f.version, f.value.to_vec()))
                 .collect()
         };
@@ -345,7 +366,7 @@ impl Run {
             expected,
             "forward, {view:?}"
         );
-        self.check_scans(index, tree, view, Direction::Forward, &expected);
+        self.check_scans(tree, view, Direction::Forward, &expected);
         let part: Vec<_> = expected.iter().filter(|(key, ..)| (1..3).contains(&key[0])).cloned().collect();
         assert_eq!(read(tree.range(&[1][..]..&[3][..], view, Direction::Forward).expect("a range")), part);
         expected.reverse();
@@ -354,7 +375,7 @@ impl Run {
             expected,
             "backward, {view:?}"
         );
-        self.check_scans(index, tree, view, Direction::Backward, &expected);
+        self.check_scans(tree, view, Direction::Backward, &expected);
         let part: Vec<_> = expected.iter().filter(|(key, ..)| (1..=3).contains(&key[0])).cloned().collect();
         assert_eq!(read(tree.range(&[1][..]..=&[3][..], view, Direction::Backward).expect("a range")), part);
     }
@@ -366,20 +387,13 @@ type Row = (Vec<u8>, u64, Vec<u8>);
 impl Run {
     /// Checks that scans with small limits return the same rows, and that memory-only scans return a prefix
     /// of them.
-    fn check_scans(
-        &self,
-        index: usize,
-        tree: &Tree,
-        view: &View<'_>,
-        direction: Direction,
-        expected: &[Row],
-    ) {
+    fn check_scans(&self, tree: &Tree, view: &View<'_>, direction: Direction, expected: &[Row]) {
         let limit = ScanLimit { entries: 2, bytes: 300 };
         let scan = |scan: Result<Scan, Error>| {
             let (mut scan, mut rows) = (scan.expect("a scan"), Vec::new());
             loop {
                 match scan.step().expect("readable") {
-                    Scanned::Entry(_, found) if !self.lives(index, &found) => {}
+                    Scanned::Entry(_, found) if !self.lives(&found) => {}
                     Scanned::Entry(key, f) => rows.push((key.to_vec(), f.version, f.value.to_vec())),
                     Scanned::LimitReached => scan.renew(limit),
                     end => return (rows, end),
@@ -392,7 +406,7 @@ impl Run {
         let end = loop {
             let (scan, rows) = &mut visited;
             let end = scan.visit(3, &mut |key, found| {
-                if self.lives(index, &found) {
+                if self.lives(&found) {
                     rows.push((key.to_vec(), found.version, found.value.to_vec()));
                 }
                 // Stop now and then, to check that the scan resumes at the right key.

@@ -64,11 +64,22 @@ fn bugs_of_compaction_are_caught() {
 }
 
 #[test]
-fn a_misplaced_compaction_output_is_caught() {
-    mutate(Some(Mutation::OutputBecomesNewest));
-    let caught = (0..100).any(|seed| !crate::ingest_model::holds(seed));
-    mutate(None);
-    assert!(caught);
+fn bugs_of_the_past_are_caught() {
+    must_be_caught(&[
+        Mutation::PastIgnored,
+        Mutation::TombstoneMovedTooEarly,
+        Mutation::RunDroppedBeforeHorizon,
+    ]);
+}
+
+#[test]
+fn misplaced_tables_and_runs_are_caught() {
+    for bug in [Mutation::OutputBecomesNewest, Mutation::AnyRunIngested] {
+        mutate(Some(bug));
+        let caught = (0..100).any(|seed| !crate::ingest_model::holds(seed));
+        mutate(None);
+        assert!(caught, "{bug:?}");
+    }
 }
 
 #[test]

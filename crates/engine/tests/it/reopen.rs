@@ -150,10 +150,10 @@ fn a_store_cannot_be_opened_twice() {
 fn an_unknown_format_is_refused() {
     let dir = tempfile::tempdir().expect("a folder");
     drop(open(dir.path()));
-    std::fs::write(dir.path().join("FORMAT"), "kvorum store\nformat 3\n").expect("writable");
+    std::fs::write(dir.path().join("FORMAT"), "kvorum store\nformat 4\n").expect("writable");
     let refused = Store::open(dir.path(), server_settings(), Parts::real());
     let Err(error @ Error::UnknownFormat { .. }) = refused else { panic!("{refused:?}") };
-    assert!(error.to_string().contains("has format 3, this program reads 1 and 2"), "{error}");
+    assert!(error.to_string().contains("has format 4, this program reads 1 to 3"), "{error}");
 }
 
 /// A store that has never had a purge marker can still be opened by release 0.1.0.
@@ -163,7 +163,7 @@ fn a_store_keeps_its_format_until_it_is_raised() {
     let format = || std::fs::read_to_string(dir.path().join("FORMAT")).expect("readable");
     let store = open(dir.path());
     assert_eq!((store.format(), &*format()), (1, "kvorum store\nformat 1\n"));
-    assert!(matches!(store.raise_format(3), Err(Error::Invalid(_))));
+    assert!(matches!(store.raise_format(4), Err(Error::Invalid(_))));
     store.raise_format(1).expect("it has it");
     assert_eq!(&*format(), "kvorum store\nformat 1\n");
     store.raise_format(2).expect("raised");

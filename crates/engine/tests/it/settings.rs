@@ -12,5 +12,6 @@ pub(crate) fn server_settings() -> Settings {
     let mut settings = Settings::default();
     settings.purge = Some(PURGE);
     settings.sections = Some(KeySections { first: 0x20, bytes: 12 });
+    settings.past_keys = Some(0x60);
     settings
 }

@@ -90,6 +90,10 @@ impl File for MeasuredFile {
     fn allocate(&self, len: u64) -> Result<()> {
         self.below.allocate(len)
     }
+
+    fn discard(&self, offsets: std::ops::Range<u64>) -> Result<()> {
+        self.below.discard(offsets)
+    }
 }
 
 impl Fs for MeasuredFs {
@@ -151,6 +155,10 @@ impl Fs for MeasuredFs {
 
     fn free_bytes(&self, path: &Path) -> Result<u64> {
         self.below.free_bytes(path)
+    }
+
+    fn total_bytes(&self, path: &Path) -> Result<u64> {
+        self.below.total_bytes(path)
     }
 
     fn random(&self) -> u64 {

@@ -1,8 +1,8 @@
-//! Applies the `max-size` of a namespace to the writes of one command.
+//! Applies the `max-size` of a namespace to the writes of one command, and classifies them for a full disk.
 
 use crate::base::limits::effects_bytes;
 use crate::namespaces::Namespace;
-use kvorum_model::{CommandSpec, Effects, ErrorReply, Flags};
+use kvorum_model::{CommandSpec, Effects, ErrorReply, Flags, SpaceUse};
 
 /// How `max-size` applies to a command. The [atomic unit](super::atomic_unit) of the command chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,9 +17,21 @@ pub(crate) enum Admission {
 }
 
 impl Admission {
+    /// Returns how the command uses space. A full disk refuses the same commands as a full namespace.
+    #[inline]
+    pub(super) fn space_use(self, spec: &CommandSpec) -> SpaceUse {
+        if spec.needs_space() && self != Admission::ScriptAdmitted {
+            SpaceUse::Adds
+        } else if spec.flags.has(Flags::DENYOOM) {
+            SpaceUse::Moves
+        } else {
+            SpaceUse::Removes
+        }
+    }
+
     /// Fails if the command must not write, because the namespace is full.
     pub(super) fn check(self, namespace: &Namespace, spec: &CommandSpec) -> Result<(), ErrorReply> {
-        if spec.needs_space() && self != Admission::ScriptAdmitted {
+        if self.space_use(spec) == SpaceUse::Adds {
             namespace.check_space()?;
         }
         Ok(())

@@ -72,6 +72,7 @@ impl CommandEnv<'_> {
         }
         if !effects.is_empty() {
             check_size(&self.local.limits, effects)?;
+            effects.note_space_use(call.admission.space_use(spec));
             if let Some(namespace) = self.local.namespaces.limited(self.namespace) {
                 call.admission.admit(namespace, spec, effects)?;
             }

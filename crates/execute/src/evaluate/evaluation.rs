@@ -209,6 +209,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             overlay.set(Change { namespace: *namespace, version, effect: effect.clone(), waits_for: None });
         }
         overlay.extend_elements(*namespace, self.effects.elements());
+        overlay.space_use = overlay.space_use.max(self.effects.space_use());
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct Overlay<'r> {
     cleared: Vec<NamespaceId>,
     /// The changes to the elements of expanded collections, which store each element as a separate entry.
     elements: Vec<(NamespaceId, ElementChanges<'r>)>,
+    /// The highest use of space among the commands of a transaction.
+    pub(crate) space_use: kvorum_model::SpaceUse,
 }
 
 /// The result of an overlay lookup.
@@ -137,6 +139,7 @@ impl<'r> Overlay<'r> {
         self.index.clear();
         self.cleared.clear();
         self.elements.clear();
+        self.space_use = kvorum_model::SpaceUse::Removes;
     }
 
     /// Returns the size of all changes in a write batch, in bytes.

@@ -83,7 +83,7 @@ impl ClosedShards {
             shards.push((shard.index, ShardHistory::open(tree, &self.snapshot)?.ok_or_else(discarded)?));
         }
         let invalid = || Error::Invalid("this request does not read a history".to_owned());
-        let ((index, first), tree) = shards.first().zip(self.trees.first()).ok_or_else(invalid)?;
+        let (index, first) = shards.first().ok_or_else(invalid)?;
         Ok(match &request.work {
             HistoryWork::Feed { after, prefix, query } => {
                 HistoryReply::Feed { page: feed(&shards, *after, stamp, prefix, query)? }
@@ -92,10 +92,8 @@ impl ClosedShards {
                 HistoryReply::Versions { changes: first.changes_of(*index, key, stamp, query)? }
             }
             HistoryWork::Read { query: Query::Keyspace { words, hidden, now_ms } } => {
-                let state = |((_, history), tree): (&(u16, ShardHistory<'_>), &Tree)| {
-                    Ok((tree.clone(), history.state_at(stamp)?))
-                };
-                let states = shards.iter().zip(&self.trees).map(state).collect::<Result<_>>()?;
+                let states =
+                    shards.iter().map(|(_, history)| history.state_at(stamp)).collect::<Result<_>>()?;
                 let past = PastTrees { snapshot: &self.snapshot, first: *index, states };
                 HistoryReply::Read {
                     result: scan_group(
@@ -111,7 +109,11 @@ impl ClosedShards {
             }
             HistoryWork::Read { query } => {
                 let state = first.state_at(stamp)?;
-                let tree = LockedTree { tree, view: state.view(&self.snapshot), without_tombstones: 0 };
+                let tree = LockedTree {
+                    tree: state.tree(),
+                    view: state.view(&self.snapshot),
+                    without_tombstones: 0,
+                };
                 HistoryReply::Read { result: tree.answer(query).ok_or_else(invalid)?? }
             }
             HistoryWork::Stored { from, is_single, bytes_max } => {

@@ -167,6 +167,8 @@ replace! {
     fn statvfs64(_name: *const c_char, result: *mut libc::statvfs64) -> c_int => |real| {
         success(checked(real()).map(|_| {
             (*result).f_frsize = BLOCK_BYTES;
+            // The size of the real device must not influence a run.
+            (*result).f_blocks = (1 << 40) / BLOCK_BYTES;
             (*result).f_bavail = with(|kernel| kernel.files.free_bytes) / BLOCK_BYTES;
         }))
     };
@@ -201,7 +203,11 @@ replace! {
         success(calls::call(|kernel| kernel.resize_file(&borrow_file(fd), size as u64)))
     };
 
-    fn fallocate64(fd: c_int, _mode: c_int, offset: off64_t, length: off64_t) -> c_int => |_real| {
+    fn fallocate64(fd: c_int, mode: c_int, offset: off64_t, length: off64_t) -> c_int => |_real| {
+        if mode != 0 {
+            // The simulated disk counts the lengths of files, so it has no holes.
+            return status(error(libc::EOPNOTSUPP));
+        }
         let file = borrow_file(fd);
         success(calls::call(|kernel| kernel.resize_file(&file, file.metadata()?.len().max((offset + length) as u64))))
     };

@@ -99,6 +99,7 @@ impl Inner {
     /// on hybrid timestamps and the GC watermarks, measures namespaces, and persists the clock's state.
     pub(crate) fn upkeep(&self) -> Result<()> {
         let now = self.time.now();
+        self.raise_format();
         self.release_abandoned_backup();
         self.remove_dropped_transfers();
         self.open_reads.forget(self.clock.monotonic());
@@ -185,11 +186,11 @@ impl Inner {
         // An unreadable history is kept whole.
         let retention = Retention::of(tree, &self.store.snapshot(), Version::MAX).unwrap_or_default();
         let Some(_guard) = self.standalone() else { return Ok(()) };
-        passed.at_most(retention.time_ms).free_expired(tree)?;
-        if let Some(floor) = floor.map(|floor| floor.min(retention.version)) {
+        passed.free_expired_keeping(tree, retention.time_ms)?;
+        if let Some(floor) = floor {
             // No other replica needs the tombstones, so both GC watermarks rise together.
-            tree.set_floor(floor)?;
-            tree.set_tombstone_floor(floor)?;
+            tree.set_tombstone_floor(floor.min(retention.version))?;
+            retention.free_overwritten(tree, floor)?;
         }
         Ok(())
     }

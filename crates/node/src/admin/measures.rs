@@ -152,7 +152,7 @@ impl Node {
             };
             lags = inner.timings.lags.worst().iter().filter_map(lag).collect();
         }
-        let halt = Halt::of(&inner.store, &*inner.fs);
+        let halt = Halt::of(&inner.store);
         NodeMetrics {
             store: inner.store.stats(),
             commit_times: inner.timings.commits.read(),

@@ -1,6 +1,7 @@
 //! Copies the entries of a shard into the store that a restore builds.
 
 use kvorum_catalog::Result;
+use kvorum_catalog::full_disk::reserve_bytes;
 use kvorum_catalog::keys::{KeyKind, store_settings};
 use kvorum_engine::{Attributes, Batch, Direction, Durability, Found, FoundKind, Store, Tree, Version, View};
 use kvorum_execute::NodeParts;
@@ -43,6 +44,7 @@ impl Filling {
         // Leave room for a batch with a value of the maximum size. Ordinary writes are flushed long before the
         // buffer is full.
         settings.write_buffer_bytes = Some(VALUE_BYTES_MAX * 5 / 2);
+        settings.disk_reserve_bytes = reserve_bytes(&*parts.storage.fs, dir);
         settings.background_threads = parts.background_threads;
         Ok(Filling {
             store: Store::open(dir, settings, parts.storage.clone())?,
@@ -66,7 +68,7 @@ impl Filling {
         // Only the newest window says what compaction has kept. It must belong to the history in the view.
         let window = Window::read(from, &View::newest())?.filter(|window| window.since <= view.at);
         let base = Retention::of(from, &source.snapshot(), Version::MAX)?.version.min(view.at);
-        for entry in from.range(.., &View::at(base).hiding(view.hidden), Direction::Forward)? {
+        for entry in from.with_past(0).range(.., &View::at(base).hiding(view.hidden), Direction::Forward)? {
             let (key, found) = entry?;
             if is_copied(&key) {
                 self.add(to, &key, &found)?;

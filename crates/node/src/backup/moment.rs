@@ -94,7 +94,8 @@ fn was_empty(filling: &Filling, trees: &[Tree], stamp: Stamp) -> Result<bool> {
     let snapshot = filling.store.snapshot();
     for tree in trees {
         let Some(history) = ShardHistory::open(tree, &snapshot)? else { continue };
-        for entry in tree.range(.., &history.state_at(stamp)?.view(&snapshot), Direction::Forward)? {
+        let state = history.state_at(stamp)?;
+        for entry in state.tree().range(.., &state.view(&snapshot), Direction::Forward)? {
             let (key, found) = entry?;
             if found.is_value() && key.first() == Some(&(KeyKind::User as u8)) {
                 return Ok(false);

@@ -275,6 +275,7 @@ pub(super) fn open_store(parts: &NodeParts, dir: &Path) -> Result<Store> {
     let mut settings = store_settings();
     settings.memory_bytes = MEMORY_BYTES;
     settings.wal_segment_bytes = 1 << 20;
+    settings.disk_reserve_bytes = kvorum_catalog::full_disk::reserve_bytes(&*parts.storage.fs, dir);
     settings.background_threads = false;
     Ok(Store::open(dir, settings, parts.storage.clone())?)
 }

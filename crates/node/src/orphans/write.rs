@@ -5,12 +5,14 @@
 use super::entries::key;
 use super::orphan::{Expiry, Orphan, is_still_orphan};
 use crate::runtime::Cluster;
+use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Result, ShardId};
 use kvorum_commit::Contact;
 use kvorum_engine::{Attributes, Batch, Error as EngineError, PurgeKeys, Tree};
 use kvorum_execute::{LocalStore, user_lock};
 use kvorum_history::Window;
+use kvorum_model::SpaceUse;
 use kvorum_replica::{Draft, WriteSet};
 use std::sync::Arc;
 
@@ -71,8 +73,10 @@ fn purge_as_leader(
     shard: ShardId,
     orphans: &[Orphan],
 ) -> Result<u64> {
-    if let Err(error) = local.store.admission() {
-        return refused(error);
+    match FullDisk::admission(&local.store) {
+        Ok(Some(full)) if full.check(SpaceUse::Removes).is_err() => return Ok(0),
+        Ok(_) => {}
+        Err(error) => return refused(error),
     }
     let purged = cluster.with_replica(shard, |replica, now, out| {
         // Purge nothing while a clear of the shard is uncommitted: it makes keys look deleted, but they

@@ -26,7 +26,7 @@ pub use leader::follower_reads::STALE_AGE_MAX_MS;
 pub(crate) use leader::inbound::answer;
 pub(crate) use leader::waiting::Batcher;
 #[cfg(test)]
-pub(crate) use wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest};
+pub(crate) use wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest, SpaceClaim};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use wire::forward_batch::decode as decode_batch;
 #[cfg(test)]

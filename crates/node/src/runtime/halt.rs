@@ -1,7 +1,6 @@
 //! Detects why a store refuses writes.
 
 use kvorum_engine::Store;
-use kvorum_engine::fs::Fs;
 use kvorum_sync::StepDown;
 use std::time::Duration;
 
@@ -16,10 +15,12 @@ pub(crate) enum Halt {
 
 impl Halt {
     /// Returns the reason why the store currently refuses writes, if it does.
-    pub(crate) fn of(store: &Store, fs: &dyn Fs) -> Option<Halt> {
+    pub(crate) fn of(store: &Store) -> Option<Halt> {
+        // By itself, the store measures its disk only after it has written a lot, but a leader must know immediately.
+        store.measure_space();
+
         match store.admission() {
-            Ok(()) | Err(kvorum_engine::Error::Busy { .. }) => short_of_space(store, fs),
-            Err(kvorum_engine::Error::Closed) => None,
+            Ok(()) | Err(kvorum_engine::Error::Busy { .. } | kvorum_engine::Error::Closed) => None,
             Err(error @ kvorum_engine::Error::DiskFull { .. }) => Some(Halt::DiskFull(error.to_string())),
             Err(error) => Some(Halt::Poisoned(error.to_string())),
         }
@@ -37,15 +38,6 @@ impl Halt {
             Halt::Poisoned(reason) | Halt::DiskFull(reason) => reason,
         }
     }
-}
-
-/// Checks the free disk space directly. The store checks it only occasionally, depending on how much it has
-/// written, but a leader must know immediately.
-fn short_of_space(store: &Store, fs: &dyn Fs) -> Option<Halt> {
-    let (path, reserve) = (store.path(), store.settings().disk_reserve_bytes);
-    let free = fs.free_bytes(path).ok().filter(|free| *free < reserve)?;
-    let path = path.display();
-    Some(Halt::DiskFull(format!("{path} has {free} bytes left, less than the reserve of {reserve}")))
 }
 
 /// Decides when halted replicas are opened again.

@@ -7,6 +7,7 @@ use kvorum_control::{GroupRow, Report};
 use kvorum_replica::{Outbox, ReplicaInput, ReplicaRole};
 use kvorum_sync::{Ask, StepDown, StoreId};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The minimum time for which a healthy group keeps overwritten versions while it is being written to. It exceeds
 /// the time after which a leader resends an item, whose values it may read from the trees.
@@ -63,6 +64,7 @@ impl Cluster {
     /// Checks the store and renews the reports to the control plane that still apply.
     pub(super) fn check_health(self: &Arc<Self>) {
         self.check_store();
+        self.note_full_groups();
         self.check_failed_replicas();
         self.notify_refused();
         self.check_closed_jobs();
@@ -141,7 +143,7 @@ impl Cluster {
     }
 
     fn check_store(self: &Arc<Self>) {
-        let found = Halt::of(&self.store, &*self.fs);
+        let found = Halt::of(&self.store);
         let reopens = self.replicas.reopening.lock().is_due(found.as_ref(), self.clock.monotonic());
         self.set_halt(found);
         self.step_down();
@@ -165,6 +167,22 @@ impl Cluster {
                 && manager == self.me
             {
                 self.control.report(&Report::Wants { shard, above, why: Ask::StepDown(why) });
+            }
+        }
+    }
+
+    /// Tells the replicas whether their groups need members with full disks for a majority.
+    fn note_full_groups(&self) {
+        let full_groups = self.control.full_groups();
+        let had_any = self.checks.has_full_groups.swap(!full_groups.is_empty(), Relaxed);
+        if full_groups.is_empty() && !had_any {
+            return;
+        }
+
+        for shard in self.open_shards() {
+            let Some(local_shard) = self.table.shard(shard) else { continue };
+            if let Some(replica) = local_shard.latch().replica.as_deref_mut() {
+                replica.set_group_full(full_groups.contains(&shard));
             }
         }
     }

@@ -116,7 +116,10 @@ impl<A: NodeHandler> Handler for Inbound<A> {
 
     fn pause(&self) -> Option<Pending<()>> {
         let cluster = self.cluster()?;
-        let Err(Error::Busy { retry_after }) = cluster.store.admission() else { return None };
+        let Err(Error::Busy { retry_after }) = kvorum_catalog::full_disk::FullDisk::admission(&cluster.store)
+        else {
+            return None;
+        };
         let capacity = cluster.store.room();
         Some(Box::pin(async move {
             // Write throttling can also end by the passage of time, without a notification.

@@ -199,4 +199,6 @@ struct CheckState {
     /// Set once this node has held all its replicas. Later moves of replicas do not make it unready.
     has_caught_up: std::sync::atomic::AtomicBool,
     is_stop_announced: std::sync::atomic::AtomicBool,
+    /// Whether the last check has found a group that is full.
+    has_full_groups: std::sync::atomic::AtomicBool,
 }

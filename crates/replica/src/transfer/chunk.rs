@@ -226,7 +226,10 @@ fn listed_file(reader: &mut Reader<'_>) -> Result<ListedFile, Expected> {
         Some((shard, name)) => (shard.parse().map_err(|_| "a shard")?, name),
         None => (0, name),
     };
-    let stem = [".sst", ".blob", ".origin"].iter().find_map(|end| name.strip_suffix(end)).unwrap_or_default();
+    let stem = [".sst", ".blob", ".origin", ".run"]
+        .iter()
+        .find_map(|end| name.strip_suffix(end))
+        .unwrap_or_default();
     let is_number = !stem.is_empty() && stem.len() <= 20 && stem.bytes().all(|byte| byte.is_ascii_digit());
     if !is_number {
         return Err("the name of a table or blob file");

@@ -58,19 +58,15 @@ fn stem(shard: ShardId) -> String {
     format!("{}-{}", shard.namespace, shard.index)
 }
 
-/// Returns whether data that the leader has accepted is stored in spite of `refusal`. Disks tend to fill up at the same
-/// time, and a replica that falls behind then would miss the deletes that free its space. So such data may use half of
-/// the store's reserve.
-pub(crate) fn may_use_reserve(refusal: &kvorum_engine::Error) -> bool {
-    matches!(refusal, kvorum_engine::Error::DiskFull { available_bytes, needed_bytes, .. } if *available_bytes >= needed_bytes / 2)
-}
-
 /// Writes data that other replicas already store. Waits for capacity, but accepts a batch of any size,
 /// because the leader may have had more memory than this store. Blocks.
 fn write(store: &Store, batch: &Batch, durability: Durability) -> kvorum_engine::Result<Commit> {
     match store.write_waiting(batch, durability) {
         Err(kvorum_engine::Error::TooLarge { .. }) => store.write_admitted(batch, durability),
-        Err(error) if may_use_reserve(&error) => store.write_reserved(batch, durability),
+        // Like the leader's items, this data may use half of the reserve of a full disk.
+        Err(error) if kvorum_catalog::full_disk::has_half_reserve(store, &error) => {
+            store.write_reserved(batch, durability)
+        }
         done => done,
     }
 }

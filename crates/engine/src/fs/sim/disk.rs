@@ -6,6 +6,7 @@ use super::inode::Inode;
 use super::names::{Names, Node};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ pub(super) struct Disk {
     pub(super) off_at: Option<u64>,
     pub(super) off: bool,
     pub(super) capacity_bytes: u64,
+    /// The size that the device reports. What exceeds the capacity is taken by other programs.
+    pub(super) total_bytes: u64,
     used_bytes: u64,
     /// One in this many non-blocking reads is refused. 0 means none.
     pub(super) cold_one_in: u64,
@@ -68,6 +71,7 @@ impl Disk {
             off_at: None,
             off: false,
             capacity_bytes: u64::MAX,
+            total_bytes: u64::MAX,
             used_bytes: 0,
             cold_one_in: 0,
             elapsed: Duration::ZERO,
@@ -82,6 +86,7 @@ impl Disk {
         let mut dice = Dice::new(self.dice.next_u64());
         next.names = if power_lost { self.names.after_power_loss(&mut dice) } else { self.names.clone() };
         next.capacity_bytes = self.capacity_bytes;
+        next.total_bytes = self.total_bytes;
         next.cold_one_in = self.cold_one_in;
         next.elapsed = self.elapsed;
         let mut numbers = BTreeMap::new();
@@ -157,7 +162,7 @@ impl Disk {
 
     pub(super) fn link(&mut self, inode: usize) {
         if self.inodes[inode].links == 0 {
-            self.used_bytes += self.inodes[inode].len() as u64;
+            self.used_bytes += self.inodes[inode].space();
         }
         self.inodes[inode].links += 1;
     }
@@ -165,7 +170,7 @@ impl Disk {
     pub(super) fn unlink(&mut self, inode: usize) {
         self.inodes[inode].links -= 1;
         if self.inodes[inode].links == 0 {
-            self.used_bytes -= self.inodes[inode].len() as u64;
+            self.used_bytes -= self.inodes[inode].space();
         }
     }
 
@@ -188,7 +193,17 @@ impl Disk {
     /// Accounts for truncating the file to `len`.
     pub(super) fn give_back(&mut self, inode: usize, len: usize) {
         if self.inodes[inode].links > 0 {
-            self.used_bytes -= self.inodes[inode].len().saturating_sub(len) as u64;
+            self.used_bytes -= self.inodes[inode].space() - self.inodes[inode].space_at(len);
+        }
+    }
+
+    /// Discards a part of a file, and accounts for its space.
+    pub(super) fn discard(&mut self, inode: usize, part: Range<usize>) {
+        let inode = &mut self.inodes[inode];
+        let before = inode.space();
+        inode.discard(part.start..part.end.min(inode.len()));
+        if inode.links > 0 {
+            self.used_bytes -= before - inode.space();
         }
     }
 }

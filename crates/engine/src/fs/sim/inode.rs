@@ -3,6 +3,7 @@
 
 use super::content::Content;
 use super::dice::Dice;
+use std::ops::Range;
 
 /// The unit that a device writes atomically.
 const SECTOR_BYTES: usize = 512;
@@ -20,18 +21,40 @@ pub(super) struct Inode {
     current: Content,
     durable: Content,
     pending: Vec<Change>,
+    /// The part that takes no space. Several discarded parts count as one, with everything between them.
+    hole: Range<usize>,
     /// The number of links that the running system sees.
     pub(super) links: u32,
 }
 
 impl Inode {
     /// Creates a file that survived a power failure with these contents.
-    fn survived(content: Content) -> Inode {
-        Inode { durable: content.clone(), current: content, pending: Vec::new(), links: 0 }
+    fn survived(content: Content, hole: Range<usize>) -> Inode {
+        Inode { durable: content.clone(), current: content, pending: Vec::new(), hole, links: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
         self.current.len()
+    }
+
+    /// Returns the space that the file would take if it had this length.
+    pub(super) fn space_at(&self, len: usize) -> u64 {
+        (len - (self.hole.start..self.hole.end.min(len)).len()) as u64
+    }
+
+    /// Returns the space that the file takes.
+    pub(super) fn space(&self) -> u64 {
+        self.space_at(self.len())
+    }
+
+    /// Overwrites a part of the file with zeros, which take no space.
+    pub(super) fn discard(&mut self, part: Range<usize>) {
+        self.write(&vec![0; part.len()], part.start);
+        self.hole = if self.hole.is_empty() {
+            part
+        } else {
+            self.hole.start.min(part.start)..self.hole.end.max(part.end)
+        };
     }
 
     pub(super) fn read(&self, buffer: &mut [u8], offset: u64) -> usize {
@@ -102,7 +125,7 @@ impl Inode {
                 _ => change.tear(&mut content, dice),
             }
         }
-        Inode::survived(content)
+        Inode::survived(content, self.hole.clone())
     }
 }
 

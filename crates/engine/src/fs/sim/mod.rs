@@ -29,9 +29,11 @@ mod inode;
 mod names;
 #[cfg(test)]
 mod tests;
+mod volume;
 
 pub use dice::Dice;
 pub use fault::{Fault, FaultKind, Operation};
+pub use volume::Volume;
 
 use super::{DirEntry, File, Fs};
 use crate::options::Clock;
@@ -40,6 +42,7 @@ use fault::{full, power_off};
 use names::Node;
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,6 +143,12 @@ impl SimFs {
     /// Sets the capacity of the device in bytes. Existing files are kept.
     pub fn set_capacity(&self, bytes: u64) {
         self.disk.lock().capacity_bytes = bytes;
+    }
+
+    /// Like [`SimFs::set_capacity`], but the device also reports this as its size.
+    pub fn set_total_bytes(&self, bytes: u64) {
+        self.set_capacity(bytes);
+        self.disk.lock().total_bytes = bytes;
     }
 
     /// Makes one in `one_in` non-blocking reads fail as uncached. 0, the default, means none.
@@ -326,6 +335,10 @@ impl Fs for SimFs {
         Ok(disk.free_bytes())
     }
 
+    fn total_bytes(&self, _path: &Path) -> io::Result<u64> {
+        Ok(self.disk.lock().total_bytes)
+    }
+
     fn random(&self) -> u64 {
         self.disk.lock().dice.next_u64()
     }
@@ -484,5 +497,14 @@ impl File for SimFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.change_len(len, false)
+    }
+
+    fn discard(&self, offsets: Range<u64>) -> io::Result<()> {
+        let mut disk = self.disk.lock();
+        let (happens, answer) = disk.whole(Operation::Allocate, &self.path)?;
+        if happens {
+            disk.discard(self.inode, offsets.start as usize..offsets.end as usize);
+        }
+        answer
     }
 }

@@ -8,7 +8,8 @@ use super::Core;
 use crate::error::Result;
 use crate::mutations::{Mutation, is_mutated};
 use crate::types::{Durability, Sequence};
-use crate::wal::format::{self, GROUP_HEADER_BYTES, HEADER_BYTES};
+use crate::wal::format::{self, GROUP_HEADER_BYTES};
+use crate::wal::segments::Prepared;
 use std::task::Waker;
 
 /// The maximum capacity that a buffer keeps for the next group. Any excess is freed after a large group.
@@ -35,8 +36,10 @@ pub(in crate::wal) struct GroupWrite {
     last: Sequence,
     /// The sequence up to which the log is already durable.
     pub(in crate::wal) durable_seq: Sequence,
-    /// Whether to switch to the prepared segment before writing, which syncs the current one.
+    /// Whether the group begins a new segment. The switch syncs the current one.
     pub(in crate::wal) switch: bool,
+    /// The new segment, until the leader takes it.
+    pub(in crate::wal) segment: Option<Prepared>,
     /// Whether the leader keeps the role of syncing after this write.
     is_followed_by_sync: bool,
     content_with_written: Sequence,
@@ -68,7 +71,7 @@ impl Core {
         self.sync_wanted > self.synced && is_free && has_data && self.poisoned.is_none()
     }
 
-    fn needs_switch(&self) -> bool {
+    pub(super) fn needs_switch(&self) -> bool {
         format::aligned(self.forming.len() as u64) > self.room_bytes
     }
 
@@ -98,7 +101,7 @@ impl Core {
     /// group is durable. Requires that everything is synced.
     pub(in crate::wal) fn begin_marker(&mut self) -> Option<Work> {
         let all_synced = self.synced == self.last();
-        let fits = self.room_bytes >= GROUP_HEADER_BYTES as u64 || self.ready_bytes > 0;
+        let fits = self.room_bytes >= GROUP_HEADER_BYTES as u64 || self.ready.is_some();
         if self.has_leader() || self.poisoned.is_some() || !self.marker_due || !all_synced || !fits {
             return None;
         }
@@ -111,12 +114,13 @@ impl Core {
         let switch = self.needs_switch();
         let group = std::mem::replace(&mut self.forming, std::mem::take(&mut self.spare));
         self.forming.resize(GROUP_HEADER_BYTES, 0);
+        let segment = switch.then(|| self.switch_segment());
         if switch {
-            self.room_bytes = std::mem::take(&mut self.ready_bytes).saturating_sub(HEADER_BYTES as u64);
             (self.is_syncing, self.unsynced_bytes) = (true, 0);
         }
         self.room_bytes -= format::aligned(group.len() as u64);
         self.unsynced_bytes += group.len() as u64;
+        self.recent_bytes += group.len() as u64;
         self.is_writing = true;
         GroupWrite {
             group,
@@ -124,6 +128,7 @@ impl Core {
             last: self.last(),
             durable_seq: self.synced,
             switch,
+            segment,
             is_followed_by_sync,
             content_with_written: self.content_with_written,
         }

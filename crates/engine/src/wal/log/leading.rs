@@ -1,7 +1,7 @@
 //! Performs the writes and syncs that the [`Core`] assigns to the calling thread.
 
 use super::Log;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::signals::Signals;
 use crate::types::Durability;
 use crate::wal::core::{Core, GroupWrite, LogSync, Work};
@@ -25,13 +25,16 @@ impl Log {
     }
 
     /// Performs background maintenance, and must be called at least once a second. Does the work of
-    /// [`Log::catch_up`] and, if the log is idle, records on disk that the last group is durable.
+    /// [`Log::catch_up`] and returns unused space. If the log is idle, records on disk that the last group is
+    /// durable.
     pub(crate) fn maintain(&self) {
         let is_idle = self.core.lock().was_idle();
         self.catch_up();
+        self.shrink();
         if is_idle {
             self.mark();
         }
+        self.truncate_sealed();
     }
 
     /// Syncs data that was only written or buffered, and prepares the next segment.
@@ -56,8 +59,6 @@ impl Log {
         }
         drop(core);
         work.into_iter().for_each(|work| self.carry_out(work));
-        self.prepare(true);
-        drop(self.preparing.lock());
     }
 
     /// Writes a marker: a group without records, which proves that all earlier groups are durable.
@@ -81,15 +82,14 @@ impl Log {
 
     fn write(&self, write: &mut GroupWrite) -> Result<()> {
         let mut writer = self.writer.lock();
-        if write.switch {
-            let prepared = self.ready.lock().pop_front();
-            let prepared =
-                prepared.ok_or_else(|| Error::Invalid("no log segment has been prepared".to_owned()))?;
+        if let Some(prepared) = write.segment.take() {
+            let bytes = prepared.bytes;
             let left = writer.switch(prepared, write.first)?;
             write.durable_seq = write.first - 1;
             let mut segments = self.segments.lock();
             segments.sealed.extend(left);
             segments.current_first = Some(write.first);
+            segments.current_bytes = bytes;
         }
         self.written_bytes.fetch_add(write.group.len() as u64, Ordering::Relaxed);
         writer.write(write)

@@ -13,7 +13,11 @@ pub(crate) fn check(store: &Store, model: &Model, lies: bool, dice: &mut Dice) -
     for (name, id) in &model.names {
         let tree = store.find_tree(name).expect("it is in the list");
         assert_eq!(tree.id(), *id, "the id of tree {name}");
-        check_tree(&tree, &model.trees[id], lies, upto, dice)?;
+        let model = &model.trees[id];
+        check_tree(&tree, &model.of_present(), lies, upto, dice)?;
+        if model.present_floor > 0 {
+            check_tree(&tree.with_past(0), model, lies, upto, dice)?;
+        }
     }
     Ok(())
 }

@@ -46,6 +46,9 @@ pub(crate) struct ModelView {
 pub(crate) struct ModelTree {
     pub(crate) newest_only: bool,
     pub(crate) floor: Version,
+    pub(crate) present_floor: Version,
+    /// Values that expired at or before this time may have left the present.
+    pub(crate) expired_by: u64,
     pub(crate) tombstone_floor: Version,
     pub(crate) notes_from: Version,
     /// Values that expired at or before this time may have become tombstones.
@@ -80,6 +83,15 @@ impl ModelTree {
         // Shadowed tombstones of a tree without history may be gone too.
         let forgettable = self.newest_only || version <= self.tombstone_floor;
         (!forgettable).then_some(Seen::Tombstone { version })
+    }
+
+    /// Returns the model for a reader that does not ask for the past.
+    pub(crate) fn of_present(&self) -> ModelTree {
+        let tombstone_floor = match self.present_floor {
+            0 => self.tombstone_floor,
+            floor => self.tombstone_floor.max(floor).max(self.floor),
+        };
+        ModelTree { tombstone_floor, expiry_floor: self.expired_by, ..self.clone() }
     }
 
     pub(crate) fn new(newest_only: bool) -> ModelTree {

@@ -59,6 +59,11 @@ impl World {
 
     pub(crate) fn new(mut dice: Dice) -> World {
         let fs = SimFs::new(dice.next_u64());
+        if dice.coin() {
+            // A device that reports so small a size gets tables of a few entries.
+            fs.set_total_bytes(8 << 10);
+            fs.set_capacity(u64::MAX);
+        }
         // Large values fill many log segments.
         let value_bytes = if dice.one_in(3) { 6000 } else { 60 };
         World {
@@ -191,7 +196,8 @@ impl World {
         }
         if dice.one_in(6) {
             let used: u64 = self.fs.files().iter().map(|(_, len)| len).sum();
-            self.fs.set_capacity(used + dice.below(6 << 20));
+            let most = if dice.coin() { 6 << 20 } else { 100 << 10 };
+            self.fs.set_capacity(used + dice.below(most));
         }
         self.lies = dice.one_in(5);
         if self.lies {
@@ -314,7 +320,7 @@ impl World {
             7 => drop(store.lead()),
             8 if self.begun.is_none() => self.check(store),
             9..=11 => self.change_names(store)?,
-            12 | 13 => self.raise_floors(store)?,
+            12..=15 => self.raise_floors(store)?,
             _ => self.write(store)?,
         }
         Ok(())
@@ -364,7 +370,7 @@ impl World {
         self.tell(|| format!("raise a floor of {name} to {to}"));
         let Some(model) = self.model.trees.get_mut(&id) else { return Ok(()) };
         let expiry = self.dice.below(300);
-        match self.dice.below(4) {
+        match self.dice.below(6) {
             // Raise the garbage collection limit in the model first, because after an error it is unknown
             // whether it rose in the store.
             0 if !model.newest_only => {
@@ -376,8 +382,16 @@ impl World {
                 tree.set_tombstone_floor(to)?;
             }
             2 => {
+                let expired_by = expiry + self.dice.below(600);
                 model.expiry_floor = model.expiry_floor.max(expiry);
-                tree.set_expiry_floor(expiry)?;
+                model.expired_by = model.expired_by.max(expired_by);
+                tree.set_expiry_floor_keeping(expired_by, expiry)?;
+            }
+            3 | 4 if !model.newest_only => {
+                let to = self.version.saturating_sub(self.dice.below(8));
+                model.present_floor = model.present_floor.max(to);
+                store.raise_format(3)?;
+                tree.set_present_floor(to)?;
             }
             _ => {
                 model.notes_from = model.notes_from.max(to);
@@ -462,7 +476,8 @@ impl World {
         // Writes are undone only in trees with history. In other trees, no older entry may be left to
         // restore.
         let history = !model.newest_only;
-        let lowest = 1 + if model.newest_only { model.tombstone_floor } else { model.floor };
+        let lowest =
+            1 + if model.newest_only { model.tombstone_floor } else { model.floor.max(model.present_floor) };
         let dice = &mut self.dice;
         // Use a new highest version three times out of four, and otherwise a random older one, which may have
         // been used before.

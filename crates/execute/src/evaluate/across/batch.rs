@@ -43,8 +43,8 @@ pub struct EvaluatedTasks {
     pub time_ms: u64,
     /// The latest expiry time that the batch has treated as past.
     pub expired_ms: u64,
-    /// The namespaces in which a command has written that `max-size` would refuse.
-    pub grown: Vec<NamespaceId>,
+    /// The highest use of space among the commands, for each namespace that they have written to.
+    pub space_uses: BTreeMap<NamespaceId, kvorum_model::SpaceUse>,
 }
 
 struct Evaluation<'e> {
@@ -53,7 +53,7 @@ struct Evaluation<'e> {
     begun: Moment,
     writes: Writes,
     records: BTreeMap<(ShardId, Bytes), KeyChange>,
-    grown: Vec<NamespaceId>,
+    space_uses: BTreeMap<NamespaceId, kvorum_model::SpaceUse>,
     /// The size of the writes, and that of the replies.
     bytes: u64,
     reply_bytes: u64,
@@ -84,14 +84,13 @@ fn evaluate_tasks(
     tasks: &[Arc<Task>],
     may_take_long: bool,
 ) -> Result<EvaluatedTasks, usize> {
-    let (writes, records, grown) = Default::default();
     let mut batch = Evaluation {
         groups,
         may_take_long,
         begun: now(),
-        writes,
-        records,
-        grown,
+        writes: Writes::default(),
+        records: BTreeMap::new(),
+        space_uses: BTreeMap::new(),
         bytes: 0,
         reply_bytes: 0,
         incarnations: 0,
@@ -224,9 +223,8 @@ impl Evaluation<'_> {
         }
         let bytes = effects_bytes(&effects);
         if !effects.is_empty() {
-            if request.spec.needs_space() && !self.grown.contains(&namespace) {
-                self.grown.push(namespace);
-            }
+            let space_use = self.space_uses.entry(namespace).or_default();
+            *space_use = effects.space_use().max(*space_use);
             own.entry(namespace).or_default().extend(effects.into_owned());
         }
         Ok((reply, bytes))
@@ -335,7 +333,7 @@ impl Evaluation<'_> {
             results,
             changes,
             expired_ms: self.groups.expired_ms.get(),
-            grown: self.grown,
+            space_uses: self.space_uses,
         }
     }
 }

@@ -32,12 +32,12 @@ pub struct PastTrees<'p> {
     pub(crate) snapshot: &'p Snapshot,
     /// The index of the first shard.
     pub(crate) first: u16,
-    pub(crate) states: Vec<(Tree, PastState)>,
+    pub(crate) states: Vec<PastState>,
 }
 
 impl PastTrees<'_> {
     pub(crate) fn tree(&self, shard: ShardId) -> Option<&Tree> {
-        self.states.get(usize::from(shard.index.checked_sub(self.first)?)).map(|(tree, _)| tree)
+        self.states.get(usize::from(shard.index.checked_sub(self.first)?)).map(PastState::tree)
     }
 }
 
@@ -73,9 +73,9 @@ impl<'w> Walk<'w> {
     /// Returns the view in which `tree` is read.
     pub fn view(&self, tree: &Tree) -> View<'w> {
         let Some(past) = self.past else { return View::newest().of(self.snapshot) };
-        let state = past.states.iter().find(|(other, _)| other.id() == tree.id());
+        let state = past.states.iter().find(|state| state.tree().id() == tree.id());
         debug_assert!(state.is_some(), "the tree is one of the past");
-        state.map_or(View::at(0), |(_, state)| state.view(past.snapshot))
+        state.map_or(View::at(0), |state| state.view(past.snapshot))
     }
 
     /// Returns the latest expiry time among the keys that were skipped as expired.

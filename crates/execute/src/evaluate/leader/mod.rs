@@ -133,7 +133,7 @@ pub struct EvalContext<'g> {
     pub seeds: &'g Seeds,
     pub local: &'g LocalStore,
     /// If set, only deletes are accepted, and other writes fail with this error.
-    pub full: Option<&'g Error>,
+    pub full: Option<&'g kvorum_catalog::full_disk::FullDisk>,
     /// The size of the replies to the preceding commands, in bytes.
     pub replied_bytes: u64,
 }

@@ -20,7 +20,7 @@ use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, is_mutated};
 use kvorum_engine::Tree;
-use kvorum_model::{Effect, Effects, ElementChanges, Flags, Label, Reply, Stop};
+use kvorum_model::{Effect, Effects, ElementChanges, Flags, Label, Reply, SpaceUse, Stop};
 use kvorum_sync::OpId;
 use std::cell::{Cell, RefCell};
 
@@ -135,14 +135,17 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         effects: &[Effect<'_>],
         elements: &ElementChanges<'_>,
         record_bytes: u64,
+        space_use: SpaceUse,
     ) -> Result<(), Error> {
-        match self.context.full {
-            Some(full) if effects.iter().any(|effect| matches!(effect, Effect::Put { .. })) => {
-                Err(full.clone())
-            }
-            _ if effects.is_empty() => Ok(()),
-            _ => check_item(effects, elements, record_bytes, self.context.leader.has_history()),
+        if effects.is_empty() {
+            return Ok(());
         }
+        self.check_disk(space_use)?;
+        check_item(effects, elements, record_bytes, self.context.leader.has_history())
+    }
+
+    fn check_disk(&self, space_use: SpaceUse) -> Result<(), Error> {
+        self.context.full.map_or(Ok(()), |full| full.check(space_use))
     }
 
     /// Adds a command's writes to the log entry that is being built, or to a new one.
@@ -317,8 +320,9 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
     ) -> Result<Reply, Needs> {
         let BufferView { site, overlay, .. } = &mut evaluation.view;
         let record_bytes = if ended.has_idempotency_key { reply_bytes(&reply) } else { 0 };
+        let effects = &evaluation.effects;
         if let Err(error) =
-            site.check(evaluation.effects.as_slice(), evaluation.effects.elements(), record_bytes)
+            site.check(effects.as_slice(), effects.elements(), record_bytes, effects.space_use())
         {
             evaluation.effects.clear();
             reply = error.reply();
@@ -357,17 +361,17 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
     ) -> Result<(), Error> {
         let BufferView { site, overlay, .. } = &mut evaluation.view;
         if overlay.is_empty() {
-            match (&record, site.context.full) {
-                (None, _) => return Ok(()),
-                // Full followers would refuse the item of a cancellation, and with it the deletes behind it.
-                (Some(_), Some(full)) => return Err(full.clone()),
-                (Some(_), None) => {}
+            if record.is_none() {
+                return Ok(());
             }
+            // The record of a cancellation frees nothing.
+            site.check_disk(SpaceUse::Moves)?;
         }
         let effects: Vec<_> = overlay.changes().iter().map(|change| change.effect.clone()).collect();
         let elements = overlay.elements(site.context.namespace).cloned().unwrap_or_default();
         let bytes = overlay.batch_bytes();
-        site.check(&effects, &elements, record.as_ref().map_or(0, |(_, record)| record.value.len() as u64))?;
+        let record_bytes = record.as_ref().map_or(0, |(_, record)| record.value.len() as u64);
+        site.check(&effects, &elements, record_bytes, overlay.space_use)?;
         let clears =
             site.context.shards.iter().take_while(|_| overlay.is_cleared(site.context.namespace)).collect();
         let records = record.into_iter().collect();

@@ -4,6 +4,7 @@ use super::*;
 use crate::base::limits::Limits;
 use crate::evaluate::idempotency_record::{IDEMPOTENCY_MS, idempotency_record_key};
 use crate::test_store::open_store;
+use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::testing::TestClock;
 use kvorum_engine::fs::sim::SimFs;
@@ -69,7 +70,7 @@ struct World {
     tree: Tree,
     pending_reads: PendingReads,
     fetched: Fetched,
-    full: Option<Error>,
+    full: Option<FullDisk>,
     seeds: Seeds,
 }
 
@@ -367,7 +368,7 @@ fn a_request_with_an_id_is_executed_once() {
 fn on_a_full_disk_only_deletes_create_items() {
     let mut world = World::new();
     world.store_value("k", "v", 90, None);
-    world.full = Some(Error::DiskFull("full".into()));
+    world.full = Some(FullDisk::new(Error::DiskFull("full".into()), Some(kvorum_model::SpaceUse::Removes)));
     let text = lines("SET a 1 · DEL k · GET a · DEL none");
     let evaluated_batch = run(&world, &text);
     assert_eq!(items(&evaluated_batch), [None, Some(0), None, None]);

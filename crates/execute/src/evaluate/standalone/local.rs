@@ -27,10 +27,10 @@ use crate::namespaces::Namespace;
 use crate::namespaces::shard::Latches;
 use crate::session::Request;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_catalog::{Error, Mode, NamespaceId, ShardId, SpareBatch};
+use kvorum_catalog::{Error, Mode, NamespaceId, ShardId, SpareBatch, full_disk};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
 use kvorum_history::ChangedKeys;
-use kvorum_model::{Effect, Effects, ErrorReply, Reply, Stop};
+use kvorum_model::{Effect, Effects, ErrorReply, Reply, SpaceUse, Stop};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,6 +75,8 @@ pub(crate) struct LocalSite<'n> {
     batch: SpareBatch,
     /// An upper bound on the size of the writes that have been evaluated but not yet added to `batch`.
     waiting_bytes: u64,
+    /// The highest use of space among the writes of `batch`.
+    space_use: SpaceUse,
     /// The index of the first request evaluated since the last batch was written.
     batch_from: usize,
     /// The indexes of the requests whose replies assume that `batch` is written.
@@ -131,6 +133,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     dependencies: ReadDependencies::default(),
                     batch: SpareBatch::take(),
                     waiting_bytes: 0,
+                    space_use: SpaceUse::Removes,
                     batch_from: 0,
                     dependents: Vec::new(),
                     failed: Vec::new(),
@@ -229,6 +232,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
     fn apply(&mut self, last: bool) {
         let BufferView { site, overlay, namespace, .. } = &mut self.view;
         let (namespace, effects) = (*namespace, self.effects.as_slice());
+        site.space_use = site.space_use.max(self.effects.space_use());
         if self.effects.clears_all() {
             site.clear(namespace);
             overlay.clear(namespace);
@@ -348,7 +352,8 @@ impl LocalSite<'_> {
         }
         let stamps = self.add_records();
         self.rank_changes.begin(&self.local.ranks);
-        let written = self.local.store.write(&*self.batch, self.durability);
+        let space_use = std::mem::take(&mut self.space_use);
+        let written = full_disk::write(&self.local.store, &self.batch, self.durability, space_use);
         self.batch.reset();
         match written {
             Ok(commit) => {
@@ -365,7 +370,7 @@ impl LocalSite<'_> {
             Err(error) => {
                 self.rank_changes.refused();
                 self.latches.writers().for_each(|writer| writer.refused());
-                Err(error.into())
+                Err(error)
             }
         }
     }
@@ -391,6 +396,13 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
     ) -> Result<Reply, Needs> {
         let has_effects = !evaluation.effects.is_empty();
         if has_effects {
+            // The command is refused by itself, so that the other commands of its batch can still free space.
+            let space_use = evaluation.effects.space_use();
+            if let Err(refusal) = full_disk::check(&evaluation.view.local.store, space_use) {
+                evaluation.effects.clear();
+                return Ok(refusal.reply());
+            }
+
             let LocalSite { batch, waiting_bytes, changes, .. } = &evaluation.view.site;
             let earlier_bytes = batch.bytes() as u64 + waiting_bytes;
             if earlier_bytes + effects_bytes(&evaluation.effects)
@@ -495,6 +507,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
             site.remember(shard, record);
         }
         site.keep_records();
+        site.space_use = overlay.space_use;
         match site.replicated {
             Some(_) => site.propose(overlay),
             None => site.write_batch(),

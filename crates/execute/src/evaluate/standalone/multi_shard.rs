@@ -7,6 +7,7 @@ use crate::base::limits::effect_bytes;
 use crate::evaluate::overlay::Overlay;
 use crate::namespaces::shard::{Latches, ShardSet};
 use kvorum_catalog::boot_time::now;
+use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::{Error, ShardId, ShardRange};
 use kvorum_engine::{Attributes, Batch, Sequence, Tree};
@@ -122,9 +123,8 @@ impl LocalSite<'_> {
                 "transaction of {bytes} bytes is over the limit of {limit}"
             )));
         }
-        match self.local.store.admission() {
-            Err(kvorum_engine::Error::DiskFull { .. }) if drafts.values().all(WriteSet::frees) => {}
-            admitted => admitted?,
+        if let Some(full) = FullDisk::admission(&self.local.store)? {
+            full.check(overlay.space_use)?;
         }
         for shard in drafts.keys() {
             if replica_of(&mut self.latches, *shard).capacity().is_err() {

@@ -10,23 +10,35 @@ const STALLED_AFTER_SECONDS: u64 = 5;
 
 /// Reports that the store refuses writes.
 pub(super) fn read_only(node: &Inner) -> Option<Finding> {
-    let halt = Halt::of(&node.store, &*node.fs)?;
+    let halt = Halt::of(&node.store)?;
     let has_writable_peer = node.cluster.get().is_some_and(|cluster| {
-        cluster
-            .control
-            .map()
-            .nodes
-            .keys()
-            .any(|store| *store != cluster.me && cluster.control.takes_writes(*store))
+        let takes_writes = |store: &_| *store != cluster.me && cluster.control.takes_writes(*store);
+        cluster.control.map().nodes.keys().any(takes_writes) && cluster.control.full_groups().is_empty()
     });
     let free_space = "free some space on that device, or delete keys of a namespace without a history; writes then resume automatically";
     let (severity, remedy) = match halt {
         Halt::DiskFull(_) if has_writable_peer => (Severity::Critical, free_space),
-        // If no node were ready, a load balancer would cut off the clients that could delete keys.
+        // The other nodes would refuse the same writes. If no node were ready, a load balancer would cut off the
+        // clients that could delete keys.
         Halt::DiskFull(_) => (Severity::Error, free_space),
         Halt::Poisoned(_) => (Severity::Critical, "check the device, then restart this node"),
     };
     Some(Finding::new("read_only", severity, format!("this node rejects writes: {}", halt.reason()), remedy))
+}
+
+/// Reports the replica groups that refuse writes because too many of their members are full.
+pub(super) fn full_groups(node: &Inner) -> Option<Finding> {
+    let control = &node.cluster.get()?.control;
+    let groups = control.full_groups();
+    let first = control.map().group_name(*groups.first()?);
+
+    let more = if groups.len() > 1 { format!(" (and {} more)", groups.len() - 1) } else { String::new() };
+    let text = format!(
+        "the group {first}{more} rejects writes that add data: too few of its replicas have free space"
+    );
+    let remedy =
+        "delete keys, enlarge the full disks, or add nodes with free space, to which the replicas then move";
+    Some(Finding::new("group_full", Severity::Error, text, remedy))
 }
 
 /// Reports that scheduled backups are failing.

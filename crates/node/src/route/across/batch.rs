@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::route::gateway::detached::DetachedRouting;
 use crate::route::gateway::layout::Layout;
 use crate::route::gateway::router::Router;
-use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest};
+use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest, SpaceClaim};
 use crate::runtime::{Exchange, now};
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::{ShardId, ShardRange, offload, reach};
@@ -16,6 +16,7 @@ use kvorum_commit::{
 };
 use kvorum_execute::{Entries, LockedGroup, ShardChanges, TaskResult};
 use kvorum_history::Stamp;
+use kvorum_model::SpaceUse;
 use kvorum_sync::{Moment, OpId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -84,7 +85,7 @@ struct GroupState {
     stamp: Stamp,
     entries: Entries,
     changes: Vec<ShardChanges>,
-    takes_space: bool,
+    space: SpaceClaim,
     /// See [`GroupItems`].
     logged: OpId,
     stored: Option<OpId>,
@@ -265,9 +266,11 @@ impl Batch<'_> {
             used.extend((!changes.is_empty()).then_some(at));
             written.extend((bytes > 0).then_some((bytes, at)));
             let mut state = group.state.lock();
+            let space_use =
+                evaluated.space_uses.iter().find(|(namespace, _)| namespace.id() == first.namespace);
+            let space_use = space_use.map_or(SpaceUse::Removes, |(_, space_use)| *space_use);
             // The evaluation has already charged the writes on this node.
-            state.takes_space =
-                !is_here && evaluated.grown.iter().any(|namespace| namespace.id() == first.namespace);
+            state.space = SpaceClaim::new(space_use, is_here, map.cluster_version());
             state.changes = changes;
         }
         if written.is_empty() {
@@ -296,7 +299,7 @@ impl Batch<'_> {
             GroupWrites {
                 shards: std::mem::take(&mut state.changes),
                 time_ms: self.time_ms,
-                takes_space: state.takes_space,
+                space: state.space,
             }
         };
         let request = match (step, self.id) {

@@ -12,8 +12,9 @@ use crate::route::gateway::layout::shards_used;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::{Cluster, now};
+use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{Error, NamespaceId, ShardId, ShardRange, is_mutated};
+use kvorum_catalog::{NamespaceId, ShardId, ShardRange, is_mutated};
 use kvorum_commit::Scope;
 use kvorum_execute::{
     Command, EvalContext, Evaluated, Fetched, Item, Needs, PendingRead, PendingReads, ReadDependencies,
@@ -50,7 +51,7 @@ pub(crate) struct BatchContext<'t> {
     pub(crate) now: Moment,
     /// Set if the disk is full and no other replica with more space could take over as leader. Only writes
     /// that delete data are then accepted.
-    pub(super) full: Option<&'t Error>,
+    pub(super) full: Option<&'t FullDisk>,
 }
 
 /// Why a request was certainly not executed.
@@ -307,19 +308,15 @@ impl<'n> LeaderExecutor<'n> {
     ) -> Result<T, NotExecuted> {
         let (first, shard) =
             self.node.inner.namespaces.first_of_group(self.shard).ok_or(NotExecuted::NotLeader(None))?;
-        let full = match self.node.inner.store.admission() {
-            Ok(()) => None,
+        let full = match FullDisk::admission(&self.node.inner.store) {
+            Ok(None) => None,
+            Ok(Some(full)) if !self.cluster.has_writable_successor(first) => Some(full),
             Err(kvorum_engine::Error::Busy { .. }) if may_write => {
                 return Err(NotExecuted::Retry(Hindrance::Overloaded));
             }
             Err(kvorum_engine::Error::Busy { .. }) => None,
-            Err(error @ kvorum_engine::Error::DiskFull { .. })
-                if !self.cluster.has_writable_successor(first) =>
-            {
-                Some(Error::from(error))
-            }
             // The store refuses writes, so another replica will soon take over as leader.
-            Err(_) => return Err(NotExecuted::NotLeader(None)),
+            Ok(Some(_)) | Err(_) => return Err(NotExecuted::NotLeader(None)),
         };
         let (mut out, mut is_idle) = (Outbox::default(), false);
         let answer = {
@@ -336,6 +333,7 @@ impl<'n> LeaderExecutor<'n> {
                     Err(NotExecuted::Retry(Hindrance::Damaged))
                 }
                 Some(replica) => {
+                    let full = full.or_else(|| replica.is_group_full().then(FullDisk::of_followers));
                     let turn = BatchContext { now: now(), full: full.as_ref() };
                     let _timer = self.node.inner.traffic.time_latch(first, turn.now);
                     let answer = contain_change(replica, &mut out, |replica, out| {

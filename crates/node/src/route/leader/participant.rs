@@ -4,7 +4,7 @@
 use super::in_flight::{InFlight, ItemOutcome};
 use super::leader_executor::{BatchContext, LeaderExecutor, NotExecuted, check_shards};
 use super::shard_scan::pending;
-use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites};
+use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, SpaceClaim};
 use crate::route::wire::forward_codec::ForwardReply;
 use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
@@ -72,7 +72,9 @@ impl Latched<'_> {
         }
         let adds =
             writes.shards.iter().flat_map(|changes| &changes.keys).any(|change| change.value.is_some());
-        self.turn.full.filter(|_| adds).map_or(Ok(()), |full| Err(refused(full)))?;
+        if let Some(full) = self.turn.full {
+            full.check(writes.space.space_use(adds)).map_err(|error| refused(&error))?;
+        }
         if self.here.cluster.is_draining_transactions() {
             return Err(NotExecuted::NotLeader(None));
         }
@@ -81,7 +83,10 @@ impl Latched<'_> {
         if records.map(|record| record.content.len() as u64).sum::<u64>() > inner.limits.batch_bytes_max {
             return Err(NotExecuted::Retry(Hindrance::Overloaded));
         }
-        let charged = inner.namespaces.get(self.here.namespace.id()).filter(|_| writes.takes_space && adds);
+        let charged = inner
+            .namespaces
+            .get(self.here.namespace.id())
+            .filter(|_| writes.space == SpaceClaim::Charged && adds);
         let bytes = || writes.shards.iter().map(|changes| changes.bytes() as u64).sum();
         charged.map_or(Ok(()), |namespace| namespace.take_space(bytes()).map_err(|full| refused(&full)))?;
         let puts = writes.shards.iter().flat_map(ShardChanges::puts);

@@ -57,8 +57,8 @@ impl PieceWriter for ReplicatedWriter {
         let leader = LeaderExecutor::new(node, cluster, *namespace, shard, now());
         let mut wait = cluster.completions.begin();
         let proposed = leader.at_leader(|replica, _, turn, out| {
-            if let Some(full) = turn.full {
-                return Ok(Err(PieceError::Failed(full.clone())));
+            if let Some(Err(refusal)) = turn.full.map(|full| full.check(kvorum_model::SpaceUse::Adds)) {
+                return Ok(Err(PieceError::Failed(refusal)));
             }
             replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
             let op = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;

@@ -1,10 +1,12 @@
 //! The messages between the coordinator of a batch and the leaders of its groups. See [`kvorum_commit::Step`].
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, GrantId, Scope};
 use kvorum_execute::{DecodeError, Field, Query, QueryResult, Reader, ShardChanges, StoredEntry, fields};
 use kvorum_history::Stamp;
+use kvorum_model::SpaceUse;
 use kvorum_sync::OpId;
 
 /// A request to the leader of a group.
@@ -84,10 +86,62 @@ pub(crate) struct GroupWrites {
     pub(crate) shards: Vec<ShardChanges>,
     /// The time of the batch.
     pub(crate) time_ms: u64,
-    /// Whether the leader must charge the writes to the namespace's `max-size`.
-    pub(crate) takes_space: bool,
+    pub(crate) space: SpaceClaim,
 }
-fields!(struct GroupWrites { shards, time_ms, takes_space });
+fields!(struct GroupWrites { shards, time_ms, space });
+
+/// How the writes of a batch use the space of a group. Before cluster version 6, only the first two variants are sent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum SpaceClaim {
+    /// The writes are not charged to the namespace's `max-size`, and what they do is not stated.
+    #[default]
+    Unstated,
+    /// The writes add data, which the leader must charge.
+    Charged,
+    /// The writes are not charged, or the coordinator has charged them.
+    Stated(SpaceUse),
+}
+
+impl SpaceClaim {
+    /// The variants in the order of their codes.
+    const ALL: [SpaceClaim; 5] = [
+        SpaceClaim::Unstated,
+        SpaceClaim::Charged,
+        SpaceClaim::Stated(SpaceUse::Removes),
+        SpaceClaim::Stated(SpaceUse::Moves),
+        SpaceClaim::Stated(SpaceUse::Adds),
+    ];
+
+    pub(crate) fn new(space_use: SpaceUse, is_charged: bool, cluster_version: u16) -> SpaceClaim {
+        if space_use == SpaceUse::Adds && !is_charged {
+            SpaceClaim::Charged
+        } else if Feature::SpaceUses.is_in(cluster_version) {
+            SpaceClaim::Stated(space_use)
+        } else {
+            SpaceClaim::Unstated
+        }
+    }
+
+    /// Returns the use of space by writes that store a value if `has_values` is set, and otherwise only delete.
+    pub(crate) fn space_use(self, has_values: bool) -> SpaceUse {
+        match self {
+            _ if !has_values => SpaceUse::Removes,
+            SpaceClaim::Unstated | SpaceClaim::Charged => SpaceUse::Adds,
+            SpaceClaim::Stated(space_use) => space_use,
+        }
+    }
+}
+
+impl Field for SpaceClaim {
+    fn put(&self, out: &mut BytesMut) {
+        let code = (0_u8..).zip(SpaceClaim::ALL).find(|(_, claim)| claim == self);
+        out.put_u8(code.map_or(0, |(code, _)| code));
+    }
+
+    fn get(from: &mut Reader) -> Result<SpaceClaim, DecodeError> {
+        SpaceClaim::ALL.get(usize::from(from.byte()?)).copied().ok_or(DecodeError("a use of space"))
+    }
+}
 
 /// A leader's reply.
 #[derive(Debug, Clone, PartialEq)]

@@ -1,5 +1,5 @@
 use super::*;
-use crate::route::wire::commit_messages::GroupWrites;
+use crate::route::wire::commit_messages::{GroupWrites, SpaceClaim};
 use kvorum_commit::{BatchId, Scope};
 use kvorum_execute::{ElementWrite, HistoryWork, KeyChange, ShardChanges, StoredEntry};
 use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
@@ -66,7 +66,8 @@ fn prepare(number: u64, key: Bytes, value: Option<Bytes>) -> Work<Bytes> {
         ..ShardChanges::default()
     };
     let shards = vec![changes, ShardChanges { used: Scope::All, clears: true, ..ShardChanges::default() }];
-    let (grant, writes) = (OpId::from_version(number), GroupWrites { shards, time_ms: 5, takes_space: true });
+    let (grant, writes) =
+        (OpId::from_version(number), GroupWrites { shards, time_ms: 5, space: SpaceClaim::Charged });
     let batch = BatchId { home: ShardId { namespace: 7, index: 8 }, grant };
     Work::Commit(Box::new(CommitRequest::Prepare { grant, batch, writes }))
 }

@@ -2,7 +2,7 @@
 
 use super::available::until;
 use super::*;
-use crate::route::{CommitReply, CommitRequest, GroupWrites, LockRequest};
+use crate::route::{CommitReply, CommitRequest, GroupWrites, LockRequest, SpaceClaim};
 use crate::{ChangeOptions, HistoryPoint};
 use kvorum_catalog::settings::NamespaceChange;
 use kvorum_catalog::words::ReadMode;
@@ -45,7 +45,7 @@ impl Lock {
             stamp: self.stamp.next(),
             ..ShardChanges::default()
         }];
-        GroupWrites { shards, time_ms: 0, takes_space: false }
+        GroupWrites { shards, time_ms: 0, space: SpaceClaim::Unstated }
     }
 }
 

@@ -1,0 +1,136 @@
+//! Chooses the compactions that remove garbage from a tree whose levels all have their proper sizes.
+
+use super::garbage::GcLimits;
+use super::strategy::{
+    Choice, Demands, LEVELS, MEETS_FACTOR_MAX, Shape, Sizes, bytes_of, down, ids, overlapping,
+};
+use crate::sst::TableMeta;
+
+/// The cost of a compaction, measured in entries that a scan skips. This fixed part covers its files and its syncs,
+/// and `SKIPPED_ENTRIES_EACH` is added for each entry that it reads.
+pub(super) const SKIPPED_ENTRIES_MIN: u64 = 1 << 17;
+const SKIPPED_ENTRIES_EACH: u64 = 4;
+
+/// Returns the most useful of these compactions, if any is worth its cost. `base` is the level below level 0.
+pub(super) fn clean(
+    shape: &Shape<'_>,
+    sizes: &Sizes,
+    gc_limits: &GcLimits<'_>,
+    demands: &Demands,
+    base: usize,
+) -> Option<Choice> {
+    if let Some((level, table)) = gc_limits.worst(shape, sizes.garbage_min) {
+        return Some(remove_garbage(shape, gc_limits, level, table, base));
+    }
+
+    let for_space = sizes.is_short().then(|| most_overwriting(shape, gc_limits, sizes.garbage_min)).flatten();
+    let for_space = for_space
+        .or_else(|| points_into(shape, &demands.victims))
+        .or_else(|| (sizes.garbage_min == 0).then(|| gc_limits.any_expired(shape))?);
+    match for_space {
+        Some((level, table)) => Some(rewrite(shape, level, table, base)),
+        None => for_scans(shape, gc_limits, demands, base),
+    }
+}
+
+/// Chooses how to remove the garbage of a table.
+fn remove_garbage(
+    shape: &Shape<'_>,
+    gc_limits: &GcLimits<'_>,
+    level: usize,
+    table: &TableMeta,
+    base: usize,
+) -> Choice {
+    // The garbage of a flush is mostly what the floors had not yet passed, and needs no other table to be removed.
+    let is_fresh = level == 0 && gc_limits.baseline(table).is_none();
+    let meets_much =
+        || bytes_of(&overlapping(&shape.levels[base], &[table])) > table.file_bytes * MEETS_FACTOR_MAX;
+
+    if gc_limits.is_purged(table) || is_fresh && meets_much() {
+        Choice::Merge { inputs: vec![table.id], to: level }
+    } else {
+        rewrite(shape, level, table, base)
+    }
+}
+
+/// Returns a compaction that costs less than scans have already spent on the garbage of its table.
+fn for_scans(shape: &Shape<'_>, gc_limits: &GcLimits<'_>, demands: &Demands, base: usize) -> Option<Choice> {
+    shape.tables().find_map(|(level, table)| {
+        let skipped = *demands.skipped.get(&table.id)?;
+        let excused = if level > 0 && shape.is_bottom(level, table) { gc_limits.excused(table) } else { 0 };
+        if !gc_limits.may_have_garbage(&table.properties, excused) {
+            return None;
+        }
+
+        let choice = remove_garbage(shape, gc_limits, level, table, base);
+        let entries: u64 = match &choice {
+            Choice::Merge { inputs, .. } => {
+                let inputs = shape.tables().filter(|(_, table)| inputs.contains(&table.id));
+                inputs.map(|(_, table)| table.properties.entries).sum()
+            }
+            _ => 0,
+        };
+        (skipped >= SKIPPED_ENTRIES_MIN + entries * SKIPPED_ENTRIES_EACH).then_some(choice)
+    })
+}
+
+/// Returns the table whose move to the next level frees the most space for its cost, if it frees at least
+/// `garbage_min` thousandths of what it reads. Each entry is assumed to replace an older one.
+fn most_overwriting<'a>(
+    shape: &Shape<'a>,
+    gc_limits: &GcLimits<'_>,
+    garbage_min: u64,
+) -> Option<(usize, &'a TableMeta)> {
+    let gain = |(level, table): (usize, &'a TableMeta)| {
+        if level == LEVELS - 1 || !gc_limits.is_settled(&table.properties) {
+            return None;
+        }
+
+        let upper = if level == 0 { with_older_of_level_0(shape, table) } else { vec![table] };
+        let lower: Vec<_> =
+            shape.levels[level + 1..].iter().flat_map(|tables| overlapping(tables, &upper)).collect();
+        let all = [&upper[..], &lower].concat();
+
+        let entries =
+            |tables: &[&TableMeta]| tables.iter().map(|table| table.properties.entries).sum::<u64>();
+        let distinct = upper.iter().map(|table| table.properties.entries).fold(entries(&lower), u64::max);
+        let values = entries(&all) - all.iter().map(|table| table.properties.tombstones).sum::<u64>();
+        let value_bytes = all.iter().map(|table| table.bytes_with_blobs()).sum::<u64>() / values.max(1);
+
+        let freed_bytes = (entries(&all) - distinct) * value_bytes;
+        let thousandths = freed_bytes.saturating_mul(1000) / bytes_of(&all).max(1);
+        (freed_bytes > 0 && thousandths >= garbage_min).then_some((thousandths, level, table))
+    };
+    let best = shape.tables().filter_map(gain).max_by_key(|(thousandths, _, table)| (*thousandths, table.id));
+    best.map(|(_, level, table)| (level, table))
+}
+
+fn with_older_of_level_0<'a>(shape: &Shape<'a>, table: &TableMeta) -> Vec<&'a TableMeta> {
+    shape.levels[0].iter().copied().skip_while(|other| other.id != table.id).collect()
+}
+
+/// Chooses a compaction that merges a table with garbage into the next level that overlaps it, or rewrites it
+/// in place if none does.
+fn rewrite(shape: &Shape<'_>, level: usize, table: &TableMeta, base: usize) -> Choice {
+    if level == 0 {
+        // Include all older tables, because the garbage shadows their entries or is shadowed by them.
+        let inputs = with_older_of_level_0(shape, table);
+        let met = overlapping(&shape.levels[base], &inputs);
+        return Choice::Merge { inputs: ids(inputs.into_iter().chain(met)), to: base };
+    }
+    let next = (level + 1..LEVELS).find(|&below| !overlapping(&shape.levels[below], &[table]).is_empty());
+    match next {
+        Some(below) if below == level + 1 => down(shape, level, table),
+        // Move the table down to just above the first level that overlaps it.
+        Some(below) => Choice::Move { table: table.id, to: below - 1 },
+        None => Choice::Merge { inputs: vec![table.id], to: level },
+    }
+}
+
+/// Returns a table that refers to a blob file that should be emptied. Deeper levels come first, because their
+/// data is the most long-lived.
+fn points_into<'a>(shape: &Shape<'a>, victims: &[u64]) -> Option<(usize, &'a TableMeta)> {
+    let points = |table: &&&TableMeta| table.blobs().iter().any(|blob| victims.contains(&blob.file));
+    let level = |level: usize| shape.levels[level].iter().find(points).map(|table| (level, *table));
+    (0..LEVELS).rev().find_map(level)
+}

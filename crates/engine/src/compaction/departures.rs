@@ -1,0 +1,85 @@
+//! Decides which of the entries that a compaction keeps move from the present to the past. It establishes the rules
+//! that are listed with [the runs](crate::version::Past).
+//!
+//! An entry moves if it would be dropped in a tree whose history ends at the present floor.
+
+use super::rules::{KeyRules, Present, Rules};
+use crate::mutations::{Mutation, is_mutated};
+use crate::types::{InternalEntry, Kind, Version};
+
+/// The reason why the entries of a key and version move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Departure {
+    /// A higher version or a clear hides them from every reader of the present.
+    Shadowed,
+    /// The entry is a tombstone that hides nothing in the present any more.
+    Deleted,
+    /// The same for a value that expires at this time.
+    Expired(u64),
+}
+
+pub(super) struct Departures {
+    present: Present,
+    /// A clear hides all versions below this one.
+    cleared_below: Version,
+    /// The index of the oldest view from which on all views see a higher version of the current key that is at or
+    /// below the present floor.
+    shadowed_from: Option<usize>,
+}
+
+impl Departures {
+    /// Returns `None` if no entry may move.
+    pub(super) fn new(rules: &Rules) -> Option<Departures> {
+        let cleared_below = rules.present_clear().unwrap_or(0);
+        Some(Departures { present: rules.present?, cleared_below, shadowed_from: None })
+    }
+
+    /// Begins the next key.
+    pub(super) fn enter(&mut self) {
+        self.shadowed_from = None;
+    }
+
+    /// Decides about the entries of the current key's next version. They are given newest first, each with the index
+    /// of the oldest view that sees it.
+    pub(super) fn decide(
+        &mut self,
+        pair: &[(usize, InternalEntry)],
+        key: &KeyRules<'_>,
+    ) -> Option<Departure> {
+        let (oldest_view, version) = pair.last().map(|(stripe, entry)| (*stripe, entry.version))?;
+        if version > self.present.floor {
+            return None;
+        }
+
+        let is_shadowed = version < self.cleared_below
+            || self
+                .shadowed_from
+                .is_some_and(|from| from <= oldest_view || is_mutated(Mutation::MovedUnseen));
+        let standing = pair.iter().take_while(|(_, entry)| entry.kind != Kind::Retract);
+        self.shadowed_from = standing.map(|(stripe, _)| *stripe).chain(self.shadowed_from).min();
+
+        if is_shadowed {
+            // Only a late entry can have its version in an older table too.
+            let is_late = pair.iter().any(|(_, entry)| entry.late);
+            let is_elsewhere = key.newer_may_interfere(version) || is_late && key.older_may_hold(version);
+            return (!is_elsewhere || is_mutated(Mutation::MovedInPart)).then_some(Departure::Shadowed);
+        }
+
+        let [(0, entry)] = pair else { return None };
+        let hides_nothing =
+            || !key.others_may_be_below(version) || is_mutated(Mutation::TombstoneMovedTooEarly);
+        self.death_of(entry).filter(|_| hides_nothing())
+    }
+
+    fn death_of(&self, entry: &InternalEntry) -> Option<Departure> {
+        match (entry.kind, entry.expires_at) {
+            (Kind::Tombstone, _) => Some(Departure::Deleted),
+            (Kind::Value | Kind::BlobPointer, Some(time)) => {
+                let is_past_key =
+                    self.present.past_keys.is_some_and(|first| entry.key.first() == Some(&first));
+                (time <= self.present.expired_by || is_past_key).then_some(Departure::Expired(time))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Installs the files that were ingested from another store.
+
+use super::{Sources, TreeState};
+use crate::blob::BlobStore;
+use crate::error::Result;
+use crate::iter::Cleared;
+use crate::mutations::{Mutation, is_mutated};
+use crate::sst::TableMeta;
+use crate::store::Shared;
+use crate::types::{Sequence, Version};
+use crate::version::{Change, IngestedMeta, Levels, Run, RunRecord, TableFile};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, Release};
+
+/// The files and metadata ingested from another store.
+pub(super) struct IngestedFiles {
+    /// The tables of the present, oldest first.
+    pub(super) tables: Vec<(TableMeta, IngestedMeta)>,
+    /// The runs of the past with their numbers, oldest first.
+    pub(super) runs: Vec<(u64, RunRecord)>,
+    pub(super) blobs: Vec<Arc<BlobStore>>,
+    pub(super) clears: Vec<Cleared>,
+    /// The highest version that is admitted.
+    pub(super) ceiling: Version,
+    pub(super) blobs_added: Vec<Change>,
+}
+
+impl IngestedFiles {
+    fn largest_version(&self) -> Version {
+        let present =
+            self.tables.iter().map(|(meta, foreign)| meta.properties.largest_version.min(foreign.ceiling));
+        present.fold(self.present_floor().min(self.ceiling), Version::max)
+    }
+
+    /// Returns the version from which no run is needed.
+    fn present_floor(&self) -> Version {
+        self.runs.iter().map(|(_, run)| run.until.version).max().unwrap_or(0)
+    }
+
+    /// Turns the tables of the runs into the oldest tables of the present.
+    fn dissolve_runs(&mut self) {
+        let tables = self.runs.drain(..).flat_map(|(_, run)| run.tables);
+        self.tables.splice(0..0, tables.filter_map(|(meta, foreign)| Some((meta, foreign?))));
+    }
+}
+
+impl Shared {
+    /// Installs ingested tables. They rank as newer than all flushed data and older than all later writes.
+    pub(super) fn install_foreign(&self, tree: &Arc<TreeState>, mut foreign: IngestedFiles) -> Result<()> {
+        let _flushing = self.flushing.lock();
+        let sealed = self.flush_held(std::slice::from_ref(tree), || {
+            // Lookups search later writes before the ingested tables. Raise `sealed_largest`, the highest version
+            // outside the active memtable, so that a lookup stops at such a write only if its version is above
+            // all ingested versions.
+            tree.sealed_largest.fetch_max(foreign.largest_version(), Relaxed);
+
+            if self.can_take_runs(tree, &foreign) {
+                tree.raise_present_floor(foreign.present_floor());
+                tree.moved_deletions.fetch_max(foreign.present_floor(), Release);
+            } else {
+                foreign.dissolve_runs();
+            }
+        })?;
+        self.publish_foreign(tree, foreign, sealed)?;
+
+        tree.unlogged_changes.fetch_add(1, Release);
+        self.signals.compaction_wanted();
+        Ok(())
+    }
+
+    /// Returns whether the rules of the past would hold for the runs. They would not if the ceiling hid what shadows
+    /// their entries, or if their tombstones had to hide entries of the tree.
+    fn can_take_runs(&self, tree: &TreeState, foreign: &IngestedFiles) -> bool {
+        let sources = tree.sources.load();
+        let is_empty = sources.memtables().next().is_none() && sources.tables().next().is_none();
+        let rules_hold = is_empty && foreign.present_floor() <= foreign.ceiling;
+        self.may_store_past()
+            && !tree.settings.newest_only
+            && (rules_hold || is_mutated(Mutation::AnyRunIngested))
+    }
+
+    fn publish_foreign(&self, tree: &TreeState, foreign: IngestedFiles, sealed: Sequence) -> Result<()> {
+        let IngestedFiles { tables, runs: records, blobs, clears, blobs_added: mut changes, .. } = foreign;
+        let arrive = |(meta, foreign): (TableMeta, IngestedMeta)| {
+            TableFile::new(&self.files, meta.arrived(sealed), Some(foreign))
+        };
+        let tables: Vec<_> = tables.into_iter().map(arrive).collect();
+        changes.extend(tables.iter().map(|file| {
+            let meta = Box::new(file.meta.clone());
+            Change::TableAdded { tree: tree.id, level: 0, meta, foreign: file.foreign }
+        }));
+
+        let mut runs = Vec::new();
+        for (number, RunRecord { until, tables }) in records {
+            let tables = tables.into_iter().map(|(meta, foreign)| (meta.arrived(sealed), foreign)).collect();
+            let run = RunRecord { until, tables };
+            runs.push(Run::new(&self.files, number, &run));
+            changes.push(Change::RunAdded { tree: tree.id, number, run });
+        }
+
+        let _voiding = (!is_mutated(Mutation::RowOutlivesArrival)).then(|| tree.era.invalidate());
+        self.edit(changes, || {
+            tree.sources.rcu(|sources| {
+                let mut next = Sources::clone(sources);
+                let mut levels = Levels::clone(&next.levels);
+                tables.iter().for_each(|table| levels.add(0, Arc::clone(table)));
+                next.levels = Arc::new(levels);
+                next.past = Arc::new(next.past.changed(&[], &runs));
+                next.blobs = Arc::new(next.blobs.changed(&blobs, &[]));
+                let own = next.clears.as_deref().cloned().unwrap_or_default();
+                let all = clears.iter().fold(own, |all, cleared| all.with(*cleared));
+                next.clears = Some(Arc::new(all)).filter(|all| !all.marks.is_empty());
+                next
+            });
+        })
+    }
+}

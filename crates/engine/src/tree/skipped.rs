@@ -1,0 +1,36 @@
+//! Charges the dead entries that a scan has passed over to the memtable and the tables that may hold them. A source is
+//! cleaned once skipping its garbage has cost about as much as the cleaning will.
+
+use super::Sources;
+use crate::iter::Bounds;
+use crate::sst::Properties;
+use std::sync::atomic::Ordering::Relaxed;
+
+impl Sources {
+    /// Records that a scan has skipped this many entries within `keys`. Entries that expired by the time `expired_by`
+    /// are dead.
+    pub(crate) fn record_skipped(&self, keys: &Bounds, entries: u64, expired_by: u64) {
+        self.skipped.fetch_add(entries, Relaxed);
+        if let Some(active) = &self.active {
+            active.record_skipped(entries.min(active.summary().entries));
+        }
+
+        for (level, tables) in self.levels.iter().enumerate() {
+            let candidates = if level == 0 { 0..tables.len() } else { keys.within(tables) };
+            for table in tables.get(candidates).unwrap_or_default() {
+                let p = &table.meta.properties;
+                let dead = if self.clears.is_some() { p.entries } else { dead_entries_max(p, expired_by) };
+                if dead > 0 && keys.overlaps(&p.smallest_key, &p.largest_key) {
+                    table.skipped.fetch_add(entries.min(dead), Relaxed);
+                }
+            }
+        }
+    }
+}
+
+/// Returns an upper bound on a table's dead entries, not counting those that other tables shadow. The tombstones that
+/// shadow those are charged instead.
+fn dead_entries_max(p: &Properties, expired_by: u64) -> u64 {
+    let has_expired = p.expiry.is_some_and(|(earliest, _)| earliest <= expired_by);
+    p.tombstones + p.shadowed + if has_expired { p.expiring } else { 0 }
+}
