@@ -10,7 +10,8 @@ const SHARDS_MAX: usize = 1024;
 /// The maximum number of data transfers between replicas that one heartbeat reports.
 const TRANSFERS_MAX: usize = 64;
 
-/// The state of a node's replicas. Earlier releases leave out the fields that they do not know.
+/// The state of a node's replicas. It is empty on a healthy node with little data, and on nodes of earlier
+/// releases.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaReport {
@@ -24,9 +25,6 @@ pub struct ReplicaReport {
     pub damaged_shards: BTreeSet<ShardId>,
     /// Whether the disk is full, but all replicas still serve reads and deletes.
     pub is_full: bool,
-    /// The free space that further replicas may take, in bytes. It is 0 well before the disk is full, and `None`
-    /// from releases before 0.5.0.
-    pub spare_bytes: Option<u64>,
     /// Whether the disk is so full that some replicas have halted.
     pub is_exhausted: bool,
     /// Whether the node is about to shut down.
@@ -75,7 +73,6 @@ impl ReplicaReport {
             damaged: first(&self.damaged),
             damaged_shards: first(&self.damaged_shards),
             is_full: self.is_full,
-            spare_bytes: self.spare_bytes,
             is_exhausted: self.is_exhausted,
             is_stopping: self.is_stopping,
             lagging: self.lagging.clone(),

@@ -105,7 +105,8 @@
 //! - [`Tree::set_expiry_floor`]: entries that expired by this time may be deleted.
 //!
 //! The first three floors only rise. The store never consults a clock to decide whether an entry has expired.
-//! A tree with [`newest_only`](TreeSettings::newest_only) keeps no history at all.
+//! A tree with [`newest_only`](TreeSettings::newest_only) keeps no history at all. In a tree with a long history,
+//! [`Tree::set_present_floor`] moves the old versions out of the way of current reads.
 //!
 //! A single entry, a *purge marker*, can declare a range of keys that is never read again as garbage. See
 //! [`PurgeKeys`].

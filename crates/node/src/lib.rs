@@ -38,6 +38,7 @@ mod test_node;
 pub use admin::census::Census;
 pub use admin::hot_keys_of_nodes::{HotKeyRow, HotKeys, SilentNode};
 pub use admin::link_status::LinkStatus;
+pub use admin::other_files::OtherFiles;
 pub use admin::measures::{Lag, LeaderChanges, NodeMetrics, PeerMetrics};
 pub use admin::primaries::{Primaries, Primary, SentinelNode};
 pub use admin::problems::{Activity, Sample, ScriptLimit, WatchedStep};

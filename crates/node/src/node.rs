@@ -1,5 +1,6 @@
 //! The node: opening, shutdown and shared state.
 
+use crate::admin::other_files::OtherFilesMeter;
 use crate::admin::census::Censuses;
 use crate::admin::problems::CredentialsStatus;
 use crate::admin::problems::ProblemTracker;
@@ -60,6 +61,7 @@ pub(crate) struct Inner {
     /// Set when the node must be started again to replace its store.
     pub(crate) wants_restart: tokio::sync::watch::Sender<bool>,
     pub(crate) saves: Arc<CheckpointTracker>,
+    pub(crate) other_files: OtherFilesMeter,
     pub(crate) ledger: ProblemTracker,
     pub(crate) timeouts: Timeouts,
     pub(crate) watchdog: Watchdog,
@@ -155,6 +157,7 @@ impl Node {
             wants_scrub: AtomicBool::default(),
             wants_restart: tokio::sync::watch::Sender::new(false),
             saves: Arc::new(saves),
+            other_files: OtherFilesMeter::default(),
             ledger: ProblemTracker::default(),
             timeouts: Timeouts::default(),
             watchdog: Watchdog::default(),

@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A disk must be full for this long without a break before its replicas move, because compaction may free it.
 const FULL_FOR_MICROS: u64 = 15_000_000;
+/// The free space that is not offered to replicas. It is twice the reserve of a store, so that a node that has given up
+/// a replica for lack of space does not get it back.
+const KEPT_BYTES: u64 = 128 << 20;
 
 /// Nodes with full disks, and since when.
 #[derive(Debug, Default)]
@@ -34,12 +37,12 @@ impl Round<'_> {
     /// Returns whether a node has space for a replica of the group beside those that it is receiving, with a margin of
     /// a quarter for compaction.
     pub(super) fn has_space(&self, shard: ShardId, store: StoreId) -> bool {
-        let Some(spare_bytes) = self.view.replicas.get(&store).and_then(|report| report.spare_bytes) else {
+        let Some(free_bytes) = self.view.loads.get(&store).and_then(|report| report.free_bytes) else {
             return true;
         };
 
         let bytes = self.incoming_bytes.get(&store).copied().unwrap_or(0) + self.spread.bytes_of(shard);
-        bytes + bytes / 4 < spare_bytes
+        bytes + bytes / 4 + KEPT_BYTES < free_bytes
     }
 
     /// Chooses a learner that will replace a member with a full disk. The group's surplus member is then removed as

@@ -279,3 +279,38 @@ fn a_node_has_not_caught_up_while_a_group_lists_a_removed_member() {
     run(&mut case, 30);
     assert!(safety::has_caught_up(&case.map, &case.view, new));
 }
+
+/// Reports replicas of 600 MiB, and the free space of each node. A node without any is full.
+fn report_space(case: &mut Case, free_mib: &[u64]) {
+    for (store, mib) in stores(free_mib.len() as u64).into_iter().zip(free_mib) {
+        let report = ReplicaReport {
+            is_full: *mib == 0,
+            shard_bytes: vec![(0, 600 << 20)],
+            ..ReplicaReport::default()
+        };
+        case.view.replicas.insert(store, report);
+        case.view.loads.entry(store).or_default().free_bytes = Some(mib << 20);
+    }
+    case.view.halted = case.view.replicas.keys().copied().filter(|store| case.view.is_full(*store)).collect();
+}
+
+/// Regression test: the only group of three full nodes stayed there, because a move would not even out the numbers.
+#[test]
+fn replicas_leave_full_disks_for_nodes_that_have_space_for_them() {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    run(&mut case, 20);
+    grow(&mut case, 6);
+
+    report_space(&mut case, &[0, 0, 0, 5000, 5000, 500]);
+    run(&mut case, 10);
+    assert_eq!(replicas(&case, &[0]), [1, 1, 1, 0, 0, 0], "compaction may still free the disks");
+    run(&mut case, 60);
+    let moved = replicas(&case, &[0]);
+    assert_eq!(moved[3..], [1, 1, 0]);
+
+    // The nodes that have given up their replicas are empty, but too small to take one back.
+    let free_mib = Vec::from_iter(moved[..3].iter().map(|count| if *count == 0 { 550 } else { 0 }).chain([4400, 4400, 500]));
+    report_space(&mut case, &free_mib);
+    run(&mut case, 120);
+    assert_eq!(replicas(&case, &[0]), moved);
+}

@@ -102,6 +102,7 @@ impl Inner {
         self.raise_format();
         self.release_abandoned_backup();
         self.remove_dropped_transfers();
+        self.other_files.update(&*self.fs, &self.settings.data_dir, self.clock.monotonic());
         self.open_reads.forget(self.clock.monotonic());
         self.key_counts.forget_unused();
         if matches!(self.store.admission(), Err(kvorum_engine::Error::DiskFull { .. })) {

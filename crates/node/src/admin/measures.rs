@@ -1,5 +1,6 @@
 //! The metrics that `/metrics` reports in addition to those of `INFO`: latencies, peers and replication lag.
 
+use super::other_files::OtherFiles;
 use crate::node::{Inner, Node};
 use crate::runtime::Halt;
 use kvorum_control::LeaderChange;
@@ -27,6 +28,8 @@ pub struct NodeMetrics {
     pub disk_read_times: Durations,
     /// Free bytes on the data directory's device, or `None` if the system does not report them.
     pub disk_free_bytes: Option<u64>,
+    /// The space that other files than those of `store` take in the data directory.
+    pub other_files: OtherFiles,
     /// The other nodes with a current or past connection.
     pub peers: Vec<PeerMetrics>,
     /// The maximum lag per namespace and node, over the shards that this node leads.
@@ -160,6 +163,7 @@ impl Node {
             log_sync_times: inner.timings.log_syncs.read(),
             stalled: inner.timings.stalls.total(),
             disk_free_bytes: inner.fs.free_bytes(&inner.settings.data_dir).ok(),
+            other_files: inner.other_files.latest(),
             peers,
             lags,
             leader_changes: inner.leader_changes(),

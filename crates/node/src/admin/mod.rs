@@ -9,6 +9,7 @@ pub(crate) mod maintenance;
 pub(crate) mod measures;
 pub(crate) mod namespace_sizes;
 mod operations;
+pub(crate) mod other_files;
 pub(crate) mod primaries;
 pub(crate) mod problems;
 pub(crate) mod servers;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-pub(super) const CHECKPOINTS: &str = "checkpoints";
+pub(crate) const CHECKPOINTS: &str = "checkpoints";
 const STREAMS: &str = "backup.tmp";
 /// A directory with one file, whose name is the time of the last backup that this node sent completely.
 const LAST_BACKUP: &str = "last-backup";

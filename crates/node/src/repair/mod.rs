@@ -10,5 +10,7 @@ pub(crate) mod replica_digest;
 mod scrub;
 mod set_aside;
 
+pub(crate) use set_aside::is_set_aside;
+
 pub(crate) use replace_store::{Replacement, request_if_needed};
 pub(crate) use scrub::Scrubber;

@@ -19,6 +19,11 @@ pub(super) const DAMAGED: Destination = Destination { kept: "damaged", moving: "
 pub(super) const SECOND_CLUSTER: Destination =
     Destination { kept: "second-cluster", moving: "second-cluster.tmp" };
 
+/// Returns whether an entry of the data directory holds a store that was set aside.
+pub(crate) fn is_set_aside(name: &str) -> bool {
+    [DAMAGED, SECOND_CLUSTER].iter().any(|to| name == to.kept || name == to.moving)
+}
+
 /// The directory entries that stay in place, including the lock file and a mount point's `lost+found`.
 const STAYING: [&str; 7] = [
     DAMAGED.kept,

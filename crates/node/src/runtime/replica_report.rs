@@ -13,9 +13,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// The interval for measuring shard sizes. They change slowly, and measuring them visits every table.
 const MEASURE_EVERY_MICROS: u64 = 10_000_000;
-/// The multiple of the store's reserve that is not offered to further replicas. The margin keeps a node that has given
-/// up a replica for lack of space from getting it back.
-const KEPT_RESERVES: u64 = 2;
 
 impl Cluster {
     pub(super) fn report_replicas(&self, map: &Map) {
@@ -35,7 +32,6 @@ impl Cluster {
         let is_full = matches!(*self.halt.lock(), Some(Halt::DiskFull(_)));
         report.is_full = is_full && self.replicas.halted.lock().is_empty();
         report.is_exhausted = is_full && !report.is_full;
-        report.spare_bytes = self.spare_bytes();
         let is_member =
             |shard: &ShardId| map.groups.get(shard).is_some_and(|row| row.members().contains(self.me));
         self.control.report(&Report::Behind(report.receiving.iter().any(is_member)));
@@ -52,11 +48,6 @@ impl Cluster {
             available.damaged = available.used.iter().copied().filter(is_damaged).collect();
         }
         self.control.report(&Report::Available(available));
-    }
-
-    fn spare_bytes(&self) -> Option<u64> {
-        let free_bytes = self.fs.free_bytes(self.store.path()).ok()?;
-        Some(free_bytes.saturating_sub(KEPT_RESERVES * self.store.settings().disk_reserve_bytes))
     }
 
     pub(crate) fn announce_stop(&self) {

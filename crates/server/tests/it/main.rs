@@ -27,6 +27,7 @@ mod console_api;
 mod every_path;
 mod eviction;
 mod eviction_cluster;
+mod full_disks;
 mod function;
 mod history;
 mod history_http;

@@ -1,7 +1,8 @@
 """Scenarios with full disks. Reads and deletes keep working, and writes resume when space is freed."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from random import Random
 from typing import Any
 
 import pytest
@@ -10,13 +11,17 @@ from kvtools.ci.cluster_faults.rig import HEALTHY_SECONDS, RETRYABLE, insist
 from kvtools.harness.cluster import Cluster, start_together, wait_healthy
 from kvtools.harness.node import Node
 from kvtools.harness.processes import run
-from kvtools.harness.resp import Word
+from kvtools.harness.resp import Command, Word, errors_in
 from kvtools.harness.wait import until
 
 # The time allowed for reclaiming the space of deleted values while there are no writes.
 FREED_SECONDS = 60
 # This many consecutive keys very likely cover all shards.
 REFUSED_IN_A_ROW = 64
+# The flags that restore the default settings, which the harness changes for nodes in network namespaces.
+DEFAULTS = ("--memory", "auto")
+VALUE_BYTES = 3000
+PIPELINE = 200
 pytestmark = pytest.mark.namespaces(3)
 
 
@@ -116,3 +121,110 @@ def test_full_together(cluster: Cluster) -> None:
         until(f"{node.name} accepts writes again", FREED_SECONDS, lambda: takes_writes(node), every=0.5)
     print(f"  {(full - used(cluster.nodes[0])) >> 20} MiB of a disk are free again")
     wait_healthy(cluster.nodes, HEALTHY_SECONDS)
+
+
+def start_on_volumes(cluster: Cluster, count: int, megabytes: int) -> Sequence[Node]:
+    """Starts nodes with the default settings, each on its own volume."""
+    for node in cluster.add_founders(count, *DEFAULTS):
+        mount(cluster, node, megabytes)
+    start_together(cluster.nodes)
+    return cluster.nodes
+
+
+def send(node: Node, commands: Sequence[Command]) -> bool:
+    """Returns whether the commands were accepted. Those that a change of leaders interrupts are repeated."""
+    with node.connect(timeout=60) as connection:
+        replies = connection.pipeline(*commands)
+
+    failed = [command for command, reply in zip(commands, replies, strict=True) if errors_in(reply)]
+    if any("disk full" in error.text for error in errors_in(replies)):
+        return False
+    return not any(errors_in(call(node, *command)) for command in failed)
+
+
+def add_until_full(node: Node, add: Callable[[int, bytes], Command]) -> int:
+    """Returns the number of values that were accepted before the disk stayed full."""
+    count = 0
+    while True:
+        if send(node, [add(number, os.urandom(VALUE_BYTES)) for number in range(count, count + PIPELINE)]):
+            count += PIPELINE
+        elif not takes_writes(node):
+            return count
+
+
+def in_pipelines(node: Node, commands: Sequence[Command]) -> None:
+    for first in range(0, len(commands), PIPELINE):
+        assert send(node, commands[first : first + PIPELINE]), f"{commands[first][0]!r} was refused"
+
+
+def as_key(number: int, value: bytes) -> Command:
+    return ["SET", number, value]
+
+
+# How the disk is filled, and the commands that then remove much of that number of values.
+WAYS: dict[str, tuple[Callable[[int, bytes], Command], Callable[[int], list[Command]]]] = {
+    "deletes": (as_key, lambda count: [["DEL", number] for number in range(0, count, 2)]),
+    "pops": (lambda _, value: ["RPUSH", "queue", value], lambda count: [["LPOP", "queue"]] * (count // 2)),
+    "trims": (lambda _, value: ["XADD", "stream", "*", "f", value], lambda count: [["XTRIM", "stream", "MAXLEN", count // 2]]),
+    "expiry": (as_key, lambda count: [["PEXPIRE", number, 100] for number in range(0, count, 2)]),
+    "history": (lambda number, value: as_key(number % 10_000, value), lambda _: [["NAMESPACE", "SET", 0, "history", "off"]]),
+}
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("count", [1, 3])
+def test_full_recovers(cluster: Cluster, count: int, way: str) -> None:
+    """Volumes with tables of full size accept writes again by themselves, once half of the data is removed."""
+    nodes = start_on_volumes(cluster, count, 700)
+    add, remove = WAYS[way]
+    if way == "history":
+        call(nodes[0], "NAMESPACE", "SET", 0, "history", "24h")
+    values = add_until_full(nodes[0], add)
+    print(f"  {values * VALUE_BYTES >> 20} MiB were written")
+    assert values * VALUE_BYTES > 500 << 20
+
+    in_pipelines(nodes[-1], remove(values))
+    for node in nodes:
+        until(f"{node.name} has freed its disk", 4 * FREED_SECONDS, lambda: used(node) < 500 << 20 and takes_writes(node), every=0.5)
+    in_pipelines(nodes[0], [["SET", f"later:{number}", os.urandom(VALUE_BYTES)] for number in range(30_000)])
+
+
+@pytest.mark.parametrize(("count", "value_bytes"), [(1, 100_000), (1, VALUE_BYTES), (3, 100_000)])
+def test_rewritten_volume(cluster: Cluster, count: int, value_bytes: int) -> None:
+    """A volume of 1 GiB holds 60 % of live data while clients overwrite it as fast as they can."""
+    nodes = start_on_volumes(cluster, count, 1024)
+    keys = (1 << 30) * 3 // 5 // value_bytes
+    rng = Random(1)
+    numbers = [*range(keys), *(rng.randrange(keys) for _ in range(2 * keys))]
+
+    depth = (1 << 20) // value_bytes
+    for first in range(0, len(numbers), depth):
+        assert send(nodes[0], [as_key(number, os.urandom(value_bytes)) for number in numbers[first : first + depth]]), f"write {first} of {keys} keys"
+
+
+@pytest.mark.namespaces(5)
+def test_full_nodes_are_relieved(cluster: Cluster) -> None:
+    """Replicas move from full disks to nodes that join with more space."""
+    full = start_on_volumes(cluster, 3, 400)
+    values = add_until_full(full[0], as_key)
+    for _ in range(2):
+        node = cluster.add(*DEFAULTS)
+        node.bootstrap = ["--join", full[0].peer]
+        node.start()
+
+    until("writes are accepted again", 3 * FREED_SECONDS, lambda: takes_writes(node), every=0.5)
+    until("both new nodes have replicas", 3 * FREED_SECONDS, lambda: {"n4", "n5"} <= set(node.groups()[0]["members"]), every=0.5)
+    in_pipelines(node, [["SET", f"later:{number}", os.urandom(VALUE_BYTES)] for number in range(30_000)])
+    assert call(node, "DBSIZE") >= values + 30_000
+
+
+def test_one_key(cluster: Cluster) -> None:
+    """A node with one key needs little space, also on a small volume, and reads little when it restarts."""
+    [node] = start_on_volumes(cluster, 1, 64)
+    for _ in range(3):
+        assert call(node, "SET", "key", "value") == "OK"
+        assert used(node) < 16 << 20
+        node.kill()
+        node.start()
+        with open(f"/proc/{node.process.pid}/io") as counters:
+            assert int(counters.readline().split()[1]) < 16 << 20

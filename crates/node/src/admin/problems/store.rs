@@ -16,12 +16,17 @@ pub(super) fn read_only(node: &Inner) -> Option<Finding> {
         cluster.control.map().nodes.keys().any(takes_writes) && cluster.control.full_groups().is_empty()
     });
     let free_space = "free some space on that device, or delete keys of a namespace without a history; writes then resume automatically";
+    let free_space = match node.other_files.latest().checkpoint_bytes >> 20 {
+        0 => free_space.to_owned(),
+        mib => format!("{free_space}. A checkpoint keeps {mib} MiB: replace it with BGSAVE, or delete the directory checkpoints"),
+    };
+
     let (severity, remedy) = match halt {
         Halt::DiskFull(_) if has_writable_peer => (Severity::Critical, free_space),
         // The other nodes would refuse the same writes. If no node were ready, a load balancer would cut off the
         // clients that could delete keys.
         Halt::DiskFull(_) => (Severity::Error, free_space),
-        Halt::Poisoned(_) => (Severity::Critical, "check the device, then restart this node"),
+        Halt::Poisoned(_) => (Severity::Critical, "check the device, then restart this node".to_owned()),
     };
     Some(Finding::new("read_only", severity, format!("this node rejects writes: {}", halt.reason()), remedy))
 }

@@ -76,10 +76,7 @@ pub(crate) fn own(shared: &Shared) -> Value {
             "budget": node.settings().memory_bytes, "resident": info::resident_bytes(), "memtable": store.memtable_bytes,
             "cache": store.cache_bytes, "pinned": store.pinned_bytes, "clients": shared.memory.held_bytes(),
         },
-        "disk": {
-            "free": measures.disk_free_bytes, "used": store.table_bytes + store.blob_bytes + store.wal_bytes,
-            "tables": store.table_bytes, "blobs": store.blob_bytes, "log": store.wal_bytes,
-        },
+        "disk": disk(&measures),
         "connections": {
             "resp": shared.clients.list().len(), "http": shared.clients.http_count(), "max": settings.max_clients,
         },
@@ -97,6 +94,23 @@ pub(crate) fn number(value: Option<f64>) -> Value {
         Some(value) => value.into(),
         None => Value::Null,
     }
+}
+
+fn disk(measures: &kvorum_node::NodeMetrics) -> Value {
+    let store = &measures.store;
+    let files = &measures.other_files;
+    let log_bytes = store.wal_bytes + store.wal_next_bytes;
+
+    json!({
+        "free": measures.disk_free_bytes,
+        "used": store.table_bytes + store.blob_bytes + log_bytes + store.obsolete_bytes + files.bytes(),
+        "tables": store.table_bytes,
+        "blobs": store.blob_bytes,
+        "log": log_bytes,
+        "checkpoints": files.checkpoint_bytes,
+        "ballast": files.ballast_bytes,
+        "other": files.other_bytes + store.obsolete_bytes,
+    })
 }
 
 /// Describes the namespaces in use, each with the share of its key count that is attributed to this node.

@@ -21,14 +21,29 @@ pub(super) const METRICS: &[Metric] = &[
     gauge(
         "storage_bytes",
         &["kind"],
-        "Disk space in use: tables, blobs (large values), dead_blobs (the obsolete part of blobs) and wal",
+        "Disk space in use: tables, blobs (large values), wal, obsolete (files that are still being read), checkpoints, ballast and other; dead_blobs is the obsolete part of blobs",
         |from, to| {
             let store = &from.measures.store;
             to.with(["tables"], store.table_bytes);
             to.with(["blobs"], store.blob_bytes);
             to.with(["dead_blobs"], store.dead_blob_bytes);
-            to.with(["wal"], store.wal_bytes);
+            to.with(["wal"], store.wal_bytes + store.wal_next_bytes);
+            to.with(["obsolete"], store.obsolete_bytes);
+
+            let files = &from.measures.other_files;
+            to.with(["checkpoints"], files.checkpoint_bytes);
+            to.with(["ballast"], files.ballast_bytes);
+            to.with(["other"], files.other_bytes);
         },
+    ),
+    gauge("past_bytes", &[], "The part of the tables that only reads of the history and absent replicas need", |from, to| {
+        to.one(from.measures.store.past_bytes);
+    }),
+    counter(
+        "skipped_entries_total",
+        &[],
+        "Deleted, expired and overwritten entries that scans have passed over; compaction removes those that are passed over often",
+        |from, to| to.one(from.measures.store.skipped_entries),
     ),
     gauge("level_bytes", &["level"], "Size of the tables in each level", |from, to| {
         let levels = from.measures.store.levels.iter().enumerate();

@@ -130,6 +130,23 @@ pub(super) fn past(hour_ms: u64, rng: &mut Rng) -> Vec<Words> {
     lines.iter().flat_map(|change| change.lines()).map(words).collect()
 }
 
+/// Returns commands that add `count` keys, and as many elements to collections, and remove them again.
+pub(super) fn turnover(count: usize) -> Vec<Words> {
+    let names = Vec::from_iter((0..count).map(|number| format!("passed{number}")));
+    let mut lines = Vec::new();
+    for names in names.chunks(200) {
+        let all = names.join(" ");
+        let pairs = joined(names, |name| format!("{name} 1"));
+        let scored = joined(names, |name| format!("1 {name}"));
+
+        lines.extend([format!("HSET hash:1 {pairs}"), format!("HDEL hash:1 {all}")]);
+        lines.extend([format!("SADD set:1 {all}"), format!("SREM set:1 {all}")]);
+        lines.extend([format!("ZADD zset:1 {scored}"), format!("ZREM zset:1 {all}")]);
+        lines.extend([format!("MSET {pairs}"), format!("DEL {all}")]);
+    }
+    lines.iter().map(|line| words(line)).collect()
+}
+
 /// Returns commands that read all data.
 pub(super) fn reads(client: &mut Client) -> Vec<Words> {
     let mut lines = vec!["KEYS *".to_owned(), format!("GET {COUNTER}")];

@@ -1,4 +1,5 @@
-//! Programs give the same replies on old, cold and contended data as on a young store, in a bounded number of attempts.
+//! Programs give the same replies on old, cold and contended data as on a young store, in a bounded number of attempts,
+//! and visit entries in proportion to the live data.
 //!
 //! A seed chooses the place, the thresholds of execution, the past of the data and the programs. `SEED=7` repeats one
 //! seed. `SEEDS=1000` runs that many, beginning at `FIRST_SEED`.
@@ -21,6 +22,9 @@ use stores::{ATTEMPTS_MAX, NAMESPACE, Stores};
 
 const ROUNDS: usize = 4;
 const PROGRAMS_PER_ROUND: usize = 40;
+
+/// The number of elements that pass through each collection before the visited entries are counted.
+const PASSED_ELEMENTS: usize = 4000;
 
 /// The number of writes beside one program.
 const WRITES_MAX: usize = 200;
@@ -48,6 +52,8 @@ impl Trial {
             trial.compare_programs();
             trial.compare(&Program::of(Form::Plain, data::reads(&mut trial.stores.young())), false);
         }
+
+        trial.check_visited_entries();
 
         if !settings.contains("eviction") && trial.rng.u8(..4) == 0 {
             trial.compare_when_full();
@@ -84,6 +90,21 @@ impl Trial {
             let has_writer = self.rng.u8(..3) == 0;
             self.compare(&program, has_writer);
         }
+    }
+
+    /// Reads soon stop passing over what was deleted, even if a history keeps it.
+    fn check_visited_entries(&mut self) {
+        self.age();
+        let replies = self.stores.run_aged(&Program::of(Form::Plain, data::turnover(PASSED_ELEMENTS)));
+        assert_eq!(replies.iter().find(|reply| is_error(reply)), None);
+
+        let reads = Program::of(Form::Plain, data::reads(&mut self.stores.young()));
+        until("reads visit entries in proportion to the live data", || {
+            let before = self.stores.skipped_entries();
+            let live = self.stores.run_aged(&reads).concat().len() as u64;
+            self.stores.skipped_entries() - before <= 2 * live
+        });
+        self.compare(&reads, false);
     }
 
     /// In a full namespace, a transaction is either refused as a whole or executed as usual.

@@ -101,6 +101,15 @@ impl Stores {
         }
     }
 
+    /// Returns the number of dead entries that scans of the aged data have passed over.
+    pub(super) fn skipped_entries(&self) -> u64 {
+        let of = |server: &TestServer| server.node.measures().store.skipped_entries;
+        match self.aged.as_ref().unwrap() {
+            Nodes::One(server) => of(server),
+            Nodes::Three(cluster) => (0..3).map(|index| of(cluster.server(index))).sum(),
+        }
+    }
+
     /// Restarts a standalone node. The simulation restarts those of a cluster.
     pub(super) fn restart(&mut self) {
         if self.aged.take_if(|nodes| matches!(nodes, Nodes::One(_))).is_none() {
