@@ -115,9 +115,8 @@ pub enum Error {
     /// The store was closed.
     #[error("the store is closed")]
     Closed,
-    /// A memory-only read needs disk I/O. The public memory-only methods report this in their return value
-    /// instead.
-    #[doc(hidden)]
+    /// A read through [`Tree::without_waiting`](crate::Tree::without_waiting) needs the disk, or too much work. The other
+    /// memory-only methods report this in their return value instead.
     #[error("the result is not in memory")]
     WouldRead,
 }

@@ -40,8 +40,9 @@ impl Shared {
     }
 
     /// Flushes the memtables that need it: sealed ones, those with garbage that slows down scans, the largest
-    /// ones when memory is short, all when the disk is, those that pin a long log, and those of idle trees that keep space from
-    /// being freed. Returns whether there were any.
+    /// ones when memory is short, all when the disk is, those that pin a long log, and those of idle trees that
+    /// keep space from being freed.
+    /// Returns whether there were any.
     pub(crate) fn flush_some(&self) -> Result<bool> {
         let chosen = self.choose();
         if chosen.is_empty() {
@@ -75,7 +76,8 @@ impl Shared {
             let sources = tree.sources.load();
             let pins = sources.first_unflushed().is_some_and(|first| first < pinned_below);
             let rests = self.resting.is_idle_with_garbage(tree, &sources, &log, now, is_full);
-            if pins || rests || sources.wants_garbage_flush() || !sources.sealed.is_empty() {
+            let has_garbage = sources.wants_garbage_flush() || tree.has_removable_deletions(&sources);
+            if pins || rests || has_garbage || !sources.sealed.is_empty() {
                 chosen.insert(tree.id);
             } else if let Some(active) = &sources.active {
                 rest.push((active.summary().bytes, tree.id));

@@ -64,7 +64,7 @@ impl IdleTracker {
 /// Returns whether the memtables may shadow a significant amount of data in tables and blob files.
 fn hides_garbage(sources: &Sources) -> bool {
     let deletes =
-        sources.clears.is_some() || sources.memtables().any(|memtable| memtable.summary().has_tombstones);
+        sources.clears.is_some() || sources.memtables().any(|memtable| memtable.summary().tombstones > 0);
     let blobs: u64 = sources.blobs.iter().map(|blob| blob.meta.file_bytes).sum();
     let tables: u64 = sources.levels.tables().map(|table| table.meta.file_bytes).sum();
     (deletes || blobs > 0) && blobs + tables >= WORTH_BYTES_MIN

@@ -198,7 +198,7 @@ pub use panics::panic_affects_store;
 pub use snapshot::Snapshot;
 pub use stats::{LevelStats, StoreStats};
 pub use store::{Checkpoint, Room, Store, Verified};
-pub use tree::{Baseline, Delta, DeltaEntry, Exported, Tree, TreeStats};
+pub use tree::{Baseline, ChangeMark, Delta, DeltaEntry, Exported, Tree, TreeStats};
 pub use types::{Durability, KEY_BYTES_MAX, Kind, Sequence, TreeId, Version};
 pub use view::{Cached, Direction, Found, FoundKind, FoundVersion, View};
 pub use wal::Commit;

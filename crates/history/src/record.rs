@@ -84,6 +84,18 @@ impl ChangedKeys {
         }
     }
 
+    /// Returns whether a user key has been added. This reads all keys.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.parts.iter().any(|part| {
+            let mut rest = &part[..];
+            let mut keys = std::iter::from_fn(|| {
+                let length = rest.try_get_u16().ok()?;
+                rest.split_off(..usize::from(length))
+            });
+            keys.any(|other| other == key)
+        })
+    }
+
     /// Like [`ChangedKeys::add`], with the key's new tag and value unless it is deleted.
     pub fn add_write(&mut self, key: &[u8], value: Option<(u8, &[u8])>) {
         self.add(key);

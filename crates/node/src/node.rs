@@ -1,7 +1,7 @@
 //! The node: opening, shutdown and shared state.
 
-use crate::admin::other_files::OtherFilesMeter;
 use crate::admin::census::Censuses;
+use crate::admin::other_files::OtherFilesMeter;
 use crate::admin::problems::CredentialsStatus;
 use crate::admin::problems::ProblemTracker;
 use crate::admin::problems::{ScriptAborts, Timeouts, Watchdog};

@@ -25,8 +25,8 @@ from kvtools.loads.patterns import FAMILIES, Data, Family, Pattern
 SERVERS = ["redis", "kvorum", "history"]
 # The time that one pipeline should take at most, in seconds.
 PIPELINE_SECONDS = 0.01
-# The time after which a node may drop what was deleted, in seconds.
-GRACE_SECONDS = 3
+# A node keeps what was deleted for up to two seconds, and looks for garbage once a second.
+GRACE_SECONDS = 4
 
 
 def send(connection: Connection, pattern: Pattern, data: Data, uses: int) -> None:

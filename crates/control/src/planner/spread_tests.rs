@@ -1,6 +1,7 @@
 //! Placement over zones, namespaces and sizes, and the repair of damaged replicas.
 
 use super::super::change::Change;
+use super::super::load_report::LoadReport;
 use super::super::map::ShardId;
 use super::super::replica_report::ReplicaReport;
 use super::super::{safety, voters};
@@ -289,7 +290,9 @@ fn report_space(case: &mut Case, free_mib: &[u64]) {
             ..ReplicaReport::default()
         };
         case.view.replicas.insert(store, report);
-        case.view.loads.entry(store).or_default().free_bytes = Some(mib << 20);
+        case.view
+            .loads
+            .insert(store, LoadReport { free_bytes: Some(mib << 20), ..LoadReport::default() }.into());
     }
     case.view.halted = case.view.replicas.keys().copied().filter(|store| case.view.is_full(*store)).collect();
 }
@@ -309,7 +312,9 @@ fn replicas_leave_full_disks_for_nodes_that_have_space_for_them() {
     assert_eq!(moved[3..], [1, 1, 0]);
 
     // The nodes that have given up their replicas are empty, but too small to take one back.
-    let free_mib = Vec::from_iter(moved[..3].iter().map(|count| if *count == 0 { 550 } else { 0 }).chain([4400, 4400, 500]));
+    let free_mib = Vec::from_iter(
+        moved[..3].iter().map(|count| if *count == 0 { 550 } else { 0 }).chain([4400, 4400, 500]),
+    );
     report_space(&mut case, &free_mib);
     run(&mut case, 120);
     assert_eq!(replicas(&case, &[0]), moved);

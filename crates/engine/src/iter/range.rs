@@ -1,7 +1,7 @@
 //! A blocking iterator over the entries that a view sees in a range of keys.
 
 use super::scan::{Scan, Scanned};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::view::Found;
 use bytes::Bytes;
 
@@ -38,8 +38,8 @@ impl Iterator for Range {
     fn next(&mut self) -> Option<Self::Item> {
         match self.scan.step() {
             Ok(Scanned::Entry(key, found)) => Some(Ok((key, found))),
-            // The scan has no limit and may block, so only `End` can occur.
-            Ok(Scanned::End | Scanned::LimitReached | Scanned::WouldRead) => None,
+            Ok(Scanned::End) => None,
+            Ok(Scanned::LimitReached | Scanned::WouldRead) => Some(Err(Error::WouldRead)),
             Err(error) => Some(Err(error)),
         }
     }

@@ -50,7 +50,8 @@ pub(crate) struct HashMemtable {
     /// The highest version of any entry with a key, including the markers that undo a write.
     highest_version: AtomicU64,
     has_retracts: AtomicBool,
-    has_tombstones: AtomicBool,
+    tombstones: AtomicU64,
+    largest_tombstone: AtomicU64,
     crossed: AtomicU64,
 }
 
@@ -145,7 +146,8 @@ impl HashMemtable {
                 self.has_retracts.store(true, Relaxed);
             } else {
                 if head.kind == Kind::Tombstone {
-                    self.has_tombstones.store(true, Relaxed);
+                    add(&self.tombstones, 1);
+                    raise(&self.largest_tombstone, head.version);
                 }
                 raise(&self.largest_version, head.version);
             }
@@ -299,7 +301,8 @@ impl Memtable for HashMemtable {
             largest_version: self.largest_version.load(Relaxed),
             smallest_version: !self.smallest_version.load(Relaxed),
             has_retracts: self.has_retracts.load(Relaxed),
-            has_tombstones: self.has_tombstones.load(Relaxed),
+            tombstones: self.tombstones.load(Relaxed),
+            largest_tombstone: self.largest_tombstone.load(Relaxed),
             crossed: self.crossed.load(Relaxed),
         }
     }

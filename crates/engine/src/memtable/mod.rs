@@ -29,6 +29,9 @@ use std::ops::ControlFlow;
 /// and the resulting compactions; `FLUSH_COST_EACH` is added for each flushed entry.
 const FLUSH_COST_ENTRIES: u64 = 1 << 18;
 const FLUSH_COST_EACH: u64 = 4;
+/// A memtable counts as mostly deleted if it has this many tombstones, and they are this part of its entries.
+const TOMBSTONES_MIN: u64 = 1 << 10;
+const TOMBSTONES_PART: u64 = 4;
 
 /// A callback that receives an entry, with its payload on demand, and returns whether to continue.
 pub(crate) type Visit<'a> = dyn FnMut(&Head, &dyn Fn() -> Bytes) -> Result<ControlFlow<()>> + 'a;
@@ -121,13 +124,21 @@ pub(crate) struct Summary {
     pub(crate) smallest_version: Version,
     /// Whether the memtable holds retract markers, each of which undoes the write of one key and version.
     pub(crate) has_retracts: bool,
-    /// Whether the memtable holds tombstones of keys.
-    pub(crate) has_tombstones: bool,
+    /// The number of tombstones of keys, and their highest version.
+    pub(crate) tombstones: u64,
+    pub(crate) largest_tombstone: Version,
     /// The number of dead entries that scans have skipped.
     pub(crate) crossed: u64,
 }
 
 impl Summary {
+    /// Returns whether much of the memtable is deleted, and a flush could take all tombstones up to `floor` out of the
+    /// present. Such a flush writes little, so it need not wait until scans have paid for it.
+    pub(crate) fn is_mostly_deleted(&self, floor: Version) -> bool {
+        self.tombstones >= TOMBSTONES_MIN.max(self.entries / TOMBSTONES_PART)
+            && self.largest_tombstone <= floor
+    }
+
     /// Returns whether scans have spent more time skipping garbage than a flush would take. A flush drops old
     /// versions and lets compaction remove the tombstones.
     pub(crate) fn has_costly_garbage(&self) -> bool {

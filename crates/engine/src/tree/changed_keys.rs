@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::iter::{Bounds, Cursor as _, Merge, Visibility};
 use crate::snapshot::Snapshot;
 use crate::sst::Reading;
-use crate::types::{Space, TreeId, Version};
+use crate::types::{Sequence, Space, TreeId, Version};
 use crate::view::View;
 use bytes::Bytes;
 use std::collections::HashSet;
@@ -27,7 +27,26 @@ impl Baseline {
     }
 }
 
+/// Identifies the content of a tree. Unlike a [`Baseline`], it keeps no garbage from being freed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ChangeMark {
+    last_write: Sequence,
+    unlogged_changes: u64,
+}
+
 impl Tree {
+    /// Returns a mark of what `snapshot` sees in this tree, or `None` if the tree may have changed since. Snapshots with
+    /// equal marks see the same entries, apart from those that compaction may drop. Does not block.
+    pub fn change_mark(&self, snapshot: &Snapshot) -> Option<ChangeMark> {
+        let unlogged_changes = self.state.unlogged_changes.load(Acquire);
+        // A flush raises `flushed` before it removes its memtables, so they are read first.
+        let in_memory =
+            self.state.sources.load().memtables().map(|memtable| memtable.summary().last_sequence).max();
+        let last_write = in_memory.unwrap_or(0).max(self.state.flushed.load(Acquire));
+
+        (last_write <= snapshot.sequence()).then_some(ChangeMark { last_write, unlogged_changes })
+    }
+
     /// Makes `snapshot` a baseline. Call this before reading the state that is to be compared later.
     pub fn baseline(&self, snapshot: &Snapshot) -> Baseline {
         let unlogged_changes = self.state.unlogged_changes.load(Acquire);

@@ -12,6 +12,10 @@ impl Tree {
     /// # Errors
     /// `Io` and `Damaged` from reading files.
     pub fn landmarks(&self, entries: u64) -> Result<Vec<Bytes>> {
+        if !self.may_wait() {
+            return Err(crate::error::Error::WouldRead);
+        }
+
         let sources = self.state.sources.load_full();
         let mut keys = Vec::new();
         for memtable in sources.memtables() {

@@ -14,7 +14,7 @@ mod sidecar;
 mod skipped;
 mod state;
 
-pub use changed_keys::Baseline;
+pub use changed_keys::{Baseline, ChangeMark};
 pub use delta::{Delta, DeltaEntry};
 pub use ingest::Exported;
 pub(crate) use ingest::{create_empty_directory, link};
@@ -40,6 +40,8 @@ pub struct Tree {
     state: Arc<TreeState>,
     /// The argument of [`Tree::with_past`].
     past_since: Option<u64>,
+    /// The argument of [`Tree::without_waiting`].
+    entries_max: Option<u32>,
 }
 
 impl Tree {
@@ -50,7 +52,7 @@ impl Tree {
     }
 
     pub(crate) fn new(shared: Arc<Shared>, state: Arc<TreeState>) -> Tree {
-        Tree { shared, state, past_since: None }
+        Tree { shared, state, past_since: None, entries_max: None }
     }
 
     /// Returns a handle whose reads also find the entries that have moved to [the past](Tree::set_present_floor)
@@ -60,6 +62,29 @@ impl Tree {
     #[must_use]
     pub fn with_past(&self, since: u64) -> Tree {
         Tree { past_since: Some(since), ..self.clone() }
+    }
+
+    /// Returns a handle for a thread that must not block. Its [`Tree::range`] and [`Tree::prefix`], and their iterators,
+    /// fail with `WouldRead` instead of waiting for the disk or examining more than `entries_max` entries or KiB.
+    /// [`Tree::landmarks`] always fails so. The other methods are unchanged.
+    #[must_use]
+    pub fn without_waiting(&self, entries_max: u32) -> Tree {
+        Tree { entries_max: Some(entries_max), ..self.clone() }
+    }
+
+    /// Returns whether this handle does not come from [`Tree::without_waiting`].
+    pub fn may_wait(&self) -> bool {
+        self.entries_max.is_none()
+    }
+
+    fn range_within(&self, bounds: Bounds, view: &View<'_>, direction: Direction) -> Result<Range> {
+        let (access, limit) = match self.entries_max {
+            Some(entries) => {
+                (Access::Cached, ScanLimit { entries: entries.into(), bytes: u64::from(entries) << 10 })
+            }
+            None => (Access::Wait, ScanLimit::NONE),
+        };
+        self.scan_by(bounds, view, direction, access, limit).map(Range::new)
     }
 
     /// Returns the entries that a read through `view` needs.
@@ -205,7 +230,7 @@ impl Tree {
         view: &View<'_>,
         direction: Direction,
     ) -> Result<Range> {
-        Ok(Range::new(self.scan(keys, view, direction, ScanLimit::NONE)?))
+        self.range_within(scan::owned(&keys), view, direction)
     }
 
     /// Like [`Tree::range`], over the keys that begin with `prefix`.
@@ -213,8 +238,7 @@ impl Tree {
     /// # Errors
     /// As [`Tree::range`].
     pub fn prefix(&self, prefix: &[u8], view: &View<'_>, direction: Direction) -> Result<Range> {
-        let scan = self.scan_by(Bounds::prefix(prefix), view, direction, Access::Wait, ScanLimit::NONE)?;
-        Ok(Range::new(scan))
+        self.range_within(Bounds::prefix(prefix), view, direction)
     }
 
     fn pin(&self, view: &View<'_>) -> (Arc<Sources>, Sequence) {
@@ -253,6 +277,11 @@ impl Tree {
             merge.advance()?;
         }
         Ok(notes)
+    }
+
+    /// Returns whether the tree has blob files, in which large values are stored apart from their keys.
+    pub fn has_separate_values(&self) -> bool {
+        self.state.sources.load().blobs.iter().next().is_some()
     }
 
     /// Estimates the number of entries in the present whose key begins with this byte, including old versions and

@@ -98,7 +98,7 @@ impl Tree {
     }
 }
 
-fn owned<'k>(keys: &impl RangeBounds<&'k [u8]>) -> Bounds {
+pub(super) fn owned<'k>(keys: &impl RangeBounds<&'k [u8]>) -> Bounds {
     let owned = |bound: Bound<&&[u8]>| bound.map(|key| Bytes::copy_from_slice(key));
     Bounds { low: owned(keys.start_bound()), high: owned(keys.end_bound()) }
 }

@@ -236,6 +236,14 @@ impl TreeState {
         self.present_floor.fetch_max(floor, Release);
     }
 
+    /// Returns whether a burst of deletions has ended, and a flush would now remove them.
+    pub(crate) fn has_removable_deletions(&self, sources: &Sources) -> bool {
+        let history = if self.settings.newest_only { Version::MAX } else { self.floor(FloorKind::History) };
+        let floor = self.present_floor().max(history.min(self.floor(FloorKind::Tombstone)));
+        sources.active.as_ref().is_some_and(|active| active.summary().is_mostly_deleted(floor))
+            && sources.levels.level(0).len() < GARBAGE_FLUSH_TABLES_MAX
+    }
+
     /// Returns the time by which expired entries leave the present.
     pub(crate) fn expired_by(&self) -> u64 {
         self.expired_by.load(Acquire)

@@ -261,3 +261,23 @@ fn scans_stop_crossing_a_few_dead_entries_in_a_large_table() {
     assert!(crossed() > 1000, "too little of the table is garbage to rewrite it for that alone");
     assert!((0..300).any(|_| crossed() == 0));
 }
+
+/// Regression test: the first scans after a burst of deletions crossed all of them, until they had paid for a flush.
+#[test]
+fn a_memtable_that_is_mostly_deleted_is_flushed_once_the_floor_has_passed_it() {
+    let mut fixture = Fixture::new(3);
+    fixture.write(|batch, tree, version| {
+        (0..3000).for_each(|n| batch.put(tree, &key(n), version, b"", Attributes::default()))
+    });
+    fixture.write(|batch, tree, version| {
+        (LIVE..3000).for_each(|n| batch.delete(tree, &key(n), version, Attributes::default()))
+    });
+
+    for (floor, is_flushed) in [(1, false), (2, true)] {
+        fixture.tree.set_present_floor(floor).expect("raised");
+        while fixture.store.run_background().expect("background work") {}
+        assert_eq!(fixture.tree.stats().tables > 0, is_flushed);
+    }
+    assert_eq!(count(&fixture.tree, &View::newest()), LIVE);
+    assert_eq!(fixture.tree.stats().skipped_entries, 0);
+}

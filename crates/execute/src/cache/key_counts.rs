@@ -6,11 +6,12 @@
 
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{keys_estimate, range_in, user_key};
-use kvorum_engine::{Baseline, FoundKind, Snapshot, Tree, TreeId, View};
+use kvorum_engine::{Baseline, ChangeMark, FoundKind, Snapshot, Tree, TreeId, View};
 use kvorum_model::expired_since;
 use kvorum_model::is_internal_key;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The number of keys from which the count of a tree is kept.
@@ -57,6 +58,14 @@ struct Kept {
     /// The number of expiry times that the count may have.
     expiries_max: u64,
     unused_seconds: u32,
+    last: Option<LastResult>,
+}
+
+/// A result that is repeated while its tree has the same mark, at these times.
+struct LastResult {
+    mark: ChangeMark,
+    times_ms: RangeInclusive<u64>,
+    counted: Counted,
 }
 
 /// The keys of a tree in one snapshot, at any time in `from_ms..=until_ms`.
@@ -79,13 +88,43 @@ impl KeyCounts {
         KeyCounts { trees: Mutex::default(), expiries_max: bytes_max / EXPIRY_BYTES }
     }
 
-    /// Counts the keys that a tree has in `snapshot` at the time `now_ms`. Blocks.
+    /// Counts the keys that a tree has in `snapshot` at the time `now_ms`. Blocks, unless the handle of the tree does not
+    /// wait.
     pub(crate) fn count(&self, tree: &Tree, snapshot: &Snapshot, now_ms: u64) -> Result<Counted> {
+        let mark = tree.change_mark(snapshot);
+        if let Some(counted) = mark.and_then(|mark| self.unchanged(tree.id(), mark, now_ms)) {
+            return Ok(counted);
+        }
+
+        let (counted, until_ms) = self.count_again(tree, snapshot, now_ms)?;
+        let mut trees = self.trees.lock();
+        let kept = trees.entry(tree.id()).or_default();
+        kept.last = mark.map(|mark| LastResult { mark, times_ms: now_ms..=until_ms, counted });
+        Ok(counted)
+    }
+
+    /// Returns the last result for a tree, if no key has been written or has expired since.
+    fn unchanged(&self, tree: TreeId, mark: ChangeMark, now_ms: u64) -> Option<Counted> {
+        let mut trees = self.trees.lock();
+        let kept = trees.get_mut(&tree)?;
+        kept.unused_seconds = 0;
+
+        let last = kept.last.as_ref()?;
+        (last.mark == mark && last.times_ms.contains(&now_ms)).then_some(last.counted)
+    }
+
+    /// Returns the count, and the last time at which it holds.
+    fn count_again(&self, tree: &Tree, snapshot: &Snapshot, now_ms: u64) -> Result<(Counted, u64)> {
+        let result = |count: &TreeCount| (count.at(now_ms), count.next_expiry(now_ms));
         let estimate = keys_estimate(tree);
         if estimate < KEYS_MIN {
             self.trees.lock().remove(&tree.id());
-            return Ok(TreeCount::read(tree, snapshot, now_ms, 0)?.at(now_ms));
+            return Ok(result(&TreeCount::read(tree, snapshot, now_ms, 0)?));
         }
+        if !tree.may_wait() {
+            return Err(kvorum_engine::Error::WouldRead.into());
+        }
+
         let (kept, expiries_max) = self.reserve(tree.id(), estimate / KEYS_PER_EXPIRY);
         let mut kept = kept.lock();
         let changed_max = (estimate / LOOKUP_COST).min(CHANGED_MAX) as usize;
@@ -94,7 +133,7 @@ impl KeyCounts {
             Some(count) => count,
             None => TreeCount::read(tree, snapshot, now_ms, expiries_max as usize)?,
         };
-        Ok(kept.insert(count).at(now_ms))
+        Ok(result(kept.insert(count)))
     }
 
     /// Returns the place for the count of a tree, and how many of the `wanted` expiry times it may have.
@@ -209,6 +248,11 @@ impl TreeCount {
         if let Some(time) = expires_at.filter(|_| *keys == 0) {
             self.expiring.remove(&time);
         }
+    }
+
+    /// Returns the last time up to which no further key expires.
+    fn next_expiry(&self, now_ms: u64) -> u64 {
+        self.expiring.range(now_ms..).next().map_or(self.until_ms, |(time, _)| *time)
     }
 
     /// Returns the count at a time that it covers. A key still exists in the millisecond in which it expires.

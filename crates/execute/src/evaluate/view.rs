@@ -153,7 +153,15 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Returns the entry of a key if it is live.
     fn present<E: Entry>(&self, key: &[u8]) -> Result<Option<(E, Meta)>, Stop> {
-        let Some(found) = self.newest::<E>(key)? else { return Ok(None) };
+        let found = match self.newest::<E>(key) {
+            Err(Stop::WouldRead) if E::WITH_VALUE && self.is_known_to_be_gone(key) => {
+                self.lacks.borrow_mut().keys.pop();
+                None
+            }
+            found => found?,
+        };
+        let Some(found) = found else { return Ok(None) };
+
         let FoundVersion { version, kind, expires_at, tag, .. } = found.version();
         if kind == FoundKind::Tombstone {
             return Ok(None);
@@ -165,6 +173,24 @@ impl<S: Site> BufferView<'_, '_, S> {
         // strings.
         let tag = if self.namespace.mode() == Mode::Available { TAG_STRING } else { tag };
         Ok(Some((found, Meta { version, expires_at, tag })))
+    }
+
+    /// Returns whether a key whose value is not in memory has expired. A large value is stored apart from its expiry
+    /// time, and is not worth reading then.
+    #[cold]
+    fn is_known_to_be_gone(&self, key: &[u8]) -> bool {
+        let Some(tree) = self.site.tree(self.namespace, key).filter(|tree| tree.has_separate_values()) else {
+            return false;
+        };
+
+        let lacked = self.lacks.borrow().keys.len();
+        let has_expired =
+            |found: &FoundVersion| expired_since(found.expires_at, self.expiry_time(self.now_ms)).is_some();
+        let found = with_user_key(key, |tree_key| FoundVersion::cached(tree, tree_key, false));
+        let is_gone = matches!(found, Ok(Cached::Ready(Some(found))) if has_expired(&found))
+            && matches!(self.present::<FoundVersion>(key), Ok(None));
+        self.lacks.borrow_mut().keys.truncate(lacked);
+        is_gone
     }
 
     /// Returns the key's state in the overlay: `Some(None)` if it is gone, or `None` if the tree must be

@@ -36,9 +36,9 @@ const MOVED_MAX: usize = 128;
 /// moved to close the gaps.
 const CLOSE: usize = 32;
 
-/// The number of elements that the first step of a search examines. Each further step examines four times as
-/// many. Searching in steps avoids needless disk reads.
-const SEARCHED_FIRST: usize = 256;
+/// The number of elements that the first step of a search examines. Each further step examines eight times as
+/// many. Searching in steps avoids needless reads, because workers mostly look for an element near an end.
+const SEARCHED_FIRST: usize = 16;
 
 /// Returns the position of the element with this rank in a new list.
 pub(super) fn position(rank: u64) -> u64 {
@@ -258,7 +258,7 @@ impl<'k> LongList<'k> {
                 }
                 seen += 1;
             })?;
-            step = step.saturating_mul(4);
+            step = step.saturating_mul(8);
         }
         Ok(found)
     }

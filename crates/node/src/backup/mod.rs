@@ -38,7 +38,7 @@ pub use receive::{Held, held, receive, restore_fetched, restore_stream};
 pub use restore::{
     Restored, assign_new_identity, awaits_restore, inspect, is_backup, refuse_unfinished, restore,
 };
-pub(crate) use saves::{CHECKPOINTS, CheckpointTracker};
 pub use saves::SaveStats;
+pub(crate) use saves::{CHECKPOINTS, CheckpointTracker};
 pub use stream::Backup;
 pub(crate) use stream_slot::Participation;

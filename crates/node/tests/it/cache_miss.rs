@@ -167,3 +167,57 @@ fn a_transaction_does_not_delete_a_value_that_it_has_failed_to_copy() {
     }
     assert!(failures > 0, "no read has failed");
 }
+
+/// Regression test: every command read the value from its blob file, only to find that it had expired.
+#[test]
+fn an_expired_value_is_not_read() {
+    let mut world = World::new();
+    let node = cold(&mut world, 0, 0);
+    let mut client = Client::new(&node);
+    client.pipeline(&[vec![b"SET".to_vec(), key(0), value(0, 60_000), b"EX".to_vec(), b"1".to_vec()]]);
+    node.flush().unwrap();
+    world.clock.add(2000);
+    assert_eq!(client.text("EXISTS key:0"), "0");
+
+    let mut replies = Vec::new();
+    let request = [crate::support::request(client.namespace, &[b"STRLEN", b"key:0"])];
+    assert!(node.execute(&mut client.session, &request, &mut replies).blocked.is_none());
+    assert_eq!(replies, [Reply::Integer(0)]);
+}
+
+#[test]
+fn commands_over_a_few_cached_keys_need_no_blocking_thread() {
+    let world = World::new();
+    let fs = SimFs::new(1);
+    let node = try_open(&world.settings, &world.clock, Arc::new(fs.clone())).unwrap();
+    let mut client = Client::new(&node);
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+
+    let answer_quickly = |client: &mut Client, words: &[&[u8]]| {
+        let mut replies = Vec::new();
+        let request = [crate::support::request(client.namespace, words)];
+        let mut prefetch = node.execute(&mut client.session, &request, &mut replies).blocked.unwrap();
+        client.session.resume(runtime.block_on(prefetch.try_without_blocking())?);
+        assert!(node.execute(&mut client.session, &request, &mut replies).blocked.is_none());
+        replies.pop()
+    };
+
+    client.run("SET a 1; SET b 2 EX 1");
+    assert_eq!(answer_quickly(&mut client, &[b"KEYS", b"a*"]), Some(Reply::Array(vec![Reply::bulk("a")])));
+    assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), Some(Reply::Integer(2)));
+    client.run("SET c 3");
+    assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), Some(Reply::Integer(3)));
+
+    world.clock.add(2000);
+    assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), None, "the time must be stored first");
+    assert_eq!(client.text("DBSIZE"), "2");
+
+    node.flush().unwrap();
+    fs.set_cold_reads(1);
+    assert_eq!(answer_quickly(&mut client, &[b"KEYS", b"*"]), None);
+
+    client.pipeline(&Vec::from_iter((0..10_000).map(|i| vec![b"SET".to_vec(), key(i), Vec::new()])));
+    assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), None);
+    assert_eq!(client.text("DBSIZE"), "10002");
+    assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), Some(Reply::Integer(10_002)));
+}

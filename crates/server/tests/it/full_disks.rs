@@ -26,7 +26,8 @@ const REMOVING: &[&str] = &[
     "PERSIST string",
 ];
 const MOVING: &[&str] = &["LMOVE long active LEFT RIGHT", "RPOPLPUSH long active"];
-const ADDING: &[&str] = &["SET string new", "RPUSH short e", "HSET hash new 1", "INCR counter", "XADD stream * f v"];
+const ADDING: &[&str] =
+    &["SET string new", "RPUSH short e", "HSET hash new 1", "INCR counter", "XADD stream * f v"];
 
 const CALL: &str = "return(redis.call(unpack(ARGV)))";
 const TAKE_JOB: &str = "return(redis.call('RPUSH',KEYS[2],redis.call('LPOP',KEYS[1])))";
@@ -58,7 +59,8 @@ fn leave_free(disk: &SimFs, server: &TestServer, mib: u64) {
 /// Sends the lines as a pipeline, until no reply is caused by a change of leaders.
 fn definite(client: &mut Client, lines: &[&str]) -> Vec<String> {
     until_some("the outcome is known", || {
-        let encoded = lines.iter().flat_map(|line| encode(&Vec::from_iter(line.split(' ').map(str::as_bytes))));
+        let encoded =
+            lines.iter().flat_map(|line| encode(&Vec::from_iter(line.split(' ').map(str::as_bytes))));
         client.send(&Vec::from_iter(encoded));
 
         let replies = Vec::from_iter(lines.iter().map(|_| client.reply()));

@@ -203,3 +203,26 @@ fn bad_requests_get_clear_errors() {
     client.script(&[("MULTI", "+OK|")]);
     assert!(client.call("CHANGES $").starts_with("-ERR"));
 }
+
+/// Such pipelines take the fast path for writes, which keeps its own list of changed keys.
+#[test]
+fn a_pipeline_of_plain_writes_is_recorded() {
+    on_one_node_and_three(&[|writer, reader| {
+        for round in 0..3 {
+            let cursor = present(writer);
+            let keys = ["a", "b", "a", "c", "d", "a"];
+            let value = |index: usize| format!("{round}.{index}");
+            let set =
+                |(index, key): (usize, &&str)| encode(&[b"SET", key.as_bytes(), value(index).as_bytes()]);
+            writer.send(&Vec::from_iter(keys.iter().enumerate().flat_map(set)));
+            keys.iter().for_each(|key| assert_eq!(writer.reply(), "+OK|", "{key}"));
+
+            let feed = follow(reader, &cursor, "WITHVALUES");
+            let changes = Vec::from_iter(fields(&feed, "key").into_iter().zip(fields(&feed, "value")));
+            for (key, index) in [("a", 5), ("b", 1), ("c", 3), ("d", 4)] {
+                let listed = changes.iter().filter(|change| **change == (key, &value(index))).count();
+                assert_eq!(listed, 1, "{key} in {feed}");
+            }
+        }
+    }]);
+}

@@ -39,11 +39,11 @@ def mount(cluster: Cluster, node: Node, megabytes: int) -> None:
 
 
 def expect_full(node: Node) -> None:
-    """Asserts that the node refuses writes that add data, and reports this in `/readyz`."""
+    """Asserts that the node refuses writes that add data, and reports this, but stays ready for deletes."""
     # A node checks its free space twice a second, and only then notices what other programs have written.
     until("SET is refused", 5, lambda: "disk full" in str(call(node, "SET", "more", "x" * 9000)))
-    _, text = until("the node is not ready", 5, lambda: response if (response := node.request("GET", "/readyz"))[0] == 503 else None)
-    assert "rejects writes" in text
+    until("the node reports the problem", 5, lambda: "rejects writes" in node.get("/v1/status"))
+    until("the node is ready", 5, lambda: node.request("GET", "/readyz")[0] == 200)
 
 
 def fill(nodes: Sequence[Node]) -> int:

@@ -1,5 +1,5 @@
 //! Commands over all keys of a namespace: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. They stream one snapshot
-//! on a thread that may block.
+//! on a thread that may block, unless they need only a little data that is in memory.
 
 pub(crate) mod folders;
 pub(super) mod scan;
@@ -15,7 +15,7 @@ use crate::evaluate::keyspace::walk::{Page, PastTrees, Walk};
 use crate::local_store::LocalStore;
 use crate::session::Request;
 use bytes::Bytes;
-use kvorum_catalog::keys::range;
+use kvorum_catalog::keys::{keys_estimate, range};
 use kvorum_catalog::{NamespaceId, Result, ShardId, ShardRange};
 use kvorum_engine::{Sequence, Snapshot, Tree};
 use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions};
@@ -23,6 +23,10 @@ use std::collections::BTreeSet;
 
 /// The maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
 pub const SCAN_COUNT_MAX: u64 = 100_000;
+
+/// The number of entries that a command may examine without a thread of its own, in one shard and as a whole.
+const QUICK_SHARD_ENTRIES: u32 = 512;
+const QUICK_ENTRIES: u32 = 2_048;
 
 static NO_KEYS: BTreeSet<Vec<u8>> = BTreeSet::new();
 
@@ -35,6 +39,8 @@ pub struct KeyspaceCommand {
     now_ms: u64,
     /// Set if the command reads only one group, for a transaction across groups.
     pub(crate) group: Option<ShardRange>,
+    /// If set, the command fails instead of blocking, or of examining more entries of a shard.
+    entries_max: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -96,7 +102,7 @@ impl KeyspaceCommand {
             _ => Kind::DbSize,
         };
         let visible = VisibleKeys::of(&local.scripts.guards, request)?;
-        Ok(KeyspaceCommand { namespace, kind, visible, now_ms, group: None })
+        Ok(KeyspaceCommand { namespace, kind, visible, now_ms, group: None, entries_max: None })
     }
 
     fn options(&self) -> Option<ScanOptions<'_>> {
@@ -151,6 +157,42 @@ impl KeyspaceCommand {
         Ok(result)
     }
 
+    /// Like [`KeyspaceCommand::run_now`], but returns `None` instead of blocking or working for long. Handing a command
+    /// to another thread costs more than reading a few hundred keys.
+    pub(crate) fn run_quickly(&mut self, local: &LocalStore) -> Option<KeyspaceResult> {
+        let entries = || local.trees(self.namespace).map(|(_, tree)| keys_estimate(tree)).sum::<u64>();
+        let is_small = || entries() <= QUICK_ENTRIES.into();
+        let is_short = match self.kind {
+            Kind::Scan { count, .. } => count <= QUICK_SHARD_ENTRIES.into() || is_small(),
+            Kind::Keys { .. } => is_small(),
+            Kind::DbSize | Kind::RandomKey => true,
+        };
+        if !is_short {
+            return None;
+        }
+
+        let (snapshot, now_ms) = local.snapshot_for_scan(self.namespace);
+        self.now_ms = now_ms;
+        self.entries_max = Some(match self.kind {
+            Kind::DbSize => QUICK_ENTRIES / u32::from(self.namespace.shards()),
+            _ => QUICK_SHARD_ENTRIES,
+        });
+        let result = self.read(local, &snapshot, &NO_KEYS, None);
+        self.entries_max = None;
+
+        // The blocking run reports any error, and persists the time if that is needed.
+        let mut result = result.ok()?;
+        if let Some(expires_at) = result.expired {
+            result.depends_on = result.depends_on.max(local.time.recorded_at_sequence(expires_at)?);
+        }
+        Some(result)
+    }
+
+    fn tree(&self, local: &LocalStore, past: Option<&PastTrees<'_>>, shard: ShardId) -> Option<Tree> {
+        let tree = past.map_or_else(|| local.tree(shard), |past| past.tree(shard))?;
+        Some(self.entries_max.map_or_else(|| tree.clone(), |entries_max| tree.without_waiting(entries_max)))
+    }
+
     /// Executes the command without the keys in `hidden`. Reads `past` if it is given, which must have the shards of
     /// `group`. Blocks.
     pub(crate) fn read(
@@ -163,16 +205,16 @@ impl KeyspaceCommand {
         let mut walk = self.walk(local, snapshot);
         walk.past = past;
         walk.hidden = hidden;
-        let trees = || self.shards().iter().filter_map(|shard| tree_of(local, past, shard));
+        let trees = || Vec::from_iter(self.shards().iter().filter_map(|shard| self.tree(local, past, shard)));
         let answer = match &self.kind {
             Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk)?,
             Kind::Keys { pattern } => {
-                Answer::Keys(walk.keys(trees(), pattern, local.limits.reply_bytes_max)?)
+                Answer::Keys(walk.keys(trees().iter(), pattern, local.limits.reply_bytes_max)?)
             }
-            Kind::DbSize => Answer::Count(walk.count(trees(), &local.key_counts)?),
+            Kind::DbSize => Answer::Count(walk.count(trees().iter(), &local.key_counts)?),
             Kind::RandomKey => {
                 let seed = local.cursors.lock().draw();
-                Answer::Random(walk.random(&trees().collect::<Vec<_>>(), seed)?)
+                Answer::Random(walk.random(&Vec::from_iter(&trees()), seed)?)
             }
         };
         Ok(KeyspaceResult { answer, depends_on: snapshot.sequence(), expired: walk.expired() })
@@ -182,7 +224,7 @@ impl KeyspaceCommand {
         let Some(options) = self.options() else { return Ok(self.empty()) };
         let mut index = match self.shards().first.index {
             shard if shard > cursor.shard() => ScanPosition { shard, after: None },
-            _ => place(local, self.namespace, cursor, walk)?,
+            _ => self.place(local, cursor, walk)?,
         };
         if index.shard < self.shards().first.index {
             // The scan goes back to a shard of another group.
@@ -191,8 +233,8 @@ impl KeyspaceCommand {
         let mut page = Page::default();
         while index.shard < self.shards().end() {
             let after = index.after.take();
-            if let Some(tree) = tree_of(local, walk.past, ShardId::of(self.namespace, index.shard)) {
-                index.after = walk.page(tree, after.as_deref(), &options, &mut page)?;
+            if let Some(tree) = self.tree(local, walk.past, ShardId::of(self.namespace, index.shard)) {
+                index.after = walk.page(&tree, after.as_deref(), &options, &mut page)?;
                 if index.after.is_some() {
                     let next = local.cursors.lock().give(self.namespace, &index);
                     return Ok(Answer::Page(next, page.keys));
@@ -202,28 +244,19 @@ impl KeyspaceCommand {
         }
         Ok(Answer::Page(0, page.keys))
     }
-}
 
-fn tree_of<'t>(local: &'t LocalStore, past: Option<&'t PastTrees<'_>>, shard: ShardId) -> Option<&'t Tree> {
-    past.map_or_else(|| local.tree(shard), |past| past.tree(shard))
-}
-
-/// Resolves a cursor to the position at which the scan continues.
-fn place(
-    local: &LocalStore,
-    namespace: NamespaceId,
-    cursor: Cursor,
-    walk: &Walk<'_>,
-) -> Result<ScanPosition> {
-    let shard = ShardId { namespace: namespace.id(), index: cursor.shard() };
-    let mut after = local.cursors.lock().key(namespace, cursor);
-    if after.is_none()
-        && !cursor.is_at_start()
-        && let Some(tree) = tree_of(local, walk.past, shard)
-    {
-        after = cursor.search(tree, &walk.view(tree))?;
+    /// Resolves a cursor to the position at which the scan continues.
+    fn place(&self, local: &LocalStore, cursor: Cursor, walk: &Walk<'_>) -> Result<ScanPosition> {
+        let shard = ShardId { namespace: self.namespace.id(), index: cursor.shard() };
+        let mut after = local.cursors.lock().key(self.namespace, cursor);
+        if after.is_none()
+            && !cursor.is_at_start()
+            && let Some(tree) = self.tree(local, walk.past, shard)
+        {
+            after = cursor.search(&tree, &walk.view(&tree))?;
+        }
+        Ok(cursor.position(after.filter(|key| walk.visible.contains(key))))
     }
-    Ok(cursor.position(after.filter(|key| walk.visible.contains(key))))
 }
 
 /// Returns up to `max` keys of a hash slot from this node's tree. Blocks.

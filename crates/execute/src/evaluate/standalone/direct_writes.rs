@@ -2,10 +2,11 @@
 //! plan, an overlay or an evaluation.
 //!
 //! The command table says what these commands write, regardless of the keys' previous values. Latches, op
-//! ids, limits and the invalidation of concurrent disk reads work as in the general path. That path takes
+//! ids, limits, the history and the invalidation of concurrent disk reads work as in the general path. That path takes
 //! over if a write depends on the previous value, triggers notifications or has an idempotency key, if the
 //! namespace is nearly full, or if the store refuses the batch.
 
+use super::change_records::ChangeRecords;
 use super::direct_reads::durability;
 use crate::base::paths::ExecutionPath;
 use crate::local_store::LocalStore;
@@ -59,17 +60,17 @@ pub(crate) fn write(
     let now_ms = local.time.now();
     let commands = requests.iter().take(slots.len()).map(Request::command);
     let Some(stored) = local.for_plain_writes(namespace, commands.clone(), now_ms) else { return none };
-    // The general path persists the current time (once a second), records the history, and starts a new epoch when
-    // a shard's serial numbers have run out, which takes years.
-    if local.time.is_stale(now_ms)
-        || latches.writers().any(|writer| {
-            writer.is_exhausted() || writer.window.is_some() && !is_mutated!("direct-write-without-history")
-        })
-    {
+    // The general path persists the current time (once a second), and starts a new epoch when a shard's serial
+    // numbers have run out, which takes years.
+    if local.time.is_stale(now_ms) || latches.writers().any(|writer| writer.is_exhausted()) {
         return none;
     }
+
     let mut batch = SpareBatch::take();
-    let count = fill(&mut batch, local, &mut latches, writes().zip(&slots), now_ms);
+    let mut records = ChangeRecords::default();
+    let count = fill(&mut batch, &mut records, local, &mut latches, writes().zip(&slots), now_ms);
+    let stamps = records.add_to(&mut batch, local, &mut latches, now_ms);
+
     let taken = if count > 0 { local.store.write(&*batch, durability).ok() } else { None };
     let Some(taken) = taken else {
         // Nothing was written. Fall back to the general path, which determines the cause and whether waiting
@@ -79,6 +80,7 @@ pub(crate) fn write(
     };
     let sequence = taken.sequence();
     latches.writers().for_each(|writer| writer.taken(sequence));
+    stamps.recorded(local, &mut latches);
     drop(latches);
     local.note_plain_writes(stored, commands.take(count), now_ms);
     replies.extend(std::iter::repeat_n(Reply::Ok, count));
@@ -98,6 +100,7 @@ fn plain<'r>(request: &Request<'r>, now_ms: u64) -> Option<StringWrite<'r>> {
 /// number. Each write comes with the hash slot of its key.
 fn fill<'s, 'r: 's>(
     batch: &mut Batch,
+    records: &mut ChangeRecords,
     local: &LocalStore,
     latches: &mut Latches<'_>,
     writes: impl Iterator<Item = (&'s Request<'r>, &'s u16)>,
@@ -114,9 +117,11 @@ fn fill<'s, 'r: 's>(
             break;
         }
         let (Some(tree), Some(writer)) = (local.tree(shard), latches.get_mut(shard)) else { break };
+        let mut may_repeat = false;
         if let Some(word) = written_slots.get_mut(usize::from(slot / 64 % 16)) {
             let bit = 1 << (slot % 64);
-            if *word & bit != 0 {
+            may_repeat = *word & bit != 0;
+            if may_repeat {
                 // An earlier write in this batch may have had the same key, and two writes of a key must not
                 // share an op id, which is their version. Start a new op id, which is harmless if the keys
                 // differ.
@@ -132,6 +137,12 @@ fn fill<'s, 'r: 's>(
         let expires_at = expires_at.filter(|_| !local.mutation.is(ExecutionPath::DirectWrite));
         let attributes = Attributes { expires_at, tag: TAG_STRING };
         with_user_key(key, |key| batch.put(tree, key, version, value, attributes));
+        if writer.window.is_some() && !is_mutated!("direct-write-without-history") {
+            let keys = records.of(shard);
+            if !(may_repeat && keys.contains(key)) {
+                keys.add_write(key, Some((TAG_STRING, value)));
+            }
+        }
         count += 1;
     }
     count

@@ -6,6 +6,7 @@
 mod reads;
 mod records;
 
+use super::change_records::ChangeRecords;
 use super::multi_shard::{Replicated, add};
 use super::plan::{KnownShard, Plan};
 use crate::base::limits::{effect_bytes, effects_bytes};
@@ -32,7 +33,7 @@ use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
 use kvorum_history::ChangedKeys;
 use kvorum_model::{Effect, Effects, ErrorReply, Reply, SpaceUse, Stop};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The state that the replies to one input buffer depend on. The replies may be sent once it is durable.
@@ -96,7 +97,7 @@ pub(crate) struct LocalSite<'n> {
     /// The changes that `batch` makes to sorted sets with cached state.
     rank_changes: RankChanges,
     /// The keys that `batch` changes in shards with a history. `None` if no latched shard has one.
-    changes: Option<BTreeMap<ShardId, ChangedKeys>>,
+    changes: Option<ChangeRecords>,
     /// The shards that `batch` clears.
     cleared: BTreeSet<ShardId>,
 }
@@ -143,7 +144,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     is_dependent: Cell::default(),
                     replicated: None,
                     rank_changes: RankChanges::default(),
-                    changes: has_history.then(BTreeMap::new),
+                    changes: has_history.then(ChangeRecords::default),
                     cleared: BTreeSet::new(),
                 },
                 local,
@@ -350,7 +351,10 @@ impl LocalSite<'_> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        let stamps = self.add_records();
+        let stamps = self
+            .changes
+            .as_mut()
+            .map(|changes| changes.add_to(&mut self.batch, self.local, &mut self.latches, self.now_ms));
         self.rank_changes.begin(&self.local.ranks);
         let space_use = std::mem::take(&mut self.space_use);
         let written = full_disk::write(&self.local.store, &self.batch, self.durability, space_use);
@@ -361,7 +365,7 @@ impl LocalSite<'_> {
                 self.rank_changes.taken(&self.local.ranks);
                 self.dependencies.on(sequence);
                 self.latches.writers().for_each(|writer| writer.taken(sequence));
-                self.recorded(&stamps);
+                stamps.inspect(|stamps| stamps.recorded(self.local, &mut self.latches));
                 if note_time {
                     self.local.time.note(self.time_used_ms, sequence);
                 }

@@ -1,6 +1,7 @@
 //! Execution in standalone mode, where this node is the only replica and writes directly to its store.
 //! The commands of an input buffer run in order, on the calling thread, without waiting for the disk.
 
+mod change_records;
 pub(super) mod chunk_progress;
 pub(super) mod chunked;
 pub mod direct_reads;

@@ -18,7 +18,9 @@ pub(super) fn read_only(node: &Inner) -> Option<Finding> {
     let free_space = "free some space on that device, or delete keys of a namespace without a history; writes then resume automatically";
     let free_space = match node.other_files.latest().checkpoint_bytes >> 20 {
         0 => free_space.to_owned(),
-        mib => format!("{free_space}. A checkpoint keeps {mib} MiB: replace it with BGSAVE, or delete the directory checkpoints"),
+        mib => format!(
+            "{free_space}. A checkpoint keeps {mib} MiB: replace it with BGSAVE, or delete the directory checkpoints"
+        ),
     };
 
     let (severity, remedy) = match halt {

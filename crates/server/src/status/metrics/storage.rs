@@ -36,9 +36,14 @@ pub(super) const METRICS: &[Metric] = &[
             to.with(["other"], files.other_bytes);
         },
     ),
-    gauge("past_bytes", &[], "The part of the tables that only reads of the history and absent replicas need", |from, to| {
-        to.one(from.measures.store.past_bytes);
-    }),
+    gauge(
+        "past_bytes",
+        &[],
+        "The part of the tables that only reads of the history and absent replicas need",
+        |from, to| {
+            to.one(from.measures.store.past_bytes);
+        },
+    ),
     counter(
         "skipped_entries_total",
         &[],

@@ -1,0 +1,70 @@
+//! Adds change records to the batches of a standalone node, in namespaces with a history.
+
+use crate::local_store::LocalStore;
+use crate::namespaces::shard::Latches;
+use kvorum_catalog::ShardId;
+use kvorum_engine::{Attributes, Batch};
+use kvorum_history::{ChangedKeys, Commit, Stamp, Window};
+
+/// The keys that a batch changes in shards with a history, in the order of the shards.
+#[derive(Default)]
+pub(super) struct ChangeRecords(Vec<(ShardId, ChangedKeys)>);
+
+/// The stamp of each shard's record.
+#[derive(Default)]
+pub(super) struct Stamps(Vec<(ShardId, Stamp)>);
+
+impl ChangeRecords {
+    /// Returns the keys that the batch changes in a shard, which must have a history.
+    pub(super) fn of(&mut self, shard: ShardId) -> &mut ChangedKeys {
+        let index = self.0.binary_search_by_key(&shard, |(other, _)| *other).unwrap_or_else(|index| {
+            self.0.insert(index, (shard, ChangedKeys::default()));
+            index
+        });
+        &mut self.0.get_mut(index).expect("the shard was found or inserted").1
+    }
+
+    /// Moves the records into the batch, with one stamp for each namespace.
+    pub(super) fn add_to(
+        &mut self,
+        batch: &mut Batch,
+        local: &LocalStore,
+        latches: &mut Latches<'_>,
+        now_ms: u64,
+    ) -> Stamps {
+        let mut stamps: Vec<(ShardId, Stamp)> = Vec::with_capacity(self.0.len());
+        for (shard, keys) in self.0.drain(..) {
+            let namespace = local.namespaces.get(shard.namespace).expect("a written shard has a namespace");
+            let tree = local.tree(shard).expect("a written shard has a tree");
+            let writer = latches.writer(shard);
+
+            let earlier = stamps.last().filter(|(other, _)| other.namespace == shard.namespace);
+            let stamp = earlier.map_or_else(|| namespace.next_stamp(now_ms), |(_, stamp)| *stamp);
+            let commit = Commit::in_order(stamp, writer.write(), writer.last_op().version());
+            // The next batch has another stamp, so it must not share a version with this one.
+            writer.close();
+
+            keys.write(&commit, |key, value, attributes| batch.put(tree, key, commit.op, value, attributes));
+            if let Some(window) = writer.window.filter(|_| keys.is_flushed()) {
+                batch.put(tree, Window::KEY, commit.op, &window.encode(), Attributes::default());
+            }
+            stamps.push((shard, stamp));
+        }
+        Stamps(stamps)
+    }
+}
+
+impl Stamps {
+    /// Reports that the store has accepted the records.
+    pub(super) fn recorded(&self, local: &LocalStore, latches: &mut Latches<'_>) {
+        for of_namespace in self.0.chunk_by(|one, other| one.0.namespace == other.0.namespace) {
+            for (shard, stamp) in of_namespace {
+                let window = latches.get_mut(*shard).and_then(|writer| writer.window.as_mut());
+                window.into_iter().for_each(|window| window.reserved = *stamp);
+            }
+
+            let namespace = of_namespace.first().and_then(|(shard, _)| local.namespaces.get(shard.namespace));
+            namespace.into_iter().for_each(|namespace| namespace.changed.notify_waiters());
+        }
+    }
+}
