@@ -137,7 +137,7 @@ fn an_incremental_sweep_misses_no_orphan() {
     });
     assert!(steps.count() >= 2, "64 records at a time");
     assert_eq!(purged(), 50);
-    assert_eq!(node.inner.store.format(), 2);
+    assert!(node.inner.store.format() >= 2);
 }
 
 #[test]

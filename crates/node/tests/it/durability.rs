@@ -16,6 +16,13 @@ fn node_with(fs: &SimFs, clock: &Arc<TestClock>) -> Node {
     try_open(&settings, clock, Arc::new(fs.clone())).unwrap()
 }
 
+/// Opens a node at a cluster version that does not raise the format of a new store.
+fn node_with_first_format(fs: &SimFs) -> Node {
+    let mut settings = NodeSettings::new("/data");
+    settings.initial_version = 5;
+    try_open(&settings, &TestClock::at(crate::support::NOW), Arc::new(fs.clone())).unwrap()
+}
+
 /// Executes commands without waiting for their commit.
 fn execute(client: &mut Client, text: &str) -> (Vec<String>, Option<Commit>) {
     let commands = parse(text);
@@ -95,7 +102,7 @@ fn a_failed_sync_of_the_format_is_final_and_refuses_the_write() {
     let full = Fault { kind: FaultKind::Full, ..Fault::once(Operation::SyncDir, "") };
     for fault in [Fault::once(Operation::Sync, "FORMAT"), Fault::once(Operation::SyncDir, ""), full] {
         let fs = SimFs::new(1);
-        let node = node_on(&fs);
+        let node = node_with_first_format(&fs);
         let mut client = Client::new(&node);
         client.run("SET a 1");
         fs.inject(fault);
@@ -111,7 +118,7 @@ fn a_failed_sync_of_the_format_is_final_and_refuses_the_write() {
 #[test]
 fn a_full_disk_that_prevents_raising_the_format_is_reported_as_such() {
     let fs = SimFs::new(1);
-    let node = node_on(&fs);
+    let node = node_with_first_format(&fs);
     let mut client = Client::new(&node);
     fs.inject(Fault { kind: FaultKind::Full, ..Fault::once(Operation::Write, "FORMAT") });
     let refused = client.text("XADD s 1-1 field value");
@@ -182,10 +189,10 @@ fn a_command_that_read_a_refused_write_is_refused_too() {
     let node = node_on(&fs);
     let mut client = Client::new(&node);
     client.run("SET a 1");
-    let used: u64 = fs.files().iter().map(|(_, length)| length).sum();
-    fs.set_capacity(used + (1 << 20));
+    // Only the log lacks space. If the store knew that its disk is full, it would refuse each command by itself.
+    fs.inject(Fault { kind: FaultKind::Full, times: u64::MAX, ..Fault::once(Operation::Allocate, "wal") });
     let (key, large) = (vec![b'k'; 60_000], vec![b'x'; (1 << 20) - 1000]);
-    let fill = [vec![b"SET".to_vec(), b"large".to_vec(), large.clone()]];
+    let fill = [vec![b"SET".to_vec(), b"large".to_vec(), key.clone()]];
     while client.pipeline(&fill)[0] == Reply::Ok {}
     let replies = client.pipeline(&[
         vec![b"SET".to_vec(), key.clone(), b"never there".to_vec()],

@@ -22,7 +22,7 @@ fn the_only_node_lists_an_error_for_its_full_disk_until_there_is_room() {
     assert_eq!(unready(&node), None);
     let problem = node.problems().remove(0);
     assert_eq!((&*problem.code, problem.severity), ("read_only", Severity::Error));
-    assert!(problem.text.contains("/data has 0 bytes left") && problem.remedy.contains("free some space"));
+    assert!(problem.text.contains("0 bytes free below /data") && problem.remedy.contains("free some space"));
     fs.set_capacity(u64::MAX);
     assert_eq!(node.problems().len(), 0);
 }

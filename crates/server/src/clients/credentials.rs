@@ -163,7 +163,8 @@ async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, Stri
     let own = shared.acl.record.lock().clone();
     let mut rows = configured.changes(&shared.acl.table(), own.as_ref(), &[]);
     if !rows.is_empty() {
-        let others = credentials_of_nodes::records(shared).await;
+        // Without a record of its own, the node has nothing to compare the others' with.
+        let others = if own.is_some() { credentials_of_nodes::records(shared).await } else { Vec::new() };
         let make = |table: &UserTable| {
             let rows = configured.changes(table, own.as_ref(), &others);
             Ok((rows.clone(), rows))

@@ -15,6 +15,9 @@ const QUESTION: &[u8] = br#"{"ask":"credentials"}"#;
 
 /// The interval between comparisons while a node differs or does not answer.
 const COMPARE_EVERY: Duration = Duration::from_secs(3);
+/// How often, and after what time, the nodes are asked again for their records if one has not answered.
+const REPETITIONS_MAX: u32 = 2;
+const REPEAT_AFTER: Duration = Duration::from_millis(500);
 
 /// What a node reports about its settings.
 #[derive(Serialize, Deserialize)]
@@ -58,7 +61,16 @@ async fn ask(shared: &Shared) -> Vec<(String, Option<Report>)> {
 
 /// Returns the records of the other nodes that answer.
 pub(super) async fn records(shared: &Shared) -> Vec<Record> {
-    ask(shared).await.into_iter().filter_map(|(_, report)| Some(report?.record)).collect()
+    let mut reports = ask(shared).await;
+    // A node that has just started may reach a majority before the node that has applied a change.
+    for _ in 0..REPETITIONS_MAX {
+        if reports.iter().all(|(_, report)| report.is_some()) {
+            break;
+        }
+        tokio::time::sleep(REPEAT_AFTER).await;
+        reports = ask(shared).await;
+    }
+    reports.into_iter().filter_map(|(_, report)| Some(report?.record)).collect()
 }
 
 /// Keeps the problem `credentials_differ` up to date. Runs until the server stops.

@@ -86,7 +86,11 @@ fn add_data(client: &mut Client) {
 
 fn assert_outcome(client: &mut Client, lines: &[&str], is_accepted: bool) {
     let reply = definite(client, lines).pop().unwrap();
-    let is_expected = if is_accepted { !reply.contains('-') } else { reply.contains("disk full") };
+    let is_expected = if is_accepted {
+        !reply.split('|').any(|part| part.starts_with('-'))
+    } else {
+        reply.contains("disk full")
+    };
     assert!(is_expected, "{lines:?}: {reply}");
 }
 

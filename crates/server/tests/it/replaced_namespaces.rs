@@ -47,9 +47,13 @@ fn add_standby(server: &TestServer, shards: u16) -> String {
 
 fn switch(server: &TestServer, name: &str) {
     let mut client = server.connect();
-    // On a busy machine, a standby that has just finished its copy may still be too far behind.
-    let mut replies = (0..10_000).map(|_| client.call("STANDBY SWITCH"));
-    assert_eq!(replies.find(|reply| !reply.ends_with("behind|")).unwrap(), "+OK|");
+    // On a busy machine, a standby that has just finished its copy may still be too far behind, and the other nodes
+    // may not have reported the newest map.
+    let is_final = |reply: &String| !reply.ends_with("behind|") && !reply.ends_with("running nodes|");
+    let reply = kvorum_testkit::until_some("the standby is ready", || {
+        Some(client.call("STANDBY SWITCH")).filter(is_final)
+    });
+    assert_eq!(reply, "+OK|");
 
     client
         .script(&[(&format!("STANDBY REMOVE {name}"), "+OK|"), (&format!("NAMESPACE DROP {name}"), "+OK|")]);

@@ -35,7 +35,8 @@ pub(super) fn read_only(node: &Inner) -> Option<Finding> {
 
 /// Reports the replica groups that refuse writes because too many of their members are full.
 pub(super) fn full_groups(node: &Inner) -> Option<Finding> {
-    let control = &node.cluster.get()?.control;
+    // For a node that is alone, `read_only` says the same.
+    let control = &node.cluster.get().filter(|_| node.standalone().is_none())?.control;
     let groups = control.full_groups();
     let first = control.map().group_name(*groups.first()?);
 

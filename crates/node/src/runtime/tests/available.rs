@@ -342,9 +342,9 @@ fn an_empty_replica_serves_no_reads_until_it_is_rebuilt() {
 #[test]
 fn verification_compares_the_replicas_of_both_modes() {
     run(async {
-        let world = World::new(3);
+        // The entry that is removed below must stay above the GC watermarks. At this version, a history holds all back.
+        let world = World::empty(|settings| settings.initial_version = 5).found(3);
         world.wait_for_leaders().await;
-        // The entry that is removed below must stay above the GC watermark.
         let history = kvorum_catalog::settings::NamespaceChange::HistoryMs(3_600_000);
         world.node(1).namespaces().set("0", vec![history]).await.unwrap();
         for number in 0..60_u32 {

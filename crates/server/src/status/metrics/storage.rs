@@ -45,7 +45,7 @@ pub(super) const METRICS: &[Metric] = &[
         },
     ),
     counter(
-        "skipped_entries_total",
+        "skipped_entries",
         &[],
         "Deleted, expired and overwritten entries that scans have passed over; compaction removes those that are passed over often",
         |from, to| to.one(from.measures.store.skipped_entries),

@@ -47,13 +47,14 @@ impl Trial {
         println!("SEED={seed}: {place:?}, {settings}");
 
         let mut trial = Trial { stores: Stores::start(place, settings, seed), rng };
-        for _ in 0..ROUNDS {
+        for round in 0..ROUNDS {
             trial.age();
+            if round == 1 {
+                trial.check_visited_entries();
+            }
             trial.compare_programs();
             trial.compare(&Program::of(Form::Plain, data::reads(&mut trial.stores.young())), false);
         }
-
-        trial.check_visited_entries();
 
         if !settings.contains("eviction") && trial.rng.u8(..4) == 0 {
             trial.compare_when_full();
@@ -94,7 +95,6 @@ impl Trial {
 
     /// Reads soon stop passing over what was deleted, even if a history keeps it.
     fn check_visited_entries(&mut self) {
-        self.age();
         let replies = self.stores.run_aged(&Program::of(Form::Plain, data::turnover(PASSED_ELEMENTS)));
         assert_eq!(replies.iter().find(|reply| is_error(reply)), None);
 
