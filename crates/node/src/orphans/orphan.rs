@@ -147,6 +147,7 @@ pub(super) fn find_orphans(
     page: Vec<OwnerRecord>,
     expiry: Expiry,
 ) -> Result<(Vec<Orphan>, Vec<Bytes>)> {
+    let tree = &with_expired_keys(tree);
     let view = View::newest().of(snapshot);
     let look = Lookups {
         version: &|key| Ok(Some(tree.version_of(key, &view)?)),
@@ -161,6 +162,12 @@ pub(super) fn find_orphans(
         }
     }
     Ok((orphans, with_due_fields))
+}
+
+/// Returns a handle that also finds the keys that have expired and moved to the past. The history may still need their
+/// elements.
+fn with_expired_keys(tree: &Tree) -> Tree {
+    tree.with_past(0)
 }
 
 /// Confirms with a scan that no key refers to a collection's elements. Unlike a lookup, a scan merges all
@@ -208,6 +215,7 @@ pub(super) fn is_still_orphan(
     expiry: Expiry,
     is_final: &dyn Fn(u64) -> bool,
 ) -> Result<bool> {
+    let tree = with_expired_keys(tree);
     let view = View::newest();
     let look = Lookups {
         version: &|key| match tree.version_of_cached(key, &view)? {

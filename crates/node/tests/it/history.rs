@@ -170,3 +170,26 @@ fn a_long_pipeline_and_a_long_command_are_recorded_completely() {
     assert_eq!(changes(&node, filled), "copy= set=");
     assert_eq!(read_at(&node, filled, "SINTERCARD 1 set; EXISTS copy"), "30000 0");
 }
+
+/// Regression test: the key had moved to the past, so the sweep took its elements for garbage.
+#[test]
+fn an_expired_collection_keeps_its_elements_while_the_history_includes_it() {
+    let world = World::new();
+    let node = world.open();
+    set_history(&node, "1h");
+    // The floors pass only durable writes.
+    node.set_durability(Durability::Synced);
+    let members = String::from_iter((0..200).map(|member| format!(" {member}")));
+    Client::new(&node).run(&format!("SADD set{members}; EXPIRE set 10"));
+
+    pass(&world, &node, 150);
+    // Until a restart, the row cache may still have the key.
+    drop(node);
+
+    let node = world.open();
+    pass(&world, &node, 150);
+    assert!(node.measures().store.past_bytes > 0);
+    assert_eq!(node.stats().orphans_purged, 0);
+    assert_eq!(Client::new(&node).text("EXISTS set"), "0");
+    assert_eq!(read_at(&node, HistoryPoint::Time(NOW + 5000), "SCARD set; SISMEMBER set 7"), "200 1");
+}
