@@ -267,10 +267,10 @@ fn scans_stop_crossing_a_few_dead_entries_in_a_large_table() {
 fn a_memtable_that_is_mostly_deleted_is_flushed_once_the_floor_has_passed_it() {
     let mut fixture = Fixture::new(3);
     fixture.write(|batch, tree, version| {
-        (0..3000).for_each(|n| batch.put(tree, &key(n), version, b"", Attributes::default()))
+        (0..3000).for_each(|n| batch.put(tree, &key(n), version, b"", Attributes::default()));
     });
     fixture.write(|batch, tree, version| {
-        (LIVE..3000).for_each(|n| batch.delete(tree, &key(n), version, Attributes::default()))
+        (LIVE..3000).for_each(|n| batch.delete(tree, &key(n), version, Attributes::default()));
     });
 
     for (floor, is_flushed) in [(1, false), (2, true)] {
