@@ -63,13 +63,11 @@ fn bugs_of_compaction_are_caught() {
     ]);
 }
 
+/// `RunDroppedBeforeHorizon` is omitted, because the crash test rarely raises all three floors that far. A test in `past`
+/// catches it.
 #[test]
 fn bugs_of_the_past_are_caught() {
-    must_be_caught(&[
-        Mutation::PastIgnored,
-        Mutation::TombstoneMovedTooEarly,
-        Mutation::RunDroppedBeforeHorizon,
-    ]);
+    must_be_caught(&[Mutation::PastIgnored, Mutation::TombstoneMovedTooEarly]);
 }
 
 #[test]

@@ -192,6 +192,13 @@ fn expired_and_cleared_entries_and_change_records_leave_the_present() {
 }
 
 #[test]
+#[should_panic(expected = "the horizon has not passed them")]
+fn a_run_that_is_dropped_before_the_horizon_is_noticed() {
+    kvorum_engine::mutate(Some(kvorum_engine::Mutation::RunDroppedBeforeHorizon));
+    expired_and_cleared_entries_and_change_records_leave_the_present();
+}
+
+#[test]
 fn checkpoints_exports_and_salvage_include_the_past() {
     let mut fixture = Fixture::new(3);
     fixture.churn(5, 500);
