@@ -1,10 +1,12 @@
-//! Picks a random key from a tree. The tree's landmarks split it into segments with similar numbers of entries,
-//! whatever the names of the keys, and the key is chosen among all keys of a few random segments.
+//! Picks a random key from a tree.
+//!
+//! The engine's sampling succeeds unless few of the tree's entries are existing keys. Then the tree's landmarks split it
+//! into segments with similar numbers of entries, and the key is chosen among all keys of a few random segments.
 
 use crate::error::Result;
 use crate::keys::{KeyKind, USER_KEYS_END, keys_estimate};
 use bytes::Bytes;
-use kvorum_engine::{Direction, Found, Tree, View};
+use kvorum_engine::{Direction, Tree, View};
 
 /// A tree with at most this many entries for keys is a single segment.
 const UNSPLIT_ENTRIES_MAX: u64 = 128;
@@ -15,13 +17,34 @@ const KEYS_MIN: u64 = 64;
 /// Once a key has been found, no more than this many segments are read in total.
 const SEGMENTS_MAX: usize = 128;
 
-/// Returns a random key for which `exists` returns true, or `None` if there is none. Blocks for a time
-/// proportional to the square root of the tree's size, or longer if most keys are deleted or have expired.
+/// Returns whether a key with this expiry time exists.
+pub type KeyExists<'e> = &'e mut dyn FnMut(&[u8], Option<u64>) -> bool;
+
+/// Returns a random key that `exists`, or `None` if there is none. Blocks.
 pub fn random_key(
     tree: &Tree,
     view: &View<'_>,
     dice: &mut fastrand::Rng,
-    exists: &mut dyn FnMut(&[u8], &Found) -> bool,
+    exists: KeyExists<'_>,
+) -> Result<Option<Bytes>> {
+    let mut random_below = |end| dice.u64(..end);
+    let sampled = tree.sample_key(KeyKind::User as u8, view, &mut random_below, &mut |key, found| {
+        exists(&key[1..], found.expires_at)
+    })?;
+
+    match sampled {
+        // The copy does not pin the memtable.
+        Some(key) => Ok(Some(Bytes::copy_from_slice(&key[1..]))),
+        None => scan_segments(tree, view, dice, exists),
+    }
+}
+
+/// Takes a time proportional to the square root of the tree's size, or longer if most keys are deleted or have expired.
+fn scan_segments(
+    tree: &Tree,
+    view: &View<'_>,
+    dice: &mut fastrand::Rng,
+    exists: KeyExists<'_>,
 ) -> Result<Option<Bytes>> {
     let bounds = segment_bounds(tree, dice)?;
     let mut segments: Vec<_> = bounds.iter().zip(bounds.iter().skip(1)).collect();
@@ -35,7 +58,7 @@ pub fn random_key(
         for entry in tree.range(&from[..]..&to[..], view, Direction::Forward)?.keys_only() {
             let (key, found) = entry?;
             let key = key.slice(1..);
-            if exists(&key, &found) {
+            if exists(&key, found.expires_at) {
                 seen += 1;
                 if dice.u64(..seen) == 0 {
                     chosen = Some(key);
@@ -111,19 +134,47 @@ mod tests {
         (store, tree)
     }
 
-    /// Returns the number of different keys among 1,000 draws.
-    fn different_keys(tree: &Tree) -> usize {
-        let mut dice = fastrand::Rng::with_seed(2);
-        let mut examined = 0;
-        let mut exists = |_: &[u8], _: &Found| {
-            examined += 1;
-            true
-        };
-        let draw = |_| random_key(tree, &View::newest(), &mut dice, &mut exists).unwrap().unwrap();
-        let keys: BTreeSet<_> = (0..1_000).map(draw).collect();
+    type Draw = fn(&Tree, &View<'_>, &mut fastrand::Rng, KeyExists<'_>) -> Result<Option<Bytes>>;
 
-        assert!(examined < 1_000 * 600, "{examined} keys were examined");
-        keys.len()
+    /// Returns the number of different keys among 1,000 draws, for the worse of the two methods.
+    fn different_keys(tree: &Tree) -> usize {
+        let methods: [(Draw, usize); 2] = [(random_key, 5), (scan_segments, 600)];
+        let different = methods.map(|(draw, examined_max)| {
+            let mut dice = fastrand::Rng::with_seed(2);
+            let mut examined = 0;
+            let mut exists = |_: &[u8], _| {
+                examined += 1;
+                true
+            };
+            let draws =
+                (0..1_000).map(|_| draw(tree, &View::newest(), &mut dice, &mut exists).unwrap().unwrap());
+            let keys = BTreeSet::from_iter(draws);
+
+            assert!(examined < 1_000 * examined_max, "{examined} keys were examined");
+            keys.len()
+        });
+        different[0].min(different[1])
+    }
+
+    #[test]
+    fn a_key_is_not_favoured_for_its_place_or_its_versions() {
+        let (store, tree) = filled(1_000);
+        store.flush().unwrap();
+
+        // A tenth of the keys get ten more versions, in the memtable.
+        let mut batch = Batch::new();
+        for version in 2..12 {
+            (0..100)
+                .for_each(|number| batch.put(&tree, &skewed(number), version, b"v", Attributes::default()));
+        }
+        store.write(&batch, Durability::Buffered).unwrap().wait().unwrap();
+
+        let rewritten = BTreeSet::from_iter((0..100).map(|number| skewed(number)[1..].to_vec()));
+        let mut dice = fastrand::Rng::with_seed(4);
+        let draws = (0..5_000).map(|_| random_key(&tree, &View::newest(), &mut dice, &mut |_, _| true));
+        let hits =
+            draws.filter(|key| rewritten.contains(&key.as_ref().unwrap().as_ref().unwrap()[..])).count();
+        assert!((400..600).contains(&hits), "{hits}");
     }
 
     // Regression: the key after a random byte string was taken, which favours keys after large gaps.

@@ -35,12 +35,20 @@ def send(connection: Connection, pattern: Pattern, data: Data, uses: int) -> Non
         sys.exit(f"{commands[0][0]!r} failed: {error[0].decode().strip()}")
 
 
-def cost_us(server: Server, pattern: Pattern, data: Data, options: Options) -> float:
-    """Returns the CPU time of one use. The first use is not counted."""
+def pipeline_depth(server: Server, pattern: Pattern, data: Data, options: Options) -> int:
+    """Returns the number of uses that fit in `PIPELINE_SECONDS`. The first use is not timed, because it may fill a cache."""
     with server.connect(timeout=600) as connection:
+        send(connection, pattern, data, 1)
+
         began = time.monotonic()
         send(connection, pattern, data, 1)
-        depth = max(1, min(options.pipeline, int(PIPELINE_SECONDS / (time.monotonic() - began))))
+        return max(1, min(options.pipeline, int(PIPELINE_SECONDS / (time.monotonic() - began))))
+
+
+def cost_us(server: Server, pattern: Pattern, data: Data, depth: int, options: Options) -> float:
+    """Returns the CPU time of one use."""
+    with server.connect(timeout=600) as connection:
+        connection.call("PING")
 
         uses = 0
         before = cpu_us(server)
@@ -49,6 +57,12 @@ def cost_us(server: Server, pattern: Pattern, data: Data, options: Options) -> f
             send(connection, pattern, data, depth)
             uses += depth
         return (cpu_us(server) - before) / uses
+
+
+def compare(sides: list[tuple[Server, Data]], pattern: Pattern, options: Options) -> list[float]:
+    """Returns the CPU time of one use on each server. All get the same depth, because a round trip costs more than most commands."""
+    depth = min(pipeline_depth(server, pattern, data, options) for server, data in sides)
+    return [cost_us(server, pattern, data, depth, options) for server, data in sides]
 
 
 def start(cluster: Cluster, name: str) -> Server:
@@ -71,7 +85,7 @@ def measure(family: Family, names: list[str], size: int, passed: int, options: O
         settle(servers, interval=0.1)
 
         sides = [(server, Data(size, passed, Random(1))) for server in servers]
-        return {name: [cost_us(server, family.patterns[name], data, options) for server, data in sides] for name in names}
+        return {name: compare(sides, family.patterns[name], options) for name in names}
 
 
 def main() -> None:

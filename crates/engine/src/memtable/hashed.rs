@@ -11,7 +11,7 @@ use super::{Keys, Memtable, MemtableEntry, RangeCursor, ShadowPredicate, Summary
 use crate::error::Result;
 use crate::options::KeySections;
 use crate::prefetch::prefetch_all;
-use crate::sst::{Access, Head};
+use crate::sst::{Access, Head, RandomBelow};
 use crate::types::{Kind, Sequence, Space, Version};
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, RwLock};
@@ -280,6 +280,15 @@ impl Memtable for HashMemtable {
                 .filter_map(|position| self.entries.get(position))
                 .map(|entry| Bytes::copy_from_slice(entry.key())),
         );
+    }
+
+    fn data_entries(&self) -> u64 {
+        self.entries.len().into()
+    }
+
+    fn random_entry(&self, random_below: RandomBelow<'_>) -> Option<MemtableEntry> {
+        let index = random_below(self.data_entries().max(1));
+        self.entries.get(u32::try_from(index).ok()?).map(Entry::share)
     }
 
     fn entries_with(&self, first: u8) -> Option<u64> {

@@ -20,7 +20,7 @@ pub(crate) use stretch::RangeCursor;
 pub(crate) use survivors::ShadowPredicate;
 
 use crate::error::Result;
-use crate::sst::{Access, Head};
+use crate::sst::{Access, Head, RandomBelow};
 use crate::types::{Sequence, Space, Version};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -97,6 +97,12 @@ pub(crate) trait Memtable: Send + Sync {
 
     /// Appends every `step`-th key to `keys`, unsorted.
     fn sample(&self, step: usize, keys: &mut Vec<Bytes>);
+
+    /// Returns the number of data entries.
+    fn data_entries(&self) -> u64;
+
+    /// Returns one of the data entries, if there is any.
+    fn random_entry(&self, random_below: RandomBelow<'_>) -> Option<MemtableEntry>;
 
     /// Returns the number of entries whose key begins with this byte, or `None` if it is unknown.
     fn entries_with(&self, first: u8) -> Option<u64>;

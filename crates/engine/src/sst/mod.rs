@@ -10,6 +10,7 @@ mod index;
 mod iter;
 mod meta;
 mod properties;
+mod sample;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ pub(crate) use meta::{BlobPointer, TableMeta};
 #[cfg(test)]
 pub(crate) use properties::BlobUse;
 pub(crate) use properties::{LateBits, Properties};
+pub(crate) use sample::{RandomBelow, SLOTS_PER_ENTRY};
 pub(crate) use table::{Access, Lookup, LookupOutcome, Table, hash_file, hash_file_paced};
 pub(crate) use writer::{TableOptions, TableWriter};
 

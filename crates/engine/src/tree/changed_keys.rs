@@ -8,7 +8,7 @@ use crate::sst::Reading;
 use crate::types::{Sequence, Space, TreeId, Version};
 use crate::view::View;
 use bytes::Bytes;
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Acquire;
 
@@ -57,7 +57,8 @@ impl Tree {
     /// which may be the earlier of the two. Entries that the expiry floor has removed do not count as changed.
     ///
     /// Returns `None` if there are more than `keys_max` such keys, or if any key may differ because the tree was
-    /// cleared, has ingested files, or had its expiry floor lowered.
+    /// cleared, has ingested files, or had its expiry floor lowered. A handle [that does not wait](Tree::without_waiting)
+    /// also returns `None` if some of the changes are in tables, or if they have more entries than it may examine.
     ///
     /// # Errors
     /// `Io` and `Damaged` from reading files.
@@ -82,32 +83,46 @@ impl Tree {
         {
             return Ok(None);
         }
-        let mut keys = HashSet::<Bytes>::new();
+
+        // A flush raises `flushed` before it removes its memtables, so the pinned ones have all later entries.
+        let needs_tables = self.state.flushed.load(Acquire) > earlier;
+        if needs_tables && !self.may_wait() {
+            return Ok(None);
+        }
+
+        let mut keys = BTreeSet::<Bytes>::new();
+        let mut entries_left = self.entries_max.map_or(u64::MAX, u64::from);
         let mut add = |key: &[u8]| {
             if key.starts_with(prefix) && !keys.contains(key) {
                 // Copy the key so that it does not pin the block or memtable that it was read from.
                 keys.insert(Bytes::copy_from_slice(key));
             }
-            if keys.len() > keys_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            entries_left = entries_left.saturating_sub(1);
+            if keys.len() > keys_max || entries_left == 0 {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
         };
-        if sources
-            .memtables()
-            .try_for_each(|memtable| memtable.keys_between(earlier, later, &mut add))
-            .is_break()
-        {
-            return Ok(None);
-        }
-        let (bounds, wanted) = (Bounds::prefix(prefix), Wanted::FlushedAbove(earlier));
-        let cursors = sources.cursors_of(Space::Data, &bounds, false, wanted, Reading::Cache)?;
-        let mut merge = Merge::new(cursors, Space::Data, false);
-        while let Some(head) = merge.head() {
-            if earlier < head.sequence && head.sequence <= later && add(merge.key()).is_break() {
+
+        for memtable in sources.memtables() {
+            if memtable.keys_between(earlier, later, &mut add).is_break() {
                 return Ok(None);
             }
-            merge.advance()?;
         }
-        let mut keys = Vec::from_iter(keys);
-        keys.sort_unstable();
-        Ok(Some(keys))
+
+        if needs_tables {
+            let wanted = Wanted::FlushedAbove(earlier);
+            let cursors =
+                sources.cursors_of(Space::Data, &Bounds::prefix(prefix), false, wanted, Reading::Cache)?;
+            let mut merge = Merge::new(cursors, Space::Data, false);
+            while let Some(head) = merge.head() {
+                if earlier < head.sequence && head.sequence <= later && add(merge.key()).is_break() {
+                    return Ok(None);
+                }
+                merge.advance()?;
+            }
+        }
+        Ok(Some(Vec::from_iter(keys)))
     }
 }

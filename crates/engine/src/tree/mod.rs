@@ -9,6 +9,7 @@ mod landmarks;
 mod live_bytes;
 mod lookup;
 mod misses;
+mod sample;
 mod scan;
 mod sidecar;
 mod skipped;
@@ -66,7 +67,8 @@ impl Tree {
 
     /// Returns a handle for a thread that must not block. Its [`Tree::range`] and [`Tree::prefix`], and their iterators,
     /// fail with `WouldRead` instead of waiting for the disk or examining more than `entries_max` entries or KiB.
-    /// [`Tree::landmarks`] always fails so. The other methods are unchanged.
+    /// [`Tree::version_of`] and [`Tree::sample_key`] fail so instead of waiting, and [`Tree::landmarks`] always does.
+    /// [`Tree::changed_keys`] gives up sooner. The other methods are unchanged.
     #[must_use]
     pub fn without_waiting(&self, entries_max: u32) -> Tree {
         Tree { entries_max: Some(entries_max), ..self.clone() }
@@ -77,14 +79,16 @@ impl Tree {
         self.entries_max.is_none()
     }
 
+    fn access(&self) -> Access {
+        if self.may_wait() { Access::Wait } else { Access::Cached }
+    }
+
     fn range_within(&self, bounds: Bounds, view: &View<'_>, direction: Direction) -> Result<Range> {
-        let (access, limit) = match self.entries_max {
-            Some(entries) => {
-                (Access::Cached, ScanLimit { entries: entries.into(), bytes: u64::from(entries) << 10 })
-            }
-            None => (Access::Wait, ScanLimit::NONE),
+        let limit = match self.entries_max {
+            Some(entries) => ScanLimit { entries: entries.into(), bytes: u64::from(entries) << 10 },
+            None => ScanLimit::NONE,
         };
-        self.scan_by(bounds, view, direction, access, limit).map(Range::new)
+        self.scan_by(bounds, view, direction, self.access(), limit).map(Range::new)
     }
 
     /// Returns the entries that a read through `view` needs.
@@ -204,9 +208,9 @@ impl Tree {
     /// # Errors
     /// As [`Tree::get`].
     pub fn version_of(&self, key: &[u8], view: &View<'_>) -> Result<Option<FoundVersion>> {
-        match self.version_by(key, view, Access::Wait)? {
+        match self.version_by(key, view, self.access())? {
             Cached::Ready(found) => Ok(found),
-            Cached::WouldRead => unreachable!("a blocking lookup never returns WouldRead"),
+            Cached::WouldRead => Err(Error::WouldRead),
         }
     }
 

@@ -1,30 +1,31 @@
-//! Keeps the number of keys of large trees from one `DBSIZE` to the next, so that only the keys that have been
+//! Keeps the number of keys of each tree from one `DBSIZE` to the next, so that only the keys that have been
 //! written in between are read again.
 //!
 //! A count belongs to a snapshot, in which the former entries of those keys are looked up. It also has the nearest
 //! expiry times, because keys expire without a write.
 
 use kvorum_catalog::Result;
-use kvorum_catalog::keys::{keys_estimate, range_in, user_key};
-use kvorum_engine::{Baseline, ChangeMark, FoundKind, Snapshot, Tree, TreeId, View};
+use kvorum_catalog::keys::{KeyKind, keys_estimate, range_in};
+use kvorum_engine::{Baseline, FoundKind, Snapshot, Tree, TreeId, View};
 use kvorum_model::expired_since;
 use kvorum_model::is_internal_key;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
-
-/// The number of keys from which the count of a tree is kept.
-const KEYS_MIN: u64 = 2_048;
 
 /// A count is kept for this many calls of [`KeyCounts::forget_unused`], because its snapshot keeps compaction from
 /// freeing space. Monitoring usually asks at least once a minute.
 const UNUSED_SECONDS_MAX: u32 = 90;
 
+/// A tree with fewer keys is cheap to read again, so its count is kept only between calls in quick succession.
+const LARGE_TREE_KEYS: u64 = 2_048;
+const SMALL_UNUSED_SECONDS_MAX: u32 = 1;
+
 /// Looking up a changed key twice costs about as much as iterating over this many keys.
 const LOOKUP_COST: u64 = 8;
 
-/// The maximum number of changed keys that are looked up, which bounds their memory.
+/// The number of changed keys that are always looked up, and the maximum, which bounds their memory.
+const CHANGED_MIN: u64 = 4;
 const CHANGED_MAX: u64 = 1 << 17;
 
 /// A count has at most one expiry time for this many keys. All keys are read again when the last of these times has
@@ -57,15 +58,8 @@ struct Kept {
     count: Arc<Mutex<Option<TreeCount>>>,
     /// The number of expiry times that the count may have.
     expiries_max: u64,
-    unused_seconds: u32,
-    last: Option<LastResult>,
-}
-
-/// A result that is repeated while its tree has the same mark, at these times.
-struct LastResult {
-    mark: ChangeMark,
-    times_ms: RangeInclusive<u64>,
-    counted: Counted,
+    /// The number of calls of [`KeyCounts::forget_unused`] that the count survives.
+    seconds_left: u32,
 }
 
 /// The keys of a tree in one snapshot, at any time in `from_ms..=until_ms`.
@@ -77,6 +71,8 @@ struct TreeCount {
     lasting: u64,
     /// The numbers of the others by their expiry times, which are in `from_ms..until_ms`.
     expiring: BTreeMap<u64, u64>,
+    /// The sum of those numbers.
+    expiring_keys: u64,
     /// Like [`Counted::expired`], for the keys that have expired by `from_ms`.
     expired: Option<u64>,
     expiries_max: usize,
@@ -91,67 +87,48 @@ impl KeyCounts {
     /// Counts the keys that a tree has in `snapshot` at the time `now_ms`. Blocks, unless the handle of the tree does not
     /// wait.
     pub(crate) fn count(&self, tree: &Tree, snapshot: &Snapshot, now_ms: u64) -> Result<Counted> {
-        let mark = tree.change_mark(snapshot);
-        if let Some(counted) = mark.and_then(|mark| self.unchanged(tree.id(), mark, now_ms)) {
-            return Ok(counted);
-        }
-
-        let (counted, until_ms) = self.count_again(tree, snapshot, now_ms)?;
-        let mut trees = self.trees.lock();
-        let kept = trees.entry(tree.id()).or_default();
-        kept.last = mark.map(|mark| LastResult { mark, times_ms: now_ms..=until_ms, counted });
-        Ok(counted)
-    }
-
-    /// Returns the last result for a tree, if no key has been written or has expired since.
-    fn unchanged(&self, tree: TreeId, mark: ChangeMark, now_ms: u64) -> Option<Counted> {
-        let mut trees = self.trees.lock();
-        let kept = trees.get_mut(&tree)?;
-        kept.unused_seconds = 0;
-
-        let last = kept.last.as_ref()?;
-        (last.mark == mark && last.times_ms.contains(&now_ms)).then_some(last.counted)
-    }
-
-    /// Returns the count, and the last time at which it holds.
-    fn count_again(&self, tree: &Tree, snapshot: &Snapshot, now_ms: u64) -> Result<(Counted, u64)> {
-        let result = |count: &TreeCount| (count.at(now_ms), count.next_expiry(now_ms));
         let estimate = keys_estimate(tree);
-        if estimate < KEYS_MIN {
-            self.trees.lock().remove(&tree.id());
-            return Ok(result(&TreeCount::read(tree, snapshot, now_ms, 0)?));
-        }
-        if !tree.may_wait() {
-            return Err(kvorum_engine::Error::WouldRead.into());
+        let place = self.place_of(tree.id(), estimate);
+        let kept = if tree.may_wait() { Some(place.lock()) } else { place.try_lock() };
+        let mut kept = kept.ok_or(kvorum_engine::Error::WouldRead)?;
+
+        let changed_max = (estimate / LOOKUP_COST).clamp(CHANGED_MIN, CHANGED_MAX) as usize;
+        if let Some(count) = &mut *kept
+            && count.update(tree, snapshot, now_ms, changed_max)?
+        {
+            return Ok(count.at(now_ms));
         }
 
-        let (kept, expiries_max) = self.reserve(tree.id(), estimate / KEYS_PER_EXPIRY);
-        let mut kept = kept.lock();
-        let changed_max = (estimate / LOOKUP_COST).min(CHANGED_MAX) as usize;
-        let updated = kept.take().map(|count| count.update(tree, snapshot, now_ms, changed_max));
-        let count = match updated.transpose()?.flatten() {
-            Some(count) => count,
-            None => TreeCount::read(tree, snapshot, now_ms, expiries_max as usize)?,
-        };
-        Ok(result(kept.insert(count)))
+        let expiries_max = self.reserve(tree.id(), estimate / KEYS_PER_EXPIRY);
+        let count = TreeCount::read(tree, snapshot, now_ms, expiries_max as usize)?;
+        Ok(kept.insert(count).at(now_ms))
     }
 
-    /// Returns the place for the count of a tree, and how many of the `wanted` expiry times it may have.
-    fn reserve(&self, tree: TreeId, wanted: u64) -> (Arc<Mutex<Option<TreeCount>>>, u64) {
+    /// Returns the place for the count of a tree with about this many keys, and keeps it for a while.
+    fn place_of(&self, tree: TreeId, keys: u64) -> Arc<Mutex<Option<TreeCount>>> {
+        let mut trees = self.trees.lock();
+        let kept = trees.entry(tree).or_default();
+        kept.seconds_left =
+            if keys < LARGE_TREE_KEYS { SMALL_UNUSED_SECONDS_MAX } else { UNUSED_SECONDS_MAX };
+        Arc::clone(&kept.count)
+    }
+
+    /// Returns how many of the `wanted` expiry times the count of a tree may have.
+    fn reserve(&self, tree: TreeId, wanted: u64) -> u64 {
         let mut trees = self.trees.lock();
         let free = self.expiries_max.saturating_sub(trees.values().map(|kept| kept.expiries_max).sum());
         let kept = trees.entry(tree).or_default();
         // The first tree must leave room for the other shards of its namespace.
         kept.expiries_max = kept.expiries_max.max(wanted.min(free / 16));
-        kept.unused_seconds = 0;
-        (Arc::clone(&kept.count), kept.expiries_max)
+        kept.expiries_max
     }
 
     /// Drops the counts that are no longer asked for. Called once a second.
     pub fn forget_unused(&self) {
         self.trees.lock().retain(|_, kept| {
-            kept.unused_seconds += 1;
-            kept.unused_seconds <= UNUSED_SECONDS_MAX
+            let is_kept = kept.seconds_left > 0;
+            kept.seconds_left = kept.seconds_left.saturating_sub(1);
+            is_kept
         });
     }
 
@@ -170,6 +147,7 @@ impl TreeCount {
             until_ms: u64::MAX,
             lasting: 0,
             expiring: BTreeMap::new(),
+            expiring_keys: 0,
             expired: None,
             expiries_max,
         };
@@ -182,33 +160,36 @@ impl TreeCount {
         Ok(count)
     }
 
-    /// Moves the count to another snapshot and time. Returns `None` if all keys must be read.
-    fn update(
-        mut self,
-        tree: &Tree,
-        snapshot: &Snapshot,
-        now_ms: u64,
-        changed_max: usize,
-    ) -> Result<Option<TreeCount>> {
+    /// Moves the count to another snapshot and time. Returns `false` if all keys must be read. An error leaves the count
+    /// as it was.
+    fn update(&mut self, tree: &Tree, snapshot: &Snapshot, now_ms: u64, changed_max: usize) -> Result<bool> {
         if !self.covers(now_ms) {
-            return Ok(None);
+            return Ok(false);
         }
         let baseline = tree.baseline(snapshot);
-        let Some(changed) = tree.changed_keys(&user_key(b""), &self.baseline, snapshot, changed_max)? else {
-            return Ok(None);
+        let Some(changed) =
+            tree.changed_keys(&[KeyKind::User as u8], &self.baseline, snapshot, changed_max)?
+        else {
+            return Ok(false);
         };
-        self.forget_before(now_ms.saturating_sub(PASSED_MS));
-        let former = std::mem::replace(&mut self.baseline, baseline);
+
         let expiry_in = |key: &[u8], snapshot: &Snapshot| -> Result<Option<Option<u64>>> {
             let found = tree.version_of(key, &View::newest().of(snapshot))?;
             Ok(found.filter(|found| found.kind == FoundKind::Value).map(|found| found.expires_at))
         };
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
         for key in changed.into_iter().filter(|key| !is_internal_key(&key[1..])) {
             // Compaction may have removed a former entry that has expired. It then stays in the count, as expired.
-            expiry_in(&key, former.snapshot())?.into_iter().for_each(|expiry| self.remove(expiry));
-            expiry_in(&key, snapshot)?.into_iter().for_each(|expiry| self.add(expiry));
+            removed.extend(expiry_in(&key, self.baseline.snapshot())?);
+            added.extend(expiry_in(&key, snapshot)?);
         }
-        Ok(self.covers(now_ms).then_some(self))
+
+        self.baseline = baseline;
+        self.forget_before(now_ms.saturating_sub(PASSED_MS));
+        removed.into_iter().for_each(|expiry| self.remove(expiry));
+        added.into_iter().for_each(|expiry| self.add(expiry));
+        Ok(self.covers(now_ms))
     }
 
     fn covers(&self, now_ms: u64) -> bool {
@@ -217,9 +198,11 @@ impl TreeCount {
 
     fn forget_before(&mut self, from_ms: u64) {
         self.from_ms = self.from_ms.max(from_ms);
-        let later = self.expiring.split_off(&self.from_ms);
-        let earlier = std::mem::replace(&mut self.expiring, later);
-        self.expired = self.expired.max(expired_since(earlier.into_keys().next_back(), self.from_ms));
+        while let Some(first) = self.expiring.first_entry().filter(|first| *first.key() < self.from_ms) {
+            let (time, keys) = first.remove_entry();
+            self.expiring_keys -= keys;
+            self.expired = self.expired.max(expired_since(Some(time), self.from_ms));
+        }
     }
 
     fn add(&mut self, expires_at: Option<u64>) {
@@ -227,10 +210,14 @@ impl TreeCount {
             self.expired = self.expired.max(Some(expired));
         } else if let Some(time) = expires_at.filter(|time| *time < self.until_ms) {
             *self.expiring.entry(time).or_default() += 1;
+            self.expiring_keys += 1;
+
             if self.expiring.len() > self.expiries_max
                 && let Some((last, keys)) = self.expiring.pop_last()
             {
-                (self.until_ms, self.lasting) = (last, self.lasting + keys);
+                self.until_ms = last;
+                self.expiring_keys -= keys;
+                self.lasting += keys;
             }
         } else {
             self.lasting += 1;
@@ -238,28 +225,31 @@ impl TreeCount {
     }
 
     fn remove(&mut self, expires_at: Option<u64>) {
-        let keys = match expires_at.filter(|time| *time < self.until_ms) {
-            Some(time) if time < self.from_ms => return,
-            Some(time) => self.expiring.entry(time).or_default(),
-            None => &mut self.lasting,
+        let Some(time) = expires_at.filter(|time| *time < self.until_ms) else {
+            debug_assert!(self.lasting > 0, "the key was counted");
+            self.lasting = self.lasting.saturating_sub(1);
+            return;
         };
-        debug_assert!(*keys > 0, "the key was counted");
-        *keys = keys.saturating_sub(1);
-        if let Some(time) = expires_at.filter(|_| *keys == 0) {
+
+        let Some(keys) = self.expiring.get_mut(&time) else {
+            debug_assert!(time < self.from_ms, "the key was counted");
+            return;
+        };
+        *keys -= 1;
+        self.expiring_keys -= 1;
+        if *keys == 0 {
             self.expiring.remove(&time);
         }
     }
 
-    /// Returns the last time up to which no further key expires.
-    fn next_expiry(&self, now_ms: u64) -> u64 {
-        self.expiring.range(now_ms..).next().map_or(self.until_ms, |(time, _)| *time)
-    }
-
     /// Returns the count at a time that it covers. A key still exists in the millisecond in which it expires.
     fn at(&self, now_ms: u64) -> Counted {
-        let passed = self.expiring.range(..now_ms).next_back().map(|(time, _)| *time);
-        let expiring: u64 = self.expiring.range(now_ms..).map(|(_, keys)| keys).sum();
-        Counted { keys: self.lasting + expiring, expired: self.expired.max(expired_since(passed, now_ms)) }
+        let passed = self.expiring.range(..now_ms);
+        let last_passed = passed.clone().next_back().map(|(time, _)| *time);
+        let passed_keys: u64 = passed.map(|(_, keys)| keys).sum();
+
+        let keys = self.lasting + self.expiring_keys - passed_keys;
+        Counted { keys, expired: self.expired.max(expired_since(last_passed, now_ms)) }
     }
 }
 

@@ -1,8 +1,9 @@
 use super::*;
+use kvorum_catalog::keys::user_key;
 use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings};
 use tempfile::TempDir;
 
-const KEYS: u64 = 2 * KEYS_MIN;
+const KEYS: u64 = 2 * LARGE_TREE_KEYS;
 
 struct Fixture {
     store: Store,
@@ -92,7 +93,9 @@ fn a_kept_count_equals_a_count_of_all_keys() {
             let is_overtaken = dice.bool() && now_ms - earlier.1 < 10;
             let moments = [(fixture.store.snapshot(), now_ms), earlier];
             for (snapshot, now_ms) in moments.iter().take(1 + usize::from(is_overtaken)) {
-                let counted = counts.count(&fixture.tree, snapshot, *now_ms).unwrap();
+                // An attempt that gives up halfway must leave the count intact.
+                let quickly = counts.count(&fixture.tree.without_waiting(16), snapshot, *now_ms);
+                let counted = quickly.or_else(|_| counts.count(&fixture.tree, snapshot, *now_ms)).unwrap();
                 let expected = fixture.expected(snapshot, *now_ms);
                 assert_eq!(counted.keys, expected.keys, "seed {seed}, round {round}");
                 assert!(counted.expired >= expected.expired && counted.expired <= Some(*now_ms));
@@ -133,4 +136,20 @@ fn a_count_is_not_used_after_the_clock_was_set_back() {
     fixture.store.compact().unwrap();
     fixture.tree.set_expiry_floor(50).unwrap();
     assert_eq!(count(), KEYS - 10);
+}
+
+/// Regression: the count of a tree that nobody wrote to kept its first snapshot for as long as monitoring asked for it,
+/// so that no tree of the store could free the space of later deletions.
+#[test]
+fn a_repeated_count_releases_its_former_snapshot() {
+    let mut fixture = Fixture::new();
+    let counts = KeyCounts::new(1 << 20);
+    fixture.put(0..KEYS, || None);
+    counts.count(&fixture.tree, &fixture.store.snapshot(), 1).unwrap();
+
+    let other = fixture.store.tree("other", TreeSettings::with_history()).unwrap();
+    fixture.write(|batch, _, version| batch.put(&other, b"key", version, b"v", Attributes::default()));
+    let snapshot = fixture.store.snapshot();
+    assert_eq!(counts.count(&fixture.tree.without_waiting(16), &snapshot, 2).unwrap().keys, KEYS);
+    assert_eq!(fixture.store.stats().snapshots, 1);
 }

@@ -4,12 +4,15 @@ use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{Error, NamespaceId};
-use kvorum_engine::{Direction, Found, FoundKind, FoundVersion, Sequence, Snapshot, Tree, View as TreeView};
+use kvorum_engine::{
+    Direction, Found, FoundKind, FoundVersion, ScanLimit, Sequence, Snapshot, Tree, View as TreeView,
+};
 use kvorum_model::{
     Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record, Reply, ScriptCall, Stop,
     TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts, rest_of,
 };
 use std::cell::Cell;
+use std::ops::ControlFlow;
 
 /// The keys of a namespace as they were when a snapshot was taken.
 pub(crate) struct SnapshotView<'s> {
@@ -175,11 +178,16 @@ pub(super) fn visit_elements(
 ) -> Result<(), Stop> {
     let direction = if range.is_backward() { Direction::Backward } else { Direction::Forward };
     let (low, high) = range.bounds();
-    for pair in tree.range(low..high, view, direction).map_err(failed)?.take(range.elements_max()) {
-        let (key, found) = pair.map_err(failed)?;
-        if each(rest_of(&key), &found.value).is_break() {
-            break;
-        }
+    let mut scan = tree.scan(low..high, view, direction, ScanLimit::NONE).map_err(failed)?;
+
+    let mut left = range.elements_max();
+    let mut show = |key: &[u8], found: Found| {
+        left -= 1;
+        each(rest_of(key), &found.value)?;
+        if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    if range.elements_max() > 0 {
+        scan.visit(ScanLimit::NONE.entries, &mut show).map_err(failed)?;
     }
     Ok(tree.check_not_dropped().map_err(failed)?)
 }

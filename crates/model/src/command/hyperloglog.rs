@@ -92,10 +92,7 @@ fn pfcount<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     if args.len() == 2 {
         return match find(context, args.at(1))? {
             None => Ok(Reply::Integer(0)),
-            Some((sketch, _)) => counted(match sketch.known_count() {
-                Some(count) => count,
-                None => hyperloglog::count(&sketch.registers()?),
-            }),
+            Some((sketch, _)) => counted(sketch.count()?),
         };
     }
     let mut union = [0; REGISTERS];

@@ -56,10 +56,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
     spec("randomkey", 1, Group::Generic, Keyspace::RandomKey)
         .flags(Flags::READONLY)
         .tips(&["request_policy:all_shards", "nondeterministic_output"])
-        .differs(
-            "Takes time proportional to the square root of a shard's size. It favors shards with many recent \
-             writes.",
-        )
+        .differs("Favors the keys of shards with many recent writes.")
         .docs("1.0.0", "Returns a random key."),
     spec("dbsize", 1, Group::Server, Keyspace::DbSize)
         .flags(Flags::READONLY.with(Flags::FAST))

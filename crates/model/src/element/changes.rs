@@ -3,7 +3,10 @@
 use super::change_totals::{BUCKET_CHANGES, ChangeTotals, Totals};
 use super::empty_ranges::EmptyRanges;
 use super::expanded::varint;
-use super::{ELEMENT_KIND, ElementRange, Incarnation, PURGE_KIND, Space, TreeKey, first_key, incarnation_of};
+use super::{
+    ELEMENT_KIND, ElementRange, INCARNATION_BYTES, Incarnation, PURGE_KIND, Space, TreeKey, first_key,
+    incarnation_of,
+};
 use crate::effects::Value;
 use crate::error::Stop;
 use crate::hints::Anchor;
@@ -11,6 +14,7 @@ use crate::invariant::Invariant;
 use crate::write_limits::WRITE_OVERHEAD_BYTES;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 /// The maximum number of element changes that are kept in a sorted array instead of a `BTreeMap`. Most
@@ -84,14 +88,19 @@ impl<'r> ElementChanges<'r> {
         }
         self.batch_bytes += change.batch_bytes(key_bytes);
         if !self.many.is_empty() {
-            let mut replaced = Totals::default();
-            if let Some(former) = self.many.get(&key) {
-                change.was_there = former.was_there;
-                self.batch_bytes -= former.batch_bytes(key_bytes);
-                replaced = former.totals();
+            match self.many.entry(key) {
+                Entry::Vacant(place) => {
+                    self.totals.adjust(place.key(), change.totals());
+                    place.insert(change);
+                }
+                Entry::Occupied(mut place) => {
+                    let former = place.get();
+                    change.was_there = former.was_there;
+                    self.batch_bytes -= former.batch_bytes(key_bytes);
+                    self.totals.adjust(place.key(), change.totals() - former.totals());
+                    place.insert(change);
+                }
             }
-            self.totals.adjust(&key, change.totals() - replaced);
-            self.many.insert(key, change);
             return;
         }
         match self.place(&key) {
@@ -108,6 +117,21 @@ impl<'r> ElementChanges<'r> {
             }
             Err(place) => self.few.insert(place, (key, change)),
         }
+    }
+
+    /// Creates a set from changes with distinct keys. If these are nearly sorted, that takes linear time.
+    fn from_distinct(mut changes: Vec<(TreeKey, ElementChange<'r>)>) -> ElementChanges<'r> {
+        let batch_bytes = changes.iter().map(|(key, change)| change.batch_bytes(tree_key(key).len())).sum();
+        if changes.len() > FEW {
+            return ElementChanges {
+                many: BTreeMap::from_iter(changes),
+                batch_bytes,
+                ..ElementChanges::default()
+            };
+        }
+
+        changes.sort_by(|(one, _), (other, _)| one.cmp(other));
+        ElementChanges { few: changes, batch_bytes, ..ElementChanges::default() }
     }
 
     fn place(&self, wanted: &[u8]) -> Result<usize, usize> {
@@ -345,21 +369,34 @@ impl<'r> ElementChanges<'r> {
     /// Replaces the placeholder ids (incarnations) of new collections in the changed keys with the final ids
     /// that `settle` returns. `settle` also receives the user key.
     pub(crate) fn settle(&mut self, settle: impl Fn(&[u8], Incarnation) -> Incarnation) {
-        for (mut key, change) in self.take() {
-            let requested = incarnation_of(tree_key(&key)).filter(|incarnation| incarnation.is_requested());
-            if let Some(incarnation) = requested {
-                let settled = settle(change.owner.as_slice(), incarnation);
-                let bytes = settled.as_bytes();
-                if let Some(place) = key.get_mut(SHARD_BYTES + 1..=SHARD_BYTES + bytes.len()) {
-                    place.copy_from_slice(bytes);
+        let mut changes = Vec::from_iter(self.take());
+        let collections = changes.chunk_by_mut(|(key, change), (next_key, next_change)| {
+            let prefix = ..=SHARD_BYTES + INCARNATION_BYTES;
+            key.get(prefix) == next_key.get(prefix) && change.owner == next_change.owner
+        });
+
+        for collection in collections {
+            let Some((key, change)) = collection.first() else { continue };
+            let requested = incarnation_of(tree_key(key)).filter(|incarnation| incarnation.is_requested());
+            let Some(requested) = requested else { continue };
+
+            let settled = settle(change.owner.as_slice(), requested);
+            for (key, _) in collection {
+                if let Some(place) = key.get_mut(SHARD_BYTES + 1..=SHARD_BYTES + INCARNATION_BYTES) {
+                    place.copy_from_slice(settled.as_bytes());
                 }
             }
-            self.insert(key, change);
         }
+        *self = ElementChanges::from_distinct(changes);
     }
 
     /// Adds changes that were made on top of these.
     pub fn extend(&mut self, later: &ElementChanges<'r>) {
+        if self.is_empty() && later.len() > FEW {
+            *self = later.clone();
+            return;
+        }
+
         // Apply the purge markers (range deletions) of `later` first, so that they drop only earlier changes
         // and none of `later` itself.
         for (key, change) in later.all() {
@@ -373,12 +410,17 @@ impl<'r> ElementChanges<'r> {
 
     /// Copies the bytes borrowed from the client's request, so that the changes can outlive it.
     pub fn into_owned(mut self) -> ElementChanges<'static> {
-        let mut owned = ElementChanges::default();
+        let mut changes = Vec::with_capacity(self.len());
+        // Adjacent changes share one copy of their owner.
+        let mut last_owner = Value::Borrowed(&[]);
         for (key, ElementChange { owner, value, was_there }) in self.take() {
+            if owner.as_slice() != last_owner.as_slice() {
+                last_owner = owner.into_owned();
+            }
             let value = value.map(Value::into_owned);
-            owned.insert(key, ElementChange { owner: owner.into_owned(), value, was_there });
+            changes.push((key, ElementChange { owner: last_owner.clone(), value, was_there }));
         }
-        owned
+        ElementChanges::from_distinct(changes)
     }
 }
 
@@ -427,124 +469,4 @@ fn between<'k>(low: &'k [u8], high: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::element::{ElementKey, Incarnation, Space, Visit, merge_changes};
-    use crate::error::Stop;
-    use bytes::Bytes;
-    use proptest::prelude::*;
-    use std::ops::ControlFlow;
-
-    const OWNER: &[u8] = b"list";
-
-    fn key(rest: &[u8]) -> TreeKey {
-        ElementKey::new(OWNER, Incarnation::new(1, 0), Space::LIST, &[rest]).tree_key().into()
-    }
-
-    fn change(value: Option<u8>) -> ElementChange<'static> {
-        let was_there = value.is_none();
-        let value = value.map(|value| Value::Owned(Bytes::from(vec![value])));
-        ElementChange { owner: Value::Borrowed(OWNER), value, was_there }
-    }
-
-    #[test]
-    fn counts_and_anchors_follow_thousands_of_changes() {
-        let mut rng = fastrand::Rng::with_seed(1);
-        let stored = Vec::from_iter((0..6_000_u16).filter(|_| rng.bool()));
-        let mut members = std::collections::BTreeSet::from_iter(stored.iter().copied());
-        let mut changes = ElementChanges::default();
-        let all = ElementRange::all(OWNER, Incarnation::new(1, 0), Space::LIST);
-
-        for step in 0..4_000 {
-            let member = rng.u16(..6_000);
-            let was_there = !members.insert(member) && members.remove(&member);
-            changes.set(7, &key(&member.to_be_bytes()), change((!was_there).then_some(1)));
-            if step % 10 > 0 {
-                continue;
-            }
-
-            let low = rng.u16(..3_000);
-            let high = rng.u16(low..6_000);
-            let range = all.clone().from(&low.to_be_bytes()).before(&high.to_be_bytes());
-            let before = stored.iter().filter(|member| (low..high).contains(*member)).count();
-            assert_eq!(
-                changes.count_after(7, &range, before as u64),
-                members.range(low..high).count() as u64
-            );
-
-            let rank = rng.u64(..members.len() as u64);
-            let below = |rank: u64| {
-                let rank = rank.min(stored.len() as u64 - 1);
-                Ok(Some((TreeKey::from_slice(&stored[rank as usize].to_be_bytes()), rank)))
-            };
-            let (rest, found) = changes.anchor_after(7, &all, rank.max(10), below).unwrap().unwrap();
-            assert_eq!(members.range(..u16::from_be_bytes([rest[0], rest[1]])).count() as u64, found);
-            assert!(found <= rank.max(10) && rank < found + 400, "{found} for {rank}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn a_range_read_includes_pending_changes(
-            before in prop::collection::btree_map(0..60u8, any::<u8>(), 0..50),
-            changed in prop::collection::vec((0..60u8, any::<Option<u8>>()), 0..80),
-            (from, to, limit, is_backward) in (0..60u8, 0..60u8, 0..70usize, any::<bool>()),
-        ) {
-            let (mut after, mut changes) = (before.clone(), ElementChanges::default());
-            for (at, value) in changed {
-                match value {
-                    Some(value) => after.insert(at, value),
-                    None => after.remove(&at),
-                };
-                changes.set(7, &key(&[at]), change(value));
-            }
-            let range = ElementRange::all(OWNER, Incarnation::new(1, 0), Space::LIST).from(&[from]).before(&[to]);
-            let range = if is_backward { range.backward() } else { range }.limit(limit);
-            let visit = |map: &BTreeMap<u8, u8>, range: &ElementRange<'_>, each: Visit<'_>| {
-                let wanted = map.iter().filter(|(at, _)| (from..to).contains(*at));
-                let wanted: Vec<_> = if range.is_backward() { wanted.rev().collect() } else { wanted.collect() };
-                for (at, value) in wanted.into_iter().take(range.elements_max()) {
-                    if each(&[*at], &Bytes::from(vec![*value])).is_break() {
-                        break;
-                    }
-                }
-                Ok(())
-            };
-            let gather = |run: &dyn Fn(Visit<'_>) -> Result<(), Stop>| {
-                let mut seen = Vec::new();
-                run(&mut |rest, value| {
-                    seen.push((rest.to_vec(), value.clone()));
-                    ControlFlow::Continue(())
-                })
-                .unwrap();
-                seen
-            };
-            let merged = gather(&|each| merge_changes(7, &range, &changes, each, |range, each| visit(&before, range, each)));
-            prop_assert_eq!(merged, gather(&|each| visit(&after, &range, each)));
-        }
-    }
-
-    #[test]
-    fn a_purge_marker_drops_only_the_earlier_changes_that_it_covers() {
-        for count in [3, 100] {
-            let mut changes = ElementChanges::default();
-            (0..count).for_each(|at| changes.set(1, &key(&[at]), change(Some(at))));
-            let marker = [&[PURGE_KIND][..], &key(&[2])[1..12]].concat();
-            // Build a range deletion (purge marker) that covers the list positions below 2.
-            let value = [&[1][..], &key(&[2])[1..]].concat();
-            let value = Some(Value::Owned(Bytes::from(value)));
-            let marked =
-                || ElementChange { owner: Value::Borrowed(OWNER), value: value.clone(), was_there: false };
-            changes.set(2, &marker, marked());
-            assert!(changes.get(1, &key(&[1])).is_some(), "another shard's");
-            changes.set(1, &marker, marked());
-            assert!(changes.get(1, &key(&[1])).is_none() && changes.get(1, &key(&[2])).is_some());
-            changes.set(1, &key(&[1]), change(Some(7)));
-            let mut all = ElementChanges::default();
-            all.set(1, &key(&[0]), change(Some(0)));
-            all.extend(&changes);
-            assert_eq!(all, changes.clone());
-            assert_eq!(all.len(), usize::from(count) + 1);
-        }
-    }
-}
+mod tests;

@@ -193,36 +193,42 @@ impl<'k> LongList<'k> {
     pub(crate) fn range(&self, context: &Context<'_, '_>, ranks: Range<usize>) -> Result<Vec<Bytes>, Stop> {
         context.expect_work(ranks.len())?;
         let mut found = Vec::with_capacity(ranks.len());
-        self.visit(context, ranks, false, &mut |element| found.push(element.clone()))?;
+        self.visit(context, ranks, false, |element| {
+            found.push(element.clone());
+            ControlFlow::Continue(())
+        })?;
         Ok(found)
     }
 
-    /// Calls `each` for the elements of `ranks`.
+    /// Calls `each` for the elements of `ranks`, until it breaks.
     pub(crate) fn visit(
         &self,
         context: &Context<'_, '_>,
         ranks: Range<usize>,
         is_backward: bool,
-        each: &mut dyn FnMut(&Bytes),
+        mut each: impl FnMut(&Bytes) -> ControlFlow<()>,
     ) -> Result<(), Stop> {
         if ranks.is_empty() {
             return Ok(());
         }
         if ranks.len() == 1 {
-            each(&self.get(context, ranks.start)?);
+            _ = each(&self.get(context, ranks.start)?);
             return Ok(());
         }
         let mut places = self.places(context, &ranks)?;
         if is_backward {
             places.reverse();
         }
-        let (mut visited, mut is_cold) = (0, false);
+
+        let mut visited = 0;
+        let mut is_cold = false;
+        let mut flow = ControlFlow::Continue(());
         for range in places {
             let range = if is_backward { range.backward() } else { range };
             let found = context.elements(&range, &mut |_, element| {
                 visited += 1;
-                each(element);
-                ControlFlow::Continue(())
+                flow = each(element);
+                flow
             });
             match found {
                 // Continue after a cache miss, so that all missing entries are recorded and fetched from the
@@ -230,11 +236,14 @@ impl<'k> LongList<'k> {
                 Err(Stop::WouldRead) => is_cold = true,
                 found => found?,
             }
+            if flow.is_break() {
+                break;
+            }
         }
         if is_cold {
             return Err(Stop::WouldRead);
         }
-        if visited == ranks.len() { Ok(()) } else { Err(self.missing()) }
+        if visited == ranks.len() || flow.is_break() { Ok(()) } else { Err(self.missing()) }
     }
 
     /// Returns the ranks of up to `enough` elements that equal `wanted`, in the order in which they are
@@ -252,11 +261,12 @@ impl<'k> LongList<'k> {
         while seen < length && found.len() < enough {
             let end = length.min(seen + step);
             let ranks = if is_backward { self.len() - end..self.len() - seen } else { seen..end };
-            self.visit(context, ranks, is_backward, &mut |element| {
-                if element == wanted && found.len() < enough {
+            self.visit(context, ranks, is_backward, |element| {
+                if element == wanted {
                     found.push(if is_backward { self.len() - 1 - seen } else { seen });
                 }
                 seen += 1;
+                if found.len() < enough { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
             step = step.saturating_mul(8);
         }

@@ -5,16 +5,25 @@
 use super::{RANK_MAX, REGISTERS, Registers};
 use std::f64::consts::LN_2;
 
-const RANKS: usize = RANK_MAX as usize + 1;
+pub(super) const RANKS: usize = RANK_MAX as usize + 1;
 
-pub(super) fn count(registers: &Registers) -> u64 {
-    let mut with_rank = [0u32; RANKS];
-    for register in registers {
-        if let Some(number) = with_rank.get_mut(usize::from(*register)) {
-            *number += 1;
-        }
+/// The number of registers with each rank.
+pub(super) type Histogram = [u32; RANKS];
+
+pub(super) fn histogram(registers: &Registers) -> Histogram {
+    // Adjacent registers often have the same rank. With separate counters, their increments do not wait for each other.
+    let mut counters = [[0_u32; 4]; 256];
+    for [first, second, third, fourth] in registers.as_chunks::<4>().0 {
+        counters[usize::from(*first)][0] += 1;
+        counters[usize::from(*second)][1] += 1;
+        counters[usize::from(*third)][2] += 1;
+        counters[usize::from(*fourth)][3] += 1;
     }
-    let [zeros, others @ .., highest] = &with_rank;
+    std::array::from_fn(|rank| counters[rank].iter().sum())
+}
+
+pub(super) fn count(with_rank: &Histogram) -> u64 {
+    let [zeros, others @ .., highest] = with_rank;
     let m = REGISTERS as f64;
     let mut sum = m * tau((m - f64::from(*highest)) / m);
     for number in others.iter().rev() {

@@ -97,9 +97,20 @@ impl HyperLogLog {
     }
 
     /// Returns the cached count from the header, if it is valid.
-    pub(crate) fn known_count(&self) -> Option<u64> {
+    fn known_count(&self) -> Option<u64> {
         let count = u64::from_le_bytes(*self.header.last_chunk()?);
         (count >> (u64::BITS - 1) == 0).then_some(count)
+    }
+
+    /// Estimates the number of distinct elements.
+    pub(crate) fn count(&self) -> Result<u64, Fault> {
+        match (self.known_count(), self.encoding) {
+            (Some(count), _) => Ok(count),
+            (None, Encoding::Dense) => Ok(count(&dense::registers(&self.body))),
+            (None, Encoding::Sparse) => {
+                Ok(estimate::count(&sparse::histogram(&self.body).ok_or(Fault::Damaged)?))
+            }
+        }
     }
 
     /// All registers.
@@ -150,7 +161,7 @@ impl HyperLogLog {
 
 /// Estimates the number of distinct elements from the registers.
 pub(crate) fn count(registers: &Registers) -> u64 {
-    estimate::count(registers)
+    estimate::count(&estimate::histogram(registers))
 }
 
 /// Sets each register to its maximum with that of `other`, so that the result counts the union.
@@ -181,6 +192,7 @@ mod tests {
             let stored = sketch.clone().changed();
             let mut read = HyperLogLog::read(&stored).unwrap();
             prop_assert_eq!(read.known_count(), None);
+            prop_assert_eq!(read.count(), Ok(count(&plain)));
             read.make_dense().unwrap();
             prop_assert!(read.registers() == Ok(plain));
             prop_assert_eq!(read.unchanged().len(), HEADER_BYTES + dense::BYTES);
@@ -193,6 +205,7 @@ mod tests {
             let value = [&b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\0"[..], &runs].concat();
             let mut sketch = HyperLogLog::read(&value).unwrap();
             let whole = sketch.registers().is_ok();
+            prop_assert_eq!(sparse::histogram(&runs).is_some(), whole);
             let raised = sketch.raise(register, rank);
             prop_assert!(!whole || raised.is_ok());
             prop_assert!(!whole || sketch.registers().is_ok());

@@ -6,6 +6,7 @@
 //! 1vvvvvll            l + 1 registers are v + 1: up to 4 of up to 32
 //! ```
 
+use super::estimate::{Histogram, RANKS};
 use super::{REGISTERS, Registers};
 use std::fmt::Write;
 
@@ -74,6 +75,22 @@ pub(super) fn registers(runs: &[u8]) -> Option<Registers> {
         (filled, read) = (end, at + run.bytes);
     }
     (filled == REGISTERS && read == runs.len()).then_some(all)
+}
+
+/// Counts the registers with each rank. Returns `None` if the runs do not add up to the number of registers.
+pub(super) fn histogram(runs: &[u8]) -> Option<Histogram> {
+    let mut with_rank = [0; RANKS];
+    let mut registers = 0;
+    let mut read = 0;
+    for (at, run) in walk(runs) {
+        registers += run.registers;
+        if registers > REGISTERS {
+            return None;
+        }
+        *with_rank.get_mut(usize::from(run.rank))? += run.registers as u32;
+        read = at + run.bytes;
+    }
+    (registers == REGISTERS && read == runs.len()).then_some(with_rank)
 }
 
 /// The result of an attempt to raise a register.

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::{Mode, NamespaceId, Result};
-use kvorum_engine::{Direction, Snapshot, Tree, View};
+use kvorum_engine::{ChangeMark, Direction, Snapshot, Tree, TreeId, View};
 use kvorum_execute::LocalStore;
 use kvorum_model::{expired_since, key_expiry};
 use parking_lot::Mutex;
@@ -45,9 +45,18 @@ pub struct Census {
 /// A cache of the latest key counts of each namespace.
 #[derive(Default)]
 pub(crate) struct Censuses {
-    known: Mutex<Option<HashMap<u16, Census>>>,
+    known: Mutex<Option<HashMap<u16, Counted>>>,
     /// When the cached counts expire, on the node's monotonic clock. Locked while keys are counted.
     good_until: Mutex<Duration>,
+}
+
+/// A census, and what it depends on. It is repeated until a key is written or expires.
+#[derive(Clone)]
+struct Counted {
+    census: Census,
+    marks: Option<Vec<(TreeId, ChangeMark)>>,
+    at_ms: u64,
+    first_expiry_ms: Option<u64>,
 }
 
 /// Totals over the counted keys: their number, the number with an expiry, and the sum of their TTLs.
@@ -56,6 +65,7 @@ struct KeyCounts {
     keys: u64,
     expires: u64,
     ttl_ms: u64,
+    first_expiry_ms: Option<u64>,
 }
 
 impl Censuses {
@@ -72,39 +82,95 @@ impl Censuses {
         if begun < *good_until {
             return Ok(());
         }
+
         let snapshot = local.store.snapshot();
-        let used = local
-            .namespaces
-            .all()
-            .filter(|namespace| !namespace.is_dropped() && local.trees(namespace.id()).next().is_some());
-        let counted =
-            used.map(|namespace| Ok((namespace.id().id(), census(local, namespace.id(), &snapshot)?)));
-        let counted: HashMap<u16, Census> = counted.collect::<Result<_>>()?;
+        let mut counted = HashMap::new();
+        for namespace in used_namespaces(local) {
+            let count = match self.unchanged(local, namespace, &snapshot) {
+                Some(count) => count,
+                None => count_namespace(local, namespace, &snapshot)?,
+            };
+            counted.insert(namespace.id(), count);
+        }
         *self.known.lock() = Some(counted);
+
         let ended = local.clock.monotonic();
         let took = ended.saturating_sub(begun);
         *good_until = if took > QUICK { ended + GOOD_FOR_MAX.min(4 * took) } else { ended };
         Ok(())
     }
 
+    /// Like [`Censuses::count`], but returns `false` instead of reading any keys or waiting.
+    pub(crate) fn count_quickly(&self, local: &LocalStore) -> bool {
+        let Some(good_until) = self.good_until.try_lock() else { return false };
+        if local.clock.monotonic() < *good_until {
+            return true;
+        }
+
+        let snapshot = local.store.snapshot();
+        let counted = used_namespaces(local)
+            .map(|namespace| Some((namespace.id(), self.unchanged(local, namespace, &snapshot)?)));
+        let Some(counted) = counted.collect() else { return false };
+        *self.known.lock() = Some(counted);
+        true
+    }
+
+    /// Returns the latest count as of now, unless a key has been written or has expired since.
+    fn unchanged(&self, local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Option<Counted> {
+        let mut count = self.known.lock().as_ref()?.get(&namespace.id())?.clone();
+        let now_ms = expiry_time(local, namespace);
+        let elapsed_ms = now_ms.checked_sub(count.at_ms)?;
+        if expired_since(count.first_expiry_ms, now_ms).is_some()
+            || *count.marks.as_ref()? != marks(local, namespace, snapshot)?
+        {
+            return None;
+        }
+
+        count.at_ms = now_ms;
+        count.census.mean_ttl_ms = count.census.mean_ttl_ms.saturating_sub(elapsed_ms);
+        Some(count)
+    }
+
     /// Returns the latest count, or `None` if there is none yet.
     pub(crate) fn get(&self, namespace: NamespaceId) -> Option<Census> {
-        self.known.lock().as_ref()?.get(&namespace.id()).copied()
+        self.known.lock().as_ref()?.get(&namespace.id()).map(|count| count.census)
     }
 }
 
-fn census(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Result<Census> {
+fn used_namespaces(local: &LocalStore) -> impl Iterator<Item = NamespaceId> {
+    let existing = local.namespaces.all().filter(|namespace| !namespace.is_dropped());
+    existing.map(|namespace| namespace.id()).filter(|namespace| local.trees(*namespace).next().is_some())
+}
+
+fn marks(
+    local: &LocalStore,
+    namespace: NamespaceId,
+    snapshot: &Snapshot,
+) -> Option<Vec<(TreeId, ChangeMark)>> {
+    local.trees(namespace).map(|(_, tree)| Some((tree.id(), tree.change_mark(snapshot)?))).collect()
+}
+
+/// Returns the time against which the keys of a namespace expire.
+fn expiry_time(local: &LocalStore, namespace: NamespaceId) -> u64 {
     let wall = local.namespaces.expiry_time(namespace.id(), local.time.now());
-    let now_ms = if namespace.mode() == Mode::Available { local.hybrid.now_ms(wall) } else { wall };
+    if namespace.mode() == Mode::Available { local.hybrid.now_ms(wall) } else { wall }
+}
+
+fn count_namespace(local: &LocalStore, namespace: NamespaceId, snapshot: &Snapshot) -> Result<Counted> {
+    let marks = marks(local, namespace, snapshot);
+    let now_ms = expiry_time(local, namespace);
     let trees: Vec<&Tree> = local.trees(namespace).map(|(_, tree)| tree).collect();
+
     let mut all = KeyCounts::default();
+    let mut factor = 1.0;
     for tree in &trees {
         all.count(tree, &user_key(b""), USER_KEYS_END, snapshot, now_ms)?;
         if all.keys > COUNTED_MAX {
-            return sampled(&trees, snapshot, now_ms, local.cursors.lock().draw());
+            (all, factor) = sampled(&trees, snapshot, now_ms, local.cursors.lock().draw())?;
+            break;
         }
     }
-    Ok(all.times(1.0))
+    Ok(Counted { census: all.times(factor), marks, at_ms: now_ms, first_expiry_ms: all.first_expiry_ms })
 }
 
 impl KeyCounts {
@@ -127,6 +193,7 @@ impl KeyCounts {
             }
             let ttl_ms =
                 key_expiry(found.tag, &found.value, found.expires_at).map(|at| at.saturating_sub(now_ms));
+            self.note_expiry(found.expires_at);
             self.keys += 1;
             self.expires += u64::from(ttl_ms.is_some());
             self.ttl_ms = self.ttl_ms.saturating_add(ttl_ms.unwrap_or(0));
@@ -135,6 +202,10 @@ impl KeyCounts {
             }
         }
         Ok(())
+    }
+
+    fn note_expiry(&mut self, expires_at: Option<u64>) {
+        self.first_expiry_ms = self.first_expiry_ms.into_iter().chain(expires_at).min();
     }
 
     fn times(self, factor: f64) -> Census {
@@ -148,8 +219,9 @@ impl KeyCounts {
 }
 
 /// Estimates the number of keys by counting randomly chosen key ranges of the trees. Sampling stops once the
-/// relative standard error of the mean count per range is small (`ERROR_ENOUGH`).
-fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Result<Census> {
+/// relative standard error of the mean count per range is small (`ERROR_ENOUGH`). Returns the totals of the sample,
+/// and the factor by which the trees are larger.
+fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Result<(KeyCounts, f64)> {
     let entries: u64 = trees.iter().map(|tree| tree.stats().entries).sum();
     let each = (entries / PARTS_MAX).max(PART_ENTRIES_MIN);
     let mut parts: Vec<(usize, Bytes, Bytes)> = Vec::new();
@@ -168,6 +240,7 @@ fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Resu
         if let Some(tree) = trees.get(*index) {
             part.count(tree, from, end, snapshot, now_ms)?;
         }
+        all.note_expiry(part.first_expiry_ms);
         all.keys += part.keys;
         all.expires += part.expires;
         all.ttl_ms = all.ttl_ms.saturating_add(part.ttl_ms);
@@ -179,7 +252,7 @@ fn sampled(trees: &[&Tree], snapshot: &Snapshot, now_ms: u64, seed: u64) -> Resu
             break;
         }
     }
-    Ok(all.times(parts.len() as f64 / counted.max(1) as f64))
+    Ok((all, parts.len() as f64 / counted.max(1) as f64))
 }
 
 /// Returns the relative standard error of the mean.

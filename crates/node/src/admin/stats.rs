@@ -72,6 +72,19 @@ impl Node {
         self.inner.censuses.count(&self.inner)
     }
 
+    /// Like [`Node::count_keys`], but returns `false` instead of blocking.
+    pub fn count_keys_quickly(&self) -> bool {
+        self.inner.censuses.count_quickly(&self.inner)
+    }
+
+    /// Returns the last results of [`Node::count_keys`], with the id and name of each namespace.
+    pub fn censuses(&self) -> impl Iterator<Item = (NamespaceId, String, Census)> {
+        self.inner.namespaces.all().filter_map(|namespace| {
+            let census = self.inner.censuses.get(namespace.id())?;
+            Some((namespace.id(), namespace.name(), census))
+        })
+    }
+
     /// Resets the statistics that clients may reset: the counts of expired and evicted keys.
     pub fn reset_stats(&self) {
         self.inner.timings.expired.reset();

@@ -197,7 +197,7 @@ fn commands_over_a_few_cached_keys_need_no_blocking_thread() {
         let mut replies = Vec::new();
         let request = [crate::support::request(client.namespace, words)];
         let mut prefetch = node.execute(&mut client.session, &request, &mut replies).blocked.unwrap();
-        client.session.resume(runtime.block_on(prefetch.try_without_blocking())?);
+        client.session.resume(runtime.block_on(prefetch.try_in_memory())?);
         assert!(node.execute(&mut client.session, &request, &mut replies).blocked.is_none());
         replies.pop()
     };
@@ -220,4 +220,6 @@ fn commands_over_a_few_cached_keys_need_no_blocking_thread() {
     assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), None);
     assert_eq!(client.text("DBSIZE"), "10002");
     assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), Some(Reply::Integer(10_002)));
+    client.run("SET d 4");
+    assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), Some(Reply::Integer(10_003)));
 }

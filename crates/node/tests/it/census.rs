@@ -30,6 +30,28 @@ fn few_keys_are_counted_exactly() {
     assert_eq!(census(&node).keys, 0);
 }
 
+#[test]
+fn a_count_is_repeated_until_a_key_is_written_or_expires() {
+    let world = World::new();
+    let node = world.open();
+    let mut client = Client::new(&node);
+    client.run("SET a 1; SET b v PX 1000");
+    assert!(!node.count_keys_quickly());
+    assert_eq!(census(&node), Census { keys: 2, expires: 1, mean_ttl_ms: 1000 });
+
+    world.clock.add(1000);
+    assert!(node.count_keys_quickly());
+    assert_eq!(census(&node), Census { keys: 2, expires: 1, mean_ttl_ms: 0 });
+
+    world.clock.add(1);
+    assert!(!node.count_keys_quickly());
+    assert_eq!(census(&node).keys, 1);
+
+    client.run("SET c 1");
+    assert!(!node.count_keys_quickly());
+    assert_eq!(census(&node).keys, 2);
+}
+
 /// Checks the key count estimate when some keys are written once, some are overwritten in other tables, and
 /// others leave only a tombstone.
 #[test]

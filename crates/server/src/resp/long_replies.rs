@@ -12,10 +12,11 @@ use std::time::Duration;
 
 impl Pipeline {
     /// Returns whether a request is a `KEYS` command whose reply is sent page by page.
-    pub(super) fn lists_keys(&self, request: &Request<'_>) -> bool {
+    fn lists_keys(&self, request: &Request<'_>) -> bool {
         // A user with ACL restrictions gets no paged reply: the count at its start must include only the keys
         // that the user may see, so all keys must be read first.
-        self.shared().node.lists_keys_by_pages(request) && self.session.is_unrestricted()
+        let is_paged = self.session.is_unrestricted() && self.session.node.as_of.is_none();
+        is_paged && self.shared().node.lists_keys_by_pages(request)
     }
 
     /// Finds a request that failed because its reply is too large to come from another node in one piece.
@@ -43,11 +44,17 @@ impl Pipeline {
     pub(super) async fn unblock(
         &mut self,
         request: &Request<'_>,
-        prefetch: Prefetch,
+        mut prefetch: Prefetch,
         wire: &mut ClientSocket,
     ) -> io::Result<bool> {
         self.session.client.progress.set_command(request.spec);
-        if prefetch.reads_many() && self.reply_by_pages(request, wire).await? {
+        if let Some(fetched) = prefetch.try_in_memory().await {
+            self.session.node.resume(fetched);
+            return Ok(false);
+        }
+
+        let is_long = prefetch.reads_many() || self.lists_keys(request);
+        if is_long && self.reply_by_pages(request, wire).await? {
             return Ok(true);
         }
         let (fetched, took) = self.fetch(prefetch, wire).await?;

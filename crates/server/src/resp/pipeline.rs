@@ -155,11 +155,8 @@ impl Pipeline {
                 self.output.mute(true);
             }
             match self.session.admit(args) {
-                // In the past, no reply is paged and no command waits.
+                // In the past, no command waits.
                 Admitted::Request(request) if self.session.node.as_of.is_some() => pending.push(request),
-                Admitted::Request(request) if self.lists_keys(&request) => {
-                    self.list_keys(request, &mut pending, wire).await?;
-                }
                 Admitted::Request(request) if BlockingCall::waits(request.spec, request.args) => {
                     self.execute(&mut pending, wire).await?;
                     let is_last = commands.peek().is_none();
@@ -200,22 +197,6 @@ impl Pipeline {
     fn note_command(&self, request: &Request<'_>) {
         self.session.client.facts.lock().last_command = request.spec.name;
         self.session.client.progress.begin(request.spec);
-    }
-
-    /// Answers a request in pages if possible, and adds it to `pending` otherwise.
-    async fn list_keys<'r>(
-        &mut self,
-        request: Request<'r>,
-        pending: &mut Vec<Request<'r>>,
-        wire: &mut ClientSocket,
-    ) -> io::Result<()> {
-        self.execute(pending, wire).await?;
-        self.note_command(&request);
-
-        if self.refusal.is_some() || !self.reply_by_pages(&request, wire).await? {
-            pending.push(request);
-        }
-        Ok(())
     }
 
     /// Adds to the totals of the node, the worker and the client.

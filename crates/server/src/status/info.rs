@@ -6,6 +6,7 @@ use crate::shared::Shared;
 use crate::status::maxmemory;
 use kvorum_model::{Args, CommandSpec, Run, SessionCommand};
 use kvorum_node::{Census, NamespaceId, NodeStats};
+use std::cell::LazyCell;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -22,7 +23,8 @@ const NON_DEFAULT_SECTIONS: [&str; 2] = ["Commandstats", "Latencystats"];
 /// The input of each section.
 struct SectionInput<'a> {
     shared: &'a Shared,
-    figures: NodeStats,
+    /// Gathering these costs more than writing a section that does not need them.
+    figures: LazyCell<NodeStats, &'a dyn Fn() -> NodeStats>,
     /// The listener that accepted the requesting client.
     endpoint: Endpoint,
     /// The namespace that the client has selected.
@@ -80,6 +82,10 @@ pub(crate) async fn prepare(shared: &Shared, spec: &CommandSpec, args: Args<'_>)
 
 /// Counts the keys of all namespaces, for `/metrics` too.
 pub(crate) async fn count_keys(shared: &Shared) {
+    if shared.node.count_keys_quickly() {
+        return;
+    }
+
     let node = shared.node.clone();
     // If counting fails, the previous key count stays in use.
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || node.count_keys()).await {
@@ -89,7 +95,8 @@ pub(crate) async fn count_keys(shared: &Shared) {
 
 /// `INFO [section …]`.
 pub(crate) fn text(shared: &Shared, endpoint: Endpoint, namespace: NamespaceId, args: Args<'_>) -> String {
-    let about = SectionInput { shared, figures: shared.node.stats(), endpoint, namespace };
+    let gather = || shared.node.stats();
+    let about = SectionInput { shared, figures: LazyCell::new(&gather), endpoint, namespace };
     let mut text = String::new();
     for (heading, section) in SECTIONS {
         if includes_section(args, heading) {
@@ -270,14 +277,12 @@ fn cluster(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
 /// Writes the key counts of the numbered databases if `numbered` is set, and otherwise those of the named
 /// namespaces.
 fn keyspace(about: &SectionInput<'_>, out: &mut String, numbered: bool) -> std::fmt::Result {
-    for namespace in &about.figures.namespaces {
-        let Some(Census { keys, expires, mean_ttl_ms }) = namespace.census.filter(|census| census.keys > 0)
-        else {
-            continue;
-        };
-        match namespace.namespace.number() {
+    for (namespace, name, census) in about.shared.node.censuses() {
+        let Census { keys, expires, mean_ttl_ms } = census;
+        match namespace.number() {
+            _ if keys == 0 => continue,
             Some(number) if numbered => write!(out, "db{number}")?,
-            None if !numbered => write!(out, "namespace_{}", namespace.name)?,
+            None if !numbered => write!(out, "namespace_{name}")?,
             _ => continue,
         }
         write!(out, ":keys={keys},expires={expires},avg_ttl={mean_ttl_ms}\r\n")?;

@@ -153,6 +153,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             bytes: 0,
             crossed: 0,
             last: None,
+            caches_empty_ranges: caches_empty_ranges(range),
         };
         while !passing.seen.is_enough && passing.seen.cut.is_none() {
             let visited = scan.visit(STEP.entries, &mut |key, found| passing.show(key, &found.value));
@@ -218,6 +219,7 @@ struct RangeVisitor<'p, 'k> {
     /// The key of the last live element. Tracked only if the scan records the stretches that hold only
     /// tombstones.
     last: Option<Vec<u8>>,
+    caches_empty_ranges: bool,
 }
 
 impl RangeVisitor<'_, '_> {
@@ -226,8 +228,8 @@ impl RangeVisitor<'_, '_> {
     }
 
     fn show(&mut self, key: &[u8], value: &Bytes) -> ControlFlow<()> {
-        self.end_empty_range(Some(key));
-        if caches_empty_ranges(self.range) {
+        if self.caches_empty_ranges {
+            self.end_empty_range(Some(key));
             let last = self.last.get_or_insert_default();
             last.clear();
             last.extend_from_slice(key);
@@ -246,7 +248,7 @@ impl RangeVisitor<'_, '_> {
 
     /// Records the run of tombstones that ends at `next`, or at the end of the range, as an empty range.
     fn end_empty_range(&mut self, next: Option<&[u8]>) {
-        if self.crossed == 0 || !caches_empty_ranges(self.range) {
+        if self.crossed == 0 || !self.caches_empty_ranges {
             return;
         }
         let ((low, high), last) = (self.range.bounds(), self.last.as_deref());

@@ -113,19 +113,22 @@ impl Prefetch {
         }
     }
 
-    /// Tries to do the work without a blocking thread. If this returns `None`, call
+    /// Does the work on this thread if it is a keyspace command that needs only a little data, all in memory.
+    pub async fn try_in_memory(&mut self) -> Option<Fetched> {
+        let (Work::Keyspace(command), fetched) = &mut *self.job else { return None };
+
+        // A pipeline of such commands must not keep the thread from its other connections.
+        tokio::task::coop::consume_budget().await;
+        fetched.scanned = Some(command.run_quickly(&self.local)?);
+        Some(std::mem::take(fetched))
+    }
+
+    /// Tries to read the keys of a request without a blocking thread. If this returns `None`, call
     /// [`run`](Prefetch::run).
     ///
     /// On Linux, a read that misses the page cache and may not wait still starts the I/O. So the misses of all
     /// connections of a thread are in flight together, and are usually complete when each has had its turn.
     pub async fn try_without_blocking(&mut self) -> Option<Fetched> {
-        if let (Work::Keyspace(command), fetched) = &mut *self.job {
-            // A pipeline of such commands must not keep the thread from its other connections.
-            tokio::task::coop::consume_budget().await;
-            fetched.scanned = Some(command.run_quickly(&self.local)?);
-            return Some(std::mem::take(fetched));
-        }
-
         let (Work::Keys(keys), fetched) = &mut *self.job else { return None };
         // If the request is blocked again, it needs a separately stored value, or the caches are too small.
         if keys.len() > STARTED_KEYS_MAX || std::mem::take(&mut fetched.relies_on_caches) {

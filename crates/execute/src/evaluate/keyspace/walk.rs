@@ -85,7 +85,11 @@ impl<'w> Walk<'w> {
 
     /// Returns whether an entry is neither expired nor hidden.
     pub fn exists(&mut self, key: &[u8], found: &Found) -> bool {
-        if let Some(expires_at) = expired_since(found.expires_at, self.now_ms) {
+        self.exists_until(key, found.expires_at)
+    }
+
+    fn exists_until(&mut self, key: &[u8], expires_at: Option<u64>) -> bool {
+        if let Some(expires_at) = expired_since(expires_at, self.now_ms) {
             self.expired = self.expired.max(Some(expires_at));
             return false;
         }
@@ -165,8 +169,9 @@ impl<'w> Walk<'w> {
         let start = weighted_start(&weights, &mut dice);
         let (before, from) = trees.split_at(start);
         for tree in from.iter().chain(before) {
+            let view = self.view(tree);
             let found =
-                random_key(tree, &self.view(tree), &mut dice, &mut |key, found| self.exists(key, found))?;
+                random_key(tree, &view, &mut dice, &mut |key, expiry| self.exists_until(key, expiry))?;
             if found.is_some() {
                 return Ok(found);
             }

@@ -8,6 +8,7 @@ use crate::error::{ErrorReply, Stop};
 use crate::number;
 use crate::packed::Packed;
 use crate::reply::{Container, Reply, StringArray};
+use std::ops::ControlFlow;
 
 pub(super) fn llen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     Ok(Reply::count(context.list(args.at(1))?.len()))
@@ -38,11 +39,10 @@ pub(super) fn lrange<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
         List::Packed(list) => list,
         List::Long(list) => {
             let (mut elements, mut fits) = (StringArray::new(wanted.len()), Ok(()));
-            list.visit(context, wanted, false, &mut |element| {
-                if fits.is_ok() {
-                    fits = room.take(element.len());
-                    elements.push(element);
-                }
+            list.visit(context, wanted, false, |element| {
+                fits = room.take(element.len());
+                elements.push(element);
+                if fits.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
             fits?;
             return Ok(elements.finish()?);

@@ -66,9 +66,15 @@ pub(super) fn xpending<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
 }
 
 fn summary<'r>(context: &Context<'_, 'r>, stream: &Stream<'r>, group: &Group) -> Result<Reply, Stop> {
+    let none = || Reply::Array(vec![Reply::Integer(0), Reply::Nil, Reply::Nil, Reply::NilArray]);
+    if group.pending == 0 {
+        // The scans would only cross the tombstones of acknowledged entries.
+        return Ok(none());
+    }
+
     let first = stream.all_pending(context, group, None, StreamId::ZERO, StreamId::MAX, 1)?;
     let (Some((first, _)), Some(last)) = (first.first(), stream.last_pending(context, group)?) else {
-        return Ok(Reply::Array(vec![Reply::Integer(0), Reply::Nil, Reply::Nil, Reply::NilArray]));
+        return Ok(none());
     };
     let consumers = stream.consumers(context, group)?.into_iter().filter(|consumer| consumer.pending > 0);
     let consumers = consumers.map(|consumer| {

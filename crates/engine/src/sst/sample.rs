@@ -1,0 +1,54 @@
+//! Draws a random entry of a table.
+//!
+//! The index does not say how many entries a block has. So each block is given the same number of slots, and the draw
+//! fails if the chosen slot is empty. Only the entries of a block with more entries than slots are drawn too rarely.
+
+use super::block::BlockCursor;
+use super::{Access, Space, Table};
+use crate::error::{Error, Result};
+use crate::types::Version;
+use bytes::Bytes;
+
+/// The number of slots in a block, divided by the mean number of entries in it.
+pub(crate) const SLOTS_PER_ENTRY: u64 = 2;
+
+/// Returns a random number below its argument.
+pub(crate) type RandomBelow<'r> = &'r mut dyn FnMut(u64) -> u64;
+
+impl Table {
+    /// Returns the key and version in a random slot, among the `entries` whose key begins with the byte `first`.
+    pub(crate) fn random_entry(
+        &self,
+        first: u8,
+        entries: u64,
+        access: Access,
+        random_below: RandomBelow<'_>,
+    ) -> Result<Option<(Bytes, Version)>> {
+        let index = self.index(Space::Data);
+        let first_block = index.find(&[first], Version::MAX);
+        let last_block = first.checked_add(1).map_or(index.len(), |next| index.find(&[next], Version::MAX));
+        let blocks = index.len().min(last_block + 1).saturating_sub(first_block) as u64;
+        if blocks == 0 {
+            return Ok(None);
+        }
+
+        let Some(handle) = index.handle(first_block + random_below(blocks) as usize) else { return Ok(None) };
+        let block = self.cached_block(handle, access)?.ok_or(Error::WouldRead)?;
+        let malformed = |error| self.malformed(handle.offset, error);
+        let mut cursor = BlockCursor::new(block);
+        cursor.seek(&[first], Version::MAX).map_err(malformed)?;
+
+        let slots = (SLOTS_PER_ENTRY * entries).div_ceil(blocks).max(1);
+        let slot = random_below(slots);
+        let mut chosen = None;
+        let mut seen = 0;
+        while let Some(entry) = cursor.current().filter(|_| cursor.key().first() == Some(&first)) {
+            if seen == slot || seen >= slots && random_below(seen + 1) == 0 {
+                chosen = Some((Bytes::copy_from_slice(cursor.key()), entry.head.version));
+            }
+            seen += 1;
+            cursor.advance().map_err(malformed)?;
+        }
+        Ok(chosen)
+    }
+}
