@@ -69,18 +69,22 @@ impl Tree {
         snapshot: &Snapshot,
         keys_max: usize,
     ) -> Result<Option<Vec<Bytes>>> {
-        let (one, other) = (baseline.snapshot.sequence(), snapshot.sequence());
-        let (earlier, later) = (one.min(other), one.max(other));
-        let (sources, _) = self.pin(&View::newest().of(snapshot));
+        let earlier = baseline.snapshot.sequence().min(snapshot.sequence());
+        let later = baseline.snapshot.sequence().max(snapshot.sequence());
+        let sources = (earlier < later).then(|| self.pin(&View::newest().of(snapshot)).0);
         self.state.check_readable(Version::MAX)?;
+        if baseline.tree != self.id()
+            || baseline.unlogged_changes != self.state.unlogged_changes.load(Acquire)
+        {
+            return Ok(None);
+        }
+
+        let Some(sources) = sources else { return Ok(Some(Vec::new())) };
         let clear_at = |upto| {
             let view: Visibility = Visibility { at: Version::MAX, upto, hidden: Vec::new() };
             sources.clears.as_ref().and_then(|clears| clears.seen(&view))
         };
-        if baseline.tree != self.id()
-            || baseline.unlogged_changes != self.state.unlogged_changes.load(Acquire)
-            || clear_at(earlier) != clear_at(later)
-        {
+        if clear_at(earlier) != clear_at(later) {
             return Ok(None);
         }
 

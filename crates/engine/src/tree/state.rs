@@ -14,6 +14,7 @@ use crate::version::{Files, FloorKind, Levels, Past, Run, TableFile, TreeRecord}
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::RwLock;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{
     AtomicBool, AtomicU64,
@@ -128,10 +129,10 @@ impl Sources {
             let memtable = Arc::clone(memtable);
             cursors.push(Box::new(MemoryCursor::new(memtable, space, bounds, backward, access)?));
         }
-        for (level, tables) in self.levels.iter().enumerate() {
+        for (level, tables) in self.levels.iter().enumerate().filter(|(_, tables)| !tables.is_empty()) {
             let tables = match wanted {
-                Wanted::All | Wanted::WithPast { .. } => Arc::clone(tables),
-                _ => Arc::new(tables.iter().filter(has_wanted).cloned().collect()),
+                Wanted::All | Wanted::WithPast { .. } => Cow::Borrowed(tables),
+                _ => Cow::Owned(Arc::new(tables.iter().filter(has_wanted).cloned().collect())),
             };
             if level > 0 && space == Space::Data {
                 if !tables.is_empty() {
