@@ -70,12 +70,13 @@ impl Shared {
         };
         let now = self.parts.clock.monotonic();
         let is_full = self.disk.is_full() || self.log.out_of_space().is_some();
+        let marker = self.settings.purge.map(|keys| keys.marker);
         let mut chosen = BTreeSet::new();
         let mut rest = Vec::new();
         for tree in &trees {
             let sources = tree.sources.load();
             let pins = sources.first_unflushed().is_some_and(|first| first < pinned_below);
-            let rests = self.resting.is_idle_with_garbage(tree, &sources, &log, now, is_full);
+            let rests = self.resting.is_idle_with_garbage(tree, &sources, &log, marker, now, is_full);
             let has_garbage = sources.wants_garbage_flush() || tree.has_removable_deletions(&sources);
             if pins || rests || has_garbage || !sources.sealed.is_empty() {
                 chosen.insert(tree.id);

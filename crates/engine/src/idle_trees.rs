@@ -15,6 +15,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(15);
 const PINS_FOR: Duration = Duration::from_secs(60);
 /// Reclaiming less space than this does not justify writing a small table.
 const WORTH_BYTES_MIN: u64 = 1 << 20;
+/// Memtables may have overwritten much if they have this part of the number of entries in the tables.
+const OVERWRITTEN_PART: u64 = 8;
 
 /// The observations of each tree that has memtables.
 #[derive(Default)]
@@ -32,12 +34,14 @@ struct Observed {
 
 impl IdleTracker {
     /// Returns whether to flush a tree regardless of its memtable size, because the tree is idle or nearly so, and a
-    /// flush would free space in the log or through compaction. On a full disk, every tree counts as idle.
+    /// flush would free space in the log or through compaction. On a full disk, every tree counts as idle. `marker` is the
+    /// first byte of purge markers.
     pub(crate) fn is_idle_with_garbage(
         &self,
         tree: &TreeState,
         sources: &Sources,
         log: &LogUsage,
+        marker: Option<u8>,
         now: Duration,
         is_full: bool,
     ) -> bool {
@@ -57,15 +61,28 @@ impl IdleTracker {
 
         let rests = now.saturating_sub(observed.written_at) >= IDLE_AFTER || is_full;
         let has_pinned_long = observed.pins_since.is_some_and(|since| now.saturating_sub(since) >= PINS_FOR);
-        rests && (pins || hides_garbage(sources)) || has_pinned_long && log.is_quiet
+        rests && (pins || hides_garbage(sources, marker, is_full)) || has_pinned_long && log.is_quiet
     }
 }
 
 /// Returns whether the memtables may shadow a significant amount of data in tables and blob files.
-fn hides_garbage(sources: &Sources) -> bool {
-    let deletes =
-        sources.clears.is_some() || sources.memtables().any(|memtable| memtable.summary().tombstones > 0);
-    let blobs: u64 = sources.blobs.iter().map(|blob| blob.meta.file_bytes).sum();
-    let tables: u64 = sources.levels.tables().map(|table| table.meta.file_bytes).sum();
-    (deletes || blobs > 0) && blobs + tables >= WORTH_BYTES_MIN
+fn hides_garbage(sources: &Sources, marker: Option<u8>, is_full: bool) -> bool {
+    let blob_bytes: u64 = sources.blobs.iter().map(|blob| blob.meta.file_bytes).sum();
+    let table_bytes: u64 = sources.levels.tables().map(|table| table.meta.file_bytes).sum();
+    if blob_bytes + table_bytes < WORTH_BYTES_MIN {
+        return false;
+    }
+
+    let deletes = sources.memtables().any(|memtable| {
+        let has_markers = marker.is_some_and(|marker| memtable.entries_with(marker) != Some(0));
+        has_markers || memtable.summary().tombstones > 0
+    });
+
+    // On a full disk, even one list that has become shorter is worth a flush.
+    let stored: u64 = sources.levels.tables().map(|table| table.meta.properties.entries).sum();
+    let entries_min = if is_full { 1 } else { stored / OVERWRITTEN_PART };
+    let overwrites =
+        sources.memtables().map(|memtable| memtable.data_entries()).sum::<u64>() >= entries_min.max(1);
+
+    deletes || overwrites || sources.clears.is_some() || blob_bytes > 0
 }

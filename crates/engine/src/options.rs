@@ -59,8 +59,8 @@ pub struct Settings {
     pub wal_bytes_max: u64,
     /// Writes fail with [`Error::DiskFull`](crate::Error::DiskFull) when the free disk space is below this
     /// size, and resume when a quarter more is free. Before that, they are paced so that compaction can keep up.
-    /// The reserve is for deletions and the compactions that free their space, so it should be twice the size of a
-    /// table, which is 32 MiB or a sixteenth of a smaller device. Default 64 MiB.
+    /// The reserve is for deletions and the compactions that free their space, so it should be four times the size of a
+    /// table, which is 16 MiB or 1/32 of a smaller device. Default 64 MiB.
     pub disk_reserve_bytes: u64,
     /// Values of at least this size are stored in blob files, separately from their keys. Default 4 KiB; 0
     /// separates every value.

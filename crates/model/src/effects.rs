@@ -138,10 +138,11 @@ pub struct Effects<'r> {
 /// How a write uses space, which decides whether it is accepted on a full disk. The order is that of increasing need.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SpaceUse {
-    /// The write cannot make the data grow by much, such as `DEL`, `LPOP`, `XTRIM` or `EXPIRE`.
+    /// The write makes the stored data smaller, such as `DEL`, `LPOP` or `XTRIM`.
     #[default]
     Removes,
-    /// The write adds data, but a worker needs it to drain a queue: `LMOVE`, or the rest of a script that has popped.
+    /// The write frees nothing for now, but is needed to drain a queue or to free space later: `LMOVE`, the rest of a
+    /// script that has popped, `EXPIRE`, or any removal of which a history keeps the former state.
     Moves,
     /// Any other write.
     Adds,

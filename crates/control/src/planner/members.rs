@@ -36,6 +36,7 @@ impl Round<'_> {
         let change = self
             .without_left(row, manager)
             .or_else(|| self.without_damaged(shard, row, manager))
+            .or_else(|| self.without(row.members(), self.outdated_member(shard, row, manager)?))
             .or_else(|| self.with_ready(shard, row, epoch))
             .or_else(|| self.without_surplus(shard, row, manager));
         if let Some(members) = change {
@@ -170,7 +171,8 @@ impl Round<'_> {
         Some(Members::of(&[next]))
     }
 
-    /// The best node for a new replica. One that is draining or short of space is chosen only if there is no other.
+    /// The best node for a new replica. One that is draining or short of space is chosen only if there is no other, and one
+    /// that cannot hold the replica never.
     fn spare(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
         let staying: Vec<StoreId> = row
             .members()
@@ -183,6 +185,7 @@ impl Round<'_> {
             let fits = |store: &StoreId| {
                 (self.map.state(*store) == NodeState::Draining) == drains
                     && self.has_space(shard, *store) == has_space
+                    && !self.exceeds_space(shard, *store)
             };
             self.spread.cheapest(shard, self.free_nodes(shard, row).filter(fits), &staying)
         };

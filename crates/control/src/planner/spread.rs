@@ -5,6 +5,7 @@
 //! depends on what a group contains or how it is numbered, beyond the namespace that it belongs to.
 
 use super::super::detector::View;
+use super::super::load_report::by_shard;
 use super::super::map::{Map, ShardId};
 use super::super::placement;
 use super::super::replica_report::ReplicaReport;
@@ -30,6 +31,8 @@ pub(super) struct Spread<'a> {
     view: &'a View,
     /// The size of one shard of each namespace, unless it is small.
     shard_bytes: BTreeMap<u16, u64>,
+    /// The largest size in MiB that a node has reported for each shard.
+    shard_mib: BTreeMap<ShardId, u64>,
     of_namespace: BTreeMap<(u16, StoreId), u64>,
     weights: BTreeMap<StoreId, u64>,
 }
@@ -42,8 +45,20 @@ impl<'a> Spread<'a> {
             *known = (*bytes).max(*known);
         }
 
-        let mut spread =
-            Spread { map, view, shard_bytes, of_namespace: BTreeMap::new(), weights: BTreeMap::new() };
+        let mut shard_mib = BTreeMap::new();
+        for (shard, mib) in view.loads.values().flat_map(|report| by_shard(&report.shard_mib)) {
+            let known: &mut u64 = shard_mib.entry(shard).or_default();
+            *known = mib.max(*known);
+        }
+
+        let mut spread = Spread {
+            map,
+            view,
+            shard_bytes,
+            shard_mib,
+            of_namespace: BTreeMap::new(),
+            weights: BTreeMap::new(),
+        };
         for (shard, row) in &map.groups {
             row.planned().into_iter().for_each(|store| spread.add(*shard, store));
         }
@@ -58,10 +73,12 @@ impl<'a> Spread<'a> {
         self.shard_bytes.get(&shard.namespace).map_or(1, weight)
     }
 
-    /// Returns the size of a replica of the group in bytes, or 0 if its shards are too small to be reported.
+    /// Returns the size of a replica of the group in bytes. Release 0.3.0 reports only the mean size of large shards.
     pub(super) fn bytes_of(&self, shard: ShardId) -> u64 {
-        let shards = self.map.groups.get(&shard).map_or(1, |row| u64::from(row.shards));
-        self.shard_bytes.get(&shard.namespace).map_or(0, |bytes| bytes * shards)
+        let Some(row) = self.map.groups.get(&shard) else { return 0 };
+        let mib: u64 = row.range(shard).iter().filter_map(|shard| self.shard_mib.get(&shard)).sum();
+        let mean_bytes = self.shard_bytes.get(&shard.namespace).copied().unwrap_or(0);
+        mib.saturating_mul(1 << 20).max(mean_bytes * u64::from(row.shards))
     }
 
     pub(super) fn add(&mut self, shard: ShardId, store: StoreId) {

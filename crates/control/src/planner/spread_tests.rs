@@ -319,3 +319,50 @@ fn replicas_leave_full_disks_for_nodes_that_have_space_for_them() {
     run(&mut case, 120);
     assert_eq!(replicas(&case, &[0]), moved);
 }
+
+/// Regression test: a group whose shards were all small counted as empty, and moved to a disk that it filled.
+#[test]
+fn small_shards_count_towards_the_space_that_a_replica_needs() {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    run(&mut case, 20);
+    grow(&mut case, 4);
+
+    for (free_mib, expected) in [(140, 0), (150, 1)] {
+        report_space(&mut case, &[0, 0, 0, free_mib]);
+        case.view.replicas.values_mut().for_each(|report| report.shard_bytes.clear());
+        let report = LoadReport { free_bytes: Some(0), shard_mib: vec![(0, 0, 15)], ..LoadReport::default() };
+        case.view.loads.insert(A, report.into());
+
+        run(&mut case, 70);
+        assert_eq!(replicas(&case, &[0])[3], expected);
+    }
+}
+
+/// Regression test: a follower with a full disk could not fetch the deletes that would have freed it.
+#[test]
+fn a_full_replica_that_has_missed_many_deletes_is_replaced_on_its_node() {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    run(&mut case, 20);
+    let leader = case.map.groups.values().find_map(|row| row.manager()).unwrap().1;
+    let small = stores(3).into_iter().find(|store| *store != leader).unwrap();
+
+    let mut members_with = |current_mib: u64, own_mib: u64, free_mib: u64| {
+        for store in stores(3) {
+            let is_exhausted = store == small && free_mib == 0;
+            case.view.replicas.insert(store, ReplicaReport { is_exhausted, ..ReplicaReport::default() });
+
+            let free_bytes = Some(if store == small { free_mib << 20 } else { 1 << 40 });
+            let shard_mib = vec![(0, 0, if store == small { own_mib } else { current_mib })];
+            case.view
+                .loads
+                .insert(store, LoadReport { free_bytes, shard_mib, ..LoadReport::default() }.into());
+        }
+        run(&mut case, 60);
+        replicas(&case, &[0]).iter().sum::<usize>()
+    };
+
+    assert_eq!(members_with(300, 180, 0), 3, "an old copy is better than none");
+    assert_eq!(members_with(100, 180, 0), 2);
+    assert_eq!(members_with(300, 0, 180), 2, "the data has grown again");
+    assert_eq!(members_with(100, 0, 180), 3);
+}

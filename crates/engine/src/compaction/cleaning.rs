@@ -23,7 +23,8 @@ pub(super) fn clean(
         return Some(remove_garbage(shape, gc_limits, level, table, base));
     }
 
-    let for_space = sizes.is_short().then(|| most_overwriting(shape, gc_limits, sizes.garbage_min)).flatten();
+    let seeks_overwrites = sizes.is_short() || sizes.idle;
+    let for_space = seeks_overwrites.then(|| most_overwriting(shape, gc_limits, sizes.garbage_min)).flatten();
     let for_space = for_space
         .or_else(|| points_into(shape, &demands.victims))
         .or_else(|| (sizes.garbage_min == 0).then(|| gc_limits.any_expired(shape))?);

@@ -19,10 +19,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-/// The size at which a table or a blob file is closed, and the part of a smaller device at which it is. The reserve
-/// of the disk must have space to rewrite one.
-const FILE_BYTES: u64 = 32 << 20;
-const FILE_PART: u64 = 16;
+/// The size at which a table or a blob file is closed, and the part of a smaller device at which it is. Writes may use half
+/// of the disk's reserve without freeing anything, and the other half must have space to merge into one such table.
+const FILE_BYTES: u64 = 16 << 20;
+const FILE_PART: u64 = 32;
 /// The maximum target size of level 0, regardless of the write buffers, because every lookup searches that
 /// level.
 const LEVEL_0_BYTES_MAX: u64 = 128 << 20;

@@ -169,6 +169,15 @@ impl Disk {
         Err(if flush_would_help { Error::Busy { retry_after: RETRY_AFTER } } else { self.full(needed) })
     }
 
+    /// Makes a write wait for the flush of memtables of `unflushed` bytes, unless that cannot succeed.
+    ///
+    /// # Errors
+    /// `Busy`.
+    pub(crate) fn await_flush(&self, unflushed: u64) -> Result<()> {
+        let can_flush = unflushed > 0 && !self.flush_lacks_space.load(Relaxed);
+        if can_flush { Err(Error::Busy { retry_after: RETRY_AFTER }) } else { Ok(()) }
+    }
+
     /// Checks that there is space to log a deletion. `log_bytes` returns the space that the log has already allocated.
     ///
     /// # Errors

@@ -151,7 +151,11 @@ impl Shared {
 
     fn check_space(&self, bytes: u64, frees: bool) -> Result<()> {
         if !frees {
-            let space = self.disk.check_space(bytes, self.stall.used());
+            let mut space = self.disk.check_space(bytes, self.stall.used());
+            // The account of the disk does not cover a log on a device of its own.
+            if space.is_ok() && self.log.needs_flush() {
+                space = self.disk.await_flush(self.stall.used());
+            }
             if matches!(space, Err(Error::Busy { .. })) {
                 self.wants_full_flush.store(true, Relaxed);
                 self.signals.flush_wanted();

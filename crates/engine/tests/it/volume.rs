@@ -3,7 +3,9 @@
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Dice, SimFs, Volume};
-use kvorum_engine::{Attributes, Batch, Durability, Error, Parts, Store, Tree, TreeSettings, View};
+use kvorum_engine::{
+    Attributes, Batch, Durability, Error, Parts, PurgeKeys, Store, Tree, TreeSettings, View,
+};
 use kvorum_testkit::sized;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -60,8 +62,11 @@ fn key_of(number: usize) -> [u8; 8] {
 
 impl Machine {
     fn new(volume_bytes: u64, trees: usize) -> Machine {
-        let (dir, volume, time) =
-            (tempfile::tempdir().expect("a directory"), Volume::new(volume_bytes), SimFs::new(1));
+        Machine::on(tempfile::tempdir().expect("a directory"), Volume::new(volume_bytes), trees)
+    }
+
+    fn on(dir: TempDir, volume: Volume, trees: usize) -> Machine {
+        let time = SimFs::new(1);
         let store = open(&dir, &volume, &time);
         store.raise_format(3).expect("raised");
         let tree = |index| store.tree(&format!("n{index}"), TreeSettings::with_history()).expect("a tree");
@@ -242,6 +247,65 @@ fn a_full_volume_recovers_when_its_history_ends() {
     machine.check_recovery(mib(700));
 }
 
+/// Regression test: half of the reserve had no space to merge into one table.
+#[test]
+fn a_volume_recovers_after_overwrites_have_taken_half_of_its_reserve() {
+    let mut machine = Machine::new(mib(700), 1);
+    machine.keeps_history = true;
+    machine.fill(3000, |_| None);
+
+    let mut dice = Dice::new(1);
+    while machine.volume.used_bytes() < mib(700 - 32) {
+        let number = dice.index(machine.values.len());
+        machine.version += 1;
+        let mut batch = Batch::new();
+        let value = value_of(machine.version, 3000);
+        batch.put(&machine.trees[0], &key_of(number), machine.version, &value, Attributes::default());
+        machine.store.write_reserved(&batch, Durability::Written).expect("accepted").wait().expect("written");
+        machine.values[number] = (machine.version, 3000);
+        if machine.version.is_multiple_of(sized(320, 20)) {
+            machine.step();
+        }
+    }
+
+    machine.keeps_history = false;
+    (0..machine.values.len() / 8)
+        .for_each(|number| machine.set(number, 0, None).expect("a deletion is accepted"));
+    assert!(machine.recovers_within(4000), "{:?}", machine.store.stats());
+    machine.check_values();
+}
+
+/// Regression test: an idle memtable was flushed only for its tombstones, so what it hid in other ways stayed on disk.
+#[test]
+fn an_idle_tree_frees_what_was_purged_or_overwritten() {
+    let marker_keys = server_settings().purge.expect("the server has purge markers");
+    for is_purged in [true, false] {
+        let mut machine = Machine::new(u64::MAX, 1);
+        let write = |machine: &mut Machine, key: &[u8], value: &[u8]| {
+            let mut batch = Batch::new();
+            machine.version += 1;
+            batch.put(&machine.trees[0], key, machine.version, value, Attributes::default());
+            machine.store.write(&batch, Durability::Written).expect("accepted").wait().expect("written");
+        };
+
+        let keys = Vec::from_iter(
+            (0..500_u16).map(|number| [&[marker_keys.covered, 1][..], &number.to_be_bytes()].concat()),
+        );
+        keys.iter().zip(0..).for_each(|(key, seed)| write(&mut machine, key, &value_of(seed, 3000)));
+        machine.restart();
+        machine.store.flush().expect("flushed");
+        (0..400).for_each(|_| machine.step());
+
+        if is_purged {
+            write(&mut machine, &[marker_keys.marker, 1], &PurgeKeys::value(500, None));
+        } else {
+            keys.iter().for_each(|key| write(&mut machine, key, b"small"));
+        }
+        (0..1000).for_each(|_| machine.step());
+        assert!(machine.store.stats().table_bytes < 100_000, "{is_purged}: {:?}", machine.store.stats());
+    }
+}
+
 /// Release 0.4.0 left this state: one log segment takes most of the volume, and no flush has space.
 #[test]
 fn a_log_that_has_filled_the_volume_is_turned_into_tables_piece_by_piece() {
@@ -293,4 +357,20 @@ fn one_key_takes_little_space_and_little_is_read_by_a_restart() {
         machine.restart();
         assert!(machine.volume.read_bytes() - read_before < 16 << 20);
     }
+}
+
+/// Regression test: writes failed with `DiskFull` while the flush was under way that would free the device of the log.
+#[test]
+fn writes_wait_for_a_flush_if_the_log_fills_a_device_of_its_own() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let volume = Volume::new(u64::MAX).with_mount(&dir.path().join("wal"), mib(128));
+    let mut machine = Machine::on(dir, volume, 16);
+
+    let value_bytes = 30_000;
+    for number in 0..mib(400) / value_bytes {
+        // No flush runs unless a write has to wait.
+        machine.written_bytes = 0;
+        machine.set(number as usize % 100, value_bytes as usize, None).expect("accepted");
+    }
+    machine.check_values();
 }

@@ -2,7 +2,7 @@
 
 use crate::base::limits::effects_bytes;
 use crate::namespaces::Namespace;
-use kvorum_model::{CommandSpec, Effects, ErrorReply, Flags, SpaceUse};
+use kvorum_model::{CommandSpec, Effect, Effects, ErrorReply, Flags, Group, SpaceUse};
 
 /// How `max-size` applies to a command. The [atomic unit](super::atomic_unit) of the command chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,10 +19,36 @@ pub(crate) enum Admission {
 impl Admission {
     /// Returns how the command uses space. A full disk refuses the same commands as a full namespace.
     #[inline]
-    pub(super) fn space_use(self, spec: &CommandSpec) -> SpaceUse {
+    fn space_use(self, spec: &CommandSpec) -> SpaceUse {
         if spec.needs_space() && self != Admission::ScriptAdmitted {
             SpaceUse::Adds
         } else if spec.flags.has(Flags::DENYOOM) {
+            SpaceUse::Moves
+        } else {
+            SpaceUse::Removes
+        }
+    }
+
+    /// Like [`Admission::space_use`], for a command that has these effects in `namespace`.
+    ///
+    /// A write that frees nothing must leave compaction its half of the reserve. Otherwise it could be repeated until no
+    /// table can be rewritten, and then no later deletion would free anything either.
+    #[inline]
+    pub(super) fn disk_use(
+        self,
+        spec: &CommandSpec,
+        effects: &Effects<'_>,
+        namespace: Option<&Namespace>,
+    ) -> SpaceUse {
+        let space_use = self.space_use(spec);
+        if space_use != SpaceUse::Removes {
+            return space_use;
+        }
+
+        // Such a command, like `EXPIRE` or `RENAME`, stores a value again as it was.
+        let copies = matches!(spec.group, Group::Generic | Group::String)
+            && effects.as_slice().iter().any(|effect| matches!(effect, Effect::Put { .. }));
+        if copies || namespace.is_some_and(Namespace::keeps_history) {
             SpaceUse::Moves
         } else {
             SpaceUse::Removes

@@ -72,7 +72,8 @@ impl CommandEnv<'_> {
         }
         if !effects.is_empty() {
             check_size(&self.local.limits, effects)?;
-            effects.note_space_use(call.admission.space_use(spec));
+            let namespace = self.local.namespaces.get(self.namespace.id());
+            effects.note_space_use(call.admission.disk_use(spec, effects, namespace));
             if let Some(namespace) = self.local.namespaces.limited(self.namespace) {
                 call.admission.admit(namespace, spec, effects)?;
             }

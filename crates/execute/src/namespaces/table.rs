@@ -75,6 +75,7 @@ pub struct Namespace {
     /// The minimum durability class as a number, or [`NODE_DEFAULT`] if none is set.
     durability: AtomicU8,
     keeps_siblings: AtomicBool,
+    keeps_history: AtomicBool,
     /// The time since which expiry is held, or `u64::MAX`.
     expiry_held_since: AtomicU64,
     /// In standalone mode, the highest stamp of the history that has been issued.
@@ -107,6 +108,7 @@ impl Namespace {
             in_use: AtomicBool::new(false),
             durability: AtomicU8::new(NODE_DEFAULT),
             keeps_siblings: AtomicBool::new(false),
+            keeps_history: AtomicBool::new(false),
             expiry_held_since: AtomicU64::new(u64::MAX),
             last_stamp: AtomicU64::new(0),
             changed: Notify::new(),
@@ -176,6 +178,10 @@ impl Namespace {
         own.max(asked).unwrap_or(node)
     }
 
+    pub(crate) fn keeps_history(&self) -> bool {
+        self.keeps_history.load(Relaxed)
+    }
+
     /// Returns the time from which the history fits into `history-size`, if it is larger.
     pub fn history_fits_from_ms(&self) -> Option<u64> {
         let bytes_max = self.settings().history_bytes_max?;
@@ -215,6 +221,7 @@ impl Namespace {
         let own = settings.durability.map_or(NODE_DEFAULT, |durability| durability as u8);
         self.durability.store(own, Relaxed);
         self.keeps_siblings.store(settings.conflicts == Conflicts::Keep, Relaxed);
+        self.keeps_history.store(settings.history_ms > 0, Relaxed);
         self.expiry_held_since.store(settings.expiry_held_since.unwrap_or(u64::MAX), Relaxed);
         let mut described = self.described.write();
         self.space.limit(described.1.bytes_max, settings.bytes_max);

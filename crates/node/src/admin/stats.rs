@@ -48,7 +48,7 @@ pub struct NamespaceStats {
     /// An estimate of the number of keys that includes older versions and tombstones. `DBSIZE` counts
     /// exactly.
     pub keys_estimate: u64,
-    /// The size in bytes of the namespace's tables on disk and its memtables.
+    /// The size in bytes of the namespace's tables, blob files and memtables.
     pub bytes: u64,
     /// The last result of [`Node::count_keys`], or `None` if there is none yet.
     pub census: Option<Census>,
@@ -103,7 +103,7 @@ impl Node {
             bytes: inner
                 .trees(namespace.id())
                 .map(|(_, tree)| tree.stats())
-                .map(|tree| tree.table_bytes + tree.memtable_bytes)
+                .map(|tree| tree.table_bytes + tree.blob_bytes + tree.memtable_bytes)
                 .sum(),
             census: inner.censuses.get(namespace.id()),
             expired: inner.timings.expired.of(namespace.id().id()),

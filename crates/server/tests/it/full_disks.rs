@@ -22,10 +22,9 @@ const REMOVING: &[&str] = &[
     "ZREM zset a",
     "ZPOPMIN zset",
     "SPOP set",
-    "EXPIRE string 1000",
-    "PERSIST string",
 ];
-const MOVING: &[&str] = &["LMOVE long active LEFT RIGHT", "RPOPLPUSH long active"];
+const MOVING: &[&str] =
+    &["LMOVE long active LEFT RIGHT", "RPOPLPUSH long active", "EXPIRE string 1000", "GETEX string EX 2000"];
 const ADDING: &[&str] =
     &["SET string new", "RPUSH short e", "HSET hash new 1", "INCR counter", "XADD stream * f v"];
 
@@ -135,6 +134,65 @@ fn a_full_cluster_lets_workers_drain_their_queues() {
         disks.iter().enumerate().for_each(|(at, disk)| leave_free(disk, cluster.server(at), free_mib));
         check_rule(&mut cluster.connect(1), has_half_reserve);
     }
+}
+
+fn check_history_rule(client: &mut Client, leave_free: impl Fn(u64)) {
+    add_data(client);
+    assert_outcome(client, &["NAMESPACE SET 0 history 1h"], true);
+
+    leave_free(56);
+    assert_outcome(client, &["LPOP long"], true);
+    leave_free(20);
+    until("pops are refused", || definite(client, &["LPOP long"])[0].contains("disk full"));
+
+    assert_outcome(client, &["NAMESPACE SET 0 history off"], true);
+    until("pops are accepted", || definite(client, &["LPOP long"]) == ["$1|e|"]);
+}
+
+/// Regression test: writes that the history kept took the whole reserve, so that no compaction could free it afterwards.
+#[test]
+fn removals_that_a_history_keeps_leave_half_of_the_reserve() {
+    let disk = SimFs::new(1);
+    let node = open_on(&disk, NodeSettings::new("/data")).unwrap();
+    let server = start_on(node, Arc::new(tempfile::tempdir().unwrap()), |_| {});
+    check_history_rule(&mut server.connect(), |mib| leave_free(&disk, &server, mib));
+
+    let (cluster, disks) = start_cluster();
+    check_history_rule(&mut cluster.connect(0), |mib| {
+        disks.iter().enumerate().for_each(|(at, disk)| leave_free(disk, cluster.server(at), mib));
+    });
+}
+
+/// Sends a command that takes the slow path while removals have to wait for their turn.
+fn remove_slowly(client: &mut Client, fill_disks: impl FnOnce()) {
+    let keys = Vec::from_iter((0..600).map(|number| format!("{number:01000}")));
+    let large = format!("MSET {} v", keys.join(" v "));
+    let huge = format!("RPUSH huge first{}", " e".repeat(10_000));
+    assert_eq!(definite(client, &[&large, &huge]), ["+OK|", ":10001|"]);
+    fill_disks();
+
+    // These tombstones use up the rate of the next second.
+    assert!(definite(client, &[&format!("DEL {}", keys.join(" "))])[0].starts_with(':'));
+    let reply = until_some("the outcome is known", || {
+        client.send(&encode(&[b"LREM", b"huge", b"-1", b"first"]));
+        Some(client.reply()).filter(|reply| !reply.contains("TRYAGAIN") || reply.contains("interrupted"))
+    });
+    assert!(reply == ":1|" || reply.contains("UNKNOWN"), "{reply}");
+    until("the element is removed", || definite(client, &["LREM huge 1 first", "LLEN huge"])[1] == ":10000|");
+}
+
+/// Regression test: each wait for the pace of removals cost a long command one of its runs, so it failed.
+#[test]
+fn a_long_command_waits_for_its_turn_on_a_full_disk() {
+    let disk = SimFs::new(1);
+    let node = open_on(&disk, NodeSettings::new("/data")).unwrap();
+    let server = start_on(node, Arc::new(tempfile::tempdir().unwrap()), |_| {});
+    remove_slowly(&mut server.connect(), || leave_free(&disk, &server, 20));
+
+    let (cluster, disks) = start_cluster();
+    remove_slowly(&mut cluster.connect(0), || {
+        disks.iter().enumerate().for_each(|(at, disk)| leave_free(disk, cluster.server(at), 20));
+    });
 }
 
 /// Regression test: the node with space reported no problem while its writes timed out, and the others were not ready.

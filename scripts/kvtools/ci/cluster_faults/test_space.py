@@ -183,7 +183,13 @@ def test_full_recovers(cluster: Cluster, count: int, way: str) -> None:
     print(f"  {values * VALUE_BYTES >> 20} MiB were written")
     assert values * VALUE_BYTES > 500 << 20
 
-    in_pipelines(nodes[-1], remove(values))
+    commands = remove(values)
+    if way == "expiry":
+        # PEXPIRE stores each value again, so it is refused until the values before it have expired and were freed.
+        for first in range(0, len(commands), PIPELINE):
+            until("PEXPIRE is accepted", 4 * FREED_SECONDS, lambda: send(nodes[-1], commands[first : first + PIPELINE]), every=0.5)
+    else:
+        in_pipelines(nodes[-1], commands)
     for node in nodes:
         until(f"{node.name} has freed its disk", 4 * FREED_SECONDS, lambda: used(node) < 500 << 20 and takes_writes(node), every=0.5)
     in_pipelines(nodes[0], [["SET", f"later:{number}", os.urandom(VALUE_BYTES)] for number in range(30_000)])
@@ -216,6 +222,24 @@ def test_full_nodes_are_relieved(cluster: Cluster) -> None:
     until("both new nodes have replicas", 3 * FREED_SECONDS, lambda: {"n4", "n5"} <= set(node.groups()[0]["members"]), every=0.5)
     in_pipelines(node, [["SET", f"later:{number}", os.urandom(VALUE_BYTES)] for number in range(30_000)])
     assert call(node, "DBSIZE") >= values + 30_000
+
+
+def test_small_follower_returns(cluster: Cluster) -> None:
+    """A follower that has fallen behind on a full disk gets a new replica once the data fits again."""
+    for node, megabytes in zip(cluster.add_founders(3, *DEFAULTS), (700, 700, 200), strict=True):
+        mount(cluster, node, megabytes)
+    start_together(cluster.nodes)
+    large, _, small = cluster.nodes
+
+    keys = range((320 << 20) // VALUE_BYTES)
+    for first in keys[::PIPELINE]:
+        in_pipelines(large, [as_key(number, os.urandom(VALUE_BYTES)) for number in keys[first : first + PIPELINE]])
+    assert used(small) > 150 << 20
+
+    in_pipelines(large, [["DEL", number] for number in keys[len(keys) // 4 :]])
+    until("the small node has freed its disk", 4 * FREED_SECONDS, lambda: used(small) < 140 << 20, every=0.5)
+    until("it is a member again", 4 * FREED_SECONDS, lambda: len(large.groups()[0]["members"]) == 3 and small.is_ready(), every=0.5)
+    assert call(small, "DBSIZE") == len(keys) // 4
 
 
 def test_one_key(cluster: Cluster) -> None:

@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 pub struct Volume {
     device: Arc<Device>,
     names: Arc<Mutex<BTreeMap<PathBuf, Arc<Extent>>>>,
+    /// A directory that is on another device.
+    mount: Option<(PathBuf, Arc<Device>)>,
 }
 
 #[derive(Debug, Default)]
@@ -72,7 +74,20 @@ impl Volume {
     /// Creates an empty device of this size.
     pub fn new(total_bytes: u64) -> Volume {
         let device = Device { total_bytes: AtomicU64::new(total_bytes), ..Device::default() };
-        Volume { device: Arc::new(device), names: Arc::default() }
+        Volume { device: Arc::new(device), names: Arc::default(), mount: None }
+    }
+
+    /// Returns a handle for which `dir` is an empty device of its own, with this size.
+    #[must_use]
+    pub fn with_mount(&self, dir: &Path, total_bytes: u64) -> Volume {
+        Volume { mount: Some((dir.to_owned(), Volume::new(total_bytes).device)), ..self.clone() }
+    }
+
+    fn device_of(&self, path: &Path) -> &Arc<Device> {
+        match &self.mount {
+            Some((dir, device)) if path.starts_with(dir) => device,
+            _ => &self.device,
+        }
     }
 
     /// Changes the size of the device. Existing files are kept.
@@ -91,7 +106,8 @@ impl Volume {
     }
 
     fn track(&self, path: &Path, file: Arc<dyn File>) -> io::Result<Arc<dyn File>> {
-        let unknown = || Arc::new(Extent { device: Arc::clone(&self.device), size: Mutex::default() });
+        let unknown =
+            || Arc::new(Extent { device: Arc::clone(self.device_of(path)), size: Mutex::default() });
         let extent = Arc::clone(self.names.lock().entry(path.to_owned()).or_insert_with(unknown));
         extent.grow(file.len()?)?;
         Ok(Arc::new(VolumeFile { file, extent }))
@@ -160,11 +176,11 @@ impl Fs for Volume {
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        Ok(self.total_bytes(path)?.saturating_sub(self.used_bytes()))
+        Ok(self.total_bytes(path)?.saturating_sub(self.device_of(path).used_bytes.load(Relaxed)))
     }
 
-    fn total_bytes(&self, _path: &Path) -> io::Result<u64> {
-        Ok(self.device.total_bytes.load(Relaxed))
+    fn total_bytes(&self, path: &Path) -> io::Result<u64> {
+        Ok(self.device_of(path).total_bytes.load(Relaxed))
     }
 
     fn random(&self) -> u64 {

@@ -5,6 +5,7 @@
 
 use super::Log;
 use crate::error::Result;
+use crate::options::WalRetention;
 use crate::wal::core::SegmentRequest;
 use crate::wal::segments::Prepared;
 use std::sync::atomic::Ordering;
@@ -85,6 +86,17 @@ impl Log {
                 tracing::debug!(path = %path.display(), %error, "cannot truncate a log segment");
             }
         }
+    }
+
+    /// Returns whether the device of the log has less space left than a flush would free, and little of it.
+    pub(crate) fn needs_flush(&self) -> bool {
+        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        if free_bytes >= self.reserve_bytes / 2 || self.retention == WalRetention::All {
+            return false;
+        }
+
+        let sealed_bytes: u64 = self.segments.lock().sealed.iter().map(|segment| segment.file_bytes).sum();
+        free_bytes < sealed_bytes
     }
 
     /// Returns the size of a segment that is created now.

@@ -11,6 +11,7 @@ use crate::evaluate::disk::cache_miss::{Capacity, Needs, Obstacle};
 use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::site::{Isolation, Read, Site};
 use crate::evaluate::view::BufferView;
+use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Mode, NamespaceId};
@@ -210,10 +211,11 @@ impl<'f, S: Site> BufferView<'f, '_, S> {
         contacts.awaited().map_or(Ok(()), |keys| Err(self.lacks(Needs::Unlock(keys))))
     }
 
-    /// Stops the evaluation while the write buffers are full, because a refused write would waste the run. A leader
+    /// Stops the evaluation while writes have to wait, because a refused write would waste the run. A leader
     /// has checked that already.
     fn check_capacity(&self) -> Result<(), Stop> {
-        let refusal = self.local.store.admission().err().filter(|_| self.site.led_group().is_none());
+        let refusal =
+            FullDisk::admission(&self.local.store).err().filter(|_| self.site.led_group().is_none());
         match refusal.and_then(|error| self.may_wait(&error.into())) {
             Some(retry_after) => Err(self.lacks(Needs::Capacity(Capacity { from: 0, retry_after }))),
             None => Ok(()),

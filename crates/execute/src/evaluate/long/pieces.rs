@@ -1,6 +1,7 @@
 //! Stores the pieces of the collections that a long command stages.
 
 use crate::local_store::LocalStore;
+use kvorum_catalog::full_disk::FullDisk;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::{Error, ShardId};
 use kvorum_engine::{Attributes, Batch, Durability};
@@ -90,7 +91,7 @@ impl PieceWriter for StandaloneWriter {
     /// The log is written in order, so the pieces become durable with the write that publishes them. A
     /// refused write would outdate the command's result, so this waits for capacity.
     fn finish(&mut self) -> Result<(), PieceError> {
-        match self.0.store.admission() {
+        match FullDisk::admission(&self.0.store) {
             Err(kvorum_engine::Error::Busy { retry_after }) => Err(PieceError::Busy(retry_after)),
             // The write itself reports other refusals, and a full disk still accepts deletes.
             _ => Ok(()),
