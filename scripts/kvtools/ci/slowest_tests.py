@@ -3,7 +3,7 @@
     scripts/ci/slowest-tests [--top 20] cargo test --workspace [FILTER]
 
 Cargo starts each test program through this module, which gives every test a process of its own. A test's time includes
-the nodes that it has started and waited for. Doctests, and test programs that are given options, run as usual.
+the nodes that it has started and waited for. Doctests, and test programs that are given options other than --skip=, run as usual.
 """
 
 import argparse
@@ -86,7 +86,8 @@ def run_test(program: str, name: str) -> Result:
 
 def run_program(program: str, filters: list[str]) -> int:
     """Runs the tests of one program, and reports their number as the program itself would."""
-    if Path(program).parent.name != "deps" or any(word.startswith("-") for word in filters):
+    has_options = any(word.startswith("-") and not word.startswith("--skip=") for word in filters)
+    if Path(program).parent.name != "deps" or has_options:
         os.execv(program, [program, *filters])
 
     ignored = list_tests(program, ["--ignored", *filters])
