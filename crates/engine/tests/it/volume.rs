@@ -359,7 +359,7 @@ fn one_key_takes_little_space_and_little_is_read_by_a_restart() {
     }
 }
 
-/// Regression test: writes failed with `DiskFull` while the flush was under way that would free the device of the log.
+/// Regression test: writes failed with `DiskFull` although a flush was about to free the device of the log.
 #[test]
 fn writes_wait_for_a_flush_if_the_log_fills_a_device_of_its_own() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -138,7 +138,7 @@ fn a_count_is_not_used_after_the_clock_was_set_back() {
     assert_eq!(count(), KEYS - 10);
 }
 
-/// Regression: the count of a tree that nobody wrote to kept its first snapshot for as long as monitoring asked for it,
+/// Regression: the count of an unchanged tree kept its first snapshot for as long as monitoring asked for it,
 /// so that no tree of the store could free the space of later deletions.
 #[test]
 fn a_repeated_count_releases_its_former_snapshot() {
