@@ -1,6 +1,7 @@
 //! The parameters and results of reads.
 
 use crate::snapshot::Snapshot;
+use crate::sst::Head;
 use crate::types::{Kind, Sequence, Version};
 use bytes::Bytes;
 
@@ -77,6 +78,11 @@ impl Found {
     pub fn is_value(&self) -> bool {
         self.kind == FoundKind::Value
     }
+
+    pub(crate) fn without_value(&self) -> FoundVersion {
+        let &Found { version, sequence, kind, expires_at, tag, .. } = self;
+        FoundVersion { version, sequence, kind, expires_at, tag }
+    }
 }
 
 /// A [`Found`] without the value, which was not read.
@@ -92,6 +98,18 @@ pub struct FoundVersion {
     pub expires_at: Option<u64>,
     /// A byte that the caller stored with the entry, and that the store does not interpret.
     pub tag: u8,
+}
+
+impl FoundVersion {
+    pub(crate) fn of(head: &Head) -> FoundVersion {
+        let &Head { version, sequence, expires_at, tag, kind, .. } = head;
+        FoundVersion { version, sequence, kind: FoundKind::of(kind), expires_at, tag }
+    }
+
+    pub(crate) fn with_value(self, value: Bytes) -> Found {
+        let FoundVersion { version, sequence, kind, expires_at, tag } = self;
+        Found { version, sequence, kind, value, expires_at, tag }
+    }
 }
 
 /// The result of a read that must not wait for the disk.

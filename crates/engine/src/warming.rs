@@ -3,7 +3,8 @@
 //!
 //! A read that misses the row cache costs several times as much as a hit. Without warming, every key would
 //! have to miss once, and with ten million keys most reads would miss for minutes. A sequential scan costs
-//! about a tenth of a miss per key.
+//! about a tenth of a miss per key. It starts when the misses have cost as much as it will, so that the total is at
+//! most twice that of the best choice.
 //!
 //! Keys may be written during the scan. A row is therefore cached only if its key has no entry that the scan
 //! does not see. The key's write counter is read before that check, so that a write after the check
@@ -12,14 +13,14 @@
 use crate::cache::{RowKey, Rows};
 use crate::checksum::key_hash;
 use crate::error::Result;
-use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Scanned, Visibility, Waste};
+use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Visibility, Waste};
 use crate::mutations::{Mutation, is_mutated};
 use crate::sst::{Access, Head, Reading};
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState, Wanted};
 use crate::types::{Kind, Sequence, Space, Version};
 use crate::view::Found;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -31,10 +32,6 @@ use std::sync::atomic::{
 /// The cost of a row miss that is served from tables. The unit is the cost of warming one key, which is about
 /// the extra cost of a miss that is served from memtables.
 const TABLES_COST: u64 = 8;
-/// The first warm-up of the row cache starts when misses have cost the price of a full warm-up divided by
-/// this number, because reads of a freshly opened or loaded store tend to continue. Later warm-ups start when
-/// misses have cost the full price, which bounds the total at twice the optimum.
-const FIRST_PART: u64 = 64;
 /// The minimum total cost of row cache misses before a warm-up of the cache is considered. The unit is the
 /// cost of warming one key.
 const COST_MIN: u64 = 4096;
@@ -45,6 +42,8 @@ const ROW_OVERHEAD_BYTES: u64 = 48;
 const FILLED_TENTHS_MAX: u64 = 9;
 /// The number of keys that are inserted together, so that their CPU cache misses in the row index overlap.
 const PORTION_KEYS: usize = 256;
+/// The key size for which the buffer of a portion is allocated.
+const USUAL_KEY_BYTES: usize = 40;
 /// The number of batches of `PORTION_KEYS` keys that one step of cache warming loads. Compactions wait for a
 /// step, which takes about a tenth of a second.
 const TURN_PORTIONS: usize = 1024;
@@ -64,7 +63,6 @@ struct Progress {
     trees: Vec<Arc<TreeState>>,
     /// The last key that was read from the current tree.
     behind: Option<Bytes>,
-    has_warmed: bool,
 }
 
 impl Default for Warming {
@@ -110,9 +108,9 @@ impl Shared {
             return false;
         }
         let mut progress = self.warming.progress.lock();
-        let Progress { trees, behind, has_warmed } = &mut *progress;
+        let Progress { trees, behind } = &mut *progress;
         if trees.is_empty() {
-            *trees = self.worth_warming(rows, !*has_warmed);
+            *trees = self.worth_warming(rows);
         }
         let Some(tree) = trees.last() else { return false };
         let more = self.warm(rows, tree, behind).unwrap_or_else(|error| {
@@ -123,7 +121,6 @@ impl Shared {
             (*behind, _) = (None, trees.pop());
         }
         if trees.is_empty() {
-            *has_warmed = true;
             self.warming.cost.store(0, Relaxed);
             self.warming.look_at(0);
         }
@@ -132,7 +129,7 @@ impl Shared {
 
     /// Returns all trees if their data fits into the row cache and warming pays off now, and no trees
     /// otherwise.
-    fn worth_warming(&self, rows: &Rows, is_first: bool) -> Vec<Arc<TreeState>> {
+    fn worth_warming(&self, rows: &Rows) -> Vec<Arc<TreeState>> {
         let cost = self.warming.cost.load(Relaxed);
         if cost < self.warming.look_at.load(Relaxed) {
             return Vec::new();
@@ -145,9 +142,8 @@ impl Shared {
             .fold((0, 0), |(entries, bytes), (more_entries, more_bytes)| {
                 (entries + more_entries, bytes + more_bytes)
             });
-        let due = if is_first { entries / FIRST_PART } else { entries };
-        if cost < due {
-            self.warming.look_at(due);
+        if cost < entries {
+            self.warming.look_at(entries);
             Vec::new()
         } else if bytes > rows.log_bytes() / 10 * FILLED_TENTHS_MAX {
             // The data does not fit into the row cache. Check again later, when there may be less data or
@@ -233,13 +229,16 @@ impl<'s> Walk<'s> {
 
     /// Reads the next portion of keys and values.
     fn read(&mut self) -> Result<Vec<(Bytes, Found)>> {
-        let (mut portion, mut bytes) = (Vec::with_capacity(PORTION_KEYS), 0);
-        while portion.len() < PORTION_KEYS
-            && let Scanned::Entry(key, found) = self.scan.step()?
-        {
+        let mut portion = Vec::with_capacity(PORTION_KEYS);
+        let mut keys = BytesMut::with_capacity(PORTION_KEYS * USUAL_KEY_BYTES);
+        let mut bytes = 0;
+        self.scan.visit(ScanLimit::NONE.entries, &mut |key, found| {
             bytes += (key.len() + found.value.len()) as u64;
-            portion.push((key, found));
-        }
+            keys.extend_from_slice(key);
+            portion.push((keys.split().freeze(), found));
+            if portion.len() < PORTION_KEYS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+
         self.shared.rate_limiter.charge(bytes, self.shared.parts.clock.monotonic());
         Ok(portion)
     }

@@ -1,6 +1,6 @@
 //! The program's global allocator.
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_long};
 
 // Values are constantly allocated on one network thread and freed on another, which makes both wait with the
 // system allocator.
@@ -14,13 +14,17 @@ pub(crate) const NAME: &str = "mimalloc";
 /// system, in milliseconds.
 const PURGE_DELAY: c_int = 15;
 
-/// Makes the allocator return freed memory to the system immediately instead of after a second. Otherwise the
-/// memory that caches, write buffers and clients free in turn would be resident several times over.
+/// How long freed memory is kept, in milliseconds. With no delay, page faults take a third of the time of commands that
+/// build large replies or batches. With the default of a second, the memory that caches, write buffers and clients free
+/// in turn is resident several times over.
+const PURGE_DELAY_MS: c_long = 50;
+
+/// Makes the allocator return freed memory to the system soon, unless `MIMALLOC_PURGE_DELAY` is set.
 #[expect(unsafe_code, reason = "the allocator's option has no safe interface")]
-pub(crate) fn disable_purge_delay() {
+pub(crate) fn shorten_purge_delay() {
     // SAFETY: the function only stores a number. It must not run concurrently with readers of the options,
     // and the program has no other thread yet.
-    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, 0) }
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) }
 }
 
 /// Reclaims this thread's allocations that other threads have freed. On its own, the allocator does that only

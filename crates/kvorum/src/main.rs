@@ -47,7 +47,7 @@ use std::sync::atomic::AtomicBool;
 fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     huge_pages::restrict();
-    allocator::disable_purge_delay();
+    allocator::shorten_purge_delay();
     let command = cli::parse();
     if !matches!(
         command,

@@ -63,8 +63,8 @@ pub use element::difference::{Difference, EntryChange, field_time_key};
 pub use element::edits::Edit;
 pub use element::patch::{Patch, PatchBuilder, PatchKind, entry_name, incarnation_of_value};
 pub use element::{
-    ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
-    LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
+    ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, ElementValue, Incarnation,
+    LongReply, LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
     incarnation_in, incarnation_of, is_by_score, is_named_by_key, key_expiry, merge_changes, rest_of,
     string_bytes,
 };

@@ -1,5 +1,6 @@
 //! Replies, independent of the protocol's version.
 
+use crate::element::ElementValue;
 use crate::error::ErrorReply;
 use crate::packed::{Elements, Packed, Packer, Run};
 use crate::publication::{Publication, Publishing};
@@ -222,7 +223,7 @@ impl StringArray {
         StringArray::Copied(Packer::new(count.saturating_mul(32).min(COPIED_ARRAY_BYTES_MAX)))
     }
 
-    pub(crate) fn push(&mut self, string: &Bytes) {
+    pub(crate) fn push(&mut self, string: &ElementValue<'_>) {
         match self {
             StringArray::Copied(all)
                 if string.len() <= COPIED_STRING_BYTES_MAX && all.bytes() < COPIED_ARRAY_BYTES_MAX =>
@@ -231,9 +232,9 @@ impl StringArray {
             }
             StringArray::Copied(all) => {
                 let before = all.elements().map(Reply::bulk);
-                *self = StringArray::Shared(before.chain([Reply::Bulk(string.clone())]).collect());
+                *self = StringArray::Shared(before.chain([Reply::Bulk(string.to_bytes())]).collect());
             }
-            StringArray::Shared(all) => all.push(Reply::Bulk(string.clone())),
+            StringArray::Shared(all) => all.push(Reply::Bulk(string.to_bytes())),
         }
     }
 
@@ -294,7 +295,7 @@ mod tests {
             let strings: Vec<Bytes> =
                 (0..=u8::MAX).cycle().zip(lengths).map(|(byte, length)| vec![byte; length].into()).collect();
             let mut array = StringArray::new(strings.len());
-            strings.iter().for_each(|string| array.push(string));
+            strings.iter().for_each(|string| array.push(&string.into()));
             let found = match array.finish().unwrap() {
                 Reply::Strings(packed) => (packed.unpack(), true),
                 plain => (plain, false),

@@ -94,14 +94,14 @@ impl Cursor for MemoryCursor {
     fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
         let RemainingEntries::Data(stretch) = &mut self.ahead else {
             while let Some(entry) = &self.current
-                && each(&entry.head, entry.key(), &|| Ok(entry.payload())).is_continue()
+                && each(&entry.head, entry.key(), entry.borrow_payload()).is_continue()
             {
                 self.advance()?;
             }
             return Ok(());
         };
         if let Some(entry) = &self.current
-            && each(&entry.head, entry.key(), &|| Ok(entry.payload())).is_continue()
+            && each(&entry.head, entry.key(), entry.borrow_payload()).is_continue()
         {
             self.current = self.memtable.run(stretch, each);
         }

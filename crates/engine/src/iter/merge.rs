@@ -7,10 +7,12 @@
 
 use super::Cursor;
 use crate::error::Result;
+use crate::memtable::VisitWithKey;
 use crate::sst::Head;
 use crate::types::Space;
 use bytes::Bytes;
 use std::cmp::Ordering;
+use std::ops::ControlFlow;
 
 pub(crate) struct Merge {
     /// The sources, sorted by their current entry. Exhausted ones are removed.
@@ -41,11 +43,21 @@ impl Merge {
         Merge { sources, way }
     }
 
-    /// Returns the remaining source if exactly one is left.
-    pub(crate) fn only(&mut self) -> Option<&mut dyn Cursor> {
-        match &mut self.sources[..] {
-            [only] => Some(&mut *only.cursor),
-            _ => None,
+    /// Restores the order of the sources after the first one has advanced.
+    fn reorder(&mut self) {
+        if self.sources.first().is_some_and(|first| first.cursor.head().is_none()) {
+            self.sources.remove(0);
+            return;
+        }
+
+        // The same source usually stays first, which takes one comparison to check.
+        let mut index = 0;
+        while let Some([a, b]) = self.sources.get(index..index + 2) {
+            if order(a, b, self.way) != Ordering::Greater {
+                break;
+            }
+            self.sources.swap(index, index + 1);
+            index += 1;
         }
     }
 }
@@ -70,18 +82,37 @@ impl Cursor for Merge {
     fn advance(&mut self) -> Result<()> {
         let Some(first) = self.sources.first_mut() else { return Ok(()) };
         first.cursor.advance()?;
-        if first.cursor.head().is_none() {
-            self.sources.remove(0);
-            return Ok(());
-        }
-        // The same source usually stays first, which takes one comparison to check.
-        let mut index = 0;
-        while let Some([a, b]) = self.sources.get(index..index + 2) {
-            if order(a, b, self.way) != Ordering::Greater {
+        self.reorder();
+        Ok(())
+    }
+
+    /// Lets the first source run until it reaches the key of the second. Most ranges consist of long stretches that only
+    /// one source has.
+    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
+        let before = if self.way.backward { Ordering::Greater } else { Ordering::Less };
+        while let Some((first, others)) = self.sources.split_first_mut() {
+            let Some(second) = others.first() else {
+                first.cursor.run(each)?;
+                self.reorder();
+                break;
+            };
+
+            let end = second.cursor.key();
+            let mut is_current = true;
+            let mut flow = ControlFlow::Continue(());
+            first.cursor.run(&mut |head, key, payload| {
+                // The current entry is known to come first, even if the second source has the same key.
+                if !std::mem::take(&mut is_current) && key.cmp(end) != before {
+                    return ControlFlow::Break(());
+                }
+                flow = each(head, key, payload);
+                flow
+            })?;
+
+            if flow.is_break() {
                 break;
             }
-            self.sources.swap(index, index + 1);
-            index += 1;
+            self.reorder();
         }
         Ok(())
     }

@@ -41,13 +41,5 @@ pub(crate) trait Cursor: Send {
     fn advance(&mut self) -> Result<()>;
     /// Passes the current and following entries to `each` until it breaks. The cursor stays at the entry at
     /// which it broke.
-    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
-        while let Some(head) = self.head() {
-            if each(head, self.key(), &|| self.payload()).is_break() {
-                break;
-            }
-            self.advance()?;
-        }
-        Ok(())
-    }
+    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()>;
 }

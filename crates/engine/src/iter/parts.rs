@@ -4,7 +4,7 @@ use super::visible::{Bounds, Cleared, Visibility};
 use super::{Cursor, Merge};
 use crate::sst::{Access, Reading};
 use crate::tree::{Sources, Wanted};
-use crate::view::Found;
+use crate::view::{FoundKind, FoundVersion};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -66,8 +66,8 @@ impl Waste {
 
     /// Takes back some of the count for an entry that the scan returns, unless that is dead too.
     #[inline]
-    pub(super) fn excuse(&mut self, found: &Found) {
-        if found.is_value() && found.expires_at.is_none_or(|at| at > self.expired_by) {
+    pub(super) fn excuse(&mut self, found: FoundVersion) {
+        if found.kind == FoundKind::Value && found.expires_at.is_none_or(|at| at > self.expired_by) {
             self.entries -= ENTRIES_FOR_KEY;
         }
     }

@@ -1,5 +1,7 @@
 //! Incremental range scans, which can be restricted to memory and which pause when they reach a work limit.
 
+mod visit;
+
 use super::parts::ScanParts;
 use super::visible::{Bounds, Cleared};
 use super::{Cursor, Merge};
@@ -7,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::sst::{Access, BlobPointer, Head};
 use crate::tree::Sources;
 use crate::types::{Kind, Space, Version};
-use crate::view::{Found, FoundKind};
+use crate::view::{Found, FoundKind, FoundVersion};
 use bytes::Bytes;
 use std::ops::{Bound, ControlFlow};
 
@@ -45,8 +47,8 @@ impl ScanLimit {
         self.entries == 0 || self.bytes == 0
     }
 
-    fn count(&mut self, key: &[u8], found: &Found) {
-        self.bytes = self.bytes.saturating_sub((key.len() + found.value.len()) as u64);
+    fn count(&mut self, key: &[u8], value: &[u8]) {
+        self.bytes = self.bytes.saturating_sub((key.len() + value.len()) as u64);
     }
 }
 
@@ -128,8 +130,10 @@ struct ForwardState {
 
 impl ForwardState {
     /// Records that the merge is at an entry of this key.
+    #[inline]
     fn go_to(&mut self, key: &[u8]) {
-        if self.is_at_key && self.key == key {
+        // Adjacent keys have a long common prefix, and nearly always differ in their last bytes.
+        if self.is_at_key && self.key.last() == key.last() && self.key == key {
             self.hidden += u32::from(self.is_decided);
             return;
         }
@@ -283,112 +287,6 @@ impl Scan {
         })
     }
 
-    /// Passes each visible key and its entry to `each`, until it breaks. This is cheaper than calling
-    /// [`Scan::step`] repeatedly. After each key, the entry limit is reset to `entries`.
-    ///
-    /// # Errors
-    /// As [`Scan::step`].
-    pub fn visit(
-        &mut self,
-        entries: u64,
-        each: &mut dyn FnMut(&[u8], Found) -> ControlFlow<()>,
-    ) -> Result<Visited> {
-        if let Some(ended) = self.ended {
-            return Ok(ended);
-        }
-        loop {
-            if !self.parts.backward && self.parts.merge.only().is_some() {
-                let visited = self.visit_only(entries, each)?;
-                if let Some(visited) = visited {
-                    return Ok(visited);
-                }
-                continue;
-            }
-            let shown = if self.parts.backward {
-                let step = self.back();
-                self.note_end(step)?.map(|next| next.map(|(key, found)| each(&key, found)))
-            } else {
-                let step = self.found_ahead();
-                self.note_end(step)?.map(|next| next.map(|found| each(&self.ahead.key, found)))
-            };
-            match shown {
-                Some(Next::Entry(ControlFlow::Continue(()))) => self.limit.entries = entries,
-                Some(Next::Entry(ControlFlow::Break(()))) => return Ok(Visited::Enough),
-                Some(Next::LimitReached) => return Ok(Visited::LimitReached),
-                Some(Next::End) => return Ok(Visited::End),
-                None => return Ok(Visited::WouldRead),
-            }
-        }
-    }
-
-    /// The fast path of [`Scan::visit`] for a forward scan with one remaining source. Most ranges are in one
-    /// table or memtable, and need no merge. Returns `None` after a seek to the next key, because there may
-    /// then be other sources.
-    fn visit_only(
-        &mut self,
-        entries: u64,
-        each: &mut dyn FnMut(&[u8], Found) -> ControlFlow<()>,
-    ) -> Result<Option<Visited>> {
-        let (limit, ahead, taken) = (&mut self.limit, &mut self.ahead, &mut self.taken);
-        let ScanParts { merge, view, cleared, access, pin, waste, .. } = &mut self.parts;
-        let Some(source) = merge.only() else { return Ok(Some(Visited::End)) };
-        let (cleared, access, tombstones, apart) = (*cleared, *access, self.tombstones, self.apart);
-        let sight = EntryFilter { cleared, tombstones, apart, access, pin };
-        let mut visited = Ok(Visited::End);
-        let begun = if std::mem::take(taken) { source.advance() } else { Ok(()) };
-        let run = begun.and_then(|()| {
-            source.run(&mut |head, key, payload| {
-                if limit.is_used_up() {
-                    visited = Ok(Visited::LimitReached);
-                    return ControlFlow::Break(());
-                }
-                limit.entries -= 1;
-                waste.examine();
-                ahead.go_to(key);
-                if ahead.hidden >= HIDDEN_MAX {
-                    return ControlFlow::Break(());
-                }
-                if !view.admits(head.version, head.sequence) || !ahead.decides(head) || !sight.has(head) {
-                    return ControlFlow::Continue(());
-                }
-                let found = payload().and_then(|payload| sight.found(key, (*head, payload)));
-                let shown = found.map(|found| {
-                    limit.count(key, &found);
-                    waste.excuse(&found);
-                    each(key, found)
-                });
-                match shown {
-                    Ok(ControlFlow::Continue(())) => {
-                        limit.entries = entries;
-                        return ControlFlow::Continue(());
-                    }
-                    Ok(ControlFlow::Break(())) => visited = Ok(Visited::Enough),
-                    Err(error) => visited = Err(error),
-                }
-                *taken = true;
-                ControlFlow::Break(())
-            })
-        });
-        let visited = match run.and(visited) {
-            Ok(_) if self.ahead.hidden >= HIDDEN_MAX => self.seek_next_key().map(|()| None),
-            visited => visited.map(Some),
-        };
-        self.note_end_of_visit(visited)
-    }
-
-    /// Records the end of the scan if `visited` implies it.
-    fn note_end_of_visit(&mut self, visited: Result<Option<Visited>>) -> Result<Option<Visited>> {
-        match visited {
-            Ok(None | Some(Visited::Enough | Visited::LimitReached)) => {}
-            Err(Error::WouldRead) => {
-                self.ended = Some(Visited::WouldRead);
-                return Ok(self.ended);
-            }
-            _ => self.ended = Some(Visited::End),
-        }
-        visited
-    }
-
     /// Seeks past the remaining entries of the current key. A frequently written key, such as a counter, may
     /// have millions.
     fn seek_next_key(&mut self) -> Result<()> {
@@ -442,8 +340,8 @@ impl Scan {
             let is_seen = self.parts.view.admits(head.version, head.sequence);
             if is_seen && self.ahead.decides(head) && self.is_there(head) {
                 let found = self.found(&self.ahead.key, (*head, merge.payload()?))?;
-                self.limit.count(&self.ahead.key, &found);
-                self.parts.waste.excuse(&found);
+                self.limit.count(&self.ahead.key, &found.value);
+                self.parts.waste.excuse(found.without_value());
                 return Ok(Next::Entry(found));
             }
         }
@@ -462,8 +360,8 @@ impl Scan {
                 let decided = self.behind.take().and_then(|at| Some((at.key, at.decided.or(at.lower)?)));
                 if let Some((key, decided)) = decided.filter(|(_, (head, _))| self.is_there(head)) {
                     let found = self.found(&key, decided)?;
-                    self.limit.count(&key, &found);
-                    self.parts.waste.excuse(&found);
+                    self.limit.count(&key, &found.value);
+                    self.parts.waste.excuse(found.without_value());
                     return Ok(Next::Entry((key, found)));
                 }
             }
@@ -513,16 +411,17 @@ impl EntryFilter<'_> {
     }
 
     fn found(&self, key: &[u8], (head, payload): WinningEntry) -> Result<Found> {
-        let Head { version, sequence, expires_at, tag, kind, .. } = head;
-        let value = match kind {
-            Kind::BlobPointer if self.apart != BlobHandling::Read => Bytes::new(),
-            Kind::BlobPointer => {
-                let blobs = &self.pin.blobs;
-                blobs.read(&payload, key, version, self.access)?.ok_or(Error::WouldRead)?
-            }
-            _ => payload,
-        };
-        Ok(Found { version, sequence, kind: FoundKind::of(kind), value, expires_at, tag })
+        let value =
+            if head.kind == Kind::BlobPointer { self.blob(key, head.version, &payload)? } else { payload };
+        Ok(FoundVersion::of(&head).with_value(value))
+    }
+
+    /// Returns the value for an entry whose payload is a pointer into a blob file.
+    fn blob(&self, key: &[u8], version: Version, pointer: &[u8]) -> Result<Bytes> {
+        if self.apart != BlobHandling::Read {
+            return Ok(Bytes::new());
+        }
+        self.pin.blobs.read(pointer, key, version, self.access)?.ok_or(Error::WouldRead)
     }
 }
 

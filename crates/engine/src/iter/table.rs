@@ -3,7 +3,8 @@
 use super::Cursor;
 use super::visible::Bounds;
 use crate::error::{Error, Result};
-use crate::sst::{Head, Reading, TableIter};
+use crate::memtable::VisitWithKey;
+use crate::sst::{BorrowedPayload, Head, Reading, TableIter};
 use crate::types::{Kind, Sequence, Space, Version};
 use crate::version::TableFile;
 use bytes::Bytes;
@@ -83,6 +84,7 @@ impl TableCursor {
 
     /// Sets `head` to the iterator's current entry. In an ingested table, skips entries above the highest
     /// version that the ingestion admitted.
+    #[inline]
     fn settle(&mut self) -> Result<()> {
         loop {
             self.head = self.iter.head().copied().filter(|_| self.within());
@@ -139,6 +141,21 @@ impl Cursor for TableCursor {
     fn advance(&mut self) -> Result<()> {
         self.step()?;
         self.settle()
+    }
+
+    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
+        while let Some((head, stored)) = self.head.as_ref().zip(self.iter.stored_payload()) {
+            let flow = if matches!(head.kind, Kind::BlobPointer | Kind::Clear) {
+                each(head, self.iter.key(), BorrowedPayload::of(&self.payload()?))
+            } else {
+                each(head, self.iter.key(), stored)
+            };
+            if flow.is_break() {
+                break;
+            }
+            self.advance()?;
+        }
+        Ok(())
     }
 }
 
@@ -198,5 +215,16 @@ impl Cursor for LevelCursor {
             current.advance()?;
         }
         self.settle()
+    }
+
+    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
+        while let Some(current) = self.current.as_mut().filter(|current| current.head().is_some()) {
+            current.run(each)?;
+            if current.head().is_some() {
+                break;
+            }
+            self.settle()?;
+        }
+        Ok(())
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::invariant::Invariant;
 use crate::prefetch::{prefetch, prefetch_all};
-use crate::sst::Head;
+use crate::sst::{BorrowedPayload, Head};
 use crate::types::{Kind, Sequence, Version};
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -48,6 +48,10 @@ impl MemtableEntry {
     pub(crate) fn payload(&self) -> Bytes {
         self.bytes.slice(self.key_len..)
     }
+
+    pub(crate) fn borrow_payload(&self) -> BorrowedPayload<'_> {
+        BorrowedPayload { bytes: self.bytes.get(self.key_len..).expect_or_default(), buffer: &self.bytes }
+    }
 }
 
 /// A stored entry. `bytes` holds the key followed by the payload.
@@ -85,6 +89,11 @@ impl Entry {
 
     pub(super) fn payload(&self) -> Bytes {
         self.bytes.slice(usize::from(self.key_len)..)
+    }
+
+    pub(super) fn borrow_payload(&self) -> BorrowedPayload<'_> {
+        let bytes = self.bytes.get(usize::from(self.key_len)..).expect_or_default();
+        BorrowedPayload { bytes, buffer: &self.bytes }
     }
 
     pub(super) fn version(&self) -> Version {

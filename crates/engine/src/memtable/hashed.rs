@@ -228,7 +228,7 @@ impl Memtable for HashMemtable {
         while let Some(entry) =
             stretch.next(&self.entries, &self.order).and_then(|index| self.entries.get(index))
         {
-            if each(&entry.head(), entry.key(), &|| Ok(entry.payload())).is_break() {
+            if each(&entry.head(), entry.key(), entry.borrow_payload()).is_break() {
                 return Some(entry.share());
             }
         }

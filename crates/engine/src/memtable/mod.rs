@@ -20,7 +20,7 @@ pub(crate) use stretch::RangeCursor;
 pub(crate) use survivors::ShadowPredicate;
 
 use crate::error::Result;
-use crate::sst::{Access, Head, RandomBelow};
+use crate::sst::{Access, BorrowedPayload, Head, RandomBelow};
 use crate::types::{Sequence, Space, Version};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -36,9 +36,8 @@ const TOMBSTONES_PART: u64 = 4;
 /// A callback that receives an entry, with its payload on demand, and returns whether to continue.
 pub(crate) type Visit<'a> = dyn FnMut(&Head, &dyn Fn() -> Bytes) -> Result<ControlFlow<()>> + 'a;
 
-/// Like [`Visit`], but also receives the key.
-pub(crate) type VisitWithKey<'e> =
-    &'e mut dyn FnMut(&Head, &[u8], &dyn Fn() -> Result<Bytes>) -> ControlFlow<()>;
+/// A callback that receives an entry with its key and payload, and returns whether to continue.
+pub(crate) type VisitWithKey<'e> = &'e mut dyn FnMut(&Head, &[u8], BorrowedPayload<'_>) -> ControlFlow<()>;
 
 /// The interface of a memtable. Entries are never changed or removed, and each `(key, version, sequence)` is
 /// unique.

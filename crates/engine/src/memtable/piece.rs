@@ -16,8 +16,8 @@ pub(super) struct SortedEntry {
 
 #[derive(Default)]
 pub(super) struct Piece {
-    /// The length of the prefix that all keys share. `None` until an entry is inserted.
-    shared: Option<usize>,
+    /// The length of a prefix that all keys share.
+    shared: usize,
     placed: Vec<SortedEntry>,
 }
 
@@ -33,8 +33,11 @@ fn digest(key: &[u8], shared: usize) -> u32 {
 
 impl Piece {
     /// Creates a sorted run from entry indexes that are already in order.
-    pub(super) fn of(sorted: impl Iterator<Item = u32>) -> Piece {
-        Piece { shared: None, placed: sorted.map(|index| SortedEntry { index, digest: 0 }).collect() }
+    pub(super) fn of(entries: &Entries, sorted: impl Iterator<Item = u32>) -> Piece {
+        let mut piece =
+            Piece { shared: 0, placed: sorted.map(|index| SortedEntry { index, digest: 0 }).collect() };
+        piece.share(entries, piece.common(entries));
+        piece
     }
 
     pub(super) fn placed(&self) -> &[SortedEntry] {
@@ -47,24 +50,15 @@ impl Piece {
 
     /// Inserts an entry and returns its position.
     pub(super) fn insert(&mut self, entries: &Entries, index: u32, new: &Entry) -> usize {
-        self.prepare(entries);
         let first = self.first().and_then(|first| entries.get(first)).map_or(new.key(), Entry::key);
         let common = common_prefix(first, new.key());
-        let shared = self.shared.map_or(common, |shared| shared.min(common));
-        if self.shared != Some(shared) {
+        let shared = self.shared.min(common);
+        if self.shared != shared {
             self.share(entries, shared);
         }
         let at = self.place(entries, new.key(), |other| other.internal_order(new).is_lt());
         self.placed.insert(at, SortedEntry { index, digest: digest(new.key(), shared) });
         at
-    }
-
-    /// Computes the common key prefix of this sorted run and each entry's next four key bytes, which let
-    /// searches avoid most comparisons of full keys.
-    pub(super) fn prepare(&mut self, entries: &Entries) {
-        if self.shared.is_none() {
-            self.share(entries, self.common(entries));
-        }
     }
 
     /// Returns the length of the prefix that all keys share.
@@ -75,8 +69,9 @@ impl Piece {
         common_prefix(key(self.placed.first()), key(self.placed.last()))
     }
 
+    /// Sets the length of the common prefix, and computes the digests that follow it.
     fn share(&mut self, entries: &Entries, shared: usize) {
-        self.shared = Some(shared);
+        self.shared = shared;
         entries.load_early(self.placed.iter().map(|placed| placed.index));
         for placed in &mut self.placed {
             placed.digest = digest(entries.get(placed.index).map_or(&[], Entry::key), shared);
@@ -95,7 +90,7 @@ impl Piece {
             // the prefix) only if the prefix grew by more than two bytes, because two bytes distinguish the
             // keys about as well as four.
             let common = piece.common(entries);
-            if piece.shared.is_some_and(|shared| common > shared + 2) {
+            if common > piece.shared + 2 {
                 piece.share(entries, common);
             }
         }
@@ -106,7 +101,7 @@ impl Piece {
     /// for none above.
     pub(super) fn place(&self, entries: &Entries, key: &[u8], is_before: impl Fn(&Entry) -> bool) -> usize {
         let is_before = |placed: &SortedEntry| entries.get(placed.index).is_some_and(&is_before);
-        let Some(shared) = self.shared else { return self.placed.partition_point(is_before) };
+        let shared = self.shared;
         let first = self.first().and_then(|first| entries.get(first)).map_or(&[][..], Entry::key);
         match key.get(..shared).unwrap_or(key).cmp(first.get(..shared).unwrap_or_default()) {
             Ordering::Less => return 0,

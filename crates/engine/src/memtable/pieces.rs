@@ -31,8 +31,8 @@ pub(super) struct SortedPosition {
 }
 
 impl Group {
-    fn of(pieces: Vec<Piece>) -> Group {
-        Group { firsts: Piece::of(pieces.iter().filter_map(Piece::first)), pieces }
+    fn of(entries: &Entries, pieces: Vec<Piece>) -> Group {
+        Group { firsts: Piece::of(entries, pieces.iter().filter_map(Piece::first)), pieces }
     }
 
     /// Returns the index of the last sorted run whose first entry satisfies `is_before`, or 0 if there is
@@ -42,7 +42,6 @@ impl Group {
     }
 
     fn insert(&mut self, entries: &Entries, index: u32, new: &Entry) {
-        self.firsts.prepare(entries);
         let number = self.piece(entries, new.key(), |other| other.internal_order(new).is_lt());
         let Some(piece) = self.pieces.get_mut(number) else { return };
         let at = piece.insert(entries, index, new);
@@ -65,16 +64,16 @@ impl Group {
 
 impl Pieces {
     /// Builds a memtable's sorted order from entry indexes that are already sorted.
-    fn of(mut sorted: impl Iterator<Item = u32>) -> Pieces {
+    fn of(entries: &Entries, mut sorted: impl Iterator<Item = u32>) -> Pieces {
         let mut piece = || {
             // Fill each sorted run to three quarters, to leave room for insertions.
-            let piece = Piece::of(sorted.by_ref().take(PIECE_ENTRIES_MAX * 3 / 4));
+            let piece = Piece::of(entries, sorted.by_ref().take(PIECE_ENTRIES_MAX * 3 / 4));
             Some(piece).filter(|piece| piece.first().is_some())
         };
         let mut pieces = std::iter::from_fn(&mut piece).fuse().peekable();
         let mut groups = Vec::new();
         while pieces.peek().is_some() {
-            groups.push(Group::of(pieces.by_ref().take(GROUP_PIECES_MAX).collect()));
+            groups.push(Group::of(entries, pieces.by_ref().take(GROUP_PIECES_MAX).collect()));
         }
         Pieces(groups)
     }
@@ -86,24 +85,27 @@ impl Pieces {
     /// Returns a copy of this sorted order, merged with the entry indexes in `others`, which must be sorted.
     pub(super) fn with(&self, entries: &Entries, others: &[u32]) -> Pieces {
         let (mut ours, mut others) = (self.all().peekable(), others.iter().copied().peekable());
-        Pieces::of(std::iter::from_fn(|| match (ours.peek(), others.peek()) {
-            (Some(&one), Some(&other)) if internal_order(entries, one, other).is_gt() => others.next(),
-            (Some(_), _) => ours.next(),
-            (None, _) => others.next(),
-        }))
+        Pieces::of(
+            entries,
+            std::iter::from_fn(|| match (ours.peek(), others.peek()) {
+                (Some(&one), Some(&other)) if internal_order(entries, one, other).is_gt() => others.next(),
+                (Some(_), _) => ours.next(),
+                (None, _) => others.next(),
+            }),
+        )
     }
 
     pub(super) fn insert(&mut self, entries: &Entries, index: u32) {
         let Some(new) = entries.get(index) else { return };
         let number = self.group(entries, |other| other.internal_order(new).is_lt());
         let Some(group) = self.0.get_mut(number) else {
-            return self.0.push(Group::of(vec![Piece::of(std::iter::once(index))]));
+            return self.0.push(Group::of(entries, vec![Piece::of(entries, std::iter::once(index))]));
         };
         group.insert(entries, index, new);
         if group.pieces.len() > GROUP_PIECES_MAX {
             let behind = group.pieces.split_off(GROUP_PIECES_MAX / 2);
-            *group = Group::of(std::mem::take(&mut group.pieces));
-            self.0.insert(number + 1, Group::of(behind));
+            *group = Group::of(entries, std::mem::take(&mut group.pieces));
+            self.0.insert(number + 1, Group::of(entries, behind));
         }
     }
 

@@ -3,9 +3,10 @@
 #![warn(clippy::indexing_slicing)]
 
 use super::block_builder::{
-    BUCKET_EMPTY, BUCKET_SHARED, FLAG_EXPIRES, FLAG_KIND, FLAG_LATE, FLAG_SEQUENCE, FLAG_TAG, Head,
-    TAIL_BYTES, bucket_of,
+    BUCKET_EMPTY, BUCKET_SHARED, FLAG_EXPIRES, FLAG_KIND, FLAG_LATE, FLAG_SEQUENCE, FLAG_TAG, GROUP_ENTRIES,
+    Head, TAIL_BYTES, bucket_of,
 };
+use super::payload::BorrowedPayload;
 use crate::codec::{Reader, common_prefix, unzigzag};
 use crate::types::{KEY_BYTES_MAX, Kind, Version};
 use bytes::Bytes;
@@ -75,6 +76,10 @@ impl Block {
         if range.is_empty() { Bytes::new() } else { self.bytes.slice(range) }
     }
 
+    pub(super) fn borrow_payload(&self, entry: &Raw) -> BorrowedPayload<'_> {
+        BorrowedPayload { bytes: self.bytes_of(&entry.payload), buffer: &self.bytes }
+    }
+
     pub(super) fn groups(&self) -> usize {
         self.groups
     }
@@ -93,14 +98,15 @@ impl Block {
     }
 
     /// Returns the entry that starts at `position`, and the offset of the next one.
-    #[inline]
+    // Inlining keeps the fields of the entry in registers, instead of copying them twice.
+    #[inline(always)]
     pub(super) fn entry(&self, position: usize) -> Result<(Raw, usize), Malformed> {
         let entries = self.bytes.get(..self.entries_end).unwrap_or_default();
         self.decode(&mut Reader::at(entries, position))
             .ok_or(Malformed { at: position, expected: "an entry" })
     }
 
-    #[inline]
+    #[inline(always)]
     fn decode(&self, reader: &mut Reader<'_>) -> Option<(Raw, usize)> {
         let shared = reader.varint_len()?;
         let suffix = reader.varint_len()?;
@@ -264,6 +270,29 @@ impl BlockCursor {
         Ok(())
     }
 
+    /// Returns the number of entries whose keys are below `key`. Leaves the cursor at any position.
+    pub(super) fn count_below(&mut self, key: &[u8]) -> Result<usize, Malformed> {
+        let group = self.block.group_before(key, Version::MAX)?;
+        let mut count = group * GROUP_ENTRIES;
+
+        self.seek_index(count)?;
+        while self.current.is_some() && self.key() < key {
+            count += 1;
+            self.advance()?;
+        }
+        Ok(count)
+    }
+
+    /// Moves to the entry that has `index` entries before it, or past the end if there is none.
+    pub(super) fn seek_index(&mut self, index: usize) -> Result<(), Malformed> {
+        let group = (index / GROUP_ENTRIES).min(self.block.groups() - 1);
+        self.restart(group)?;
+        for _ in group * GROUP_ENTRIES..=index {
+            self.advance()?;
+        }
+        Ok(())
+    }
+
     /// Moves to the next entry, or past the last.
     #[inline]
     pub(super) fn advance(&mut self) -> Result<(), Malformed> {
@@ -386,6 +415,11 @@ mod tests {
             let behind = |(k, h, _): &&Row| compare(k, h.version, &key, version).is_ge();
             cursor.seek(&key, version).unwrap();
             prop_assert_eq!(row(&cursor), rows.iter().find(behind).cloned());
+
+            let below = cursor.count_below(&key).unwrap();
+            prop_assert_eq!(below, rows.iter().filter(|row| row.0 < key).count());
+            cursor.seek_index(below).unwrap();
+            prop_assert_eq!(row(&cursor), rows.get(below).cloned());
         }
 
         #[test]

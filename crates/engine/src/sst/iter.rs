@@ -7,6 +7,7 @@ use super::Space;
 use super::block::{Block, BlockCursor, Malformed};
 use super::block_builder::Head;
 use super::format::BlockHandle;
+use super::payload::BorrowedPayload;
 use super::table::{Access, Table};
 use crate::error::{Error, Result};
 #[cfg(test)]
@@ -130,6 +131,13 @@ impl TableIter {
         let current = self.cursor.as_ref().and_then(|cursor| Some((cursor, cursor.current()?)));
         let Some((cursor, raw)) = current else { return Ok(Bytes::new()) };
         self.table.payload(raw.head.kind, cursor.block(), raw.payload.clone())
+    }
+
+    /// Returns the current payload as the block has it, or `None` beyond either end.
+    #[inline]
+    pub(crate) fn stored_payload(&self) -> Option<BorrowedPayload<'_>> {
+        let cursor = self.cursor.as_ref()?;
+        Some(cursor.block().borrow_payload(cursor.current()?))
     }
 
     /// Returns the current entry, with a copy of its key.

@@ -9,6 +9,7 @@ mod format;
 mod index;
 mod iter;
 mod meta;
+mod payload;
 mod properties;
 mod sample;
 mod table;
@@ -26,6 +27,7 @@ pub(crate) use expiry_spread::ExpirySampler;
 pub(crate) use format::{Compression, RAW_BLOCK_BYTES_MAX as VALUE_BYTES_MAX};
 pub(crate) use iter::{Reading, TableIter};
 pub(crate) use meta::{BlobPointer, TableMeta};
+pub(crate) use payload::BorrowedPayload;
 #[cfg(test)]
 pub(crate) use properties::BlobUse;
 pub(crate) use properties::{LateBits, Properties};

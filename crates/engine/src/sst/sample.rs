@@ -4,6 +4,7 @@
 //! fails if the chosen slot is empty. Only the entries of a block with more entries than slots are drawn too rarely.
 
 use super::block::BlockCursor;
+use super::block_builder::GROUP_ENTRIES;
 use super::{Access, Space, Table};
 use crate::error::{Error, Result};
 use crate::types::Version;
@@ -35,20 +36,22 @@ impl Table {
         let Some(handle) = index.handle(first_block + random_below(blocks) as usize) else { return Ok(None) };
         let block = self.cached_block(handle, access)?.ok_or(Error::WouldRead)?;
         let malformed = |error| self.malformed(handle.offset, error);
+        let entries_max = block.groups() * GROUP_ENTRIES;
         let mut cursor = BlockCursor::new(block);
-        cursor.seek(&[first], Version::MAX).map_err(malformed)?;
+        let start = cursor.count_below(&[first]).map_err(malformed)?;
+        let end = match first.checked_add(1) {
+            Some(next) => cursor.count_below(&[next]).map_err(malformed)?,
+            None => entries_max,
+        };
 
+        let count = end.saturating_sub(start) as u64;
         let slots = (SLOTS_PER_ENTRY * entries).div_ceil(blocks).max(1);
-        let slot = random_below(slots);
-        let mut chosen = None;
-        let mut seen = 0;
-        while let Some(entry) = cursor.current().filter(|_| cursor.key().first() == Some(&first)) {
-            if seen == slot || seen >= slots && random_below(seen + 1) == 0 {
-                chosen = Some((Bytes::copy_from_slice(cursor.key()), entry.head.version));
-            }
-            seen += 1;
-            cursor.advance().map_err(malformed)?;
+        let slot = random_below(slots.max(count));
+        if slot >= count {
+            return Ok(None);
         }
-        Ok(chosen)
+
+        cursor.seek_index(start + slot as usize).map_err(malformed)?;
+        Ok(cursor.current().map(|entry| (Bytes::copy_from_slice(cursor.key()), entry.head.version)))
     }
 }

@@ -67,7 +67,7 @@ impl Tree {
             return Ok(found);
         }
         match self.look_in_rows(key, &view, Rows::get_head) {
-            Ok(answer) => Ok(Cached::Ready(answer.map(|(head, ())| found_version(&head)))),
+            Ok(answer) => Ok(Cached::Ready(answer.map(|(head, ())| FoundVersion::of(&head)))),
             Err(sought) => {
                 self.version_from_sources(&LookupRequest { keeps: None, ..sought }, &view, Access::Cached)
             }
@@ -82,7 +82,7 @@ impl Tree {
     ) -> Result<Cached<Option<FoundVersion>>> {
         let view = View::newest();
         let sought = match self.look_in_rows(key, &view, |rows, key| rows.append(key, out, begin)) {
-            Ok(answer) => return Ok(Cached::Ready(answer.map(|(head, ())| found_version(&head)))),
+            Ok(answer) => return Ok(Cached::Ready(answer.map(|(head, ())| FoundVersion::of(&head)))),
             Err(sought) => sought,
         };
         let Cached::Ready(found) = self.get_from_sources(&sought, &view, Access::Cached)? else {
@@ -147,7 +147,7 @@ impl Tree {
         access: Access,
     ) -> Result<Cached<Option<FoundVersion>>> {
         let sought = match self.look_in_rows(key, view, Rows::get_head) {
-            Ok(answer) => return Ok(Cached::Ready(answer.map(|(head, ())| found_version(&head)))),
+            Ok(answer) => return Ok(Cached::Ready(answer.map(|(head, ())| FoundVersion::of(&head)))),
             Err(sought) => sought,
         };
         self.version_from_sources(&sought, view, access)
@@ -161,7 +161,7 @@ impl Tree {
     ) -> Result<Cached<Option<FoundVersion>>> {
         let sources = self.state.sources.load();
         Ok(match self.find(&sources, sought, view, access)? {
-            Cached::Ready(answer) => Cached::Ready(answer.map(|(head, _)| found_version(&head))),
+            Cached::Ready(answer) => Cached::Ready(answer.map(|(head, _)| FoundVersion::of(&head))),
             Cached::WouldRead => Cached::WouldRead,
         })
     }
@@ -257,13 +257,7 @@ impl Tree {
 }
 
 fn found(head: &Head, value: Bytes) -> Found {
-    let FoundVersion { version, sequence, kind, expires_at, tag } = found_version(head);
-    Found { version, sequence, kind, value, expires_at, tag }
-}
-
-fn found_version(head: &Head) -> FoundVersion {
-    let &Head { version, sequence, expires_at, tag, kind, .. } = head;
-    FoundVersion { version, sequence, kind: FoundKind::of(kind), expires_at, tag }
+    FoundVersion::of(head).with_value(value)
 }
 
 /// Offers the memtables' entries to the lookup and returns its last step, or `None` if they have no entry for

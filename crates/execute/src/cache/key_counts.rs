@@ -4,13 +4,15 @@
 //! A count belongs to a snapshot, in which the former entries of those keys are looked up. It also has the nearest
 //! expiry times, because keys expire without a write.
 
+use foldhash::HashMap;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, keys_estimate, range_in};
-use kvorum_engine::{Baseline, FoundKind, Snapshot, Tree, TreeId, View};
+use kvorum_engine::{Baseline, ChangeMark, FoundKind, Snapshot, Tree, TreeId, View};
 use kvorum_model::expired_since;
 use kvorum_model::is_internal_key;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// A count is kept for this many calls of [`KeyCounts::forget_unused`], because its snapshot keeps compaction from
@@ -60,6 +62,15 @@ struct Kept {
     expiries_max: u64,
     /// The number of calls of [`KeyCounts::forget_unused`] that the count survives.
     seconds_left: u32,
+    /// The last result. It is dropped every second, so that the count moves on to a newer snapshot.
+    recent: Option<RecentCount>,
+}
+
+/// A result that holds at any time in `times`, for all snapshots in which the tree has this mark.
+struct RecentCount {
+    mark: ChangeMark,
+    times: RangeInclusive<u64>,
+    counted: Counted,
 }
 
 /// The keys of a tree in one snapshot, at any time in `from_ms..=until_ms`.
@@ -84,9 +95,18 @@ impl KeyCounts {
         KeyCounts { trees: Mutex::default(), expiries_max: bytes_max / EXPIRY_BYTES }
     }
 
+    /// Returns the result of a recent [`KeyCounts::count`], if it still holds. Does not block.
+    pub(crate) fn recent(&self, tree: &Tree, snapshot: &Snapshot, now_ms: u64) -> Option<Counted> {
+        let mark = tree.change_mark(snapshot)?;
+        let trees = self.trees.lock();
+        let recent = trees.get(&tree.id())?.recent.as_ref()?;
+        (recent.mark == mark && recent.times.contains(&now_ms)).then_some(recent.counted)
+    }
+
     /// Counts the keys that a tree has in `snapshot` at the time `now_ms`. Blocks, unless the handle of the tree does not
     /// wait.
     pub(crate) fn count(&self, tree: &Tree, snapshot: &Snapshot, now_ms: u64) -> Result<Counted> {
+        let mark = tree.change_mark(snapshot);
         let estimate = keys_estimate(tree);
         let place = self.place_of(tree.id(), estimate);
         let kept = if tree.may_wait() { Some(place.lock()) } else { place.try_lock() };
@@ -96,12 +116,23 @@ impl KeyCounts {
         if let Some(count) = &mut *kept
             && count.update(tree, snapshot, now_ms, changed_max)?
         {
-            return Ok(count.at(now_ms));
+            return Ok(self.result(tree.id(), count, mark, now_ms));
         }
 
         let expiries_max = self.reserve(tree.id(), estimate / KEYS_PER_EXPIRY);
         let count = TreeCount::read(tree, snapshot, now_ms, expiries_max as usize)?;
-        Ok(kept.insert(count).at(now_ms))
+        Ok(self.result(tree.id(), kept.insert(count), mark, now_ms))
+    }
+
+    /// Returns a count at the time `now_ms`, and keeps that result for [`KeyCounts::recent`].
+    fn result(&self, tree: TreeId, count: &TreeCount, mark: Option<ChangeMark>, now_ms: u64) -> Counted {
+        let counted = count.at(now_ms);
+        let next_expiry = count.expiring.range(now_ms..).next().map_or(count.until_ms, |(time, _)| *time);
+
+        if let Some(kept) = self.trees.lock().get_mut(&tree) {
+            kept.recent = mark.map(|mark| RecentCount { mark, times: now_ms..=next_expiry, counted });
+        }
+        counted
     }
 
     /// Returns the place for the count of a tree with about this many keys, and keeps it for a while.
@@ -128,6 +159,7 @@ impl KeyCounts {
         self.trees.lock().retain(|_, kept| {
             let is_kept = kept.seconds_left > 0;
             kept.seconds_left = kept.seconds_left.saturating_sub(1);
+            kept.recent = None;
             is_kept
         });
     }

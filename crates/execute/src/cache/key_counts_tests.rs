@@ -85,16 +85,20 @@ fn a_kept_count_equals_a_count_of_all_keys() {
         // Some runs have room for only a few expiry times.
         let (counts, mut now_ms) = (KeyCounts::new(if seed % 2 == 0 { 1 << 20 } else { 4 << 10 }), 100_000);
         fixture.put(0..KEYS, || dice.bool().then(|| now_ms + dice.u64(..3_000)));
-        for round in 0..120 {
+        for round in 0..180 {
             let earlier = (fixture.store.snapshot(), now_ms);
             now_ms += dice.u64(..8) + if round % 50 == 49 { 2 * PASSED_MS } else { 0 };
-            step(&mut fixture, &mut dice, now_ms);
+            if round % 3 > 0 {
+                step(&mut fixture, &mut dice, now_ms);
+            }
             // A concurrent command may bring an earlier snapshot and time.
             let is_overtaken = dice.bool() && now_ms - earlier.1 < 10;
             let moments = [(fixture.store.snapshot(), now_ms), earlier];
             for (snapshot, now_ms) in moments.iter().take(1 + usize::from(is_overtaken)) {
                 // An attempt that gives up halfway must leave the count intact.
-                let quickly = counts.count(&fixture.tree.without_waiting(16), snapshot, *now_ms);
+                let recent = counts.recent(&fixture.tree, snapshot, *now_ms);
+                let quickly = recent
+                    .map_or_else(|| counts.count(&fixture.tree.without_waiting(16), snapshot, *now_ms), Ok);
                 let counted = quickly.or_else(|_| counts.count(&fixture.tree, snapshot, *now_ms)).unwrap();
                 let expected = fixture.expected(snapshot, *now_ms);
                 assert_eq!(counted.keys, expected.keys, "seed {seed}, round {round}");
@@ -152,4 +156,33 @@ fn a_repeated_count_releases_its_former_snapshot() {
     let snapshot = fixture.store.snapshot();
     assert_eq!(counts.count(&fixture.tree.without_waiting(16), &snapshot, 2).unwrap().keys, KEYS);
     assert_eq!(fixture.store.stats().snapshots, 1);
+}
+
+#[test]
+fn a_recent_result_holds_until_a_write_an_expiry_or_the_next_second() {
+    let mut fixture = Fixture::new();
+    let counts = KeyCounts::new(1 << 20);
+    fixture.put(0..KEYS, || None);
+    fixture.put(0..1, || Some(500));
+
+    let before = fixture.store.snapshot();
+    let recent = |fixture: &Fixture, snapshot, now_ms| {
+        counts.recent(&fixture.tree, snapshot, now_ms).map(|found| found.keys)
+    };
+    counts.count(&fixture.tree, &before, 100).unwrap();
+    assert_eq!(
+        [99, 100, 500, 501].map(|now_ms| recent(&fixture, &before, now_ms)),
+        [None, Some(KEYS), Some(KEYS), None]
+    );
+
+    fixture.put(KEYS..KEYS + 1, || None);
+    let after = fixture.store.snapshot();
+    assert_eq!(recent(&fixture, &after, 100), None);
+
+    counts.count(&fixture.tree, &after, 100).unwrap();
+    assert_eq!(recent(&fixture, &after, 100), Some(KEYS + 1));
+    assert_eq!(recent(&fixture, &before, 100), None);
+
+    counts.forget_unused();
+    assert_eq!(recent(&fixture, &after, 100), None);
 }

@@ -8,8 +8,9 @@ use kvorum_engine::{
     Direction, Found, FoundKind, FoundVersion, ScanLimit, Sequence, Snapshot, Tree, View as TreeView,
 };
 use kvorum_model::{
-    Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Record, Reply, ScriptCall, Stop,
-    TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts, rest_of,
+    Effects, ElementKey, ElementRange, ElementValue, ErrorReply, Hints, Label, Meta, Record, Reply,
+    ScriptCall, Stop, TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,
+    rest_of,
 };
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -181,13 +182,13 @@ pub(super) fn visit_elements(
     let mut scan = tree.scan(low..high, view, direction, ScanLimit::NONE).map_err(failed)?;
 
     let mut left = range.elements_max();
-    let mut show = |key: &[u8], found: Found| {
+    let mut show = |key: &[u8], value: &[u8], buffer: &Bytes| {
         left -= 1;
-        each(rest_of(key), &found.value)?;
+        each(rest_of(key), &ElementValue::within(buffer, value))?;
         if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     if range.elements_max() > 0 {
-        scan.visit(ScanLimit::NONE.entries, &mut show).map_err(failed)?;
+        scan.visit_values(ScanLimit::NONE.entries, &mut show).map_err(failed)?;
     }
     Ok(tree.check_not_dropped().map_err(failed)?)
 }

@@ -1,8 +1,8 @@
 //! Looks up several words of a command in a single pass over a collection.
 
 use crate::packed::{Packed, Packer};
+use foldhash::HashMap;
 use smallvec::SmallVec;
-use std::collections::HashMap;
 
 /// Words up to this number are compared one by one; above it they are hashed.
 const COMPARED_WORDS_MAX: usize = 16;

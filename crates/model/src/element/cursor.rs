@@ -39,7 +39,7 @@ impl<'k> Cursor<'k> {
             let mut bytes = 0;
             context.elements(&range, &mut |rest, value| {
                 bytes += size_of::<StoredElement>() + rest.len() + value.len();
-                self.page.push_back((TreeKey::from_slice(rest), value.clone()));
+                self.page.push_back((TreeKey::from_slice(rest), value.to_bytes()));
                 if bytes < self.page_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
             let last = self.page.back().filter(|_| bytes >= self.page_bytes);

@@ -6,10 +6,12 @@
 //! state = 0 · position of the first element 8
 //! ```
 
+mod search;
+
 use super::cursor::Cursor;
 use super::entry_size::LIST_ENTRY_BYTES;
 use super::sparse::{Entries, SPARSE, Sparse, Stretch};
-use super::{ElementRange, Expanded, LongReply, PageItems, Space};
+use super::{ElementRange, ElementValue, Expanded, LongReply, PageItems, Space};
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::Stop;
@@ -35,10 +37,6 @@ const MOVED_MAX: usize = 128;
 /// If the elements removed from a list are on average at most this far apart, the remaining ones are always
 /// moved to close the gaps.
 const CLOSE: usize = 32;
-
-/// The number of elements that the first step of a search examines. Each further step examines eight times as
-/// many. Searching in steps avoids needless reads, because workers mostly look for an element near an end.
-const SEARCHED_FIRST: usize = 16;
 
 /// Returns the position of the element with this rank in a new list.
 pub(super) fn position(rank: u64) -> u64 {
@@ -194,7 +192,7 @@ impl<'k> LongList<'k> {
         context.expect_work(ranks.len())?;
         let mut found = Vec::with_capacity(ranks.len());
         self.visit(context, ranks, false, |element| {
-            found.push(element.clone());
+            found.push(element.to_bytes());
             ControlFlow::Continue(())
         })?;
         Ok(found)
@@ -206,13 +204,13 @@ impl<'k> LongList<'k> {
         context: &Context<'_, '_>,
         ranks: Range<usize>,
         is_backward: bool,
-        mut each: impl FnMut(&Bytes) -> ControlFlow<()>,
+        mut each: impl FnMut(&ElementValue<'_>) -> ControlFlow<()>,
     ) -> Result<(), Stop> {
         if ranks.is_empty() {
             return Ok(());
         }
         if ranks.len() == 1 {
-            _ = each(&self.get(context, ranks.start)?);
+            _ = each(&ElementValue::from(&self.get(context, ranks.start)?));
             return Ok(());
         }
         let mut places = self.places(context, &ranks)?;
@@ -244,33 +242,6 @@ impl<'k> LongList<'k> {
             return Err(Stop::WouldRead);
         }
         if visited == ranks.len() || flow.is_break() { Ok(()) } else { Err(self.missing()) }
-    }
-
-    /// Returns the ranks of up to `enough` elements that equal `wanted`, in the order in which they are
-    /// found. Only the first `length` elements are searched, or the last `length` if `is_backward`.
-    pub(crate) fn search(
-        &self,
-        context: &Context<'_, '_>,
-        wanted: &[u8],
-        is_backward: bool,
-        length: usize,
-        enough: usize,
-    ) -> Result<Vec<usize>, Stop> {
-        let length = length.min(self.len());
-        let (mut seen, mut step, mut found) = (0, SEARCHED_FIRST, Vec::new());
-        while seen < length && found.len() < enough {
-            let end = length.min(seen + step);
-            let ranks = if is_backward { self.len() - end..self.len() - seen } else { seen..end };
-            self.visit(context, ranks, is_backward, |element| {
-                if element == wanted {
-                    found.push(if is_backward { self.len() - 1 - seen } else { seen });
-                }
-                seen += 1;
-                if found.len() < enough { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
-            step = step.saturating_mul(8);
-        }
-        Ok(found)
     }
 }
 

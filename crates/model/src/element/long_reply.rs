@@ -15,7 +15,7 @@ use crate::error::Stop;
 use crate::reply::Reply;
 use crate::room::ITEM_BYTES;
 use crate::view::{TAG_SORTED_SET, View};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
@@ -34,6 +34,9 @@ const SKIPPED_PER_RETURNED: usize = 16;
 /// A page that ends among tied members has to read all of them. To avoid that, it may grow until it has the
 /// size limit of a reply divided by this number.
 const TIED_PAGE_DIVISOR: u64 = 4;
+
+/// The size of the buffers that the keys of a page share.
+const KEY_BUFFER_BYTES: usize = 8 << 10;
 
 /// The parts of each element that a reply contains.
 #[derive(Debug, Clone, Copy)]
@@ -179,6 +182,7 @@ impl LongReply {
     /// returns their size in bytes, which is below `bytes_max` if the range is exhausted.
     fn read(&mut self, view: &dyn View, bytes_max: u64) -> Result<(Vec<(Bytes, Bytes)>, u64), Stop> {
         let (mut found, mut bytes, mut last) = (Vec::new(), 0, Vec::new());
+        let mut keys = BytesMut::with_capacity(KEY_BUFFER_BYTES);
         let reply_bytes_max = view.settings().reply_bytes_max;
         // Expired hash fields are still stored but do not count towards the reply's remaining elements, so
         // that number cannot limit the read.
@@ -204,7 +208,8 @@ impl LongReply {
                 return ControlFlow::Continue(());
             }
             bytes += (rest.len() + stored.len()) as u64 + ITEM_BYTES;
-            found.push((Bytes::copy_from_slice(rest), stored.clone()));
+            keys.extend_from_slice(rest);
+            found.push((keys.split().freeze(), stored.to_bytes()));
             ControlFlow::Continue(())
         })?;
         if !last.is_empty() {
@@ -276,7 +281,7 @@ impl LongReply {
         if slice.splits_run() {
             found.clear();
             context.visit_slice(&slice, |entry| {
-                found.push((Bytes::copy_from_slice(entry.rest), entry.stored.clone()));
+                found.push((Bytes::copy_from_slice(entry.rest), entry.stored.to_bytes()));
             })?;
         }
         Ok(found)

@@ -62,12 +62,12 @@ impl Shape {
             let place = |value: &[u8]| name::ordered(score(value));
             all.sort_by(|one, other| (place(&one.1), &one.0).cmp(&(place(&other.1), &other.0)));
         }
-        all.iter().for_each(|member| self.push(&mut packer, member));
+        all.iter().for_each(|(name, value)| self.push(&mut packer, name, value));
         packer
     }
 
     /// Appends a name and its value to a packed collection.
-    pub(super) fn push(self, packer: &mut Packer, (name, value): &Member) {
+    pub(super) fn push(self, packer: &mut Packer, name: &[u8], value: &[u8]) {
         match self {
             Shape::Set => packer.push(name),
             Shape::Hash => {
@@ -117,7 +117,7 @@ impl<'k> Members<'k> {
 
     /// Decodes the value of a hash field, or the score of a sorted set member, from the storage entry that is
     /// keyed by its `name`.
-    pub(super) fn value_of(&self, name: &[u8], stored: &Bytes) -> Option<Vec<u8>> {
+    pub(super) fn value_of(&self, name: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
         let is_long = name.len() > name::NAME_BYTES_MAX;
         let value = if is_long { name::split(name, stored)?.1 } else { stored };
         match self.shape {
@@ -128,15 +128,29 @@ impl<'k> Members<'k> {
 
     /// Decodes the name and value of a field or member from a storage entry in `range`. `rest` is the entry's
     /// key without the common prefix.
-    pub(super) fn read(&self, range: &ElementRange<'_>, rest: &[u8], stored: &Bytes) -> Option<Member> {
+    pub(super) fn read(&self, range: &ElementRange<'_>, rest: &[u8], stored: &[u8]) -> Option<Member> {
+        self.read_with(range, rest, stored, |name, value| (name.to_vec(), value.to_vec()))
+    }
+
+    /// Like [`Members::read`], but passes the name and the value to `then` instead of copying them.
+    pub(super) fn read_with<T>(
+        &self,
+        range: &ElementRange<'_>,
+        rest: &[u8],
+        stored: &[u8],
+        then: impl FnOnce(&[u8], &[u8]) -> T,
+    ) -> Option<T> {
         if range.space() == Some(Space::SCORES) {
             let (score, in_key) = rest.split_at_checked(name::SCORE_BYTES)?;
             let (name, _) = name::split(in_key, stored)?;
-            return Some((name.to_vec(), score_bytes(name::score(score)?).to_vec()));
+            return Some(then(name, &score_bytes(name::score(score)?)));
         }
-        let (_, in_key) = rest.split_at_checked(name::HASH_BYTES)?;
-        let (name, _) = name::split(in_key, stored)?;
-        Some((name.to_vec(), self.value_of(name, stored)?))
+
+        let (name, value) = name::split(rest.get(name::HASH_BYTES..)?, stored)?;
+        match self.shape {
+            Shape::Sorted => Some(then(name, &score_bytes(name::score(value)?))),
+            _ => Some(then(name, value)),
+        }
     }
 
     /// Writes one element, whose name and value come from the collection `new`. `before` is the element's

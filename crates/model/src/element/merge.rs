@@ -2,9 +2,8 @@
 
 use super::changes::{ElementChanges, in_shard, tree_key};
 use super::empty_ranges::successor;
-use super::{ElementRange, TreeKey, rest_of};
+use super::{ElementRange, ElementValue, TreeKey, rest_of};
 use crate::error::Stop;
-use bytes::Bytes;
 use std::ops::ControlFlow;
 
 /// The number of changes in a range up to which one read of the stored elements allows for all of them.
@@ -12,7 +11,7 @@ const COUNTED_MAX: usize = 128;
 
 /// A visitor for a range of a collection's elements. It receives each element's storage key without the
 /// common prefix, and its value.
-pub type Visit<'v> = &'v mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>;
+pub type Visit<'v> = &'v mut dyn FnMut(&[u8], &ElementValue<'_>) -> ControlFlow<()>;
 
 /// Visits a range of a collection's elements in one shard, with the pending `changes` applied. `below` visits
 /// the range passed to it in the state before the changes, which must be the same in all calls.
@@ -37,7 +36,7 @@ pub fn merge_changes(
         _ => {
             let (from, to) = changes.empty_ranges.skip(&low, &high, range.is_backward());
             let (rest, mut first) = (range.within(tree_key(&from), tree_key(&to)), None);
-            let mut note_first = |suffix: &[u8], value: &Bytes| {
+            let mut note_first = |suffix: &[u8], value: &ElementValue<'_>| {
                 first.get_or_insert_with(|| in_shard(shard, &range.key(suffix)));
                 each(suffix, value)
             };
@@ -86,7 +85,7 @@ fn merge(
                 }
                 next = next_change();
                 if let Some(value) = &change.value {
-                    visitor.give(rest_of(tree_key(key)), &value.to_bytes())?;
+                    visitor.give(rest_of(tree_key(key)), &value.into())?;
                 }
                 if order.is_eq() {
                     return ControlFlow::Continue(());
@@ -100,7 +99,7 @@ fn merge(
     while let Some((key, change)) = next.filter(|_| visitor.left > 0) {
         next = next_change();
         if let Some(value) = &change.value {
-            _ = visitor.give(rest_of(tree_key(key)), &value.to_bytes());
+            _ = visitor.give(rest_of(tree_key(key)), &value.into());
         }
     }
     Ok(())
@@ -114,7 +113,7 @@ struct Visitor<'v> {
 }
 
 impl Visitor<'_> {
-    fn give(&mut self, rest: &[u8], value: &Bytes) -> ControlFlow<()> {
+    fn give(&mut self, rest: &[u8], value: &ElementValue<'_>) -> ControlFlow<()> {
         if self.left > 0 && (self.each)(rest, value).is_break() {
             self.left = 0;
         }
@@ -163,7 +162,7 @@ mod tests {
 
         fn read(&self, range: &ElementRange<'_>) -> Vec<u16> {
             let mut found = Vec::new();
-            let mut each = |rest: &[u8], _: &Bytes| {
+            let mut each = |rest: &[u8], _: &ElementValue<'_>| {
                 found.push(u16::from_be_bytes(rest.try_into().unwrap()));
                 ControlFlow::Continue(())
             };
@@ -176,7 +175,7 @@ mod tests {
                 }
                 _ = stored.iter().take(range.elements_max()).try_for_each(|rest| {
                     self.visited.set(self.visited.get() + 1);
-                    each(rest, &Bytes::new())
+                    each(rest, &(&Value::Borrowed(b"")).into())
                 });
                 Ok(())
             })

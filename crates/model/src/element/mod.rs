@@ -34,6 +34,7 @@ mod pages;
 mod part;
 pub(crate) mod patch;
 mod range;
+mod result;
 mod runs;
 mod sample;
 mod set_merge;
@@ -41,6 +42,7 @@ mod small;
 mod span;
 mod sparse;
 mod ties;
+mod value;
 mod whole;
 
 pub(crate) use builder::Builder;
@@ -65,6 +67,7 @@ pub(crate) use range::{NameLimit, NameRange};
 pub(crate) use sample::Sample;
 pub(crate) use set_merge::{MergedMember, SetMerge};
 pub(crate) use small::{INTEGERS_MAX, SHORT_BYTES_MAX, in_reply_order, sort_if_intset};
+pub use value::ElementValue;
 
 use smallvec::SmallVec;
 
@@ -185,6 +188,7 @@ impl<'k> ElementKey<'k> {
         rest: &[&[u8]],
     ) -> ElementKey<'k> {
         let mut tree_key = first_key(incarnation, space);
+        tree_key.reserve(rest.iter().map(|part| part.len()).sum());
         rest.iter().for_each(|part| tree_key.extend_from_slice(part));
         ElementKey { owner, tree_key }
     }

@@ -17,8 +17,8 @@ use super::expanded::{put_varint, varint};
 use super::{ElementKey, Incarnation, Space};
 use crate::effects::Value;
 use crate::invariant::Invariant;
-use bytes::Bytes;
 use sha2::{Digest, Sha256};
+use std::cell::RefCell;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum length of a field or member name that is stored in full in the element's storage key.
@@ -26,6 +26,9 @@ pub(super) const NAME_BYTES_MAX: usize = 256;
 
 /// The size in bytes of the digest that follows the beginning of a long name.
 pub(super) const DIGEST_BYTES: usize = 16;
+
+/// The maximum length of a name whose digest is remembered.
+const REMEMBERED_BYTES_MAX: usize = 16 << 10;
 
 /// The size of a name's hash in bytes.
 pub(super) const HASH_BYTES: usize = 4;
@@ -69,12 +72,29 @@ pub(super) fn with_name<'k>(
 ) -> ElementKey<'k> {
     match name.get(..NAME_BYTES_MAX).filter(|_| name.len() > NAME_BYTES_MAX) {
         None => ElementKey::new(owner, incarnation, space, &[before, name]),
-        Some(begin) => {
-            let digest = Sha256::digest(name);
-            let digest = digest.get(..DIGEST_BYTES).expect_or_default();
-            ElementKey::new(owner, incarnation, space, &[before, begin, digest])
-        }
+        Some(begin) => ElementKey::new(owner, incarnation, space, &[before, begin, &digest(name)]),
     }
+}
+
+/// Returns the digest of a long name. A command needs it for each entry that it reads or writes, and computing it takes
+/// longer than either, so each thread remembers the last one.
+fn digest(name: &[u8]) -> [u8; DIGEST_BYTES] {
+    thread_local! {
+        static LAST: RefCell<(Vec<u8>, [u8; DIGEST_BYTES])> = const { RefCell::new((Vec::new(), [0; DIGEST_BYTES])) };
+    }
+
+    LAST.with_borrow_mut(|(last_name, last_digest)| {
+        if last_name == name {
+            return *last_digest;
+        }
+
+        let digest = Sha256::digest(name).first_chunk().copied().expect_or_default();
+        if name.len() <= REMEMBERED_BYTES_MAX {
+            name.clone_into(last_name);
+            *last_digest = digest;
+        }
+        digest
+    })
 }
 
 /// Returns whether the storage key that orders a sorted set member by score contains the member's full name.
@@ -98,7 +118,7 @@ pub(super) fn value<'r>(name: &[u8], value: Value<'r>) -> Value<'r> {
 
 /// Decodes the name and value of an element. `in_key` is the part of its key after the hash or score. Returns
 /// `None` if the entry is damaged.
-pub(super) fn split<'v>(in_key: &'v [u8], value: &'v Bytes) -> Option<(&'v [u8], &'v [u8])> {
+pub(super) fn split<'v>(in_key: &'v [u8], value: &'v [u8]) -> Option<(&'v [u8], &'v [u8])> {
     if in_key.len() <= NAME_BYTES_MAX {
         return Some((in_key, value));
     }
@@ -138,8 +158,18 @@ mod tests {
         let stored = value(&long, Value::Borrowed(b"value")).to_bytes();
         assert_eq!(&stored[..], [b"\xac\x02", &long[..], b"value"].concat());
         assert_eq!(split(in_key, &stored), Some((&long[..], &b"value"[..])));
-        assert_eq!(split(in_key, &Bytes::from_static(b"\xac\x02x")), None);
+        assert_eq!(split(in_key, b"\xac\x02x"), None);
         assert_eq!((ordered(1.5), ordered(-0.0)), ([0xbf, 0xf8, 0, 0, 0, 0, 0, 0], ordered(0.0)));
+    }
+
+    #[test]
+    fn a_remembered_digest_belongs_to_the_same_name() {
+        let huge = REMEMBERED_BYTES_MAX + 1;
+        for (length, last) in [(300, 1), (300, 1), (300, 2), (huge, 2), (300, 2), (huge, 2), (301, 2)] {
+            let mut name = vec![b'x'; length];
+            name.push(last);
+            assert_eq!(digest(&name), Sha256::digest(&name)[..DIGEST_BYTES]);
+        }
     }
 
     proptest! {

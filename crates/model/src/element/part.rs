@@ -300,8 +300,8 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<Vec<Member>, Stop> {
         let range = range.clone().limit(skip.saturating_add(count).min(range.elements_max()));
         let mut found = Vec::new();
-        self.visit_members(members, &range, |at| at >= skip, size_of::<Member>(), &mut |member| {
-            found.push(member);
+        self.visit_members(members, &range, |at| at >= skip, size_of::<Member>(), &mut |name, value| {
+            found.push((name.to_vec(), value.to_vec()));
         })?;
         Ok(found)
     }
@@ -314,20 +314,18 @@ impl<'r> Context<'_, 'r> {
         range: &ElementRange<'_>,
         mut is_wanted: impl FnMut(usize) -> bool,
         overhead_bytes: usize,
-        each: &mut dyn FnMut(Member),
+        each: &mut impl FnMut(&[u8], &[u8]),
     ) -> Result<(), Stop> {
         let (mut seen, mut is_damaged, mut bytes) = (0, false, 0);
         let bytes_max = self.reply_bytes_max();
         self.elements(range, &mut |rest, value| {
             seen += 1;
             if is_wanted(seen - 1) {
-                match members.read(range, rest, value) {
-                    Some((name, value)) => {
-                        bytes += (name.len() + value.len() + overhead_bytes) as u64;
-                        each((name, value));
-                    }
-                    None => is_damaged = true,
-                }
+                let show = |name: &[u8], value: &[u8]| {
+                    bytes += (name.len() + value.len() + overhead_bytes) as u64;
+                    each(name, value);
+                };
+                is_damaged = members.read_with(range, rest, value, show).is_none();
             }
             if is_damaged || bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;

@@ -162,7 +162,7 @@ impl Context<'_, '_> {
             &members.by_name(),
             |_| choice.takes_next(),
             size_of::<Member>(),
-            &mut |member| drawn.push(member),
+            &mut |name, value| drawn.push((name.to_vec(), value.to_vec())),
         )?;
         Ok(drawn)
     }

@@ -7,6 +7,7 @@
 //! space R · number of the leaf 8 → its runs
 //! ```
 
+use super::ElementValue;
 use super::expanded::{put_varint, varint};
 use super::list::{LongList, PURGED_MIN};
 use super::merge::merge_changes;
@@ -431,8 +432,8 @@ impl<'r> Entries<'r> {
         let count = usize::try_from(run.count).unwrap_or(usize::MAX);
         let range = self.range(Stretch { first: run.start, last: run.end() - 1, count });
         let mut found = Vec::with_capacity(count);
-        let mut each = |_: &[u8], element: &Bytes| {
-            found.push(element.clone());
+        let mut each = |_: &[u8], element: &ElementValue<'_>| {
+            found.push(element.to_bytes());
             ControlFlow::Continue(())
         };
         let shard = context.view().shard(self.key);

@@ -8,11 +8,10 @@
 use super::cursor::PAGE_BYTES;
 use super::members::{Member, Members};
 use super::name::{DIGEST_BYTES, NAME_BYTES_MAX, SCORE_BYTES, by_score, is_named_by_key, ordered, split};
-use super::{ElementRange, rest_of};
+use super::{ElementRange, ElementValue, rest_of};
 use crate::context::{Context, damaged};
 use crate::error::Stop;
 use crate::float::score;
-use bytes::Bytes;
 use std::ops::{Bound, ControlFlow, RangeBounds};
 
 /// Returns the prefix that the key suffix `rest` shares with its ties, or `None` if its name is short.
@@ -68,7 +67,7 @@ impl Slice<'_> {
 /// A decoded by-score entry.
 pub(super) struct ScoreEntry<'e> {
     pub(super) rest: &'e [u8],
-    pub(super) stored: &'e Bytes,
+    pub(super) stored: &'e ElementValue<'e>,
     place: [u8; SCORE_BYTES],
     name: &'e [u8],
 }

@@ -43,11 +43,11 @@ impl<'r> Context<'_, 'r> {
         let mut packer = Packer::unlimited();
         let mut count = 0;
         let mut has_long_names = false;
-        self.visit_members(members, &range, |_| true, 0, &mut |member| {
+        self.visit_members(members, &range, |_| true, 0, &mut |name, value| {
             count += 1;
-            has_long_names |= member.0.len() > NAME_BYTES_MAX;
-            if gone.is_empty() || !gone.contains(&member.0) {
-                members.shape.push(&mut packer, &member);
+            has_long_names |= name.len() > NAME_BYTES_MAX;
+            if gone.is_empty() || !gone.contains(name) {
+                members.shape.push(&mut packer, name, value);
             }
         })?;
         if count != all.count {
@@ -110,7 +110,7 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Writes a collection with one entry per element (the expanded encoding).
-    fn expand(&mut self, key: &'r [u8], tag: u8, elements: &Packed) -> Result<(), Stop> {
+    pub(super) fn expand(&mut self, key: &'r [u8], tag: u8, elements: &Packed) -> Result<(), Stop> {
         self.expect_work(elements.len() / Shape::of(tag).map_or(1, Shape::width))?;
         if !self.is_long() {
             self.check_written(expanded_bytes_min(tag, elements))?;

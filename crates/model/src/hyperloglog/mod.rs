@@ -9,6 +9,7 @@
 //! - Count: the cached estimate, little-endian. It is invalid if its highest bit is set.
 
 mod dense;
+mod dense_sum;
 mod estimate;
 mod hash;
 mod sparse;
@@ -106,7 +107,10 @@ impl HyperLogLog {
     pub(crate) fn count(&self) -> Result<u64, Fault> {
         match (self.known_count(), self.encoding) {
             (Some(count), _) => Ok(count),
-            (None, Encoding::Dense) => Ok(count(&dense::registers(&self.body))),
+            (None, Encoding::Dense) => Ok(match dense_sum::sum(&self.body) {
+                Some((zeros, sum)) => estimate::count_from_sum(zeros, sum),
+                None => count(&dense::registers(&self.body)),
+            }),
             (None, Encoding::Sparse) => {
                 Ok(estimate::count(&sparse::histogram(&self.body).ok_or(Fault::Damaged)?))
             }
@@ -195,6 +199,7 @@ mod tests {
             prop_assert_eq!(read.count(), Ok(count(&plain)));
             read.make_dense().unwrap();
             prop_assert!(read.registers() == Ok(plain));
+            prop_assert_eq!(read.count(), Ok(count(&plain)));
             prop_assert_eq!(read.unchanged().len(), HEADER_BYTES + dense::BYTES);
             prop_assert!(sketch.encoding() == Encoding::Dense || stored.len() <= SPARSE_BYTES_MAX);
         }
@@ -234,6 +239,7 @@ mod tests {
             sketch.add(&number.to_le_bytes()).unwrap();
             if [1, 10, 1_000, 10_000, 100_000].contains(&number) {
                 let counted = count(&sketch.registers().unwrap());
+                assert_eq!(HyperLogLog::read(&sketch.clone().changed()).unwrap().count(), Ok(counted));
                 // Allow the estimate to be off by 4 %, which is five times the standard error of 0.81 %.
                 assert!(counted.abs_diff(number) <= number / 25, "{counted} for {number}");
             }

@@ -50,7 +50,7 @@ impl Elements {
         let found: Vec<_> = if range.is_backward() { found.rev().collect() } else { found.collect() };
         for (key, value) in found.into_iter().take(range.elements_max()) {
             self.looked_at.update(|count| count + 1);
-            if each(rest_of(key), value).is_break() {
+            if each(rest_of(key), &value.into()).is_break() {
                 break;
             }
         }

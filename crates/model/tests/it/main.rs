@@ -25,6 +25,7 @@ mod random_members;
 mod sorted_sets;
 mod sparse_lists;
 mod store;
+mod stored_results;
 mod stream_claims;
 mod table;
 mod tied_members;

@@ -35,7 +35,7 @@ pub(crate) async fn read(
                 return true;
             }
             reservation.set(usize::try_from(bytes).unwrap_or(usize::MAX).saturating_sub(expected_bytes));
-            let (memory, account) = (Arc::clone(reservation.memory()), Arc::clone(reservation.account()));
+            let memory = reservation.memory();
             if !memory.is_full() {
                 return given_up.try_recv() == Err(TryRecvError::Empty);
             }
@@ -43,7 +43,7 @@ pub(crate) async fn read(
                 tokio::select! {
                     biased;
                     _ = &mut given_up => false,
-                    () = memory.wait_below_limit(&account) => true,
+                    () = memory.wait_below_limit(reservation.account()) => true,
                 }
             })
         });

@@ -37,7 +37,7 @@ fn answer(view: &dyn View, range: ElementRange<'_>, read: MemberRead) -> Result<
             let (range, mut entries, mut bytes) = (range.limit(limit as usize), Vec::new(), 0);
             view.elements(&range, &mut |rest, value| {
                 bytes += rest.len() + value.len();
-                entries.push((Bytes::copy_from_slice(&range.key(rest)), value.clone()));
+                entries.push((Bytes::copy_from_slice(&range.key(rest)), value.to_bytes()));
                 if bytes < PAGE_BYTES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
             QueryResult::Elements {

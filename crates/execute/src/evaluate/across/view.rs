@@ -129,7 +129,7 @@ impl<'v> GroupsView<'v> {
             else {
                 return Err(unexpected());
             };
-            let visited = entries.iter().try_for_each(|(key, value)| each(rest_of(key), value));
+            let visited = entries.iter().try_for_each(|(key, value)| each(rest_of(key), &value.into()));
             match entries.last().filter(|_| visited.is_continue() && !is_complete) {
                 Some((last, _)) if is_backward => high = last.clone(),
                 Some((last, _)) => low = [last, &[0][..]].concat().into(),

@@ -14,8 +14,8 @@ use crate::evaluate::view::{BufferView, stop};
 use bytes::Bytes;
 use kvorum_engine::{Cached, Found, ScanLimit, Tree, View as TreeView, Visited};
 use kvorum_model::{
-    Effects, ElementChanges, ElementKey, ElementRange, ErrorReply, Stop, Value, View, Visit, WholeRead,
-    merge_changes, rest_of,
+    Effects, ElementChanges, ElementKey, ElementRange, ElementValue, ErrorReply, Stop, Value, View, Visit,
+    WholeRead, merge_changes, rest_of,
 };
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -136,7 +136,7 @@ impl<S: Site> BufferView<'_, '_, S> {
             && let Some(found) = self.fetched_elements(&WantedElements::range(self.namespace, range))
         {
             // `each` returns `Break` when it needs no more elements, which ends the iteration.
-            let visited = found.entries.iter().try_for_each(|(key, value)| each(rest_of(key), value));
+            let visited = found.entries.iter().try_for_each(|(key, value)| each(rest_of(key), &value.into()));
             seen.elements = found.entries.len();
             seen.is_enough = visited.is_break() || seen.elements >= range.elements_max();
             return Ok(seen);
@@ -156,7 +156,9 @@ impl<S: Site> BufferView<'_, '_, S> {
             caches_empty_ranges: caches_empty_ranges(range),
         };
         while !passing.seen.is_enough && passing.seen.cut.is_none() {
-            let visited = scan.visit(STEP.entries, &mut |key, found| passing.show(key, &found.value));
+            let visited = scan.visit_values(STEP.entries, &mut |key, value, buffer| {
+                passing.show(key, &ElementValue::within(buffer, value))
+            });
             match visited.map_err(stop)? {
                 // The visitor has stopped. Continue with a zero limit, only to learn whether the range has
                 // ended too.
@@ -227,7 +229,7 @@ impl RangeVisitor<'_, '_> {
         self.looked_at < self.thresholds.latched_entries && self.bytes < self.thresholds.latched_bytes
     }
 
-    fn show(&mut self, key: &[u8], value: &Bytes) -> ControlFlow<()> {
+    fn show(&mut self, key: &[u8], value: &ElementValue<'_>) -> ControlFlow<()> {
         if self.caches_empty_ranges {
             self.end_empty_range(Some(key));
             let last = self.last.get_or_insert_default();

@@ -26,7 +26,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         let Some(tree) = self.site.tree(self.namespace, range.owner()) else { return Ok(false) };
         let Some(set) = self.set_now(tree, range) else { return Ok(false) };
         let no_value = Bytes::new();
-        let mut visit = || ranks.visit_front(set, range, |member| each(member, &no_value));
+        let mut visit = || ranks.visit_front(set, range, |member| each(member, &(&no_value).into()));
         let may_extend = !range.is_backward() && range.elements_max() <= ASKED_MEMBERS_MAX;
         Ok(visit() || may_extend && self.extend_front(tree, set, range)? && visit())
     }

@@ -7,7 +7,7 @@ use crate::evaluate::site::Site;
 use crate::evaluate::view::BufferView;
 use bytes::Bytes;
 use kvorum_engine::{Tree, TreeId, Version};
-use kvorum_model::{ElementRange, Stop, TreeKey, Visit};
+use kvorum_model::{ElementRange, ElementValue, Stop, TreeKey, Visit};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
@@ -78,8 +78,8 @@ impl ReadAhead {
         Some(self)
     }
 
-    fn keep(&mut self, rest: &[u8], value: &Bytes) {
-        self.elements.push((SmallVec::from_slice(rest), value.clone()));
+    fn keep(&mut self, rest: &[u8], value: &ElementValue<'_>) {
+        self.elements.push((SmallVec::from_slice(rest), value.to_bytes()));
     }
 
     /// Returns the part of `range` after the cached elements.
@@ -111,14 +111,14 @@ impl<S: Site> BufferView<'_, '_, S> {
         self.check_latched(range.owner())?;
         let mut known = known.unwrap_or_else(|| ReadAhead::of(tree.id(), range, version));
         let mut left = range.elements_max();
-        let mut show = |rest: &[u8], value: &Bytes| {
+        let mut show = |rest: &[u8], value: &ElementValue<'_>| {
             left = left.saturating_sub(1);
             if each(rest, value).is_break() {
                 left = 0;
             }
             if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
-        let shown = known.elements.iter().try_for_each(|(rest, value)| show(rest, value));
+        let shown = known.elements.iter().try_for_each(|(rest, value)| show(rest, &value.into()));
         if shown.is_continue() && !known.is_whole {
             let behind = known.behind(range).limit(range.elements_max().saturating_sub(known.elements.len()));
             let mut is_enough = false;

@@ -188,11 +188,6 @@ impl KeyspaceCommand {
         Some(result)
     }
 
-    fn tree(&self, local: &LocalStore, past: Option<&PastTrees<'_>>, shard: ShardId) -> Option<Tree> {
-        let tree = past.map_or_else(|| local.tree(shard), |past| past.tree(shard))?;
-        Some(self.entries_max.map_or_else(|| tree.clone(), |entries_max| tree.without_waiting(entries_max)))
-    }
-
     /// Executes the command without the keys in `hidden`. Reads `past` if it is given, which must have the shards of
     /// `group`. Blocks.
     pub(crate) fn read(
@@ -205,16 +200,18 @@ impl KeyspaceCommand {
         let mut walk = self.walk(local, snapshot);
         walk.past = past;
         walk.hidden = hidden;
-        let trees = || Vec::from_iter(self.shards().iter().filter_map(|shard| self.tree(local, past, shard)));
+        walk.entries_max = self.entries_max;
+
+        let trees = self.shards().iter().filter_map(|shard| tree_of(local, past, shard));
         let answer = match &self.kind {
             Kind::Scan { cursor, .. } => self.page(local, *cursor, &mut walk)?,
             Kind::Keys { pattern } => {
-                Answer::Keys(walk.keys(trees().iter(), pattern, local.limits.reply_bytes_max)?)
+                Answer::Keys(walk.keys(trees, pattern, local.limits.reply_bytes_max)?)
             }
-            Kind::DbSize => Answer::Count(walk.count(trees().iter(), &local.key_counts)?),
+            Kind::DbSize => Answer::Count(walk.count(trees, &local.key_counts)?),
             Kind::RandomKey => {
                 let seed = local.cursors.lock().draw();
-                Answer::Random(walk.random(&Vec::from_iter(&trees()), seed)?)
+                Answer::Random(walk.random(&Vec::from_iter(trees), seed)?)
             }
         };
         Ok(KeyspaceResult { answer, depends_on: snapshot.sequence(), expired: walk.expired() })
@@ -233,8 +230,8 @@ impl KeyspaceCommand {
         let mut page = Page::default();
         while index.shard < self.shards().end() {
             let after = index.after.take();
-            if let Some(tree) = self.tree(local, walk.past, ShardId::of(self.namespace, index.shard)) {
-                index.after = walk.page(&tree, after.as_deref(), &options, &mut page)?;
+            if let Some(tree) = tree_of(local, walk.past, ShardId::of(self.namespace, index.shard)) {
+                index.after = walk.page(tree, after.as_deref(), &options, &mut page)?;
                 if index.after.is_some() {
                     let next = local.cursors.lock().give(self.namespace, &index);
                     return Ok(Answer::Page(next, page.keys));
@@ -251,12 +248,17 @@ impl KeyspaceCommand {
         let mut after = local.cursors.lock().key(self.namespace, cursor);
         if after.is_none()
             && !cursor.is_at_start()
-            && let Some(tree) = self.tree(local, walk.past, shard)
+            && let Some(tree) = tree_of(local, walk.past, shard)
         {
-            after = cursor.search(&tree, &walk.view(&tree))?;
+            after = cursor.search(&walk.handle(tree), &walk.view(tree))?;
         }
         Ok(cursor.position(after.filter(|key| walk.visible.contains(key))))
     }
+}
+
+/// Returns the tree of a shard, which is that in `past` if it is given.
+fn tree_of<'t>(local: &'t LocalStore, past: Option<&'t PastTrees<'_>>, shard: ShardId) -> Option<&'t Tree> {
+    past.map_or_else(|| local.tree(shard), |past| past.tree(shard))
 }
 
 /// Returns up to `max` keys of a hash slot from this node's tree. Blocks.

@@ -11,6 +11,7 @@ use kvorum_engine::{Found, FoundKind, Snapshot, Tree, View};
 use kvorum_history::PastState;
 use kvorum_model::is_internal_key;
 use kvorum_model::{Invariant, ScanOptions, TAG_STRING, expired_since, literal_prefix, pattern_matches};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// A `SCAN` page ends once its keys reach this size, regardless of `COUNT`.
@@ -55,6 +56,8 @@ pub struct Walk<'w> {
     pub(super) hidden: &'w BTreeSet<Vec<u8>>,
     /// The latest expiry time among the keys that were skipped as expired.
     expired: Option<u64>,
+    /// If set, the walk fails instead of blocking, or of examining more entries of a tree.
+    pub(super) entries_max: Option<u32>,
 }
 
 /// One reply of `SCAN`, while it is gathered.
@@ -67,7 +70,16 @@ pub struct Page {
 
 impl<'w> Walk<'w> {
     pub fn new(snapshot: &'w Snapshot, mode: Mode, now_ms: u64, hidden: &'w BTreeSet<Vec<u8>>) -> Walk<'w> {
-        Walk { snapshot, past: None, visible: VisibleKeys::default(), mode, now_ms, hidden, expired: None }
+        Walk {
+            snapshot,
+            past: None,
+            visible: VisibleKeys::default(),
+            mode,
+            now_ms,
+            hidden,
+            expired: None,
+            entries_max: None,
+        }
     }
 
     /// Returns the view in which `tree` is read.
@@ -76,6 +88,17 @@ impl<'w> Walk<'w> {
         let state = past.states.iter().find(|state| state.tree().id() == tree.id());
         debug_assert!(state.is_some(), "the tree is one of the past");
         state.map_or(View::at(0), |state| state.view(past.snapshot))
+    }
+
+    /// Returns the handle through which `tree` is read.
+    pub(super) fn handle<'t>(&self, tree: &'t Tree) -> Cow<'t, Tree> {
+        self.entries_max
+            .map_or(Cow::Borrowed(tree), |entries_max| Cow::Owned(tree.without_waiting(entries_max)))
+    }
+
+    /// Returns whether a scan of `tree` is certain to find nothing. Checking that is ten times cheaper than the scan.
+    fn has_no_keys(&self, tree: &Tree) -> bool {
+        self.past.is_none() && keys_estimate(tree) == 0 && tree.check_not_dropped().is_ok()
     }
 
     /// Returns the latest expiry time among the keys that were skipped as expired.
@@ -110,10 +133,15 @@ impl<'w> Walk<'w> {
             return Ok(count);
         }
         for tree in trees {
-            let Counted { keys, expired } = known.count(tree, self.snapshot, self.now_ms)?;
-            (count, self.expired) = (count + keys, self.expired.max(expired));
+            let Counted { keys, expired } = match known.recent(tree, self.snapshot, self.now_ms) {
+                Some(counted) => counted,
+                None => known.count(&self.handle(tree), self.snapshot, self.now_ms)?,
+            };
+            count += keys;
+            self.expired = self.expired.max(expired);
+
             for key in self.hidden.iter().filter(|key| !is_internal_key(key)) {
-                let found = tree.version_of(&user_key(key), &self.view(tree))?;
+                let found = self.handle(tree).version_of(&user_key(key), &self.view(tree))?;
                 let value = found.filter(|found| found.kind == FoundKind::Value);
                 count -= u64::from(
                     value.is_some_and(|value| expired_since(value.expires_at, self.now_ms).is_none()),
@@ -151,7 +179,10 @@ impl<'w> Walk<'w> {
         mut each: impl FnMut(&[u8]),
     ) -> Result<()> {
         for tree in trees {
-            for entry in range_in(tree, prefix, None, &self.view(tree))? {
+            if self.has_no_keys(tree) {
+                continue;
+            }
+            for entry in range_in(&self.handle(tree), prefix, None, &self.view(tree))? {
                 let (key, found) = entry?;
                 let key = key.get(1..).expect_or_default();
                 if self.exists(key, &found) {
@@ -170,8 +201,9 @@ impl<'w> Walk<'w> {
         let (before, from) = trees.split_at(start);
         for tree in from.iter().chain(before) {
             let view = self.view(tree);
+            let handle = self.handle(tree);
             let found =
-                random_key(tree, &view, &mut dice, &mut |key, expiry| self.exists_until(key, expiry))?;
+                random_key(&handle, &view, &mut dice, &mut |key, expiry| self.exists_until(key, expiry))?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -188,8 +220,12 @@ impl<'w> Walk<'w> {
         options: &ScanOptions<'_>,
         page: &mut Page,
     ) -> Result<Option<Bytes>> {
+        if self.has_no_keys(tree) {
+            return Ok(None);
+        }
+
         let prefix = options.pattern.map(literal_prefix).unwrap_or_default();
-        for entry in range_in(tree, &prefix, after, &self.view(tree))? {
+        for entry in range_in(&self.handle(tree), &prefix, after, &self.view(tree))? {
             let (key, found) = entry?;
             let key = key.slice(1..);
             if !self.visible.contains(&key) {

@@ -120,13 +120,8 @@ fn store<'r>(
     if members.is_empty() {
         context.delete_present(args.at(1))?;
     } else {
-        context.replace(args.at(1))?;
-        context.put_collection(
-            args.at(1),
-            TAG_SET,
-            Packer::of(members.iter().map(|(_, member)| *member)),
-            None,
-        )?;
+        let result = Packer::of(members.iter().map(|(_, member)| *member));
+        context.put_result(args.at(1), TAG_SET, result)?;
     }
     Ok(Reply::count(members.len()))
 }

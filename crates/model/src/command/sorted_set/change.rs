@@ -66,7 +66,6 @@ pub(crate) fn store<'r>(
     let bytes = entries.iter().fold(0usize, |sum, entry| sum.saturating_add(entry.packed_bytes()));
     let mut packer = Packer::new(bytes);
     entries.iter().for_each(|entry| entry.pack(&mut packer));
-    context.replace(key)?;
-    context.put_collection(key, TAG_SORTED_SET, packer, None)?;
+    context.put_result(key, TAG_SORTED_SET, packer)?;
     Ok(Reply::count(entries.len()))
 }

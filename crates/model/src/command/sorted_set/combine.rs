@@ -20,7 +20,7 @@ use crate::spec::argument::{Argument, KEYS};
 use crate::spec::keys::KeySpec;
 use crate::spec::{CommandSpec, DataFn};
 use crate::view::{TAG_SET, TAG_SORTED_SET};
-use std::collections::HashMap;
+use foldhash::{HashMap, HashMapExt};
 
 const SOURCES: &[KeySpec] = &[KeySpec::counted(1, RO_ACCESS)];
 const DESTINATION_AND_SOURCES: &[KeySpec] =

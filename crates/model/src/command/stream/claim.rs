@@ -5,6 +5,7 @@ use super::group::{Group, Pending, READ_TOGETHER, no_group};
 use super::id::StreamId;
 use crate::args::Args;
 use crate::context::Context;
+use crate::element::ElementValue;
 use crate::error::{ErrorReply, Stop};
 use crate::number::parse_i64;
 use crate::reply::Reply;
@@ -91,7 +92,7 @@ impl<'r> Claim<'r> {
             self.room.take_items(1)?;
             return Ok(Claimed::Yes(id.reply()));
         }
-        Ok(Claimed::Yes(self.stream.reply(&mut self.room, id, &fields)?))
+        Ok(Claimed::Yes(self.stream.reply(&mut self.room, id, &ElementValue::from(&fields))?))
     }
 
     fn end(mut self, context: &mut Context<'_, 'r>) -> Result<(), Stop> {

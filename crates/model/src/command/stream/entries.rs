@@ -16,7 +16,7 @@ use super::trim::REMOVED_AT_ONCE;
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::element::{
-    ElementKey, ElementRange, Expanded, Incarnation, LongReply, PageItems, Space, merge_changes,
+    ElementKey, ElementRange, ElementValue, Expanded, Incarnation, LongReply, PageItems, Space, merge_changes,
 };
 use crate::error::Stop;
 use crate::reply::Reply;
@@ -133,10 +133,10 @@ impl<'r> Stream<'r> {
         &self,
         context: &Context<'_, 'r>,
         range: &ElementRange<'_>,
-        mut each: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, Stop>,
+        mut each: impl FnMut(&[u8], &ElementValue<'_>) -> Result<ControlFlow<()>, Stop>,
     ) -> Result<(), Stop> {
         let mut outcome = Ok(());
-        let mut checked = |rest: &[u8], value: &Bytes| {
+        let mut checked = |rest: &[u8], value: &ElementValue<'_>| {
             each(rest, value).unwrap_or_else(|stop| {
                 outcome = Err(stop);
                 ControlFlow::Break(())
@@ -212,7 +212,7 @@ impl<'r> Stream<'r> {
         let is_whole = wanted.first <= self.state.first_id && wanted.last >= self.state.last_id;
         let count = if is_whole { self.state.length } else { context.view().count(&range)? };
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(wanted.limit);
-        let entry = |rest: &[u8], fields: &Bytes| Some(told(StreamId::read(rest)?.0, words(fields)?));
+        let entry = |rest: &[u8], fields: &Bytes| Some(told(StreamId::read(rest)?.0, words(&fields.into())?));
         Ok((count > 0).then(|| LongReply::new(&range, PageItems::Each(entry), count)))
     }
 
@@ -221,7 +221,7 @@ impl<'r> Stream<'r> {
         &self,
         context: &Context<'_, 'r>,
         wanted: EntrySelection,
-        mut each: impl FnMut(StreamId, &Bytes) -> Result<ControlFlow<()>, Stop>,
+        mut each: impl FnMut(StreamId, &ElementValue<'_>) -> Result<ControlFlow<()>, Stop>,
     ) -> Result<(), Stop> {
         let Some(range) = self.range(wanted) else { return Ok(()) };
         self.visit(context, &range, |rest, fields| {
@@ -266,7 +266,12 @@ impl<'r> Stream<'r> {
     }
 
     /// Formats an entry for a reply: its id, then its fields and values.
-    pub(super) fn reply(&self, room: &mut ReplyBudget, id: StreamId, fields: &Bytes) -> Result<Reply, Stop> {
+    pub(super) fn reply(
+        &self,
+        room: &mut ReplyBudget,
+        id: StreamId,
+        fields: &ElementValue<'_>,
+    ) -> Result<Reply, Stop> {
         room.take(fields.len())?;
         let words = words(fields).ok_or_else(|| self.damaged())?;
         room.take_items(words.len() + 2)?;
@@ -356,10 +361,10 @@ impl<'r> Stream<'r> {
 }
 
 /// Decodes the fields and values of an entry. Returns `None` if the entry is damaged.
-fn words(fields: &Bytes) -> Option<Vec<Reply>> {
+fn words(fields: &ElementValue<'_>) -> Option<Vec<Reply>> {
     let (mut from, mut words) = (Reader::new(fields), Vec::new());
     while !from.is_empty() {
-        words.push(Reply::Bulk(fields.slice_ref(from.words()?)));
+        words.push(Reply::Bulk(fields.share(from.words()?)));
     }
     Some(words)
 }

@@ -159,7 +159,7 @@ impl Group {
 }
 
 impl Consumer {
-    fn read(value: &Bytes) -> Option<Consumer> {
+    fn read(value: &[u8]) -> Option<Consumer> {
         let mut from = Reader::new(value);
         Some(Consumer {
             name: from.words()?.to_vec(),
@@ -180,7 +180,7 @@ impl Consumer {
 }
 
 impl Pending {
-    fn read(value: &Bytes) -> Option<Pending> {
+    fn read(value: &[u8]) -> Option<Pending> {
         let mut from = Reader::new(value);
         Some(Pending {
             consumer: from.words()?.to_vec(),
@@ -222,7 +222,7 @@ impl<'r> Stream<'r> {
     pub(super) fn groups(&self, context: &Context<'_, 'r>) -> Result<Vec<Group>, Stop> {
         let mut groups = Vec::new();
         self.visit(context, &self.all(GROUPS), |_, value| {
-            groups.push(Group::read(value).ok_or_else(|| self.damaged())?);
+            groups.push(Group::read(&value.to_bytes()).ok_or_else(|| self.damaged())?);
             Ok(ControlFlow::Continue(()))
         })?;
         groups.sort_by(|one, other| one.name.cmp(&other.name));
@@ -348,7 +348,7 @@ impl<'r> Stream<'r> {
         let mut found = Vec::new();
         self.visit(context, &range, |rest, value| {
             let id = rest.get(prefix.len()..).filter(|id| id.len() == ID_BYTES).and_then(StreamId::read);
-            found.push((id.ok_or_else(|| self.damaged())?.0, value.clone()));
+            found.push((id.ok_or_else(|| self.damaged())?.0, value.to_bytes()));
             Ok(ControlFlow::Continue(()))
         })?;
         let read = |(id, value): (StreamId, Bytes)| {
@@ -518,9 +518,9 @@ mod tests {
         assert_eq!((read.to_bytes(), read.entries_read, read.key), (golden, Some(4), b"\0\x01g".to_vec()));
         let consumer = Consumer { name: b"c".into(), seen_at: 300, active_at: None, pending: 2 };
         assert_eq!(consumer.to_bytes(), b"\x01c\xac\x02\0\x02");
-        assert_eq!(Consumer::read(&consumer.to_bytes().into()).unwrap().to_bytes(), consumer.to_bytes());
+        assert_eq!(Consumer::read(&consumer.to_bytes()).unwrap().to_bytes(), consumer.to_bytes());
         let pending = Pending { consumer: b"c".into(), delivered_at: 300, deliveries: 1 };
         assert_eq!(pending.to_bytes(), b"\x01c\xac\x02\x01");
-        assert_eq!(Pending::read(&pending.to_bytes().into()), Some(pending));
+        assert_eq!(Pending::read(&pending.to_bytes()), Some(pending));
     }
 }

@@ -5,6 +5,7 @@ use super::group::{Group, Pending};
 use super::id::StreamId;
 use super::read_options::ReadCall;
 use crate::context::Context;
+use crate::element::ElementValue;
 use crate::error::Stop;
 use crate::reply::Reply;
 use crate::room::ReplyBudget;
@@ -33,7 +34,7 @@ pub(super) fn claim_idle<'r>(
     for id in claimable(context, stream, group, idle_ms_min, call.limit)? {
         let found = stream.pending(context, group, id)?.zip(stream.entry(context, id)?);
         let (former, fields) = found.ok_or_else(|| stream.damaged())?;
-        let mut reply = stream.reply(room, id, &fields)?;
+        let mut reply = stream.reply(room, id, &ElementValue::from(&fields))?;
         add_delivery(room, &mut reply, former.idle_ms(now_ms), former.deliveries)?;
         replies.push(reply);
 

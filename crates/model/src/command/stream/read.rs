@@ -7,6 +7,7 @@ use super::idle::{add_delivery, claim_idle};
 use super::read_options::ReadCall;
 use crate::args::Args;
 use crate::context::Context;
+use crate::element::ElementValue;
 use crate::error::{ErrorReply, Stop};
 use crate::reply::Reply;
 use crate::room::ReplyBudget;
@@ -194,7 +195,7 @@ fn history<'r>(
             replies.push(Reply::Array(vec![id.reply(), Reply::NilArray]));
             continue;
         };
-        replies.push(stream.reply(room, id, &fields)?);
+        replies.push(stream.reply(room, id, &ElementValue::from(&fields))?);
         let deliveries = former.deliveries.saturating_add(1);
         let now = Pending { delivered_at: context.now_ms(), deliveries, ..former.clone() };
         stream.assign(context, group, id, Some(&former), &now);

@@ -57,7 +57,8 @@ proptest! {
         changed in prop::collection::vec((0..60u8, any::<Option<u8>>()), 0..80),
         (from, to, limit, is_backward) in (0..60u8, 0..60u8, 0..70usize, any::<bool>()),
     ) {
-        let (mut after, mut changes) = (before.clone(), ElementChanges::default());
+        let mut after = before.clone();
+        let mut changes = ElementChanges::default();
         for (at, value) in changed {
             match value {
                 Some(value) => after.insert(at, value),
@@ -71,7 +72,7 @@ proptest! {
             let wanted = map.iter().filter(|(at, _)| (from..to).contains(*at));
             let wanted: Vec<_> = if range.is_backward() { wanted.rev().collect() } else { wanted.collect() };
             for (at, value) in wanted.into_iter().take(range.elements_max()) {
-                if each(&[*at], &Bytes::from(vec![*value])).is_break() {
+                if each(&[*at], &(&Bytes::from(vec![*value])).into()).is_break() {
                     break;
                 }
             }
@@ -80,7 +81,7 @@ proptest! {
         let gather = |run: &dyn Fn(Visit<'_>) -> Result<(), Stop>| {
             let mut seen = Vec::new();
             run(&mut |rest, value| {
-                seen.push((rest.to_vec(), value.clone()));
+                seen.push((rest.to_vec(), value.to_bytes()));
                 ControlFlow::Continue(())
             })
             .unwrap();

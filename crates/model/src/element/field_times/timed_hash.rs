@@ -3,6 +3,7 @@
 use super::{Due, DueTimes, FieldTimes, NEVER, TIME_BYTES, by_time_from, time};
 use crate::context::{Context, damaged};
 use crate::effects::Value;
+use crate::element::ElementValue;
 use crate::element::members::{Members, Shape};
 use crate::element::{ElementKey, Expanded, Incarnation, Space, merge_changes, name};
 use crate::error::Stop;
@@ -147,7 +148,7 @@ impl<'r> TimedHash<'r> {
         let range = by_time_from(key, incarnation, self.times.earliest).before(&end).limit(1);
         let range = if is_backward { range.backward() } else { range };
         let mut found = None;
-        let mut note = |rest: &[u8], _: &Bytes| {
+        let mut note = |rest: &[u8], _: &ElementValue<'_>| {
             found = rest.get(..TIME_BYTES).and_then(time);
             ControlFlow::Break(())
         };

@@ -1,0 +1,156 @@
+//! Passes the entries of a scan to a callback, which is several times cheaper than returning each of them.
+
+use super::{EntryFilter, HIDDEN_MAX, Next, Scan, Visited};
+use crate::error::{Error, Result};
+use crate::iter::{Cursor as _, ScanParts};
+use crate::sst::BorrowedPayload;
+use crate::types::Kind;
+use crate::view::{Found, FoundVersion};
+use bytes::Bytes;
+use std::ops::ControlFlow;
+
+/// A callback that receives a key, its value, and the buffer of which that value is a part.
+type VisitValue<'v> = &'v mut dyn FnMut(&[u8], &[u8], &Bytes) -> ControlFlow<()>;
+
+impl Scan {
+    /// Passes each visible key and its entry to `each`, until it breaks. This is cheaper than calling
+    /// [`Scan::step`] repeatedly. After each key, the entry limit is reset to `entries`.
+    ///
+    /// # Errors
+    /// As [`Scan::step`].
+    pub fn visit(
+        &mut self,
+        entries: u64,
+        each: &mut dyn FnMut(&[u8], Found) -> ControlFlow<()>,
+    ) -> Result<Visited> {
+        self.visit_with(entries, |key, found, value| each(key, found.with_value(value.to_bytes())))
+    }
+
+    /// Like [`Scan::visit`], but `each` receives the key, the value, and the buffer of which the value is a part. No
+    /// reference is counted unless the callback keeps a value, which it can do with [`Bytes::slice_ref`].
+    ///
+    /// # Errors
+    /// As [`Scan::step`].
+    pub fn visit_values(&mut self, entries: u64, each: VisitValue<'_>) -> Result<Visited> {
+        self.visit_with(entries, |key, _, value| each(key, value.bytes, value.buffer))
+    }
+
+    fn visit_with(
+        &mut self,
+        entries: u64,
+        mut each: impl FnMut(&[u8], FoundVersion, BorrowedPayload<'_>) -> ControlFlow<()>,
+    ) -> Result<Visited> {
+        if let Some(ended) = self.ended {
+            return Ok(ended);
+        }
+
+        let visited = if self.parts.backward {
+            self.visit_backward(entries, &mut each)
+        } else {
+            self.visit_forward(entries, &mut each)
+        };
+
+        match visited {
+            Ok(Visited::Enough | Visited::LimitReached) => {}
+            Err(Error::WouldRead) => {
+                self.ended = Some(Visited::WouldRead);
+                return Ok(Visited::WouldRead);
+            }
+            _ => self.ended = Some(Visited::End),
+        }
+        visited
+    }
+
+    fn visit_backward(
+        &mut self,
+        entries: u64,
+        each: &mut impl FnMut(&[u8], FoundVersion, BorrowedPayload<'_>) -> ControlFlow<()>,
+    ) -> Result<Visited> {
+        loop {
+            let (key, found) = match self.back()? {
+                Next::Entry(entry) => entry,
+                Next::LimitReached => return Ok(Visited::LimitReached),
+                Next::End => return Ok(Visited::End),
+            };
+
+            if each(&key, found.without_value(), BorrowedPayload::of(&found.value)).is_break() {
+                return Ok(Visited::Enough);
+            }
+            self.limit.entries = entries;
+        }
+    }
+
+    fn visit_forward(
+        &mut self,
+        entries: u64,
+        each: &mut impl FnMut(&[u8], FoundVersion, BorrowedPayload<'_>) -> ControlFlow<()>,
+    ) -> Result<Visited> {
+        loop {
+            if std::mem::take(&mut self.taken) {
+                self.parts.merge.advance()?;
+            }
+
+            let visited = self.visit_until_seek(entries, each)?;
+            if self.ahead.hidden < HIDDEN_MAX {
+                return Ok(visited);
+            }
+            self.seek_next_key()?;
+        }
+    }
+
+    /// Visits keys until the visit ends, or until it has met so many older entries of one key that it should seek.
+    fn visit_until_seek(
+        &mut self,
+        entries: u64,
+        each: &mut impl FnMut(&[u8], FoundVersion, BorrowedPayload<'_>) -> ControlFlow<()>,
+    ) -> Result<Visited> {
+        let Scan { parts, limit, ahead, taken, tombstones, apart, .. } = self;
+        let ScanParts { merge, view, cleared, access, pin, waste, .. } = parts;
+        let filter =
+            EntryFilter { cleared: *cleared, tombstones: *tombstones, apart: *apart, access: *access, pin };
+
+        let mut visited = Ok(Visited::End);
+        merge.run(&mut |head, key, payload| {
+            if limit.is_used_up() {
+                visited = Ok(Visited::LimitReached);
+                return ControlFlow::Break(());
+            }
+
+            limit.entries -= 1;
+            waste.examine();
+            ahead.go_to(key);
+            if ahead.hidden >= HIDDEN_MAX {
+                return ControlFlow::Break(());
+            }
+            if !view.admits(head.version, head.sequence) || !ahead.decides(head) || !filter.has(head) {
+                return ControlFlow::Continue(());
+            }
+
+            let blob;
+            let mut value = payload;
+            if head.kind == Kind::BlobPointer {
+                match filter.blob(key, head.version, payload.bytes) {
+                    Ok(read) => blob = read,
+                    Err(error) => {
+                        visited = Err(error);
+                        return ControlFlow::Break(());
+                    }
+                }
+                value = BorrowedPayload::of(&blob);
+            }
+
+            let found = FoundVersion::of(head);
+            limit.count(key, value.bytes);
+            waste.excuse(found);
+            if each(key, found, value).is_break() {
+                visited = Ok(Visited::Enough);
+                *taken = true;
+                return ControlFlow::Break(());
+            }
+
+            limit.entries = entries;
+            ControlFlow::Continue(())
+        })?;
+        visited
+    }
+}
