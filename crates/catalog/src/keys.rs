@@ -153,12 +153,14 @@ pub fn range_in(
     after: Option<&[u8]>,
     view: &View<'_>,
 ) -> Result<kvorum_engine::Range> {
-    let first = user_key(prefix);
-    let end = end_of_prefix(&first).unwrap_or_else(|| USER_KEYS_END.to_vec());
-    let after = after.map(user_key).filter(|after| *after >= first);
-    let start = after.as_deref().map_or(Bound::Included(&first[..]), Bound::Excluded);
-    let bounds = (start, Bound::Excluded(&end[..]));
-    Ok(tree.range(bounds, view, Direction::Forward)?.keys_only())
+    with_user_key(prefix, |first| {
+        let end = if prefix.is_empty() { None } else { end_of_prefix(first) };
+        let after = after.map(user_key).filter(|after| after.as_slice() >= first);
+
+        let start = after.as_deref().map_or(Bound::Included(first), Bound::Excluded);
+        let bounds = (start, Bound::Excluded(end.as_deref().unwrap_or(USER_KEYS_END)));
+        Ok(tree.range(bounds, view, Direction::Forward)?.keys_only())
+    })
 }
 
 /// Returns the first key after all keys that start with `prefix`, or `None` if there is no such key.

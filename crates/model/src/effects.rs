@@ -1,6 +1,7 @@
 //! The effects of a command: exact puts and deletes.
 
 use crate::element::{ElementChanges, Expanded, Incarnation};
+use crate::element_value::ElementValue;
 use crate::view::TAG_STRING;
 use crate::write_limits::PIECE_BYTES;
 use bytes::Bytes;
@@ -20,6 +21,15 @@ pub enum Value<'r> {
     Borrowed(&'r [u8]),
     /// Bytes that the command has built, or has read from a stored value.
     Owned(Bytes),
+}
+
+impl<'v> From<&'v Value<'_>> for ElementValue<'v> {
+    fn from(value: &'v Value<'_>) -> ElementValue<'v> {
+        match value {
+            Value::Borrowed(bytes) => (*bytes).into(),
+            Value::Owned(buffer) => buffer.into(),
+        }
+    }
 }
 
 impl Value<'_> {

@@ -18,6 +18,7 @@ mod context;
 mod duration;
 mod effects;
 mod element;
+mod element_value;
 mod error;
 mod error_code;
 mod event;
@@ -63,11 +64,12 @@ pub use element::difference::{Difference, EntryChange, field_time_key};
 pub use element::edits::Edit;
 pub use element::patch::{Patch, PatchBuilder, PatchKind, entry_name, incarnation_of_value};
 pub use element::{
-    ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, ElementValue, Incarnation,
-    LongReply, LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
+    ELEMENT_KIND, ElementChange, ElementChanges, ElementKey, ElementRange, Incarnation, LongReply,
+    LongReplyFn, OWNER_KIND, PURGE_KIND, TreeKey, Visit, count_in, covered, earliest_field_expiry,
     incarnation_in, incarnation_of, is_by_score, is_named_by_key, key_expiry, merge_changes, rest_of,
     string_bytes,
 };
+pub use element_value::ElementValue;
 pub use error::{Cause, ErrorReply, Origin, Outcome, Stop};
 pub use error_code::Code;
 pub use event::EventClasses;

@@ -1,6 +1,6 @@
 //! Replies, independent of the protocol's version.
 
-use crate::element::ElementValue;
+use crate::element_value::ElementValue;
 use crate::error::ErrorReply;
 use crate::packed::{Elements, Packed, Packer, Run};
 use crate::publication::{Publication, Publishing};

@@ -6,7 +6,7 @@ use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Visibility, Waste};
 use crate::sst::{Access, Reading};
 use crate::types::Space;
 use crate::view::{Direction, View};
-use bytes::Bytes;
+use bytes::BytesMut;
 use std::ops::{Bound, RangeBounds};
 
 impl Tree {
@@ -98,7 +98,17 @@ impl Tree {
     }
 }
 
+/// Copies the bounds into one buffer. Each cursor clones them, which allocates nothing for a buffer that is already shared.
 pub(super) fn owned<'k>(keys: &impl RangeBounds<&'k [u8]>) -> Bounds {
-    let owned = |bound: Bound<&&[u8]>| bound.map(|key| Bytes::copy_from_slice(key));
-    Bounds { low: owned(keys.start_bound()), high: owned(keys.end_bound()) }
+    let length = |bound: Bound<&&[u8]>| match bound {
+        Bound::Included(key) | Bound::Excluded(key) => key.len(),
+        Bound::Unbounded => 0,
+    };
+    let mut buffer = BytesMut::with_capacity(length(keys.start_bound()) + length(keys.end_bound()));
+
+    let mut copy = |key: &&[u8]| {
+        buffer.extend_from_slice(key);
+        buffer.split().freeze()
+    };
+    Bounds { low: keys.start_bound().map(&mut copy), high: keys.end_bound().map(&mut copy) }
 }

@@ -35,6 +35,8 @@ const SKIPPED_PER_RETURNED: usize = 16;
 /// size limit of a reply divided by this number.
 const TIED_PAGE_DIVISOR: u64 = 4;
 
+/// The number of elements for which a page reserves memory at once.
+const RESERVED_ELEMENTS_MAX: usize = 4_096;
 /// The size of the buffers that the keys of a page share.
 const KEY_BUFFER_BYTES: usize = 8 << 10;
 
@@ -181,7 +183,10 @@ impl LongReply {
     /// Reads the next entries of the current range, as key suffix and value, and advances past them. Also
     /// returns their size in bytes, which is below `bytes_max` if the range is exhausted.
     fn read(&mut self, view: &dyn View, bytes_max: u64) -> Result<(Vec<(Bytes, Bytes)>, u64), Stop> {
-        let (mut found, mut bytes, mut last) = (Vec::new(), 0, Vec::new());
+        let mut found =
+            Vec::with_capacity(self.left.min(size(bytes_max / ITEM_BYTES)).min(RESERVED_ELEMENTS_MAX));
+        let mut bytes = 0;
+        let mut last = Vec::new();
         let mut keys = BytesMut::with_capacity(KEY_BUFFER_BYTES);
         let reply_bytes_max = view.settings().reply_bytes_max;
         // Expired hash fields are still stored but do not count towards the reply's remaining elements, so

@@ -2,7 +2,8 @@
 
 use super::changes::{ElementChanges, in_shard, tree_key};
 use super::empty_ranges::successor;
-use super::{ElementRange, ElementValue, TreeKey, rest_of};
+use super::{ElementRange, TreeKey, rest_of};
+use crate::element_value::ElementValue;
 use crate::error::Stop;
 use std::ops::ControlFlow;
 

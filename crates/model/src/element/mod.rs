@@ -42,7 +42,6 @@ mod small;
 mod span;
 mod sparse;
 mod ties;
-mod value;
 mod whole;
 
 pub(crate) use builder::Builder;
@@ -67,7 +66,6 @@ pub(crate) use range::{NameLimit, NameRange};
 pub(crate) use sample::Sample;
 pub(crate) use set_merge::{MergedMember, SetMerge};
 pub(crate) use small::{INTEGERS_MAX, SHORT_BYTES_MAX, in_reply_order, sort_if_intset};
-pub use value::ElementValue;
 
 use smallvec::SmallVec;
 

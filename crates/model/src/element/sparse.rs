@@ -7,7 +7,6 @@
 //! space R · number of the leaf 8 → its runs
 //! ```
 
-use super::ElementValue;
 use super::expanded::{put_varint, varint};
 use super::list::{LongList, PURGED_MIN};
 use super::merge::merge_changes;
@@ -15,6 +14,7 @@ use super::runs::{self, Run};
 use super::{ElementKey, ElementRange, End, Incarnation, Space};
 use crate::context::{Context, damaged};
 use crate::effects::Value;
+use crate::element_value::ElementValue;
 use crate::error::Stop;
 use bytes::Bytes;
 use std::collections::BTreeMap;

@@ -8,8 +8,9 @@
 use super::cursor::PAGE_BYTES;
 use super::members::{Member, Members};
 use super::name::{DIGEST_BYTES, NAME_BYTES_MAX, SCORE_BYTES, by_score, is_named_by_key, ordered, split};
-use super::{ElementRange, ElementValue, rest_of};
+use super::{ElementRange, rest_of};
 use crate::context::{Context, damaged};
+use crate::element_value::ElementValue;
 use crate::error::Stop;
 use crate::float::score;
 use std::ops::{Bound, ControlFlow, RangeBounds};

@@ -29,13 +29,7 @@ pub(super) fn count(with_rank: &Histogram) -> u64 {
     for number in others.iter().rev() {
         sum = 0.5 * (sum + f64::from(*number));
     }
-    count_from_sum(*zeros, sum)
-}
-
-/// Returns the estimate, given the number of registers that are 0, and the sum of 2^−rank over the others.
-pub(super) fn count_from_sum(zeros: u32, mut sum: f64) -> u64 {
-    let m = REGISTERS as f64;
-    sum += m * sigma(f64::from(zeros) / m);
+    sum += m * sigma(f64::from(*zeros) / m);
     (0.5 / LN_2 * m * m / sum).round() as u64
 }
 

@@ -9,9 +9,9 @@
 //! - Count: the cached estimate, little-endian. It is invalid if its highest bit is set.
 
 mod dense;
-mod dense_sum;
 mod estimate;
 mod hash;
+mod recent_counts;
 mod sparse;
 
 use bytes::Bytes;
@@ -105,12 +105,10 @@ impl HyperLogLog {
 
     /// Estimates the number of distinct elements.
     pub(crate) fn count(&self) -> Result<u64, Fault> {
+        let count_dense = || count(&dense::registers(&self.body));
         match (self.known_count(), self.encoding) {
             (Some(count), _) => Ok(count),
-            (None, Encoding::Dense) => Ok(match dense_sum::sum(&self.body) {
-                Some((zeros, sum)) => estimate::count_from_sum(zeros, sum),
-                None => count(&dense::registers(&self.body)),
-            }),
+            (None, Encoding::Dense) => Ok(recent_counts::count(&self.body, count_dense)),
             (None, Encoding::Sparse) => {
                 Ok(estimate::count(&sparse::histogram(&self.body).ok_or(Fault::Damaged)?))
             }

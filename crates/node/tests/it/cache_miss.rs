@@ -191,14 +191,11 @@ fn commands_over_a_few_cached_keys_need_no_blocking_thread() {
     let fs = SimFs::new(1);
     let node = try_open(&world.settings, &world.clock, Arc::new(fs.clone())).unwrap();
     let mut client = Client::new(&node);
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
 
     let answer_quickly = |client: &mut Client, words: &[&[u8]]| {
         let mut replies = Vec::new();
         let request = [crate::support::request(client.namespace, words)];
-        let mut prefetch = node.execute(&mut client.session, &request, &mut replies).blocked.unwrap();
-        client.session.resume(runtime.block_on(prefetch.try_in_memory())?);
-        assert!(node.execute(&mut client.session, &request, &mut replies).blocked.is_none());
+        drop(node.execute(&mut client.session, &request, &mut replies));
         replies.pop()
     };
 
@@ -222,4 +219,13 @@ fn commands_over_a_few_cached_keys_need_no_blocking_thread() {
     assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), Some(Reply::Integer(10_002)));
     client.run("SET d 4");
     assert_eq!(answer_quickly(&mut client, &[b"DBSIZE"]), Some(Reply::Integer(10_003)));
+
+    // Each count of a pipeline sees the writes before it, and a long pipeline lets other connections have a turn.
+    let pair: [&[&[u8]]; 2] = [&[b"INCR", b"e"], &[b"DBSIZE"]];
+    let requests = Vec::from_iter(
+        pair.repeat(100).into_iter().map(|words| crate::support::request(client.namespace, words)),
+    );
+    let mut replies = Vec::new();
+    assert!(node.execute(&mut client.session, &requests, &mut replies).blocked.is_some());
+    assert_eq!(replies[..4], [1, 10_004, 2, 10_004].map(Reply::Integer));
 }

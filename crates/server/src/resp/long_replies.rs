@@ -44,15 +44,10 @@ impl Pipeline {
     pub(super) async fn unblock(
         &mut self,
         request: &Request<'_>,
-        mut prefetch: Prefetch,
+        prefetch: Prefetch,
         wire: &mut ClientSocket,
     ) -> io::Result<bool> {
         self.session.client.progress.set_command(request.spec);
-        if let Some(fetched) = prefetch.try_in_memory().await {
-            self.session.node.resume(fetched);
-            return Ok(false);
-        }
-
         let is_long = prefetch.reads_many() || self.lists_keys(request);
         if is_long && self.reply_by_pages(request, wire).await? {
             return Ok(true);

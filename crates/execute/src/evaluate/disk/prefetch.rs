@@ -113,16 +113,6 @@ impl Prefetch {
         }
     }
 
-    /// Does the work on this thread if it is a keyspace command that needs only a little data, all in memory.
-    pub async fn try_in_memory(&mut self) -> Option<Fetched> {
-        let (Work::Keyspace(command), fetched) = &mut *self.job else { return None };
-
-        // A pipeline of such commands must not keep the thread from its other connections.
-        tokio::task::coop::consume_budget().await;
-        fetched.scanned = Some(command.run_quickly(&self.local)?);
-        Some(std::mem::take(fetched))
-    }
-
     /// Tries to read the keys of a request without a blocking thread. If this returns `None`, call
     /// [`run`](Prefetch::run).
     ///

@@ -157,9 +157,8 @@ impl KeyspaceCommand {
         Ok(result)
     }
 
-    /// Like [`KeyspaceCommand::run_now`], but returns `None` instead of blocking or working for long. Handing a command
-    /// to another thread costs more than reading a few hundred keys.
-    pub(crate) fn run_quickly(&mut self, local: &LocalStore) -> Option<KeyspaceResult> {
+    /// Like [`KeyspaceCommand::run_now`], but returns `None` instead of blocking or working for long.
+    pub(crate) fn run_quickly(mut self, local: &LocalStore) -> Option<KeyspaceResult> {
         let entries = || local.trees(self.namespace).map(|(_, tree)| keys_estimate(tree)).sum::<u64>();
         let is_small = || entries() <= QUICK_ENTRIES.into();
         let is_short = match self.kind {
@@ -177,11 +176,9 @@ impl KeyspaceCommand {
             Kind::DbSize => QUICK_ENTRIES / u32::from(self.namespace.shards()),
             _ => QUICK_SHARD_ENTRIES,
         });
-        let result = self.read(local, &snapshot, &NO_KEYS, None);
-        self.entries_max = None;
 
         // The blocking run reports any error, and persists the time if that is needed.
-        let mut result = result.ok()?;
+        let mut result = self.read(local, &snapshot, &NO_KEYS, None).ok()?;
         if let Some(expires_at) = result.expired {
             result.depends_on = result.depends_on.max(local.time.recorded_at_sequence(expires_at)?);
         }

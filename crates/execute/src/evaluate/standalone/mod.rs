@@ -4,6 +4,7 @@
 mod change_records;
 pub(super) mod chunk_progress;
 pub(super) mod chunked;
+mod direct_keyspace;
 pub mod direct_reads;
 pub(super) mod direct_writes;
 pub mod early_loads;
@@ -62,8 +63,8 @@ pub fn read_strings(
     StringsRead { answered, found: written.found, commit: commit(local, sequence, durability) }
 }
 
-/// Like [`execute`]. With `is_direct`, the requests before each round use the fast paths for [reads](direct_reads) and
-/// [writes](direct_writes) where possible.
+/// Like [`execute`]. With `is_direct`, the requests before each round use the fast paths for [reads](direct_reads),
+/// [writes](direct_writes) and [the keyspace](direct_keyspace) where possible.
 pub(crate) fn execute_by(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -75,6 +76,7 @@ pub(crate) fn execute_by(
     let mut progress = Progress::default();
     let mut depends_on = (0, Durability::Buffered);
     let mut capacity = REPLIES_BYTES;
+    let mut keyspace_commands = if is_direct { direct_keyspace::COMMANDS_MAX } else { 0 };
     while progress.executed < requests.len()
         && progress.blocked.is_none()
         && !progress.elsewhere
@@ -93,13 +95,19 @@ pub(crate) fn execute_by(
         }
 
         let rest = requests.get(progress.executed..).expect_or_default();
-        // A request with an idempotency key gets a round of its own.
-        let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(rest)) {
-            Some(before) => before.max(1),
-            None => local.limits.thresholds.round_requests,
-        };
-        let round = rest.get(..requests_max).unwrap_or(rest);
-        let round = if session.wide_rounds > 0 { round } else { rounds::around_script(round) };
+        if let Some(first) = rest.first().filter(|_| keyspace_commands > 0)
+            && let Some((reply, sequence, durability)) = direct_keyspace::answer(local, session, first, guard)
+        {
+            keyspace_commands -= 1;
+            capacity = capacity.saturating_sub(reply.value_bytes());
+            replies.push(reply);
+            progress.executed += 1;
+            depends_on = (depends_on.0.max(sequence), depends_on.1.max(durability));
+            session.fetched.pass(1);
+            continue;
+        }
+
+        let round = rounds::next(local, session, rest);
         let long = round.iter().position(|request| chunked::is_chunked(local, session, request));
         let earlier_replies = replies.len();
         let (sequence, durability) = match (long, round.first()) {

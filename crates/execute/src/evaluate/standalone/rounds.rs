@@ -4,8 +4,11 @@
 //! runs ten times as long, so it gets a round with few latches, and the scripts of several connections can run on
 //! several cores.
 
+use super::direct_keyspace;
 use crate::evaluate::disk::fetched::Fetched;
+use crate::evaluate::idempotency;
 use crate::evaluate::site::Isolation;
+use crate::local_store::LocalStore;
 use crate::session::{Request, Session};
 use kvorum_catalog::ShardId;
 use kvorum_catalog::keys::shard_of;
@@ -19,6 +22,27 @@ const WIDE_ROUNDS: u16 = 64;
 /// The number of reads after the last write from which a round of their own costs less than their latches.
 const TRAILING_READS_MIN: usize = 4;
 
+/// Returns the leading requests that may share a round.
+pub(super) fn next<'q, 'r>(
+    local: &LocalStore,
+    session: &Session,
+    requests: &'q [Request<'r>],
+) -> &'q [Request<'r>] {
+    // A request with an idempotency key gets a round of its own.
+    let requests_max = match session.request_id.as_ref().and_then(|_| idempotency::index(requests)) {
+        Some(before) => before.max(1),
+        None => local.limits.thresholds.round_requests,
+    };
+    let round = requests.get(..requests_max).unwrap_or(requests);
+
+    // A read of the keyspace needs the earlier writes to be stored.
+    let others =
+        round.iter().skip(1).take_while(|request| direct_keyspace::read_of(request).is_none()).count();
+    let round = round.get(..=others).unwrap_or(round);
+
+    if session.wide_rounds > 0 { round } else { around_script(round) }
+}
+
 /// Leaves the reads after the last write to the next round, in which they need no latches.
 pub(super) fn without_trailing_reads<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
     match requests.iter().rposition(|request| request.spec.is_write()) {
@@ -28,7 +52,7 @@ pub(super) fn without_trailing_reads<'q, 'r>(requests: &'q [Request<'r>]) -> &'q
 }
 
 /// Returns the leading requests that can form a round in which a script holds only the latches of its own keys.
-pub(super) fn around_script<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
+fn around_script<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
     let script = requests.iter().position(|request| request.spec.runs_scripts());
     let Some(script) = script.filter(|_| requests.len() > 1) else { return requests };
     let mut own: SmallVec<[ShardId; 4]> = shards_of(&requests[script]).collect();

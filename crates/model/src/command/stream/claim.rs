@@ -5,7 +5,7 @@ use super::group::{Group, Pending, READ_TOGETHER, no_group};
 use super::id::StreamId;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::ElementValue;
+use crate::element_value::ElementValue;
 use crate::error::{ErrorReply, Stop};
 use crate::number::parse_i64;
 use crate::reply::Reply;

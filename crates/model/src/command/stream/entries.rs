@@ -16,8 +16,9 @@ use super::trim::REMOVED_AT_ONCE;
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::element::{
-    ElementKey, ElementRange, ElementValue, Expanded, Incarnation, LongReply, PageItems, Space, merge_changes,
+    ElementKey, ElementRange, Expanded, Incarnation, LongReply, PageItems, Space, merge_changes,
 };
+use crate::element_value::ElementValue;
 use crate::error::Stop;
 use crate::reply::Reply;
 use crate::room::ReplyBudget;

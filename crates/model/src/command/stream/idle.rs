@@ -5,7 +5,7 @@ use super::group::{Group, Pending};
 use super::id::StreamId;
 use super::read_options::ReadCall;
 use crate::context::Context;
-use crate::element::ElementValue;
+use crate::element_value::ElementValue;
 use crate::error::Stop;
 use crate::reply::Reply;
 use crate::room::ReplyBudget;

@@ -7,7 +7,7 @@ use super::idle::{add_delivery, claim_idle};
 use super::read_options::ReadCall;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::ElementValue;
+use crate::element_value::ElementValue;
 use crate::error::{ErrorReply, Stop};
 use crate::reply::Reply;
 use crate::room::ReplyBudget;

@@ -3,9 +3,9 @@
 use super::{Due, DueTimes, FieldTimes, NEVER, TIME_BYTES, by_time_from, time};
 use crate::context::{Context, damaged};
 use crate::effects::Value;
-use crate::element::ElementValue;
 use crate::element::members::{Members, Shape};
 use crate::element::{ElementKey, Expanded, Incarnation, Space, merge_changes, name};
+use crate::element_value::ElementValue;
 use crate::error::Stop;
 use crate::packed::Packed;
 use crate::view::TAG_HASH;

@@ -1,6 +1,5 @@
 //! The value of an element while a range is visited.
 
-use crate::effects::Value;
 use bytes::Bytes;
 use std::ops::Deref;
 
@@ -48,11 +47,8 @@ impl<'v> From<&'v Bytes> for ElementValue<'v> {
     }
 }
 
-impl<'v> From<&'v Value<'_>> for ElementValue<'v> {
-    fn from(value: &'v Value<'_>) -> ElementValue<'v> {
-        match value {
-            Value::Borrowed(bytes) => ElementValue { bytes, buffer: None },
-            Value::Owned(buffer) => buffer.into(),
-        }
+impl<'v> From<&'v [u8]> for ElementValue<'v> {
+    fn from(bytes: &'v [u8]) -> ElementValue<'v> {
+        ElementValue { bytes, buffer: None }
     }
 }
