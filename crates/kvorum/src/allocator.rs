@@ -30,8 +30,11 @@ pub(crate) fn shorten_purge_delay() {
 /// Reclaims this thread's allocations that other threads have freed. On its own, the allocator does that only
 /// when the thread allocates the same size again. After a network thread had received a million small values
 /// and they were flushed, a quarter of the memory setting stayed resident.
+///
+/// It also returns all free memory to the system, whether or not its delay has passed. In mimalloc 3, a free that races
+/// with a delayed purge can leave the timer of later purges unset (`mi_arenas_try_purge`), and only force sets it again.
 #[expect(unsafe_code, reason = "the allocator's function has no safe interface")]
 pub(crate) fn collect() {
     // SAFETY: the function works on this thread's own heap, while the thread is not allocating.
-    unsafe { libmimalloc_sys::mi_collect(false) }
+    unsafe { libmimalloc_sys::mi_collect(true) }
 }
