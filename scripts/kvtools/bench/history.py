@@ -1,8 +1,8 @@
-"""Measures what history costs writes, and how fast the change feed and the past are read.
+"""Measures what history costs writes, and how fast the present, the change feed and the past are read.
 
     scripts/bench/history [--baseline PROGRAM] [--rounds 5] [--seconds 0.5] [--writes 100000] [PART…]
 
-The parts are writes, disk and reads. Each runs on one node and on three, with one replica group. The baseline is an
+The parts are writes, disk, present and reads. Each runs on one node and on three, with one replica group. The baseline is an
 earlier build, which `writes` runs without history. The variants of a part take turns, and each figure is the median of
 its rounds. CPU time is that of all nodes together. An error reply ends the run. Needs redis-benchmark. KVORUM names the
 binary.
@@ -19,13 +19,16 @@ from itertools import product
 from random import Random
 from statistics import median
 
+from kvtools.bench.comparison import fill
+from kvtools.bench.patterns import GRACE_SECONDS
 from kvtools.bench.tables import heading, row
-from kvtools.harness.cluster import Cluster
+from kvtools.harness.cluster import Cluster, leader_first
 from kvtools.harness.groups import set_groups
 from kvtools.harness.node import Node
 from kvtools.harness.options import Options, argument_parser, one_of
 from kvtools.harness.resp import Command, Connection, encode
-from kvtools.harness.usage import cpu_us
+from kvtools.harness.usage import cpu_us, settle
+from kvtools.loads.patterns import FAMILIES, Data, Pattern
 from kvtools.loads.timed_load import RANDOM_KEYS, Load
 
 SIZES = {1: "one node", 3: "three nodes"}
@@ -37,6 +40,17 @@ WRITES: dict[str, Callable[[str, str], Command]] = {
     "SET": lambda number, value: ["SET", f"string:{number}", value],
     "HSET": lambda number, value: ["HSET", f"hash:{number}", "field", value],
 }
+# The reads of `present`, by family. Each family has this many elements, and half a million others pass through it.
+PRESENT_READS = {
+    "keys": ["GET", "KEYS"],
+    "hashes": ["HGET", "HGETALL"],
+    "sets": ["SRANDMEMBER", "SMEMBERS"],
+    "sorted-sets": ["ZRANGE of the top 10", "ZRANGE of all"],
+    "lists": ["LRANGE of all"],
+    "streams": ["XRANGE of the first 10"],
+}
+PRESENT_ELEMENTS = 500
+PASSED_ELEMENTS = 500_000
 # The nodes, and work for them that returns its number of operations.
 Variant = tuple[list[Node], Callable[[], int]]
 
@@ -149,6 +163,36 @@ def disk(options: Options) -> None:
                     row(f"`{name}`, {place}", variant, *(f"{figure:.0f}" for figure in growth))
 
 
+def repeat(node: Node, pattern: Pattern, data: Data, seconds: float) -> int:
+    """Returns the number of uses of a pattern that one client completes, in pipelines of 16."""
+    deadline = time.monotonic() + seconds
+    uses = 0
+    with node.connect() as connection:
+        while time.monotonic() < deadline:
+            read_unparsed(connection, *(command for _ in range(16) for command in pattern(data)))
+            uses += 16
+    return uses
+
+
+def present(options: Options) -> None:
+    heading(f"reads of {PRESENT_ELEMENTS} elements", "variant", "per second", "CPU for each", "CPU, relative to a young store")
+    for (size, place), (family, names) in product(SIZES.items(), PRESENT_READS.items()):
+        with running(size, False) as young, running(size, True) as aged:
+            stores = {"young": (young, 0), "a million changes in the history": (aged, PASSED_ELEMENTS)}
+            for nodes, passed in stores.values():
+                fill(nodes[0], FAMILIES[family].make(PRESENT_ELEMENTS, passed))
+            time.sleep(GRACE_SECONDS)
+            settle(aged, interval=0.1)
+
+            for name in names:
+                variants: dict[str, Variant] = {}
+                for variant, (nodes, passed) in stores.items():
+                    data = Data(PRESENT_ELEMENTS, passed, Random(1))
+                    leader = leader_first(nodes)[0] if size > 1 else nodes[0]
+                    variants[variant] = nodes, partial(repeat, leader, FAMILIES[family].patterns[name], data, options.seconds)
+                compare(f"{name}, {place}", options.rounds, variants)
+
+
 def replay(nodes: list[Node], cursor: str, expected: int, *options: str) -> int:
     """Replays the feed through the last node. Returns the number of changes."""
     if (changes := follow(nodes[-1], cursor, lambda: True, *options)) != expected:
@@ -194,7 +238,7 @@ def reads(options: Options) -> None:
 
 
 def main() -> None:
-    parts: dict[str, Callable[[Options], None]] = {part.__name__: part for part in (writes, disk, reads)}
+    parts: dict[str, Callable[[Options], None]] = {part.__name__: part for part in (writes, disk, present, reads)}
     parser = argument_parser(__doc__, rounds=5)
     parser.add_argument("parts", nargs="*", type=one_of(parts), metavar="PART")
     parser.add_argument("--baseline", metavar="PROGRAM")
