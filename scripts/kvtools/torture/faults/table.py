@@ -33,9 +33,10 @@ class Fault:
 
 
 NONE: frozenset[str] = frozenset()
-OUTAGE = frozenset(
-    {"no_cluster", "no_control_plane", "shard_without_leader", "no_quorum", "transaction_unresolved", "outcome_unknown", "catching_up"}
-)
+OUTAGE = frozenset({
+    "no_cluster", "no_control_plane", "shard_without_leader", "no_quorum", "transaction_unresolved", "outcome_unknown", "catching_up",
+    "commands_time_out",
+})
 # A node that is unresponsive, or that is just returning, can look like a broken link to the others.
 UNREACHABLE = OUTAGE | {"link_broken"}
 STALL = UNREACHABLE | {"disk_stalled"}
