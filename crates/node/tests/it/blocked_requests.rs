@@ -51,6 +51,8 @@ fn a_command_over_all_keys_takes_its_time_with_its_snapshot() {
     let world = World::new();
     let node = world.open();
     let mut other = Client::new(&node);
+    // With few keys, the command would need no other thread.
+    other.pipeline(&Vec::from_iter((0..5_000).flat_map(|number| parse(&format!("SET key{number} 1")))));
     other.run("SET old 1 PX 100");
 
     let count = run_blocked(&mut Client::new(&node), "DBSIZE", |scan| {
@@ -59,7 +61,7 @@ fn a_command_over_all_keys_takes_its_time_with_its_snapshot() {
         scan.run()
     });
 
-    assert_eq!(count, "1");
+    assert_eq!(count, "5001");
 }
 
 /// Regression: a value that was read ahead for a later command was used even if it had been overwritten since.
