@@ -140,9 +140,9 @@ class Scenario:
         status, output = self._operate(first, "cluster", "upgrade", "--finalize")
         self._expect("finalizing is accepted", status == 0, output)
         await_newest_version(cluster)
-        # No new feature is in use yet, so only the recorded version can cause this refusal.
+        # No new feature is in use yet, so only the recorded version, or the format that the node raises with it, can cause this refusal.
         with stopped(cluster, third):
-            self._expect_start_refused(f"release {PREVIOUS_RELEASE} refuses a finalized directory", third, "version")
+            self._expect_start_refused(f"release {PREVIOUS_RELEASE} refuses a finalized directory", third, "version", "has format 3")
         await_whole(cluster, groups=MIXED_GROUPS)
         self._pass("finalizing keeps the groups")
 
@@ -282,8 +282,8 @@ class Scenario:
             names = [row["name"] for row in member.view()["nodes"]]
             self._expect(f"release {PREVIOUS_RELEASE} cannot join", member.name in names and node.name not in names, names)
 
-    def _expect_start_refused(self, claim: str, node: TortureNode, reason: str) -> None:
-        """Starts PREVIOUS_RELEASE, which must exit with an error that contains `reason`."""
+    def _expect_start_refused(self, claim: str, node: TortureNode, *reasons: str) -> None:
+        """Starts PREVIOUS_RELEASE, which must exit with an error that contains one of `reasons`."""
         # The expected errors are kept out of the log that is checked at the end.
         usual_log, node.log = node.log, node.log.with_name(f"refused-{node.name}.log")
         node.log.write_bytes(b"")
@@ -291,7 +291,7 @@ class Scenario:
         node.launch()
         self.report.wait_until(claim, self.cluster.bound, lambda: "it runs" if node.exit_status() is None else None, every=0.05)
         errors = [entry.get("msg", "") for entry in LogReader(node.log).new_entries() if entry.get("level") == "error"]
-        self._expect(claim, node.exit_status() == 1 and any(reason in error for error in errors), errors)
+        self._expect(claim, node.exit_status() == 1 and any(reason in error for reason in reasons for error in errors), errors)
         node.kill()
         node.log, node.runs_previous = usual_log, False
 

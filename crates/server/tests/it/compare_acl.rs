@@ -8,7 +8,8 @@ use kvorum_model::{Categories, CommandSpec, table};
 const USERS: usize = 40;
 
 /// Commands that need more permissions in Kvorum than in Redis; see `docs/guide/coming-from-redis.md`.
-const STRICTER: [&str; 4] = ["randomkey", "flushdb", "flushall", "cluster|getkeysinslot"];
+const STRICTER: [&str; 5] =
+    ["randomkey", "flushdb", "flushall", "cluster|getkeysinslot", "cluster|countkeysinslot"];
 
 const KEYS: [&str; 8] = ["a", "b", "app:1", "app:2", "ro:1", "w:1", "x?", "{a}:1"];
 
