@@ -46,8 +46,14 @@ fn pipeline(random: &mut Rng, may_write: bool) -> String {
         match random.u8(..10) {
             0 => commands.push(enable.clone()),
             1 | 2 => {
+                let mut queued = Vec::from_iter((0..random.u8(..5)).map(|_| command(random, may_write)));
+                // Unlike Redis, Kvorum refuses the rest of a pipeline in which this command was aborted.
+                if queued.iter().any(|command| command == "CLIENT CACHING YES") {
+                    queued.retain(|command| command != "NOSUCH");
+                }
+
                 commands.push("MULTI".to_owned());
-                commands.extend((0..random.u8(..5)).map(|_| command(random, may_write)));
+                commands.extend(queued);
                 commands.push(if random.u8(..5) == 0 { "DISCARD" } else { "EXEC" }.to_owned());
             }
             _ => commands.push(command(random, may_write)),
