@@ -3,8 +3,8 @@
 //!
 //! A read that misses the row cache costs several times as much as a hit. Without warming, every key would
 //! have to miss once, and with ten million keys most reads would miss for minutes. A sequential scan costs
-//! about a tenth of a miss per key. It starts when the misses have cost as much as it will, so that the total is at
-//! most twice that of the best choice.
+//! about a tenth of a miss per key. Warming starts once the misses have cost as much as the scan would, which
+//! bounds the total cost at twice the optimum.
 //!
 //! Keys may be written during the scan. A row is therefore cached only if its key has no entry that the scan
 //! does not see. The key's write counter is read before that check, so that a write after the check

@@ -14,7 +14,7 @@ pub(crate) const NAME: &str = "mimalloc";
 /// system, in milliseconds.
 const PURGE_DELAY: c_int = 15;
 
-/// How long freed memory is kept, in milliseconds. With no delay, page faults take a third of the time of commands that
+/// How long freed memory is kept, in milliseconds. With no delay, page faults take up to a third of the time of commands that
 /// build large replies or batches. With the default of a second, the memory that caches, write buffers and clients free
 /// in turn is resident several times over.
 const PURGE_DELAY_MS: c_long = 50;
@@ -32,7 +32,7 @@ pub(crate) fn shorten_purge_delay() {
 /// and they were flushed, a quarter of the memory setting stayed resident.
 ///
 /// It also returns all free memory to the system, whether or not its delay has passed. In mimalloc 3, a free that races
-/// with a delayed purge can leave the timer of later purges unset (`mi_arenas_try_purge`), and only force sets it again.
+/// with a delayed purge can leave the timer of later purges unset (`mi_arenas_try_purge`), and only a forced purge recovers.
 #[expect(unsafe_code, reason = "the allocator's function has no safe interface")]
 pub(crate) fn collect() {
     // SAFETY: the function works on this thread's own heap, while the thread is not allocating.

@@ -133,7 +133,7 @@ impl TableIter {
         self.table.payload(raw.head.kind, cursor.block(), raw.payload.clone())
     }
 
-    /// Returns the current payload as the block has it, or `None` beyond either end.
+    /// Borrows the current payload without translating a blob pointer. Returns `None` beyond either end.
     #[inline]
     pub(crate) fn stored_payload(&self) -> Option<BorrowedPayload<'_>> {
         let cursor = self.cursor.as_ref()?;

@@ -1,7 +1,7 @@
 //! Stores the result of a command such as `ZUNIONSTORE`.
 //!
 //! Applications compute such a result again and again under the same key, and little of it changes each time. Reading
-//! an element costs a tenth as much as writing it, so only the difference to a similar former result is written. That
+//! an element costs much less than writing it, so only the difference to a similar former result is written. That
 //! also keeps a history from growing by the whole collection each time.
 
 use super::Expanded;

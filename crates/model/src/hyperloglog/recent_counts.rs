@@ -1,5 +1,5 @@
 //! Remembers recent estimates. Redis caches them in the value, but here `PFCOUNT` never writes, and hashing the
-//! registers takes a tenth of the time of estimating from them.
+//! registers is much faster than estimating from them.
 
 use std::cell::RefCell;
 use xxhash_rust::xxh3::xxh3_128;

@@ -47,7 +47,7 @@ fn pipeline(random: &mut Rng, may_write: bool) -> String {
             0 => commands.push(enable.clone()),
             1 | 2 => {
                 let mut queued = Vec::from_iter((0..random.u8(..5)).map(|_| command(random, may_write)));
-                // Unlike Redis, Kvorum refuses the rest of a pipeline in which this command was aborted.
+                // Unlike Redis, Kvorum refuses the rest of a pipeline after an aborted `CLIENT CACHING YES`.
                 if queued.iter().any(|command| command == "CLIENT CACHING YES") {
                     queued.retain(|command| command != "NOSUCH");
                 }

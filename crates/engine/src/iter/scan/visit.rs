@@ -1,4 +1,4 @@
-//! Passes the entries of a scan to a callback, which is several times cheaper than returning each of them.
+//! Passes the entries of a scan to a callback, which is cheaper than returning each of them.
 
 use super::{EntryFilter, HIDDEN_MAX, Next, Scan, Visited};
 use crate::error::{Error, Result};

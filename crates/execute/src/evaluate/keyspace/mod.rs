@@ -253,7 +253,7 @@ impl KeyspaceCommand {
     }
 }
 
-/// Returns the tree of a shard, which is that in `past` if it is given.
+/// Returns a shard's tree from `past` if that is given, and otherwise its current tree.
 fn tree_of<'t>(local: &'t LocalStore, past: Option<&'t PastTrees<'_>>, shard: ShardId) -> Option<&'t Tree> {
     past.map_or_else(|| local.tree(shard), |past| past.tree(shard))
 }

@@ -96,7 +96,7 @@ impl<'w> Walk<'w> {
             .map_or(Cow::Borrowed(tree), |entries_max| Cow::Owned(tree.without_waiting(entries_max)))
     }
 
-    /// Returns whether a scan of `tree` is certain to find nothing. Checking that is ten times cheaper than the scan.
+    /// Returns whether a scan of `tree` is certain to find nothing. This check is cheaper than starting the scan.
     fn has_no_keys(&self, tree: &Tree) -> bool {
         self.past.is_none() && keys_estimate(tree) == 0 && tree.check_not_dropped().is_ok()
     }

@@ -34,7 +34,7 @@ impl LongList<'_> {
 
             let ranks = if is_backward { self.len() - end..self.len() - seen } else { seen..end };
             self.visit(context, ranks, is_backward, |element| {
-                // The elements of a list tend to begin alike.
+                // Elements often share a prefix, so comparing the last byte first rejects most of them.
                 if element.last() == wanted.last() && **element == *wanted {
                     found.push(if is_backward { self.len() - 1 - seen } else { seen });
                 }
