@@ -5,6 +5,7 @@ use crate::stamp::Stamp;
 use kvorum_catalog::Result;
 use kvorum_engine::{Snapshot, Tree, TreeId};
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 /// The number of change records that one update reads, so that measuring a long history after a start takes many.
 const RECORDS_MAX: usize = 200_000;
@@ -32,27 +33,37 @@ impl HistoryMeter {
                 ..HistoryMeter::default()
             };
         }
+
         self.horizon = None;
         let mut room = RECORDS_MAX;
         for (tree, (_, counted)) in trees.iter().zip(&mut self.counted) {
             let Some(history) = ShardHistory::open(tree, snapshot)? else { continue };
-            let (horizon, after) = (history.window.horizon, history.window.horizon.max(*counted));
+            let horizon = history.window.horizon;
             self.horizon = self.horizon.max(Some(horizon));
-            for segment in history.segments(after, Stamp::MAX)?.into_iter().rev() {
-                for record in history.records(segment, after, Stamp::MAX)?.take(room) {
-                    let record = record?;
-                    (*counted, room) = (record.commit.stamp, room - 1);
-                    let period_ms = ((counted.time_ms() - horizon.time_ms()) / PERIODS)
-                        .max(PERIOD_MS_MIN)
-                        .next_power_of_two();
-                    let bytes = record.written_bytes() * u64::from(shards) / trees.len() as u64;
-                    *self.periods.entry((counted.time_ms() + 1).next_multiple_of(period_ms)).or_default() +=
-                        bytes;
-                }
+            if room == 0 {
+                continue;
             }
+
+            // The ends of the periods that the new records fall into, with their bytes.
+            let mut found: Vec<(u64, u64)> = Vec::new();
+            let read = history.sizes_after(horizon.max(*counted), |stamp, bytes| {
+                match found.last_mut() {
+                    Some((end_ms, sum)) if stamp.time_ms() < *end_ms => *sum += bytes,
+                    _ => found.push((end_of_period(stamp, horizon), bytes)),
+                }
+                *counted = stamp;
+                room -= 1;
+                if room == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+
+            for (end_ms, bytes) in found {
+                *self.periods.entry(end_ms).or_default() += bytes * u64::from(shards) / trees.len() as u64;
+            }
+            read?;
         }
-        self.periods =
-            self.periods.split_off(&self.horizon.map_or(u64::MAX, |horizon| horizon.time_ms() + 1));
+
+        let first_end_ms = self.horizon.map_or(u64::MAX, |horizon| horizon.time_ms() + 1);
+        self.periods = self.periods.split_off(&first_end_ms);
         Ok(())
     }
 
@@ -74,4 +85,11 @@ impl HistoryMeter {
             (total > bytes_max).then_some(*end_ms)
         })
     }
+}
+
+/// Returns the exclusive end of the period that `stamp` falls into, in Unix milliseconds.
+fn end_of_period(stamp: Stamp, horizon: Stamp) -> u64 {
+    let history_ms = stamp.time_ms() - horizon.time_ms();
+    let period_ms = (history_ms / PERIODS).max(PERIOD_MS_MIN).next_power_of_two();
+    (stamp.time_ms() + 1).next_multiple_of(period_ms)
 }

@@ -1,10 +1,11 @@
 //! Finds the state of a shard at a stamp. All functions block.
 
-use crate::record::{Commit, LAST_FLUSH_KEY, Record, decode_flush, first_key};
+use crate::record::{Commit, LAST_FLUSH_KEY, Record, decode_flush, first_key, stamp_in, written_bytes};
 use crate::stamp::Stamp;
 use crate::window::Window;
 use kvorum_catalog::Result;
-use kvorum_engine::{Direction, Snapshot, Tree, Version, View};
+use kvorum_engine::{Direction, ScanLimit, Snapshot, Tree, Version, View};
+use std::ops::ControlFlow;
 
 /// The history of one shard, as a snapshot has it.
 #[derive(Clone, Copy)]
@@ -187,6 +188,34 @@ impl<'s> ShardHistory<'s> {
         self.scan(segment.top, after.max(segment.after), upto.min(segment.upto), Direction::Forward)
     }
 
+    /// Passes the stamp and the approximate size of each commit after `after` to `each`, oldest first, until it breaks.
+    pub(crate) fn sizes_after(
+        &self,
+        after: Stamp,
+        mut each: impl FnMut(Stamp, u64) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let mut flow = ControlFlow::Continue(());
+        for segment in self.segments(after, Stamp::MAX)?.into_iter().rev() {
+            let after = after.max(segment.after);
+            if flow.is_break() || after >= segment.upto {
+                continue;
+            }
+
+            let low = first_key(after.next());
+            let high = first_key(segment.upto.next());
+            let view = View::at(segment.top).of(self.snapshot);
+            let tree = self.tree_since(after);
+            let mut scan = tree.scan(&low[..]..&high[..], &view, Direction::Forward, ScanLimit::NONE)?;
+            scan.visit_versions(ScanLimit::NONE.entries, &mut |key, found| {
+                if let Some(stamp) = stamp_in(key).filter(|_| found.version > self.window.since) {
+                    flow = each(stamp, written_bytes(found.tag));
+                }
+                flow
+            })?;
+        }
+        Ok(())
+    }
+
     fn scan(&self, top: Version, after: Stamp, upto: Stamp, direction: Direction) -> Result<Records> {
         let (low, high, view) =
             (first_key(after.next()), first_key(upto.next()), View::at(top).of(self.snapshot));
@@ -225,10 +254,6 @@ impl Iterator for Records {
         let since = self.since;
         let entry =
             self.range.as_mut()?.find(|entry| !matches!(entry, Ok((_, found)) if found.version <= since))?;
-        Some(
-            entry
-                .map_err(Into::into)
-                .and_then(|(key, found)| Ok(Record::decode(&key, found.value)?.with_tag(found.tag))),
-        )
+        Some(entry.map_err(Into::into).and_then(|(key, found)| Record::decode(&key, found.value)))
     }
 }

@@ -18,10 +18,11 @@
 use crate::element_record::ChangedElements;
 use crate::stamp::Stamp;
 use crate::window::KIND;
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Attributes, Found, Version};
 use kvorum_model::{TAG_PAGED, count_in, incarnation_of_value};
+use smallvec::SmallVec;
 
 const RECORD: u8 = 1;
 pub(crate) const LAST_FLUSH_KEY: &[u8] = &[KIND, 2];
@@ -33,7 +34,7 @@ const PART_BYTES: usize = 2 << 10;
 /// The assumed size of a stored entry apart from its key and value, and that of an element that a commit does not write.
 const ENTRY_BYTES: u64 = 16;
 const ELEMENT_BYTES: u64 = 64;
-const TAGS_PER_DOUBLING: f64 = 4.0;
+const TAGS_PER_DOUBLING: u8 = 4;
 
 /// Where a commit stands among the others of its shard.
 ///
@@ -64,8 +65,8 @@ impl Commit {
 #[derive(Debug, Clone, Default)]
 pub struct ChangedKeys {
     is_flushed: bool,
-    /// The encoded keys of each part of the record.
-    parts: Vec<Vec<u8>>,
+    /// The encoded keys. A commit usually has one or two in a shard.
+    keys: SmallVec<[u8; 64]>,
     elements: ChangedElements,
     written_bytes: u64,
     has_deletion: bool,
@@ -74,26 +75,15 @@ pub struct ChangedKeys {
 impl ChangedKeys {
     /// Adds a user key, which must not have been added since the last flush.
     pub fn add(&mut self, key: &[u8]) {
-        if self.parts.last().is_none_or(|part| part.len() >= PART_BYTES) {
-            self.parts.push(Vec::new());
-        }
-        if let Some(part) = self.parts.last_mut() {
-            debug_assert!(u16::try_from(key.len()).is_ok(), "the engine limits the length of keys");
-            part.put_u16(key.len() as u16);
-            part.extend_from_slice(key);
-        }
+        debug_assert!(u16::try_from(key.len()).is_ok(), "the engine limits the length of keys");
+        self.keys.extend_from_slice(&(key.len() as u16).to_be_bytes());
+        self.keys.extend_from_slice(key);
     }
 
     /// Returns whether a user key has been added. This reads all keys.
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.parts.iter().any(|part| {
-            let mut rest = &part[..];
-            let mut keys = std::iter::from_fn(|| {
-                let length = rest.try_get_u16().ok()?;
-                rest.split_off(..usize::from(length))
-            });
-            keys.any(|other| other == key)
-        })
+        let mut rest = &self.keys[..];
+        std::iter::from_fn(|| take_key(&mut rest)).any(|other| other == key)
     }
 
     /// Like [`ChangedKeys::add`], with the key's new tag and value unless it is deleted.
@@ -124,19 +114,19 @@ impl ChangedKeys {
 
     /// Returns whether the commit neither writes a user key nor flushes.
     pub fn is_empty(&self) -> bool {
-        self.parts.is_empty()
+        self.keys.is_empty() && !self.is_flushed
     }
 
     fn size_tag(&self, commit: &Commit) -> u8 {
         // The pieces of a long command have no records, so its result counts when it gets its key. `RENAME` also
         // gives a collection a key, but deletes another.
         let staged = if self.has_deletion { 0 } else { self.elements.published_bytes(commit.before) };
-        (((self.written_bytes + staged) as f64).log2() * TAGS_PER_DOUBLING).round() as u8
+        (((self.written_bytes + staged) as f64).log2() * f64::from(TAGS_PER_DOUBLING)).round() as u8
     }
 
     /// Notes that all keys of the shard are deleted, including those that were added so far.
     pub fn flush(&mut self) {
-        *self = ChangedKeys { is_flushed: true, parts: vec![Vec::new()], ..ChangedKeys::default() };
+        *self = ChangedKeys { is_flushed: true, ..ChangedKeys::default() };
     }
 
     /// Returns whether the commit deletes all keys of the shard, and therefore its window too.
@@ -146,30 +136,20 @@ impl ChangedKeys {
 
     /// Passes the tree key, the value and the attributes of each part of the record to `put`.
     pub fn write(&self, commit: &Commit, mut put: impl FnMut(&[u8], &[u8], Attributes)) {
-        let has_bounds = commit.low != commit.stamp || commit.high != commit.stamp;
         // The record expires at `high`, not at its own stamp, because reads of the states up to `high` may need it.
         let attributes = Attributes { expires_at: Some(commit.high.time_ms()), tag: 0 };
-        let mut key = [0; 22];
-        for (number, keys) in (0_u32..).zip(&self.parts) {
-            let mut rest = &mut key[..];
-            rest.put_slice(&first_key(commit.stamp));
-            rest.put_u64(commit.op);
-            rest.put_u32(number);
-            let mut value = Vec::with_capacity(25 + keys.len());
-            let is_flushed = self.is_flushed && number == 0;
-            value.put_u8((u8::from(is_flushed) * FLUSHED) | (u8::from(has_bounds) * HAS_BOUNDS));
-            value.put_u64(commit.before);
-            if has_bounds {
-                value.put_u64(commit.low.0);
-                value.put_u64(commit.high.0);
-            }
-            value.extend_from_slice(keys);
-            put(
-                &key,
-                &value,
-                Attributes { tag: if number == 0 { self.size_tag(commit) } else { 0 }, ..attributes },
-            );
+
+        let mut rest = &self.keys[..];
+        if !self.is_empty() {
+            let first = part_value(commit, self.is_flushed, take_part(&mut rest));
+            put(&part_key(commit, 0), &first, Attributes { tag: self.size_tag(commit), ..attributes });
         }
+        let mut number = 0;
+        while !rest.is_empty() {
+            number += 1;
+            put(&part_key(commit, number), &part_value(commit, false, take_part(&mut rest)), attributes);
+        }
+
         self.elements.records(commit.before, commit.op).for_each(|(key, names)| put(&key, names, attributes));
         if self.is_flushed {
             put(
@@ -179,6 +159,56 @@ impl ChangedKeys {
             );
         }
     }
+}
+
+/// Removes the first of the encoded `keys`, and returns it without its length.
+fn take_key<'k>(keys: &mut &'k [u8]) -> Option<&'k [u8]> {
+    let length = keys.try_get_u16().ok()?;
+    keys.split_off(..usize::from(length))
+}
+
+/// Removes as many of the encoded `keys` as one part of a record holds, and returns them.
+fn take_part<'k>(keys: &mut &'k [u8]) -> &'k [u8] {
+    let all = *keys;
+    while all.len() - keys.len() < PART_BYTES && take_key(keys).is_some() {}
+    &all[..all.len() - keys.len()]
+}
+
+fn part_key(commit: &Commit, number: u32) -> [u8; 22] {
+    let mut key = [0; 22];
+    key[..10].copy_from_slice(&first_key(commit.stamp));
+    key[10..18].copy_from_slice(&commit.op.to_be_bytes());
+    key[18..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+fn part_value(commit: &Commit, is_flushed: bool, keys: &[u8]) -> SmallVec<[u8; 96]> {
+    let has_bounds = commit.low != commit.stamp || commit.high != commit.stamp;
+    let mut header = [0; 25];
+    header[0] = (u8::from(is_flushed) * FLUSHED) | (u8::from(has_bounds) * HAS_BOUNDS);
+    header[1..9].copy_from_slice(&commit.before.to_be_bytes());
+    header[9..17].copy_from_slice(&commit.low.0.to_be_bytes());
+    header[17..].copy_from_slice(&commit.high.0.to_be_bytes());
+
+    let mut value = SmallVec::from_slice(if has_bounds { &header } else { &header[..9] });
+    value.extend_from_slice(keys);
+    value
+}
+
+/// Returns the stamp in the tree key of a record.
+pub(crate) fn stamp_in(key: &[u8]) -> Option<Stamp> {
+    let stamp = key.strip_prefix(&[KIND, RECORD])?.first_chunk()?;
+    Some(Stamp(u64::from_be_bytes(*stamp)))
+}
+
+/// Returns the approximate size of a commit's writes from the tag of its record's first part. The other parts count next
+/// to nothing.
+pub(crate) fn written_bytes(tag: u8) -> u64 {
+    /// The fourth roots of 1, 2, 4 and 8, in units of 2⁻¹⁶.
+    const ROOTS: [u128; TAGS_PER_DOUBLING as usize] = [65_536, 77_936, 92_682, 110_218];
+
+    let scaled = ROOTS[usize::from(tag % TAGS_PER_DOUBLING)] << (tag / TAGS_PER_DOUBLING);
+    (scaled >> 16) as u64
 }
 
 /// Returns a tree key before the records with `stamp`, and after those with lower stamps.
@@ -200,7 +230,6 @@ pub(crate) fn decode_flush(found: Found) -> Result<(Stamp, Version)> {
 pub(crate) struct Record {
     pub(crate) commit: Commit,
     pub(crate) is_flushed: bool,
-    size_tag: u8,
     /// The keys that [`Record::next_key`] has not returned yet.
     keys: Bytes,
 }
@@ -218,16 +247,7 @@ impl Record {
         if flags & HAS_BOUNDS != 0 {
             (commit.low, commit.high) = (Stamp(value.try_get_u64().ok()?), Stamp(value.try_get_u64().ok()?));
         }
-        Some(Record { commit, is_flushed: flags & FLUSHED != 0, size_tag: 0, keys: value })
-    }
-
-    pub(crate) fn with_tag(self, size_tag: u8) -> Record {
-        Record { size_tag, ..self }
-    }
-
-    /// Returns the approximate size of the commit's writes in the first part, and next to nothing in the others.
-    pub(crate) fn written_bytes(&self) -> u64 {
-        (f64::from(self.size_tag) / TAGS_PER_DOUBLING).exp2() as u64
+        Some(Record { commit, is_flushed: flags & FLUSHED != 0, keys: value })
     }
 
     pub(crate) fn next_key(&mut self) -> Result<Option<Bytes>> {
@@ -242,4 +262,40 @@ impl Record {
 
 pub(crate) fn malformed() -> Error {
     Error::Storage("a change record is malformed".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const COMMIT: Commit = Commit { stamp: Stamp(7), op: 5, before: 4, low: Stamp(7), high: Stamp(7) };
+
+    #[test]
+    fn the_tag_gives_the_size_of_a_commit_within_a_tenth() {
+        for bytes in (7..40).flat_map(|bits| [1_u64 << bits, 5 << bits, 11 << bits]) {
+            let keys = ChangedKeys { written_bytes: bytes, ..ChangedKeys::default() };
+            let estimate = written_bytes(keys.size_tag(&COMMIT));
+            assert!(estimate.abs_diff(bytes) <= bytes / 10, "{estimate} for {bytes}");
+        }
+    }
+
+    #[test]
+    fn many_keys_are_divided_into_parts_of_which_the_first_has_the_flush() {
+        let names: Vec<String> = (0..1000).map(|number| format!("key:{number}")).collect();
+        let mut keys = ChangedKeys::default();
+        keys.flush();
+        names.iter().for_each(|name| keys.add(name.as_bytes()));
+
+        let mut flushes = Vec::new();
+        let mut found = Vec::new();
+        keys.write(&COMMIT, |key, value, _| {
+            let Ok(mut part) = Record::decode(key, Bytes::copy_from_slice(value)) else { return };
+            assert!(value.len() < PART_BYTES + 32);
+            flushes.push(part.is_flushed);
+            found.extend(std::iter::from_fn(|| part.next_key().unwrap()));
+        });
+
+        assert_eq!(flushes, [true, false, false, false, false]);
+        assert_eq!(found, names);
+    }
 }

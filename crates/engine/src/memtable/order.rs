@@ -2,7 +2,7 @@
 //! ("sections") that it touches.
 
 use super::entries::Entries;
-use super::pieces::Pieces;
+use super::pieces::{Pieces, into_pieces};
 use super::sort::sort;
 use super::unplaced::{Section, SectionEntries, UnsortedEntries, section};
 use crate::options::KeySections;
@@ -28,6 +28,9 @@ const AT_ONCE_ENTRIES: usize = 64;
 /// The sorted order is rebuilt from scratch if the number of new entries exceeds the number of sorted entries
 /// divided by this number.
 const MANY: usize = 16;
+/// The least number of adjacent entries that are inserted together. A splice reads the first entry of each piece in a
+/// group, which fewer entries would not make up for. Tests use small pieces and groups.
+const SPLICED_ENTRIES_MIN: usize = if cfg!(test) { 4 } else { 256 };
 
 /// A range of keys.
 pub(crate) type Keys = (Bound<Bytes>, Bound<Bytes>);
@@ -105,16 +108,39 @@ impl Order {
     /// Returns the number of inserted entries.
     fn place(&self, entries: &Entries, taken: &SectionEntries, others: usize) -> usize {
         let fresh = sort(entries, taken.iter().map(|(_, section)| &section[..]));
-        if fresh.len() > others / MANY {
-            let all = self.pieces.read().with(entries, &fresh);
+        let scattered = self.splice_adjacent(entries, &fresh);
+
+        if scattered.len() > (others + fresh.len() - scattered.len()) / MANY {
+            let all = self.pieces.read().with(entries, &scattered);
             *self.change() = all;
         } else {
-            for some in fresh.chunks(AT_ONCE_ENTRIES) {
+            for some in scattered.chunks(AT_ONCE_ENTRIES) {
                 let mut pieces = self.change();
                 some.iter().for_each(|&index| pieces.insert(entries, index));
             }
         }
         fresh.len()
+    }
+
+    /// Inserts the long stretches of `sorted` that have no sorted entry among them, such as the new end of a log, without
+    /// reading the sorted entries again. Returns the other entries.
+    fn splice_adjacent(&self, entries: &Entries, mut sorted: &[u32]) -> Vec<u32> {
+        let mut scattered = Vec::new();
+        while sorted.len() >= SPLICED_ENTRIES_MIN {
+            let adjacent = self.pieces.read().adjacent(entries, sorted);
+            let (front, rest) = sorted.split_at(adjacent.max(SPLICED_ENTRIES_MIN));
+            sorted = rest;
+
+            if adjacent < SPLICED_ENTRIES_MIN {
+                scattered.extend_from_slice(front);
+            } else {
+                let new = into_pieces(entries, front.iter().copied());
+                self.change().splice(entries, new);
+            }
+        }
+
+        scattered.extend_from_slice(sorted);
+        scattered
     }
 
     fn change(&self) -> parking_lot::RwLockWriteGuard<'_, Pieces> {
@@ -137,6 +163,7 @@ mod tests {
     use super::*;
     use crate::sst::Head;
     use crate::types::Kind;
+    use proptest::prelude::*;
 
     fn push(entries: &Entries, key: &[u8]) {
         let sequence = u64::from(entries.len()) + 1;
@@ -147,6 +174,31 @@ mod tests {
 
     fn keys(low: &'static [u8], high: &'static [u8]) -> Keys {
         (Bound::Included(low.into()), Bound::Excluded(high.into()))
+    }
+
+    proptest! {
+        /// Each scan is preceded by a few stretches of ascending keys, which may overlap earlier ones.
+        #[test]
+        fn stretches_that_are_added_at_any_position_end_up_in_order(
+            scans in prop::collection::vec(prop::collection::vec((0..60u8, 0..60u8), 1..4), 1..20),
+        ) {
+            let entries = Entries::default();
+            let order = Order::default();
+            for stretches in scans {
+                for (start, length) in stretches {
+                    (0..length).for_each(|last| push(&entries, &[b'k', start, last]));
+                }
+                order.cover(&entries, &(Bound::Unbounded, Bound::Unbounded), Access::Wait);
+            }
+
+            let pieces = order.pieces.read();
+            for index in 0..entries.len() {
+                let entry = entries.get(index).unwrap();
+                let is_before = |other: &Entry| other.internal_order(entry).is_lt();
+                let mut place = pieces.place(&entries, entry.key(), is_before);
+                prop_assert_eq!(pieces.ahead(&mut place, 1)[0].index, index);
+            }
+        }
     }
 
     // Regression test: each pop from a sorted set used to sort everything else that was written to its shard,

@@ -62,20 +62,69 @@ impl Group {
     }
 }
 
+/// Divides sorted entry indexes into pieces.
+pub(super) fn into_pieces(entries: &Entries, sorted: impl Iterator<Item = u32>) -> Vec<Piece> {
+    let mut sorted = sorted.peekable();
+    let mut pieces = Vec::new();
+    while sorted.peek().is_some() {
+        // Fill each piece to three quarters, to leave room for insertions.
+        pieces.push(Piece::of(entries, sorted.by_ref().take(PIECE_ENTRIES_MAX * 3 / 4)));
+    }
+    pieces
+}
+
+fn into_groups(entries: &Entries, pieces: Vec<Piece>) -> Vec<Group> {
+    // Groups of equal size keep repeated splices from leaving many small ones behind.
+    let group_count = pieces.len().div_ceil(GROUP_PIECES_MAX).max(1);
+    let group_pieces = pieces.len().div_ceil(group_count);
+
+    let mut pieces = pieces.into_iter().peekable();
+    let mut groups = Vec::new();
+    while pieces.peek().is_some() {
+        groups.push(Group::of(entries, pieces.by_ref().take(group_pieces).collect()));
+    }
+    groups
+}
+
 impl Pieces {
     /// Builds a memtable's sorted order from entry indexes that are already sorted.
-    fn of(entries: &Entries, mut sorted: impl Iterator<Item = u32>) -> Pieces {
-        let mut piece = || {
-            // Fill each sorted run to three quarters, to leave room for insertions.
-            let piece = Piece::of(entries, sorted.by_ref().take(PIECE_ENTRIES_MAX * 3 / 4));
-            Some(piece).filter(|piece| piece.first().is_some())
-        };
-        let mut pieces = std::iter::from_fn(&mut piece).fuse().peekable();
-        let mut groups = Vec::new();
-        while pieces.peek().is_some() {
-            groups.push(Group::of(entries, pieces.by_ref().take(GROUP_PIECES_MAX).collect()));
+    fn of(entries: &Entries, sorted: impl Iterator<Item = u32>) -> Pieces {
+        Pieces(into_groups(entries, into_pieces(entries, sorted)))
+    }
+
+    /// Returns how many of the first entries in `sorted`, which are not in this order yet, belong at the same position.
+    pub(super) fn adjacent(&self, entries: &Entries, sorted: &[u32]) -> usize {
+        let Some(first) = sorted.first() else { return 0 };
+        let mut place = self.place_of(entries, *first);
+
+        match self.ahead(&mut place, 1) {
+            [next] => sorted.partition_point(|index| internal_order(entries, *index, next.index).is_lt()),
+            _ => sorted.len(),
         }
-        Pieces(groups)
+    }
+
+    /// Inserts pieces whose entries are [adjacent](Pieces::adjacent). The time does not depend on their entries.
+    pub(super) fn splice(&mut self, entries: &Entries, mut new: Vec<Piece>) {
+        let Some(first) = new.first().and_then(Piece::first) else { return };
+        let place = self.place_of(entries, first);
+        let Some(group) = self.0.get_mut(place.group) else {
+            self.0 = into_groups(entries, new);
+            return;
+        };
+
+        let mut pieces = std::mem::take(&mut group.pieces);
+        let divided = pieces.get_mut(place.piece).expect("a position lies in a piece");
+        new.push(divided.split_off(entries, place.at));
+        pieces.splice(place.piece + 1..place.piece + 1, new);
+        pieces.retain(|piece| piece.first().is_some());
+
+        self.0.splice(place.group..=place.group, into_groups(entries, pieces));
+    }
+
+    /// Returns the position at which an entry belongs.
+    fn place_of(&self, entries: &Entries, index: u32) -> SortedPosition {
+        let new = entries.get(index).expect("only stored entries are sorted");
+        self.place(entries, new.key(), |other| other.internal_order(new).is_lt())
     }
 
     fn all(&self) -> impl Iterator<Item = u32> {

@@ -356,6 +356,8 @@ impl ShardSet {
 pub(crate) struct Latches<'n> {
     /// The held latches in shard order, each with the range of shards that it guards.
     held: SmallVec<[(ShardRange, MutexGuard<'n, Writer>); SHARDS_DEFAULT as usize]>,
+    /// The likely index in `held` of a shard, by the remainder of its own index.
+    hints: [u8; SHARDS_DEFAULT as usize],
 }
 
 impl<'n> Latches<'n> {
@@ -363,6 +365,7 @@ impl<'n> Latches<'n> {
     pub(crate) fn take(table: &'n Table, set: &ShardSet) -> Latches<'n> {
         let mut held: SmallVec<[(ShardRange, MutexGuard<'n, Writer>); SHARDS_DEFAULT as usize]> =
             SmallVec::new();
+        let mut hints = [0; SHARDS_DEFAULT as usize];
         for (first, shard) in set.iter().filter_map(|id| table.first_of_group(id)) {
             // The shards of a replica group share one latch, which is taken once. While groups are being
             // split or merged, a shard may point to a latch that is out of lock order. That latch is skipped,
@@ -370,10 +373,11 @@ impl<'n> Latches<'n> {
             if held.last().is_none_or(|(last, _)| last.first < first && !last.contains(first)) {
                 let mut writer = shard.latch();
                 writer.close();
+                hints[usize::from(first.index % SHARDS_DEFAULT)] = held.len() as u8;
                 held.push((writer.guards(first), writer));
             }
         }
-        Latches { held }
+        Latches { held, hints }
     }
 
     pub(crate) fn get(&self, shard: ShardId) -> Option<&Writer> {
@@ -392,10 +396,14 @@ impl<'n> Latches<'n> {
         self.get_mut(shard).expect("the plan latches every written shard")
     }
 
+    #[inline]
     fn index(&self, shard: ShardId) -> Option<usize> {
-        if self.held.len() <= usize::from(SHARDS_DEFAULT) {
-            return self.held.iter().position(|(shards, _)| shards.contains(shard));
-        }
+        let likely = usize::from(self.hints[usize::from(shard.index % SHARDS_DEFAULT)]);
+        let (shards, _) = self.held.get(likely)?;
+        if shards.contains(shard) { Some(likely) } else { self.search(shard) }
+    }
+
+    fn search(&self, shard: ShardId) -> Option<usize> {
         let index = self.held.partition_point(|(shards, _)| shards.first <= shard).checked_sub(1)?;
         self.held.get(index).is_some_and(|(shards, _)| shards.contains(shard)).then_some(index)
     }

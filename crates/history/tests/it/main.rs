@@ -8,9 +8,10 @@ mod checks;
 mod namespace;
 
 use checks::Consumer;
-use kvorum_history::ShardHistory;
+use kvorum_history::{HistoryMeter, ShardHistory};
 use kvorum_testkit::sized;
-use namespace::Namespace;
+use namespace::{Namespace, shard_of};
+use std::collections::BTreeSet;
 
 const STEPS: usize = 250;
 
@@ -67,5 +68,31 @@ fn a_state_before_a_flush_is_found_without_reading_the_records_in_between() {
         let before = blocks_read();
         history.state_at(stamp).unwrap();
         assert!((1..=10).contains(&(blocks_read() - before)), "{} blocks", blocks_read() - before);
+    }
+}
+
+/// The model gives its commits no size, so each record counts as one byte.
+#[test]
+fn the_meter_counts_each_record_once_across_flushes() {
+    let mut namespace = Namespace::new(1);
+    let mut meter = HistoryMeter::default();
+    for round in 1..=12 {
+        (0..100).for_each(|_| namespace.write());
+        if round % 3 == 0 {
+            namespace.flush();
+            namespace.write();
+        }
+
+        let trees: Vec<_> = namespace.trees.iter().collect();
+        let snapshot = namespace.store.snapshot();
+        let mut fresh = HistoryMeter::default();
+        meter.update(&trees, 4, &snapshot).unwrap();
+        fresh.update(&trees, 4, &snapshot).unwrap();
+
+        let recorded = namespace.events.iter().filter(|event| event.stamp > namespace.horizon());
+        let writes: BTreeSet<_> =
+            recorded.filter_map(|event| Some((event.stamp, shard_of(event.key?)))).collect();
+        let expected = writes.len() as u64 + round / 3 * 4;
+        assert_eq!([meter.bytes(), fresh.bytes()], [expected; 2], "round {round}");
     }
 }

@@ -35,6 +35,18 @@ impl Scan {
         self.visit_with(entries, |key, _, value| each(key, value.bytes, value.buffer))
     }
 
+    /// Like [`Scan::visit`], for a caller that needs no values.
+    ///
+    /// # Errors
+    /// As [`Scan::step`].
+    pub fn visit_versions(
+        &mut self,
+        entries: u64,
+        each: &mut dyn FnMut(&[u8], FoundVersion) -> ControlFlow<()>,
+    ) -> Result<Visited> {
+        self.visit_with(entries, |key, found, _| each(key, found))
+    }
+
     fn visit_with(
         &mut self,
         entries: u64,

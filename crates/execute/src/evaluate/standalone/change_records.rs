@@ -3,12 +3,20 @@
 use crate::local_store::LocalStore;
 use crate::namespaces::shard::Latches;
 use kvorum_catalog::ShardId;
+use kvorum_catalog::namespace::SHARDS_DEFAULT;
 use kvorum_engine::{Attributes, Batch};
 use kvorum_history::{ChangedKeys, Commit, Stamp, Window};
+use smallvec::SmallVec;
 
-/// The keys that a batch changes in shards with a history, in the order of the shards.
+const SHARDS: usize = SHARDS_DEFAULT as usize;
+
+/// The keys that a batch changes in shards with a history.
 #[derive(Default)]
-pub(super) struct ChangeRecords(Vec<(ShardId, ChangedKeys)>);
+pub(super) struct ChangeRecords {
+    /// The shards in order, each with the index of its keys. Inserting here moves less memory than inserting there.
+    shards: SmallVec<[(ShardId, u32); SHARDS]>,
+    keys: Vec<ChangedKeys>,
+}
 
 /// The stamp of each shard's record.
 #[derive(Default)]
@@ -17,11 +25,17 @@ pub(super) struct Stamps(Vec<(ShardId, Stamp)>);
 impl ChangeRecords {
     /// Returns the keys that the batch changes in a shard, which must have a history.
     pub(super) fn of(&mut self, shard: ShardId) -> &mut ChangedKeys {
-        let index = self.0.binary_search_by_key(&shard, |(other, _)| *other).unwrap_or_else(|index| {
-            self.0.insert(index, (shard, ChangedKeys::default()));
-            index
+        let place = self.shards.binary_search_by_key(&shard, |(other, _)| *other).unwrap_or_else(|place| {
+            if self.keys.is_empty() {
+                self.keys.reserve(SHARDS);
+            }
+            self.shards.insert(place, (shard, self.keys.len() as u32));
+            self.keys.push(ChangedKeys::default());
+            place
         });
-        &mut self.0.get_mut(index).expect("the shard was found or inserted").1
+
+        let (_, index) = self.shards[place];
+        &mut self.keys[index as usize]
     }
 
     /// Moves the records into the batch, with one stamp for each namespace.
@@ -32,8 +46,9 @@ impl ChangeRecords {
         latches: &mut Latches<'_>,
         now_ms: u64,
     ) -> Stamps {
-        let mut stamps: Vec<(ShardId, Stamp)> = Vec::with_capacity(self.0.len());
-        for (shard, keys) in self.0.drain(..) {
+        let mut stamps: Vec<(ShardId, Stamp)> = Vec::with_capacity(self.shards.len());
+        for &(shard, index) in &self.shards {
+            let keys = &self.keys[index as usize];
             let namespace = local.namespaces.get(shard.namespace).expect("a written shard has a namespace");
             let tree = local.tree(shard).expect("a written shard has a tree");
             let writer = latches.writer(shard);
@@ -50,6 +65,9 @@ impl ChangeRecords {
             }
             stamps.push((shard, stamp));
         }
+
+        self.shards.clear();
+        self.keys.clear();
         Stamps(stamps)
     }
 }
