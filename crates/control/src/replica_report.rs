@@ -23,6 +23,8 @@ pub struct ReplicaReport {
     pub damaged: BTreeSet<ShardId>,
     /// The shards of those replicas in which the files are. Release 0.3.0 does not report them.
     pub damaged_shards: BTreeSet<ShardId>,
+    /// Replicas that need a new copy of their data, which does not fit beside the outdated one.
+    pub without_space_for_copy: BTreeSet<ShardId>,
     /// Whether the disk is full, but all replicas still serve reads and deletes.
     pub is_full: bool,
     /// Whether the disk is so full that some replicas have halted.
@@ -72,6 +74,7 @@ impl ReplicaReport {
             receiving: first(&self.receiving),
             damaged: first(&self.damaged),
             damaged_shards: first(&self.damaged_shards),
+            without_space_for_copy: first(&self.without_space_for_copy),
             is_full: self.is_full,
             is_exhausted: self.is_exhausted,
             is_stopping: self.is_stopping,

@@ -1,4 +1,4 @@
-//! Moves replicas away from full disks, replaces those that have missed the deletes which would free their disk, and keeps
+//! Moves replicas away from full disks, replaces outdated ones that have no space to catch up, and keeps
 //! replicas from disks that they would fill.
 
 use super::Round;
@@ -56,10 +56,10 @@ impl Round<'_> {
         free_bytes.is_some_and(|free_bytes| self.spread.bytes_of(shard) > free_bytes)
     }
 
-    /// Returns a member that has fallen behind on a full disk, and whose replica is much larger than the leader's.
+    /// Returns a member that has fallen behind and has no space to catch up, although a new replica would fit.
     ///
-    /// It has no space to catch up, although that would free space. So it is removed like a damaged one, deletes its
-    /// replica, and gets a new one. A move to another node is preferred, because it never lowers the number of replicas.
+    /// It is removed like a damaged one, deletes its replica, and gets a new one. That happens only while all other members
+    /// are healthy.
     pub(super) fn outdated_member(
         &self,
         shard: ShardId,
@@ -67,30 +67,61 @@ impl Round<'_> {
         manager: StoreId,
     ) -> Option<StoreId> {
         let members = row.members().as_slice();
-        let full = members.iter().copied().find(|store| self.full.contains(store) && *store != manager)?;
-        let is_behind = self.view.replicas.get(&full)?.is_exhausted
-            || self.view.replicas.get(&manager)?.lagging.contains(&full);
+        let is_outdated = |store: &StoreId| {
+            self.has_missed_deletes(shard, row, *store, manager)
+                || self.needs_space_of_copy(shard, row, *store, manager)
+        };
+        let outdated = members.iter().copied().filter(|store| *store != manager).find(is_outdated)?;
 
         let is_healthy = |store: &StoreId| {
-            self.view.is_alive(*store) && self.view.is_sound(shard, *store) && !self.view.is_full(*store)
+            self.view.is_alive(*store)
+                && self.view.is_sound(shard, *store)
+                && !self.view.is_full(*store)
+                && !self.lacks_space_for_copy(shard, *store)
         };
         let can_spare = members.len() >= self.map.wanted(shard.namespace)
-            && members.iter().filter(|store| is_healthy(store)).count() == members.len() - 1;
-        let can_move =
-            !row.learners.as_slice().is_empty() || self.nodes_with_space(shard, row).next().is_some();
-        if !is_behind || !can_spare || can_move {
-            return None;
+            && members.iter().filter(|store| **store != outdated).all(is_healthy);
+        can_spare.then_some(outdated)
+    }
+
+    /// Returns whether a member has fallen behind on a full disk, and its replica is much larger than the leader's. A move
+    /// to another node is preferred, because it never lowers the number of replicas.
+    fn has_missed_deletes(&self, shard: ShardId, row: &GroupRow, store: StoreId, manager: StoreId) -> bool {
+        let report_of = |store| self.view.replicas.get(&store);
+        let is_behind = report_of(store).is_some_and(|report| report.is_exhausted)
+            || report_of(manager).is_some_and(|report| report.lagging.contains(&store));
+        if !self.full.contains(&store) || !is_behind {
+            return false;
+        }
+        if !row.learners.as_slice().is_empty() || self.nodes_with_space(shard, row).next().is_some() {
+            return false;
         }
 
-        let mib_on = |store: StoreId| {
-            let sizes = by_shard(&self.view.loads.get(&store)?.shard_mib);
-            Some(
-                sizes.filter(|(other, _)| row.range(shard).contains(*other)).map(|(_, mib)| mib).sum::<u64>(),
-            )
-        };
-        let own_mib = mib_on(full)?;
-        let freed_mib = own_mib.checked_sub(mib_on(manager)?)?;
-        (freed_mib > (own_mib / FREED_PART).min(FREED_MIB_ENOUGH)).then_some(full)
+        let Some(own_mib) = self.replica_mib(shard, row, store) else { return false };
+        let Some(current_mib) = self.replica_mib(shard, row, manager) else { return false };
+        own_mib.saturating_sub(current_mib) > (own_mib / FREED_PART).min(FREED_MIB_ENOUGH)
+    }
+
+    /// Returns whether a member needs a new copy of the group that fits only in place of its own, or on another node.
+    fn needs_space_of_copy(&self, shard: ShardId, row: &GroupRow, store: StoreId, manager: StoreId) -> bool {
+        if !self.lacks_space_for_copy(shard, store) {
+            return false;
+        }
+
+        let free_bytes = self.view.loads.get(&store).and_then(|report| report.free_bytes);
+        let room_mib = (free_bytes.unwrap_or(0) >> 20) + self.replica_mib(shard, row, store).unwrap_or(0);
+        let fits = self.replica_mib(shard, row, manager).is_some_and(|current_mib| current_mib < room_mib);
+        fits || self.nodes_with_space(shard, row).next().is_some()
+    }
+
+    fn lacks_space_for_copy(&self, shard: ShardId, store: StoreId) -> bool {
+        self.view.replicas.get(&store).is_some_and(|report| report.without_space_for_copy.contains(&shard))
+    }
+
+    /// Returns the size of a node's replica of the group, if the node has reported its load.
+    fn replica_mib(&self, shard: ShardId, row: &GroupRow, store: StoreId) -> Option<u64> {
+        let sizes = by_shard(&self.view.loads.get(&store)?.shard_mib);
+        Some(sizes.filter(|(other, _)| row.range(shard).contains(*other)).map(|(_, mib)| mib).sum())
     }
 
     fn nodes_with_space(&self, shard: ShardId, row: &GroupRow) -> impl Iterator<Item = StoreId> {

@@ -366,3 +366,34 @@ fn a_full_replica_that_has_missed_many_deletes_is_replaced_on_its_node() {
     assert_eq!(members_with(300, 0, 180), 2, "the data has grown again");
     assert_eq!(members_with(100, 0, 180), 3);
 }
+
+/// Regression test: after a long absence, a follower whose disk was more than half full asked for a copy without end.
+#[test]
+fn a_replica_without_space_for_a_second_copy_is_replaced_on_its_node() {
+    let mut case = Case::with_shards(&[A, B, C], 1);
+    run(&mut case, 20);
+    let (shard, row) = case.map.groups.first_key_value().unwrap();
+    let shard = *shard;
+    let leader = row.manager().unwrap().1;
+    let followers: Vec<_> = stores(3).into_iter().filter(|store| *store != leader).collect();
+
+    let mut members_with = |outdated: &[StoreId], current_mib: u64| {
+        for store in stores(3) {
+            let is_outdated = outdated.contains(&store);
+            let without_space_for_copy = is_outdated.then_some(shard).into_iter().collect();
+            case.view
+                .replicas
+                .insert(store, ReplicaReport { without_space_for_copy, ..ReplicaReport::default() });
+
+            let shard_mib = vec![(0, 0, if is_outdated { 600 } else { current_mib })];
+            let load = LoadReport { free_bytes: Some(400 << 20), shard_mib, ..LoadReport::default() };
+            case.view.loads.insert(store, load.into());
+        }
+        run(&mut case, 60);
+        replicas(&case, &[0]).iter().sum::<usize>()
+    };
+
+    assert_eq!(members_with(&followers, 600), 3, "only the leader has the data");
+    assert_eq!(members_with(&followers[..1], 1100), 3, "a new replica would not fit either");
+    assert_eq!(members_with(&followers[..1], 600), 2);
+}

@@ -137,6 +137,8 @@ pub(crate) struct LocalReplicas {
     /// Groups whose replicas are halted, because the store refused their records.
     halted: Mutex<BTreeSet<ShardId>>,
     reopening: Mutex<halt::Reopening>,
+    /// Groups whose replicas are halted because a new copy of their data does not fit, with the time of the next attempt.
+    without_space_for_copy: Mutex<BTreeMap<ShardId, Duration>>,
     /// The groups whose replicas have recently failed an assertion.
     failed: Mutex<BTreeMap<ShardId, ReplicaFailure>>,
     /// The disk jobs of closed replicas that may still be running.

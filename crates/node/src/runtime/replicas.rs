@@ -134,8 +134,10 @@ impl Cluster {
         if let Some(last_write) = out.failed {
             self.note_failure(shard, last_write);
         }
-        if let Some(error) = out.halted {
-            self.halted(shard, &error);
+        match out.halted {
+            Some(error) if out.lacks_space_for_copy => self.note_lack_of_space_for_copy(shard, &error),
+            Some(error) => self.halted(shard, &error),
+            None => {}
         }
     }
 

@@ -73,13 +73,11 @@ impl IncomingFiles {
         let FilesPiece { list, chunks } = piece;
         if let Some(list) = list.filter(|_| self.files.is_empty()) {
             let bytes = list.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
-            // A small copy is accepted on a full disk, because it may replace a large one.
-            if let Some(error @ Error::DiskFull { available_bytes, .. }) = store.out_of_space()
-                && bytes > available_bytes / 2
-            {
+            if let Err(error) = self.check_space(store, bytes) {
                 self.lacks_space = Some(error.clone());
                 return Err(error.into());
             }
+
             let incoming = |ListedFile { shard, name, bytes }| Incoming {
                 shard,
                 path: folder_of_tree(&self.dir, shard).join(name),
@@ -96,6 +94,19 @@ impl IncomingFiles {
             let file =
                 file.ok_or_else(|| Error::Invalid(format!("file {} is not in the list", chunk.file)))?;
             file.take(&*self.fs, chunk)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that files of this size fit. They may use half of the reserve, or half of what is left of it, because they
+    /// replace the present copy, which may be much larger.
+    fn check_space(&self, store: &Store, bytes: u64) -> kvorum_engine::Result<()> {
+        let available_bytes = self.fs.free_bytes(store.path()).unwrap_or(u64::MAX);
+        let kept_bytes = available_bytes.min(store.settings().disk_reserve_bytes) / 2;
+        let needed_bytes = bytes.saturating_add(kept_bytes);
+
+        if needed_bytes > available_bytes {
+            return Err(Error::DiskFull { path: store.path().to_owned(), available_bytes, needed_bytes });
         }
         Ok(())
     }

@@ -124,6 +124,7 @@ impl ShardReplica {
                     return;
                 }
                 if let Some(error) = files.lacks_space {
+                    out.lacks_space_for_copy = true;
                     return self.halt(error, out);
                 }
                 let ceiling = files.ceiling;

@@ -242,6 +242,33 @@ def test_small_follower_returns(cluster: Cluster) -> None:
     assert call(small, "DBSIZE") == len(keys) // 4
 
 
+def test_absent_follower_returns(cluster: Cluster) -> None:
+    """A follower that needs all files again gets them, although its disk cannot hold them beside its outdated replica."""
+    nodes = start_on_volumes(cluster, 3, 700)
+    *present, absent = nodes
+    keys = range((400 << 20) // VALUE_BYTES)
+    for first in keys[::PIPELINE]:
+        in_pipelines(nodes[0], [as_key(number, os.urandom(VALUE_BYTES)) for number in keys[first : first + PIPELINE]])
+    assert absent.stop() == 0
+
+    # Nodes keep their tombstones for an absent member for ten minutes, unless they are short of space.
+    for node in present:
+        run("fallocate", "--length", str((640 << 20) - used(node)), os.path.join(node.data, "others"))
+    for node in present:
+        expect_full(node)
+    deleted = keys[: len(keys) // 8]
+    in_pipelines(nodes[0], [["DEL", number] for number in deleted])
+    for node in present:
+        until(f"{node.name} has freed the deleted keys", 4 * FREED_SECONDS, lambda: used(node) < 605 << 20, every=0.5)
+        os.remove(os.path.join(node.data, "others"))
+
+    absent.start()
+    until("the follower has deleted its replica", 2 * FREED_SECONDS, lambda: used(absent) < 300 << 20, every=0.05)
+    until("it is a member again", 2 * FREED_SECONDS, lambda: len(nodes[0].groups()[0]["members"]) == 3 and absent.is_ready(), every=0.5)
+    wait_healthy(nodes, HEALTHY_SECONDS)
+    assert call(absent, "EXISTS", deleted[-1], keys[-1]) == 1
+
+
 def test_one_key(cluster: Cluster) -> None:
     """A node with one key needs little space, also on a small volume, and reads little when it restarts."""
     [node] = start_on_volumes(cluster, 1, 64)
