@@ -46,6 +46,9 @@ pub const PURGE_KEYS: PurgeKeys =
 /// its space (1).
 const ELEMENT_SECTIONS: KeySections = KeySections { first: KeyKind::Element as u8, bytes: 12 };
 
+/// The start of the tree keys of change records, which continue with their stamps.
+pub const CHANGE_RECORD_PREFIX: [u8; 2] = [KeyKind::History as u8, 1];
+
 /// Returns the storage engine's default settings, extended by the key prefixes of large collections' elements,
 /// of the markers that let compaction drop them, and of change records. Every store of a node is opened with
 /// settings derived from these, in tests too.
@@ -54,6 +57,7 @@ pub fn store_settings() -> Settings {
     settings.purge = Some(PURGE_KEYS);
     settings.sections = Some(ELEMENT_SECTIONS);
     settings.past_keys = Some(KeyKind::History as u8);
+    settings.counter_keys = Some(CHANGE_RECORD_PREFIX);
     settings
 }
 

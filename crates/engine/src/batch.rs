@@ -2,7 +2,6 @@
 //!
 //! Operations are encoded as they are added, so the finished batch *is* the log record.
 
-use crate::checksum::key_hash;
 use crate::error::{Error, Result};
 use crate::record::{self, Operation};
 use crate::tree::{Tree, TreeState};
@@ -22,6 +21,8 @@ pub struct Attributes {
 /// replication log entry.
 const FREES_BESIDE_BYTES_MAX: u64 = 4 << 10;
 
+const TREE_HINTS: usize = 32;
+
 /// Operations on any trees of one store that are applied atomically.
 ///
 /// Limits are not enforced until [`Store::write`](crate::Store::write), which rejects the whole batch if any
@@ -31,6 +32,8 @@ pub struct Batch {
     pub(crate) record: Vec<u8>,
     pub(crate) operations: u64,
     pub(crate) trees: Vec<BatchTree>,
+    /// One more than the index in `trees` of the tree that was last used, by the remainder of its id.
+    tree_hints: [u32; TREE_HINTS],
     /// The key hash of each operation that has a key, in order.
     pub(crate) hashes: Vec<u64>,
     /// For each hash, the index of its tree in `trees`.
@@ -133,6 +136,7 @@ impl Batch {
             record,
             operations,
             trees,
+            tree_hints,
             hashes,
             hashed_trees,
             longest_value,
@@ -144,6 +148,7 @@ impl Batch {
         } = self;
         record.clear();
         trees.clear();
+        tree_hints.fill(0);
         hashes.clear();
         hashed_trees.clear();
         (*operations, *longest_value, *error, *last) = (0, 0, None, record::Last::default());
@@ -205,18 +210,28 @@ impl Batch {
         }
         record::push(&mut self.record, &mut self.last, &operation);
         if space == Space::Data {
-            self.hashes.push(key_hash(key));
+            self.hashes.push(tree.index_hash(key));
             self.hashed_trees.push(index as u32);
         }
         self.operations += 1;
     }
 
     fn tree_index(&mut self, tree: &Tree) -> usize {
-        // Search from the end: this is nearly always the tree of the previous operation.
-        if let Some(index) = self.trees.iter().rposition(|t| Arc::ptr_eq(&t.state, tree.state())) {
-            return index;
+        let is_it = |other: &BatchTree| Arc::ptr_eq(&other.state, tree.state());
+        let hint = &mut self.tree_hints[tree.id() as usize % TREE_HINTS];
+        // Trees are only added, so one whose remainder has no hint yet is new.
+        if let Some(likely) = hint.checked_sub(1) {
+            if self.trees.get(likely as usize).is_some_and(is_it) {
+                return likely as usize;
+            }
+            if let Some(index) = self.trees.iter().rposition(is_it) {
+                *hint = index as u32 + 1;
+                return index;
+            }
         }
+
         self.trees.push(BatchTree { state: Arc::clone(tree.state()), lowest: Version::MAX, clears: false });
+        *hint = self.trees.len() as u32;
         self.trees.len() - 1
     }
 

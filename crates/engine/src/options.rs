@@ -1,6 +1,7 @@
 //! The settings of a store, which are plain data, and its injected dependencies, such as the file system and
 //! the clock.
 
+use crate::checksum::key_hash;
 use crate::fs::{Fs, StdFs};
 use crate::types::{KEY_BYTES_MAX, Version};
 use bytes::Bytes;
@@ -85,6 +86,10 @@ pub struct Settings {
     /// The first byte of keys that only [reads of the past](crate::Tree::with_past) use, such as those of a change log.
     /// If such an entry has an expiry time, it leaves the present as if it had already expired. Default `None`.
     pub past_keys: Option<u8>,
+    /// The first two bytes of keys that continue with a rising counter of eight bytes in big-endian order, such as those
+    /// of a change log. Neighbouring ones share a slot in the indexes in memory, which makes them cheaper to write and
+    /// slower to look up. This affects no result. Default `None`.
+    pub counter_keys: Option<[u8; 2]>,
     /// Whether the store runs its own background threads. Without them, background flushes and compactions
     /// run only in [`Store::run_background`](crate::Store::run_background), which lets a simulation control
     /// the schedule. Default on.
@@ -153,6 +158,7 @@ impl Default for Settings {
             purge: None,
             sections: None,
             past_keys: None,
+            counter_keys: None,
             background_threads: true,
         }
     }
@@ -164,6 +170,18 @@ impl Settings {
     pub(crate) fn of_server() -> Settings {
         let purge = Some(PurgeKeys { marker: 0x22, covered: 0x20, trees: "" });
         Settings { purge, sections: Some(KeySections { first: 0x20, bytes: 12 }), ..Settings::default() }
+    }
+
+    /// Returns the hash by which the indexes in memory find a key.
+    #[inline]
+    pub(crate) fn index_hash(&self, key: &[u8]) -> u64 {
+        match key.first_chunk::<9>() {
+            // Without the last byte of its counter, a new key usually gets a slot that is still in the CPU's cache.
+            Some(start @ [first, second, ..]) if Some([*first, *second]) == self.counter_keys => {
+                key_hash(start)
+            }
+            _ => key_hash(key),
+        }
     }
 
     /// Returns the log directory of the store in `path`.

@@ -11,7 +11,6 @@
 //! invalidates the row.
 
 use crate::cache::{RowKey, Rows};
-use crate::checksum::key_hash;
 use crate::error::Result;
 use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Visibility, Waste};
 use crate::mutations::{Mutation, is_mutated};
@@ -246,7 +245,7 @@ impl<'s> Walk<'s> {
     /// Adds the entries that are still the newest of their keys to the row cache. Returns `false`, and caches
     /// nothing, if the tree's set of memtables and tables has changed since the scan began.
     fn keep(&self, portion: &[(Bytes, Found)]) -> bool {
-        let hashes: Vec<u64> = portion.iter().map(|(key, _)| key_hash(key)).collect();
+        let hashes: Vec<u64> = portion.iter().map(|(key, _)| self.shared.settings.index_hash(key)).collect();
         self.rows.prefetch_index(&hashes);
         let stamps: Vec<_> = hashes.iter().map(|&hash| self.rows.stamp(hash)).collect();
         // Check that the tree's memtables and tables are still the scanned ones. Do so after reading the

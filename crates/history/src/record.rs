@@ -19,12 +19,13 @@ use crate::element_record::ChangedElements;
 use crate::stamp::Stamp;
 use crate::window::KIND;
 use bytes::{Buf, Bytes};
+use kvorum_catalog::keys::CHANGE_RECORD_PREFIX;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Attributes, Found, Version};
 use kvorum_model::{TAG_PAGED, count_in, incarnation_of_value};
 use smallvec::SmallVec;
 
-const RECORD: u8 = 1;
+const RECORD: u8 = CHANGE_RECORD_PREFIX[1];
 pub(crate) const LAST_FLUSH_KEY: &[u8] = &[KIND, 2];
 const FLUSHED: u8 = 1;
 const HAS_BOUNDS: u8 = 2;

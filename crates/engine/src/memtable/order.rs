@@ -30,7 +30,7 @@ const AT_ONCE_ENTRIES: usize = 64;
 const MANY: usize = 16;
 /// The least number of adjacent entries that are inserted together. A splice reads the first entry of each piece in a
 /// group, which fewer entries would not make up for. Tests use small pieces and groups.
-const SPLICED_ENTRIES_MIN: usize = if cfg!(test) { 4 } else { 256 };
+const SPLICED_ENTRIES_MIN: usize = if cfg!(test) { 4 } else { 32 };
 
 /// A range of keys.
 pub(crate) type Keys = (Bound<Bytes>, Bound<Bytes>);

@@ -2,7 +2,6 @@
 
 use super::Shared;
 use super::write::insert_operation;
-use crate::checksum::key_hash;
 use crate::error::Result;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::WalRetention;
@@ -99,7 +98,8 @@ impl Shared {
             // A missing tree was dropped after this record was written.
             let Some(state) = trees.by_id.get(&operation.tree) else { continue };
             if sequence > state.flushed.load(Acquire) {
-                let hash = if operation.space == Space::Data { key_hash(operation.key) } else { 0 };
+                let hash =
+                    if operation.space == Space::Data { self.settings.index_hash(operation.key) } else { 0 };
                 let memtable = state.writable(self.settings.sections);
                 added += insert_operation(state, &*memtable, &operation, hash, first, sequence).0;
                 count += 1;

@@ -172,22 +172,22 @@ impl Shared {
         let sections = self.settings.sections;
         let trees: Vec<_> =
             batch.trees.iter().map(|tree| (&tree.state, tree.state.writable(sections))).collect();
-        let (mut added, mut hashes, mut at) = (0, batch.hashes.iter(), 0);
+        let mut added = 0;
+        let mut hashed = batch.hashes.iter().zip(&batch.hashed_trees);
         for (sequence, operation) in (first..).zip(Operations::new(&batch.record)) {
             let operation =
                 operation.map_err(|expected| Error::Invalid(format!("a batch's record lacks {expected}")))?;
-            let is_its = |(state, _): &(&Arc<TreeState>, _)| state.id == operation.tree;
-            // An operation nearly always has the same tree as the previous one, so try that tree first.
-            if !trees.get(at).is_some_and(is_its) {
-                at = trees.iter().position(is_its).unwrap_or(trees.len());
-            }
-            let Some((state, memtable)) = trees.get(at) else {
+            let known = if operation.space == Space::Data { hashed.next() } else { None };
+            let (hash, at) = match known {
+                Some((hash, at)) => (*hash, Some(*at as usize)),
+                None => (0, trees.iter().position(|(state, _)| state.id == operation.tree)),
+            };
+            let Some((state, memtable)) = at.and_then(|at| trees.get(at)) else {
                 return Err(Error::Invalid(
                     "a batch's record refers to a tree that is not in the batch".into(),
                 ));
             };
-            let hash = if operation.space == Space::Data { hashes.next() } else { None };
-            let hash = hash.copied().unwrap_or(0);
+
             let (bytes, late) = insert_operation(state, &**memtable, &operation, hash, first, sequence);
             added += bytes;
             self.counters.operation(operation.kind, late);

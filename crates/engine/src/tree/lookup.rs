@@ -2,7 +2,6 @@
 
 use super::{Sources, Tree, Wanted};
 use crate::cache::{Answer, AppendHeader, RowKey, RowLookup, Rows};
-use crate::checksum::key_hash;
 use crate::error::Result;
 use crate::iter::{ENTRY_OVERHEAD_BYTES, Lookup, Step, Visibility};
 use crate::mutations::{Mutation, is_mutated};
@@ -40,7 +39,7 @@ impl Tree {
     /// Prepares a lookup in the memtables only, and prefetches the row cache's index bucket that the
     /// following write will change.
     fn sought_by_writer<'k>(&self, key: &'k [u8]) -> LookupRequest<'_, 'k> {
-        let hash = key_hash(key);
+        let hash = self.index_hash(key);
         self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
         LookupRequest { key, hash, keeps: None, in_memtables: true, warms: false }
     }
@@ -125,7 +124,7 @@ impl Tree {
     /// As [`Tree::get`].
     pub fn get_with_size(&self, key: &[u8], view: &View<'_>) -> Result<Option<(Found, u64)>> {
         let sought =
-            LookupRequest { key, hash: key_hash(key), keeps: None, in_memtables: false, warms: false };
+            LookupRequest { key, hash: self.index_hash(key), keeps: None, in_memtables: false, warms: false };
         let sources = self.state.sources.load();
         let Cached::Ready(Some((head, payload))) = self.find(&sources, &sought, view, Access::Wait)? else {
             return Ok(None);
@@ -174,7 +173,7 @@ impl Tree {
         view: &View<'_>,
         look: impl FnOnce(&Rows, &RowKey<'_>) -> RowLookup<T>,
     ) -> std::result::Result<Answer<T>, LookupRequest<'t, 'k>> {
-        let hash = key_hash(key);
+        let hash = self.index_hash(key);
         let newest = view.at == Version::MAX && view.hidden.is_empty() && view.snapshot.is_none();
         let newest = newest && self.past_since.is_none() || is_mutated(Mutation::RowForAnyView);
         let poisoned = || self.shared.log.is_poisoned() && !is_mutated(Mutation::RowAfterPoison);

@@ -56,6 +56,11 @@ impl Tree {
         Tree { shared, state, past_since: None, entries_max: None }
     }
 
+    #[inline]
+    pub(crate) fn index_hash(&self, key: &[u8]) -> u64 {
+        self.shared.settings.index_hash(key)
+    }
+
     /// Returns a handle whose reads also find the entries that have moved to [the past](Tree::set_present_floor)
     /// because they expired at or after the time `since`. With 0, they find the tombstones there too.
     ///
@@ -175,7 +180,7 @@ impl Tree {
 
     /// Prefetches the memory that [`Tree::get_to_write`] and a write of the key access first. Does not block.
     pub fn prefetch_to_write(&self, key: &[u8]) {
-        let hash = crate::checksum::key_hash(key);
+        let hash = self.index_hash(key);
         let sources = self.state.sources.load();
         self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
         sources.active.iter().for_each(|memtable| memtable.prefetch(hash));

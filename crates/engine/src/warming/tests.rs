@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::batch::{Attributes, Batch};
+use crate::checksum::key_hash;
 use crate::options::{Parts, Settings, TreeSettings};
 use crate::store::Store;
 use crate::tree::Tree;

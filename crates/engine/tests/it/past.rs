@@ -288,3 +288,40 @@ fn a_memtable_that_is_mostly_deleted_is_flushed_once_the_floor_has_passed_it() {
     assert_eq!(count(&fixture.tree, &View::newest()), LIVE);
     assert_eq!(fixture.tree.stats().skipped_entries, 0);
 }
+
+/// Such keys share their slots in the memtable's index and in the row cache.
+#[test]
+fn neighbouring_counter_keys_are_told_apart_in_memory_and_after_a_replay() {
+    let counter_key = |counter: u64| [&[0x60, 1], &counter.to_be_bytes()[..]].concat();
+    let check = |tree: &Tree| {
+        for counter in (1..700).chain(1..700) {
+            let found = tree.get(&counter_key(counter), &View::newest()).expect("readable");
+            let expected = (counter <= 600 && counter % 7 != 0).then(|| counter.to_string());
+            assert_eq!(found.map(|found| found.value), expected.map(Into::into), "counter {counter}");
+        }
+    };
+
+    let mut fixture = Fixture::new(3);
+    for counter in 1..=600 {
+        fixture.write(|batch, tree, version| {
+            batch.put(
+                tree,
+                &counter_key(counter),
+                version,
+                counter.to_string().as_bytes(),
+                Attributes::default(),
+            );
+        });
+        assert!(fixture.tree.get(&counter_key(counter), &View::newest()).expect("readable").is_some());
+    }
+    fixture.write(|batch, tree, _| {
+        (7..=600).step_by(7).for_each(|counter| batch.retract(tree, &counter_key(counter), counter));
+    });
+    check(&fixture.tree);
+
+    fixture.store.commit_at(fixture.store.visible(), Durability::Synced).wait().expect("synced");
+    let Fixture { fs, store, tree, .. } = fixture;
+    drop((store, tree));
+    let store = open(&fs, "/store");
+    check(&store.tree("t", TreeSettings::with_history()).expect("a tree"));
+}

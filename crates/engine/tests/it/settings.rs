@@ -13,5 +13,6 @@ pub(crate) fn server_settings() -> Settings {
     settings.purge = Some(PURGE);
     settings.sections = Some(KeySections { first: 0x20, bytes: 12 });
     settings.past_keys = Some(0x60);
+    settings.counter_keys = Some([0x60, 1]);
     settings
 }
