@@ -10,6 +10,8 @@ use crate::types::{Applied, Moment, OpId, ReplicaState, StoreId};
 
 /// The maximum number of items resent to one member at a time.
 const RESEND_ITEMS_MAX: u64 = 256;
+/// The number of unanswered announcements after which a member loses the target of its transfer.
+const RESUMING_SILENCE: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ProgressState {
@@ -307,6 +309,13 @@ impl Leader {
             ProgressState::Adopting if due => {
                 let message = self.adopt_message(core, id);
                 out.send(id, message);
+            }
+            // The target of a member that has halted would keep the leader from freeing deleted data.
+            ProgressState::Resuming { .. }
+                if now.micros_since(peer.last_heard) >= RESUMING_SILENCE * core.config.resend_micros =>
+            {
+                self.peers[position].state = ProgressState::Unknown;
+                return;
             }
             ProgressState::Lagging | ProgressState::Resuming { .. } if due => {
                 out.send(id, Message::Announce { promise: self.promise });

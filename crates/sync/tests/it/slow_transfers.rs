@@ -193,3 +193,30 @@ fn a_leader_keeps_the_items_after_the_target_of_a_running_transfer() {
     let later = (0..4).map(|_| write_and_report(&mut group)).max().unwrap();
     assert!(later > op(1, 64), "{later}");
 }
+
+/// Regression test: a member that halted during its transfer kept an idle leader from freeing deleted data for good.
+#[test]
+fn a_leader_gives_up_the_target_of_a_silent_member() {
+    let mut group = Group::led(&Config { retain_items: 2, window_items: 64, ..config() });
+    group.cut_off(3);
+    group.input(1, Input::Peer { store: store(3), reachable: false });
+    let write = |group: &mut Group| {
+        for _ in 0..5 {
+            group.propose(1, &[]).unwrap();
+            group.settle();
+        }
+    };
+    write(&mut group);
+
+    group.input(1, Input::Peer { store: store(3), reachable: true });
+    let promised = epoch(1);
+    let replica_state = ReplicaState::Complete;
+    let hello = Hello { promised, epoch: promised, applied: op(1, 0), held: vec![], replica_state };
+    group.input(1, Input::Message { from: store(3), message: Message::Hello(Box::new(hello)) });
+    write(&mut group);
+    assert_eq!(group.replica(1).floor_limit(), op(1, 5));
+
+    group.now = group.now.after_micros(100);
+    group.settle();
+    assert_eq!(group.replica(1).floor_limit(), op(1, 10));
+}
