@@ -38,7 +38,7 @@ impl Context {
             Context::Transaction => "MULTI",
             Context::Condition => "WATCH",
             Context::RequestId => "CLIENT REQUESTID",
-            Context::Tracking => "CLIENT TRACKING",
+            Context::Tracking => "CLIENT TRACKING or CLIENT CACHING",
             Context::Everything => "RESET",
         }
     }
