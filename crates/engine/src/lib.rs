@@ -186,6 +186,7 @@ pub use batch::{Attributes, Batch};
 pub use check::{CheckProgress, Checked, Misordered, Salvaged, check, check_showing, rebuild, salvage};
 pub use checksum::key_hash;
 pub use compaction::{CompactionStats, PurgeRange};
+pub use disk::SpaceClaim;
 pub use error::{Error, Result};
 pub use iter::{CountBudget, Range, Scan, ScanLimit, Scanned, Visited};
 #[cfg(feature = "mutations")]

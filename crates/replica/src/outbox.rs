@@ -167,8 +167,8 @@ pub struct Outbox {
     pub forgotten: Option<OpId>,
     /// Set if the store rejected a record. The replica is halted, as if it had crashed, until it is reopened.
     pub halted: Option<kvorum_engine::Error>,
-    /// Whether the replica has halted because it needs a new copy of the group's data, which does not fit beside its own.
-    pub lacks_space_for_copy: bool,
+    /// Set if the replica has halted because it needs a new copy of this size, which does not fit beside its own.
+    pub refused_copy_bytes: Option<u64>,
     /// Set if the replica has halted because an assertion failed. The write-ahead log must be durable up to this sequence
     /// before the replica is reopened.
     pub failed: Option<Sequence>,

@@ -5,6 +5,7 @@ use crate::gc_watermarks::GcWatermarks;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
 use kvorum_catalog::clock::TrustedTime;
+use kvorum_engine::Tree;
 use kvorum_sync::{Input, Moment, OpId, RoleName};
 
 /// The minimum interval at which a busy replica trims its history.
@@ -12,6 +13,9 @@ const TRIM_EVERY_MICROS: u64 = 100_000;
 
 /// How long an idle group may keep expired entries.
 const EXPIRY_DELAY_MS: u64 = 10_000;
+
+/// Less discarded past than this is not worth making an absent member fetch all files.
+const DISCARDED_BYTES_MIN: u64 = 16 << 20;
 
 impl ShardReplica {
     /// Raises the GC watermarks. Call this about once a second.
@@ -110,7 +114,7 @@ impl ShardReplica {
     /// Returns the op id up to which every member has either received all deletions or been away for longer
     /// than the tombstone grace period.
     fn tombstone_gc_limit(&self, now: Moment) -> OpId {
-        if now < self.floors.short_of_space_until {
+        if now < self.floors.short_of_space_until || self.is_mostly_discarded() {
             // Space matters more than a quick return of an absent member, which can still receive all files.
             return OpId::MAX;
         }
@@ -119,5 +123,13 @@ impl ShardReplica {
             Some(slowest) if self.replica.role() == RoleName::Leader => slowest.max(aged),
             _ => aged,
         }
+    }
+
+    /// Returns whether the past that is kept only for absent members is larger than the files that they would otherwise get.
+    fn is_mostly_discarded(&self) -> bool {
+        let trees = || self.trees.iter().map(|(_, tree)| tree);
+        let discarded_bytes: u64 = trees().map(Tree::discarded_past_bytes).sum();
+        discarded_bytes >= DISCARDED_BYTES_MIN
+            && discarded_bytes > trees().map(|tree| tree.stats().table_bytes).sum::<u64>() / 2
     }
 }

@@ -9,9 +9,11 @@
 //! the log stays short, and less garbage justifies a compaction. The reserve is for deletions, and for the
 //! compactions that turn them into free space.
 
+mod claim;
 mod loan;
 mod pace;
 
+pub use claim::SpaceClaim;
 pub(crate) use loan::Loan;
 
 use crate::error::{Error, Result};
@@ -60,6 +62,7 @@ pub(crate) struct Disk {
     flush_lacks_space: AtomicBool,
     measurement: Mutex<Measurement>,
     pace: Pace,
+    claimed: claim::Claimed,
 }
 
 #[derive(Default)]
@@ -84,6 +87,7 @@ impl Disk {
             flush_lacks_space: AtomicBool::new(false),
             measurement: Mutex::default(),
             pace: Pace::default(),
+            claimed: claim::Claimed::default(),
         };
         disk.measure();
         disk

@@ -86,6 +86,15 @@ impl Store {
         self.shared.disk.is_full()
     }
 
+    /// Claims disk space for files that the caller will write and [ingest](crate::Tree::ingest) in place of other data.
+    /// All claims together may use the free space up to half of the reserve, or half of what is left of that. Blocks.
+    ///
+    /// # Errors
+    /// `DiskFull`.
+    pub fn claim_space(&self, bytes: u64) -> Result<crate::SpaceClaim> {
+        self.shared.disk.claim(bytes)
+    }
+
     /// Like [`Store::out_of_space`], but measures the free space first.
     pub fn measure_space(&self) -> Option<Error> {
         self.shared.disk.measure();

@@ -78,6 +78,16 @@ impl Tree {
         self.state.floor(FloorKind::Gc).max(self.state.moved_deletions.load(Acquire))
     }
 
+    /// Returns the size of the files of the past that only the [tombstone floor](Tree::set_tombstone_floor) keeps.
+    pub fn discarded_past_bytes(&self) -> u64 {
+        let floor = self.state.floor(FloorKind::History);
+        let horizon = self.state.expiry_horizon();
+        let past = &self.state.sources.load().past;
+
+        let passed = past.count_passed(|until| until.version <= floor && until.time <= horizon);
+        past.runs()[..passed].iter().map(|run| run.file_bytes).sum()
+    }
+
     /// Sets the time up to which compaction turns expired entries into tombstones. It may be lowered, because
     /// a clock may have been wrong. It must be set again after each restart; until then nothing counts as
     /// expired.

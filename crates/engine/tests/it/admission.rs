@@ -200,3 +200,24 @@ fn a_writer_that_waits_for_capacity_is_woken_when_memory_was_freed() {
     assert_eq!(bell.0.load(Relaxed), 1, "woken once, however often it was polled");
     assert_eq!(room.poll(&mut context), Poll::Ready(()));
 }
+
+/// Regression test: the copies of several groups each fitted into the free space, and together filled the disk.
+#[test]
+fn claims_do_not_count_on_the_same_free_space() {
+    let fs = SimFs::new(1);
+    let mut settings = server_settings();
+    settings.background_threads = false;
+    let store = Store::open("/store", settings, Parts::new(Arc::new(fs.clone()), fs.clock()))
+        .expect("the store opens");
+    let used: u64 = fs.files().iter().map(|(_, bytes)| bytes).sum();
+    fs.set_capacity(used + (132 << 20));
+
+    let mut first = store.claim_space(60 << 20).expect("it fits");
+    assert!(matches!(store.claim_space(60 << 20), Err(Error::DiskFull { .. })));
+    first.written(30 << 20);
+    let second = store.claim_space(60 << 20).expect("nothing was really written");
+
+    drop((first, second));
+    assert!(store.claim_space(100 << 20).is_ok());
+    assert!(store.claim_space(101 << 20).is_err(), "half of the reserve stays free");
+}

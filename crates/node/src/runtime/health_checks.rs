@@ -8,10 +8,6 @@ use kvorum_replica::{Outbox, ReplicaInput, ReplicaRole};
 use kvorum_sync::{Ask, StepDown, StoreId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
-
-/// The pause before a replica asks again for a copy that did not fit. Each attempt makes its source flush its memtables.
-const COPY_RETRY: Duration = Duration::from_secs(30);
 
 /// The minimum time for which a healthy group keeps overwritten versions while it is being written to. It exceeds
 /// the time after which a leader resends an item, whose values it may read from the trees.
@@ -144,29 +140,6 @@ impl Cluster {
         };
         if found.is_some() {
             self.set_halt(found);
-        }
-    }
-
-    /// Handles a replica that has halted because a new copy of its group does not fit beside the outdated one. The node's
-    /// other replicas go on, and the planner replaces this one if that is safe.
-    pub(super) fn note_lack_of_space_for_copy(&self, shard: ShardId, error: &kvorum_engine::Error) {
-        let name = self.name_of_shard(shard);
-        tracing::warn!(
-            event = "replica_halted",
-            shard = name,
-            "the replica of the shard {name} needs a new copy of its data, which does not fit on this disk: {error}"
-        );
-        let retry_at = self.clock.monotonic() + COPY_RETRY;
-        self.replicas.without_space_for_copy.lock().insert(shard, retry_at);
-    }
-
-    /// Reopens the replicas that lacked space for a copy some time ago, because the disk or the data may have changed.
-    fn retry_copies(&self) {
-        let now = self.clock.monotonic();
-        let waiting = self.replicas.without_space_for_copy.lock().clone();
-        for (shard, _) in waiting.into_iter().filter(|(_, retry_at)| *retry_at <= now) {
-            self.close_replica(shard);
-            self.signals.reconcile.notify_one();
         }
     }
 

@@ -38,6 +38,7 @@ mod outbound;
 mod own_thread;
 mod planner_status;
 mod reconcile;
+mod refused_copies;
 mod relay;
 mod replica_report;
 mod replicas;
@@ -137,8 +138,8 @@ pub(crate) struct LocalReplicas {
     /// Groups whose replicas are halted, because the store refused their records.
     halted: Mutex<BTreeSet<ShardId>>,
     reopening: Mutex<halt::Reopening>,
-    /// Groups whose replicas are halted because a new copy of their data does not fit, with the time of the next attempt.
-    without_space_for_copy: Mutex<BTreeMap<ShardId, Duration>>,
+    /// Groups whose replicas are halted because a new copy of their data does not fit.
+    refused_copies: Mutex<BTreeMap<ShardId, refused_copies::RefusedCopy>>,
     /// The groups whose replicas have recently failed an assertion.
     failed: Mutex<BTreeMap<ShardId, ReplicaFailure>>,
     /// The disk jobs of closed replicas that may still be running.

@@ -217,7 +217,7 @@ impl Cluster {
         let _one = self.following.lock();
         self.replicas.open.lock().remove(&first);
         self.replicas.halted.lock().remove(&first);
-        self.replicas.without_space_for_copy.lock().remove(&first);
+        self.replicas.refused_copies.lock().remove(&first);
         // Drop the replica after the latch has been released.
         let replica = self.table.shard(first).and_then(|shard| shard.latch().replica.take());
         if let Some(mut replica) = replica {

@@ -32,7 +32,7 @@ impl Cluster {
         let is_full = matches!(*self.halt.lock(), Some(Halt::DiskFull(_)));
         report.is_full = is_full && self.replicas.halted.lock().is_empty();
         report.is_exhausted = is_full && !report.is_full;
-        report.without_space_for_copy = self.replicas.without_space_for_copy.lock().keys().copied().collect();
+        report.without_space_for_copy = self.replicas.refused_copies.lock().keys().copied().collect();
         report.receiving.extend(&report.without_space_for_copy);
         let is_member =
             |shard: &ShardId| map.groups.get(shard).is_some_and(|row| row.members().contains(self.me));

@@ -134,10 +134,10 @@ impl Cluster {
         if let Some(last_write) = out.failed {
             self.note_failure(shard, last_write);
         }
-        match out.halted {
-            Some(error) if out.lacks_space_for_copy => self.note_lack_of_space_for_copy(shard, &error),
-            Some(error) => self.halted(shard, &error),
-            None => {}
+        match (out.halted, out.refused_copy_bytes) {
+            (Some(error), Some(bytes)) => self.note_refused_copy(shard, bytes, &error),
+            (Some(error), None) => self.halted(shard, &error),
+            (None, _) => {}
         }
     }
 

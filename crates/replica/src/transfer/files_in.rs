@@ -8,7 +8,7 @@ use crate::group::Trees;
 use crate::log_entry;
 use kvorum_catalog::{Result, ShardRange, reach};
 use kvorum_engine::fs::{File, Fs};
-use kvorum_engine::{Batch, Durability, Error, Store};
+use kvorum_engine::{Batch, Durability, Error, SpaceClaim, Store};
 use kvorum_sync::{OpId, TransferId};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,8 +26,9 @@ pub(crate) struct IncomingFiles {
     /// The new trees into which the files are ingested.
     pub(crate) trees: Trees,
     files: Vec<Incoming>,
-    /// Set if the disk is too full for the files, so that another source would not help.
-    pub(super) lacks_space: Option<Error>,
+    claim: Option<SpaceClaim>,
+    /// Set if the disk is too full for files of this size, so that another source would not help.
+    pub(super) lacks_space: Option<(u64, Error)>,
 }
 
 struct Incoming {
@@ -64,6 +65,7 @@ impl IncomingFiles {
             ceiling,
             trees,
             files: Vec::new(),
+            claim: None,
             lacks_space: None,
         })
     }
@@ -73,10 +75,10 @@ impl IncomingFiles {
         let FilesPiece { list, chunks } = piece;
         if let Some(list) = list.filter(|_| self.files.is_empty()) {
             let bytes = list.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
-            if let Err(error) = self.check_space(store, bytes) {
-                self.lacks_space = Some(error.clone());
-                return Err(error.into());
-            }
+            let claim = store
+                .claim_space(bytes)
+                .inspect_err(|error| self.lacks_space = Some((bytes, error.clone())))?;
+            self.claim = Some(claim);
 
             let incoming = |ListedFile { shard, name, bytes }| Incoming {
                 shard,
@@ -94,19 +96,7 @@ impl IncomingFiles {
             let file =
                 file.ok_or_else(|| Error::Invalid(format!("file {} is not in the list", chunk.file)))?;
             file.take(&*self.fs, chunk)?;
-        }
-        Ok(())
-    }
-
-    /// Checks that files of this size fit. They may use half of the reserve, or half of what is left of it, because they
-    /// replace the present copy, which may be much larger.
-    fn check_space(&self, store: &Store, bytes: u64) -> kvorum_engine::Result<()> {
-        let available_bytes = self.fs.free_bytes(store.path()).unwrap_or(u64::MAX);
-        let kept_bytes = available_bytes.min(store.settings().disk_reserve_bytes) / 2;
-        let needed_bytes = bytes.saturating_add(kept_bytes);
-
-        if needed_bytes > available_bytes {
-            return Err(Error::DiskFull { path: store.path().to_owned(), available_bytes, needed_bytes });
+            self.claim.iter_mut().for_each(|claim| claim.written(chunk.bytes.len() as u64));
         }
         Ok(())
     }

@@ -123,8 +123,8 @@ impl ShardReplica {
                     self.receiver.add(Work::Discard(files));
                     return;
                 }
-                if let Some(error) = files.lacks_space {
-                    out.lacks_space_for_copy = true;
+                if let Some((bytes, error)) = files.lacks_space {
+                    out.refused_copy_bytes = Some(bytes);
                     return self.halt(error, out);
                 }
                 let ceiling = files.ceiling;

@@ -19,6 +19,7 @@ const FILES: [&str; 4] = ["/wal/", "/tables/", "/data", "/data"];
 /// The errors that a node may log if it cannot write.
 const NO_WRITES: &[&str] = &[
     "read_only",
+    "copy_too_large",
     "disk_full",
     "flush_failed",
     "compaction_failed",

@@ -9,6 +9,7 @@ import pytest
 
 from kvtools.ci.cluster_faults.rig import HEALTHY_SECONDS, RETRYABLE, insist
 from kvtools.harness.cluster import Cluster, start_together, wait_healthy
+from kvtools.harness.cross_group import total
 from kvtools.harness.node import Node
 from kvtools.harness.processes import run
 from kvtools.harness.resp import Command, Word, errors_in
@@ -267,6 +268,22 @@ def test_absent_follower_returns(cluster: Cluster) -> None:
     until("it is a member again", 2 * FREED_SECONDS, lambda: len(nodes[0].groups()[0]["members"]) == 3 and absent.is_ready(), every=0.5)
     wait_healthy(nodes, HEALTHY_SECONDS)
     assert call(absent, "EXISTS", deleted[-1], keys[-1]) == 1
+
+
+def test_followers_free_a_discarded_history(cluster: Cluster) -> None:
+    """Followers do not wait ten minutes for absent members if most of their data is a history that has ended."""
+    nodes = start_on_volumes(cluster, 3, 700)
+    call(nodes[0], "NAMESPACE", "SET", 0, "history", "24h")
+    for _ in range(60):
+        in_pipelines(nodes[0], [as_key(number, os.urandom(VALUE_BYTES)) for number in range(1000)])
+
+    def past_bytes(node: Node) -> float:
+        call(node, "SAVE")
+        return total(node.get("/metrics"), "kvorum_past_bytes")
+
+    until("all nodes have stored the past", FREED_SECONDS, lambda: min(map(past_bytes, nodes)) > 100 << 20, every=1)
+    call(nodes[0], "NAMESPACE", "SET", 0, "history", "off")
+    until("all nodes have freed it", FREED_SECONDS, lambda: max(map(past_bytes, nodes)) < 16 << 20, every=1)
 
 
 def test_one_key(cluster: Cluster) -> None:

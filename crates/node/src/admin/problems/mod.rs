@@ -45,6 +45,7 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(store::read_only(node));
     found.extend(store::full_groups(node));
+    found.extend(store::copy_too_large(node));
     found.extend(store::stalled(node));
     found.extend(node.timeouts.look(node.clock.monotonic()));
     found.extend(

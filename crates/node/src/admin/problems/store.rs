@@ -49,6 +49,20 @@ pub(super) fn full_groups(node: &Inner) -> Option<Finding> {
     Some(Finding::new("group_full", Severity::Error, text, remedy))
 }
 
+/// Reports a replica that cannot catch up for lack of space.
+pub(super) fn copy_too_large(node: &Inner) -> Option<Finding> {
+    let cluster = node.cluster.get()?;
+    let (shard, bytes) = cluster.first_refused_copy()?;
+    let group = cluster.control.map().group_name(shard);
+
+    let text = format!(
+        "the replica of the group {group} needs a new copy of {} MiB, which does not fit beside its outdated one",
+        bytes.div_ceil(1 << 20)
+    );
+    let remedy = "enlarge this node's disk or free space on it, and the replica catches up; while all other replicas are healthy, the node also deletes the outdated one by itself if that makes room";
+    Some(Finding::new("copy_too_large", Severity::Error, text, remedy))
+}
+
 /// Reports that scheduled backups are failing.
 pub(super) fn backup_old(node: &Inner) -> Option<Finding> {
     let text = node.saves.schedule_problem.lock().clone()?;
