@@ -40,6 +40,14 @@ impl Halt {
     }
 }
 
+/// A new copy of a group that did not fit on the disk.
+#[derive(Clone, Copy)]
+pub(super) struct RefusedCopy {
+    pub(super) bytes: u64,
+    /// The monotonic time of the refusal.
+    pub(super) at: Duration,
+}
+
 /// Decides when halted replicas are opened again.
 ///
 /// That also happens while the disk stays full: after keys have been deleted, a replica may be able to catch up, which

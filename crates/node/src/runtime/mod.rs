@@ -139,7 +139,7 @@ pub(crate) struct LocalReplicas {
     halted: Mutex<BTreeSet<ShardId>>,
     reopening: Mutex<halt::Reopening>,
     /// Groups whose replicas are halted because a new copy of their data does not fit.
-    refused_copies: Mutex<BTreeMap<ShardId, refused_copies::RefusedCopy>>,
+    refused_copies: Mutex<BTreeMap<ShardId, halt::RefusedCopy>>,
     /// The groups whose replicas have recently failed an assertion.
     failed: Mutex<BTreeMap<ShardId, ReplicaFailure>>,
     /// The disk jobs of closed replicas that may still be running.

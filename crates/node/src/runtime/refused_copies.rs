@@ -2,6 +2,7 @@
 //! node's other replicas go on, and the planner replaces these if that is safe.
 
 use super::Cluster;
+use super::halt::RefusedCopy;
 use kvorum_catalog::ShardId;
 use std::time::Duration;
 
@@ -10,12 +11,6 @@ use std::time::Duration;
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// The least pause, for a copy that has found space in the meantime.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Copy)]
-pub(super) struct RefusedCopy {
-    bytes: u64,
-    at: Duration,
-}
 
 impl Cluster {
     pub(super) fn note_refused_copy(&self, shard: ShardId, bytes: u64, error: &kvorum_engine::Error) {

@@ -197,7 +197,8 @@ fn a_leader_keeps_the_items_after_the_target_of_a_running_transfer() {
 /// Regression test: a member that halted during its transfer kept an idle leader from freeing deleted data for good.
 #[test]
 fn a_leader_gives_up_the_target_of_a_silent_member() {
-    let mut group = Group::led(&Config { retain_items: 2, window_items: 64, ..config() });
+    let mut group =
+        Group::led(&Config { retain_items: 2, window_items: 64, resend_micros: 10_000, ..config() });
     group.cut_off(3);
     group.input(1, Input::Peer { store: store(3), reachable: false });
     let write = |group: &mut Group| {
@@ -216,7 +217,7 @@ fn a_leader_gives_up_the_target_of_a_silent_member() {
     write(&mut group);
     assert_eq!(group.replica(1).floor_limit(), op(1, 5));
 
-    group.now = group.now.after_micros(100);
+    group.now = group.now.after_micros(1_000_000);
     group.settle();
     assert_eq!(group.replica(1).floor_limit(), op(1, 10));
 }
