@@ -32,7 +32,8 @@ pub struct Batch {
     pub(crate) record: Vec<u8>,
     pub(crate) operations: u64,
     pub(crate) trees: Vec<BatchTree>,
-    /// One more than the index in `trees` of the tree that was last used, by the remainder of its id.
+    /// A lookup cache for `trees`, indexed by the tree id modulo its length. Each slot holds a position in `trees` plus
+    /// one, or 0 if it is empty.
     tree_hints: [u32; TREE_HINTS],
     /// The key hash of each operation that has a key, in order.
     pub(crate) hashes: Vec<u64>,
@@ -219,7 +220,7 @@ impl Batch {
     fn tree_index(&mut self, tree: &Tree) -> usize {
         let is_it = |other: &BatchTree| Arc::ptr_eq(&other.state, tree.state());
         let hint = &mut self.tree_hints[tree.id() as usize % TREE_HINTS];
-        // Trees are only added, so one whose remainder has no hint yet is new.
+        // An empty slot means that the tree is not in the batch yet, so no search is needed.
         if let Some(likely) = hint.checked_sub(1) {
             if self.trees.get(likely as usize).is_some_and(is_it) {
                 return likely as usize;

@@ -44,7 +44,7 @@ impl HistoryMeter {
                 continue;
             }
 
-            // The ends of the periods that the new records fall into, with their bytes.
+            // For each period with new records: its end in Unix milliseconds, and the bytes that were written in it.
             let mut found: Vec<(u64, u64)> = Vec::new();
             let read = history.sizes_after(horizon.max(*counted), |stamp, bytes| {
                 match found.last_mut() {

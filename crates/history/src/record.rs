@@ -162,7 +162,7 @@ impl ChangedKeys {
     }
 }
 
-/// Removes the first of the encoded `keys`, and returns it without its length.
+/// Splits the first length-prefixed key off `keys`, and returns it without the prefix.
 fn take_key<'k>(keys: &mut &'k [u8]) -> Option<&'k [u8]> {
     let length = keys.try_get_u16().ok()?;
     keys.split_off(..usize::from(length))
@@ -205,7 +205,7 @@ pub(crate) fn stamp_in(key: &[u8]) -> Option<Stamp> {
 /// Returns the approximate size of a commit's writes from the tag of its record's first part. The other parts count next
 /// to nothing.
 pub(crate) fn written_bytes(tag: u8) -> u64 {
-    /// The fourth roots of 1, 2, 4 and 8, in units of 2⁻¹⁶.
+    /// A tag stands for 2^(tag / 4) bytes. These are the factors for its remainder, with 16 fractional bits.
     const ROOTS: [u128; TAGS_PER_DOUBLING as usize] = [65_536, 77_936, 92_682, 110_218];
 
     let scaled = ROOTS[usize::from(tag % TAGS_PER_DOUBLING)] << (tag / TAGS_PER_DOUBLING);

@@ -14,7 +14,7 @@ const TRIM_EVERY_MICROS: u64 = 100_000;
 /// How long an idle group may keep expired entries.
 const EXPIRY_DELAY_MS: u64 = 10_000;
 
-/// Less discarded past than this is not worth making an absent member fetch all files.
+/// Expired history below this size is kept, because freeing it would force an absent member to fetch all files.
 const DISCARDED_BYTES_MIN: u64 = 16 << 20;
 
 impl ShardReplica {
@@ -125,7 +125,8 @@ impl ShardReplica {
         }
     }
 
-    /// Returns whether the past that is kept only for absent members is larger than the files that they would otherwise get.
+    /// Returns whether more than half of the replica's tables hold expired history, which is kept only so that an absent
+    /// member can catch up with a delta. Sending that member all other files would then be cheaper.
     fn is_mostly_discarded(&self) -> bool {
         let trees = || self.trees.iter().map(|(_, tree)| tree);
         let discarded_bytes: u64 = trees().map(Tree::discarded_past_bytes).sum();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// The bytes that all claims have yet to write.
 pub(super) type Claimed = Arc<Mutex<u64>>;
 
-/// Keeps later claims from counting on the same free space. It ends when it is dropped.
+/// A reservation of free disk space, which later claims cannot use. Dropping it releases what has not been written.
 #[derive(Debug)]
 pub struct SpaceClaim {
     claimed: Claimed,

@@ -28,8 +28,8 @@ const AT_ONCE_ENTRIES: usize = 64;
 /// The sorted order is rebuilt from scratch if the number of new entries exceeds the number of sorted entries
 /// divided by this number.
 const MANY: usize = 16;
-/// The least number of adjacent entries that are inserted together. A splice reads the first entry of each piece in a
-/// group, which fewer entries would not make up for. Tests use small pieces and groups.
+/// The minimum length of a run of new entries that is inserted in bulk. A bulk insertion rebuilds the index of one
+/// group of pieces, so shorter runs are cheaper to insert one by one. Tests use small pieces and groups.
 const SPLICED_ENTRIES_MIN: usize = if cfg!(test) { 4 } else { 32 };
 
 /// A range of keys.
@@ -122,8 +122,8 @@ impl Order {
         fresh.len()
     }
 
-    /// Inserts the long stretches of `sorted` that have no sorted entry among them, such as the new end of a log, without
-    /// reading the sorted entries again. Returns the other entries.
+    /// Inserts in bulk each long run of new entries that falls into a single gap of the existing order, as appends to a
+    /// log do. `sorted` holds the new entries in order. Returns those that were not inserted.
     fn splice_adjacent(&self, entries: &Entries, mut sorted: &[u32]) -> Vec<u32> {
         let mut scattered = Vec::new();
         while sorted.len() >= SPLICED_ENTRIES_MIN {

@@ -92,7 +92,7 @@ impl Pieces {
         Pieces(into_groups(entries, into_pieces(entries, sorted)))
     }
 
-    /// Returns how many of the first entries in `sorted`, which are not in this order yet, belong at the same position.
+    /// Returns how many of the new entries in `sorted` fall into the same gap between existing entries as the first one.
     pub(super) fn adjacent(&self, entries: &Entries, sorted: &[u32]) -> usize {
         let Some(first) = sorted.first() else { return 0 };
         let mut place = self.place_of(entries, *first);
@@ -103,7 +103,7 @@ impl Pieces {
         }
     }
 
-    /// Inserts pieces whose entries are [adjacent](Pieces::adjacent). The time does not depend on their entries.
+    /// Inserts pieces whose entries all fall into one gap between existing entries. Only the first entry of each is read.
     pub(super) fn splice(&mut self, entries: &Entries, mut new: Vec<Piece>) {
         let Some(first) = new.first().and_then(Piece::first) else { return };
         let place = self.place_of(entries, first);

@@ -41,7 +41,7 @@ fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known: usize, depth: us
     let key = |index: u32| entries.get(index).map_or(&[][..], Entry::key);
     let behind = |index: u32, at: usize| key(index).get(at..).unwrap_or_default();
     let [(_, one), rest @ ..] = &*part else { return };
-    // Logs, streams and queues are written in the order of their keys. For other entries this ends after a few.
+    // Logs, streams and queues are written in key order, and need no sorting. For other data, this check fails early.
     if part.iter().map(|(_, index)| key(*index)).is_sorted_by(|earlier, later| earlier < later) {
         return;
     }

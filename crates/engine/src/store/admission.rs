@@ -87,7 +87,7 @@ impl Store {
     }
 
     /// Claims disk space for files that the caller will write and [ingest](crate::Tree::ingest) in place of other data.
-    /// All claims together may use the free space up to half of the reserve, or half of what is left of that. Blocks.
+    /// All claims together must leave half of the reserve free, or half of the free space if that is less. Blocks.
     ///
     /// # Errors
     /// `DiskFull`.

@@ -356,7 +356,7 @@ impl ShardSet {
 pub(crate) struct Latches<'n> {
     /// The held latches in shard order, each with the range of shards that it guards.
     held: SmallVec<[(ShardRange, MutexGuard<'n, Writer>); SHARDS_DEFAULT as usize]>,
-    /// The likely index in `held` of a shard, by the remainder of its own index.
+    /// A lookup cache for `held`, indexed by the shard index modulo its length. Lookups verify the position that it gives.
     hints: [u8; SHARDS_DEFAULT as usize],
 }
 

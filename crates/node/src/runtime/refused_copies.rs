@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The pause before a replica asks again, in case the group has become smaller. Each attempt makes its source flush its
 /// memtables, and keeps that source from freeing space for a while.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
-/// The least pause, for a copy that has found space in the meantime.
+/// The minimum pause before a retry, even if the disk has enough space by then.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(2);
 
 impl Cluster {

@@ -10,7 +10,7 @@ use crate::types::{Applied, Moment, OpId, ReplicaState, StoreId};
 
 /// The maximum number of items resent to one member at a time.
 const RESEND_ITEMS_MAX: u64 = 256;
-/// The number of unanswered announcements after which a member loses the target of its transfer.
+/// The number of resend intervals without a message after which the leader stops retaining data for a member's transfer.
 const RESUMING_SILENCE: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -310,7 +310,7 @@ impl Leader {
                 let message = self.adopt_message(core, id);
                 out.send(id, message);
             }
-            // The target of a member that has halted would keep the leader from freeing deleted data.
+            // A transfer holds back the leader's GC watermark, so a halted member would keep deleted data from being freed.
             ProgressState::Resuming { .. }
                 if now.micros_since(peer.last_heard) >= RESUMING_SILENCE * core.config.resend_micros =>
             {

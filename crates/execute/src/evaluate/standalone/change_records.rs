@@ -13,7 +13,7 @@ const SHARDS: usize = SHARDS_DEFAULT as usize;
 /// The keys that a batch changes in shards with a history.
 #[derive(Default)]
 pub(super) struct ChangeRecords {
-    /// The shards in order, each with the index of its keys. Inserting here moves less memory than inserting there.
+    /// The shards in order, each with its position in `keys`. This list is sorted instead of `keys`, whose items are large.
     shards: SmallVec<[(ShardId, u32); SHARDS]>,
     keys: Vec<ChangedKeys>,
 }
