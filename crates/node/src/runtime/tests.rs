@@ -68,6 +68,10 @@ impl World {
         World::empty(|settings| settings.initial_version = OLDEST).found(nodes)
     }
 
+    fn kill(&mut self, number: usize) {
+        kill(self.nodes[number].take().unwrap());
+    }
+
     /// Returns the number of the running node that leads the shard of `key`.
     fn leader(&self, key: &[u8]) -> Option<usize> {
         let shard = shard_of(NamespaceId::ZERO, key);
@@ -109,6 +113,15 @@ impl World {
             within("the value is there", node, wait_for_value(node, key, value)).await;
         }
     }
+}
+
+/// Ends a node as a crash would. Dropping it is not enough: while one of its periodic workers holds a handle, it
+/// continues to answer its peers.
+fn kill(node: Node) {
+    if let Some(cluster) = node.inner.cluster.get() {
+        cluster.stop();
+    }
+    drop(node);
 }
 
 /// Proposes a write at a node, as commands do.

@@ -37,6 +37,8 @@ pub(super) async fn end(world: &mut World, number: usize, cleanly: bool) {
     let ended = tokio::task::spawn_blocking(move || {
         if cleanly {
             node.shutdown().unwrap();
+        } else {
+            kill(node);
         }
     });
     ended.await.unwrap();

@@ -23,7 +23,7 @@ fn a_cancelled_request_is_refused_even_after_a_flush_and_by_the_next_leader() {
         assert_eq!(world.node(gateway).cancel(&pop, b"kvorum:late").await, Ok(Cancellation::Cancelled));
         assert_eq!(call(world.node(gateway), None, "FLUSHDB").await, Reply::Ok);
         assert_eq!(call(world.node(gateway), None, "LPUSH queue job").await, Reply::Integer(1));
-        drop(world.nodes[leader].take());
+        world.kill(leader);
         world.put(b"other", b"value").await;
         let node = world.node(gateway);
         let late = call(node, Some("kvorum:late"), "BRPOP queue 0").await;

@@ -115,7 +115,7 @@ async fn behind_with_free_bytes(free_bytes: u64) -> (World, usize) {
     world.wait_for_leaders().await;
     world.put(b"k", b"old").await;
     let behind = world.leader(b"k").unwrap();
-    drop(world.nodes[behind].take());
+    world.kill(behind);
     world.put(b"k", &vec![7; 100_000]).await;
     // An idle replica has stored its applied index. Otherwise the write would count as undecided after the restart, and
     // arrive with the next election instead of in a transfer.

@@ -101,8 +101,7 @@ fn a_retried_read_does_not_see_a_later_write_of_its_pipeline() {
         };
         within("a follower has the write", world.node(leader), poll(|| followers.iter().any(has_write)))
             .await;
-        world.node(leader).inner.cluster.get().unwrap().stop();
-        world.nodes[leader] = None;
+        world.kill(leader);
         drop(releases);
         let replies = pipeline.await.unwrap();
         assert_ne!(replies[0], Reply::bulk("new"), "{replies:?}");

@@ -23,7 +23,7 @@ fn client_caches_are_invalidated_when_an_unreachable_node_is_removed() {
     run(async {
         let mut world = World::new(3);
         world.wait_for_leaders().await;
-        world.nodes[2] = None;
+        world.kill(2);
         world.wait_for_leaders().await;
         let node = world.node(0);
         let (sender, mut count) = watch::channel(0);
