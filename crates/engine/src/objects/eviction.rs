@@ -3,10 +3,7 @@
 //! A read adds an object only while there is room, and never evicts one. If the data is much larger than the memory, most
 //! reads therefore pay nothing for the table, and the keys that are read most often are the likeliest to get in.
 
-use super::table::Table;
 use crate::store::Shared;
-use crate::types::TreeId;
-use parking_lot::Mutex;
 
 /// When reads have found no room, a turn frees this part of the limit.
 const FREED_PART: u64 = 16;
@@ -16,20 +13,6 @@ const PIECE_SLOTS: usize = 256;
 const TURN_SLOTS_MAX: usize = 512 << 10;
 /// Each tree in turn gives up the unused objects of this part of its slots, so that all trees age at the same rate.
 const VISITED_PART: usize = 32;
-
-#[derive(Default)]
-pub(crate) struct EvictionHand {
-    /// The tree that was visited last.
-    last_tree: Mutex<TreeId>,
-    /// The tables of trees that were cleared or dropped, with the sizes that the cache knows of.
-    discarded: Mutex<Vec<(Table, u64)>>,
-}
-
-impl EvictionHand {
-    pub(super) fn discard(&self, table: Table, reported_bytes: u64) {
-        self.discarded.lock().push((table, reported_bytes));
-    }
-}
 
 impl Shared {
     /// Frees discarded tables, and evicts objects if they exceed their limit or others are waiting for room.

@@ -1,9 +1,8 @@
 //! The lock of a tree, the state that it covers, and the reads of that state.
 
 use super::object::Object;
-use super::table::Table;
-use super::unstored::Unstored;
-use super::write_back::FirstBytes;
+use super::state::TreeMemory;
+use super::unstored::{FirstBytes, Unstored};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
 use crate::sst::Head;
@@ -15,27 +14,6 @@ use std::sync::Arc;
 
 /// The cache learns of a table's size when that has changed by this part, so that few writes touch shared counters.
 const REPORTED_PART: u64 = 64;
-
-/// The part of a tree that writes change.
-#[derive(Default)]
-pub(crate) struct TreeMemory {
-    pub(super) table: Table,
-    /// The size of the table that the cache knows of.
-    reported_bytes: u64,
-    pub(super) unstored: Unstored,
-    /// The number of threads that are writing back piece by piece. Meanwhile all writes go to the memtable, so that they finish.
-    pub(super) drains: u32,
-    /// The active memtable of the tree's sources.
-    pub(super) active: Option<Arc<dyn Memtable>>,
-    /// The memory that the active memtable has allocated.
-    pub(super) stored_bytes: u64,
-    /// The most that this and the unstored entries have taken together. It counts as used in the write buffers.
-    pub(super) charged_bytes: u64,
-    /// The sequence of the tree's last operation, which may not be published yet.
-    pub(super) last_write: Sequence,
-    /// The number of operations, ingestions and drops.
-    pub(super) changes: u64,
-}
 
 /// A tree whose lock is held. The lock is never held over I/O, and is taken after the store's writer lock.
 pub(crate) struct LockedTree<'t> {

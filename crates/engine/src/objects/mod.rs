@@ -20,13 +20,15 @@
 mod eviction;
 mod locked;
 mod object;
+mod state;
 mod table;
 mod unstored;
 mod write;
 mod write_back;
 
-pub(crate) use eviction::EvictionHand;
-pub(crate) use locked::{AdmissionTicket, LockedTree, TreeMemory};
+pub(crate) use locked::{AdmissionTicket, LockedTree};
 pub(crate) use object::Object;
+pub(crate) use state::{EvictionHand, TreeMemory};
+pub(crate) use unstored::FirstBytes;
 pub(crate) use write::Superseding;
-pub(crate) use write_back::{ALL_KEYS, FirstBytes, first_bytes_of};
+pub(crate) use write_back::{ALL_KEYS, first_bytes_of};

@@ -1,9 +1,9 @@
 //! The entries of a tree that are in its log, but not yet in its memtable.
 
 use super::object::Object;
-use super::write_back::FirstBytes;
 use crate::types::{Sequence, Version};
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 /// Beyond these limits, the writes of further keys go to the memtable. They bound the time for which a clear or an
 /// ingestion, which write back everything at once, hold the lock of a tree.
@@ -11,6 +11,9 @@ const OBJECTS_MAX: usize = 32 << 10;
 const BYTES_MAX: u64 = 16 << 20;
 /// The memory that an entry takes in a memtable beside its object's size.
 const MEMTABLE_OVERHEAD_BYTES: u64 = 80;
+
+/// The keys that begin with one of these bytes.
+pub(crate) type FirstBytes = RangeInclusive<u8>;
 
 /// An unstored entry that a later write has replaced.
 pub(super) struct Replaced {

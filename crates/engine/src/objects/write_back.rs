@@ -3,6 +3,7 @@
 use super::locked::LockedTree;
 use super::object::Object;
 use super::table::Position;
+use super::unstored::FirstBytes;
 use crate::iter::Bounds;
 use crate::sst::Access;
 use crate::store::Shared;
@@ -10,15 +11,12 @@ use crate::tree::TreeState;
 use crate::types::Space;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 
 /// The number of objects that are written back under one acquisition of a tree's lock, which delays all its commands.
 const PIECE_OBJECTS: usize = if cfg!(test) { 2 } else { 128 };
 /// The number of objects that a thread which must not wait writes back. That takes about as long as the sorting that it does.
 const BRIEF_OBJECTS: usize = 2048;
-
-/// The keys that begin with one of these bytes.
-pub(crate) type FirstBytes = RangeInclusive<u8>;
 
 pub(crate) const ALL_KEYS: FirstBytes = 0..=u8::MAX;
 
