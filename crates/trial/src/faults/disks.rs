@@ -20,6 +20,7 @@ const FILES: [&str; 4] = ["/wal/", "/tables/", "/data", "/data"];
 const NO_WRITES: &[&str] = &[
     "read_only",
     "copy_too_large",
+    "group_full",
     "disk_full",
     "flush_failed",
     "compaction_failed",
