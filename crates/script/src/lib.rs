@@ -20,7 +20,6 @@ mod reply;
 mod sandbox;
 mod script;
 mod stack;
-mod wrappers;
 
 pub use cache::{HashedText, Scripts};
 pub use functions::FunctionLibrary;

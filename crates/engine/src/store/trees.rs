@@ -2,6 +2,7 @@
 
 use super::{Shared, Store};
 use crate::error::{Error, Result};
+use crate::mutations::{Mutation, is_mutated};
 use crate::options::TreeSettings;
 use crate::tree::{Sources, Tree, TreeState};
 use crate::version::{Change, TreeRecord};
@@ -110,7 +111,7 @@ impl Store {
         }
         let changes = states.values().map(|state| Change::TreeDropped { tree: state.id }).collect();
         shared.edit(changes, || {
-            let _writer = crate::schedule::lock(&shared.writer);
+            let _writer = shared.writer.lock();
             states.iter().for_each(|(name, state)| shared.forget_tree(name, state));
         })?;
         Ok(states.len())
@@ -151,13 +152,10 @@ impl Shared {
         trees.by_name.remove(name);
         trees.by_id.remove(&state.id);
         state.dropped.store(true, Release);
-
-        let mut locked = self.lock(state);
-        locked.forget_everything();
-        self.stall.sub(state.memtables_summary().bytes);
+        self.stall.sub(state.memory().bytes);
+        let voiding = (!is_mutated(Mutation::RowOutlivesTree)).then(|| state.era.invalidate());
         let sources = state.sources.swap(Arc::new(Sources::default()));
-        drop(locked);
-
+        drop(voiding);
         sources.tables().for_each(|table| table.remove_when_unused());
         sources.blobs.iter().for_each(|blob| blob.remove_when_unused());
     }

@@ -107,9 +107,7 @@ impl List<'_> {
 impl<'k> LongList<'k> {
     /// Encodes the metadata state of a dense list whose first element is at position `first`.
     pub(super) fn state(first: u64) -> Bytes {
-        let mut state = [DENSE; 1 + size_of::<u64>()];
-        state[1..].copy_from_slice(&first.to_be_bytes());
-        Bytes::copy_from_slice(&state)
+        [&[DENSE][..], &first.to_be_bytes()].concat().into()
     }
 
     /// Decodes the list that a metadata entry describes. Returns `None` if the entry is damaged.

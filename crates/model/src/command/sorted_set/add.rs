@@ -1,11 +1,13 @@
 //! `ZADD` and `ZINCRBY`.
 
+use super::change::rewritten;
 use super::entry::Entry;
 use super::named::Named;
 use super::{STORE, spec};
 use crate::args::Args;
 use crate::command::access::{RW_ACCESS_UPDATE, RW_UPDATE};
 use crate::context::Context;
+use crate::element::Part;
 use crate::error::{ErrorReply, Stop};
 use crate::event::{Event, EventClasses, KeyChange};
 use crate::float;
@@ -13,7 +15,7 @@ use crate::reply::Reply;
 use crate::spec::CommandSpec;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
 use crate::spec::flags::Flags;
-use smallvec::SmallVec;
+use crate::view::TAG_SORTED_SET;
 
 const MEMBER: Argument = Argument::string("member");
 
@@ -150,7 +152,7 @@ fn add_words<'r>(
         [score, member] => Ok(Entry { score: float::number(score)?, member }),
         _ => Err(ErrorReply::syntax()),
     };
-    let given = pairs.chunks_exact(2).map(entry).collect::<Result<SmallVec<[_; 2]>, _>>()?;
+    let given = pairs.chunks_exact(2).map(entry).collect::<Result<Vec<_>, _>>()?;
     add(context, args.at(1), options, &given)
 }
 
@@ -161,9 +163,10 @@ pub(crate) fn add<'r>(
     options: AddOptions,
     given: &[Entry<'r>],
 ) -> Result<Reply, Stop> {
-    let named = Named::read(context, key, given.iter().map(|entry| entry.member))?;
-    let mut scores = named.scores();
-
+    let members = || given.iter().map(|entry| entry.member);
+    let set = context.part(key, TAG_SORTED_SET, &Part::Named(&members().collect::<Vec<_>>()))?;
+    let named = Named::find(&set, members());
+    let mut scores: Vec<_> = named.iter().map(|(_, score)| score).collect();
     let (mut added, mut changed, mut last) = (0, 0, None);
     for entry in given {
         let Some(current) = named.place(entry.member).and_then(|at| scores.get_mut(at)) else { continue };
@@ -175,8 +178,23 @@ pub(crate) fn add<'r>(
         }
         *current = last;
     }
-    named.store(context, scores)?;
-
+    let mut new: Vec<_> = named
+        .iter()
+        .zip(&scores)
+        .filter(|((_, old), new)| old != *new)
+        .filter_map(|((member, _), new)| Some(Entry { score: (*new)?, member }))
+        .collect();
+    if !new.is_empty() {
+        new.sort_unstable_by(Entry::place);
+        let moves = |member: &[u8]| {
+            let new = named.place(member).and_then(|at| scores.get(at));
+            new.is_some_and(|new| *new != named.score(member))
+        };
+        let changed = rewritten(&set, &new, moves);
+        // Storing many members fills the write buffers, so free the lookup tables first.
+        drop((named, scores, new));
+        context.put_collection(key, TAG_SORTED_SET, changed, set.expires_at())?;
+    }
     Ok(match last {
         Some(score) if options.increments => Reply::Double(score),
         None if options.increments => Reply::Nil,
