@@ -1,9 +1,10 @@
 # docker build -f packaging/Dockerfile -t kvorum .
 FROM rust:1.95-bookworm AS build
+RUN rustup component add llvm-tools
 WORKDIR /kvorum
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/kvorum/target \
-    cargo build --profile dist --locked -p kvorum \
+    scripts/release/dist \
     && strip -o /usr/bin/kvorum target/dist/kvorum \
     && install -d -m 0700 /data
 

@@ -64,6 +64,8 @@ pub enum Feature {
     SeparatePast,
     /// The [use of space](kvorum_model::SpaceUse) of a transaction across groups, in the messages to their leaders.
     SpaceUses,
+    /// Forwarded scripts without their text. The leader refuses the whole message if it lacks one of them.
+    ScriptDigests,
 }
 
 impl Feature {
@@ -94,6 +96,7 @@ impl Feature {
             Feature::LibraryOwners => (6, "the owner of a function library"),
             Feature::SeparatePast => (6, "storing the history apart from the present"),
             Feature::SpaceUses => (6, "draining a full disk across replica groups"),
+            Feature::ScriptDigests => (6, "forwarding a script by its digest"),
         }
     }
 

@@ -58,7 +58,7 @@ fn keep_log(shared: &Shared) {
         last_turn = now();
         check_disk_space(shared);
         shared.log.maintain();
-        shared.fit_rows();
+        shared.evict_objects();
         if let Err(error) = shared.persist_floors() {
             tracing::warn!(%error, "cannot persist the GC watermarks");
         }
@@ -119,8 +119,6 @@ fn compact(shared: &Shared) {
                     shared.signals.compaction_wanted();
                     // A flush may have waited for level 0 to become smaller.
                     shared.signals.flush_wanted();
-                } else if shared.warm_some() {
-                    shared.signals.compaction_wanted();
                 }
             }
             Err(Error::Poisoned { .. } | Error::Closed) => {}

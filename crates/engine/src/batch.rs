@@ -5,7 +5,7 @@
 use crate::error::{Error, Result};
 use crate::record::{self, Operation};
 use crate::tree::{Tree, TreeState};
-use crate::types::{KEY_BYTES_MAX, Kind, Space, Version};
+use crate::types::{KEY_BYTES_MAX, Kind, Space, TreeId, Version};
 use std::sync::Arc;
 
 /// Metadata stored with a value or a tombstone.
@@ -56,8 +56,8 @@ pub(crate) struct BatchTree {
     /// The lowest version that the batch writes or retracts in this tree. It must be above the tree's floor,
     /// the version at or below which writes are rejected.
     pub(crate) lowest: Version,
-    /// Whether the batch contains a clear of this tree.
-    pub(crate) clears: bool,
+    /// Set by [`Batch::supersede`].
+    pub(crate) supersedes: bool,
 }
 
 impl Batch {
@@ -107,8 +107,6 @@ impl Batch {
 
     fn add_clear(&mut self, tree: &Tree, kind: Kind, version: Version, tag: u8) {
         self.add(tree, (Space::Clears, kind), &[], version, &[], Attributes { expires_at: None, tag });
-        let index = self.tree_index(tree);
-        self.trees[index].clears = true;
     }
 
     /// Stores a note: opaque bytes indexed by version, separate from the keys. It is kept until
@@ -129,6 +127,17 @@ impl Batch {
     /// store cannot check this.
     pub fn take_over(&mut self) {
         self.takes_over = true;
+    }
+
+    /// Declares that the older versions of the keys that this batch writes in `tree` are no longer needed, except by
+    /// snapshots. Rewriting a key that has been read is then much cheaper, because only its last value reaches the memtable.
+    ///
+    /// Once a later such batch writes only higher versions, the store may raise the tree's [floor](Tree::set_floor) to
+    /// the versions that this one has written.
+    #[inline]
+    pub fn supersede(&mut self, tree: &Tree) {
+        let index = self.tree_index(tree);
+        self.trees[index].supersedes = true;
     }
 
     /// Empties the batch but keeps its memory, so that reusing it does not allocate.
@@ -231,9 +240,21 @@ impl Batch {
             }
         }
 
-        self.trees.push(BatchTree { state: Arc::clone(tree.state()), lowest: Version::MAX, clears: false });
+        self.trees.push(BatchTree {
+            state: Arc::clone(tree.state()),
+            lowest: Version::MAX,
+            supersedes: false,
+        });
         *hint = self.trees.len() as u32;
         self.trees.len() - 1
+    }
+
+    /// Returns the index of a tree in `trees`.
+    pub(crate) fn index_of(&self, tree: TreeId) -> Result<usize> {
+        let index = self.trees.iter().position(|other| other.state.id == tree);
+        index.ok_or_else(|| {
+            Error::Invalid("a batch's record refers to a tree that is not in the batch".into())
+        })
     }
 
     pub(crate) fn check(&self, batch_limit: u64, value_limit: u64) -> Result<()> {

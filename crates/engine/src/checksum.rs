@@ -13,8 +13,8 @@ pub(crate) fn block_checksum(file_id: u64, offset: u64, bytes: &[u8]) -> u64 {
     xxh3_64(bytes).wrapping_add(xxh3_64(&index))
 }
 
-/// Hashes a key. Hot rows, filters and in-block hash buckets share this hash, so a lookup computes it only
-/// once. Callers need it for [`Store::load_early`](crate::Store::load_early).
+/// Hashes a key. Hot objects, memtables, filters and in-block hash buckets use this hash. Callers need it for
+/// [`Store::prefetch`](crate::Store::prefetch).
 #[inline]
 pub fn key_hash(key: &[u8]) -> u64 {
     xxh3_64(key)

@@ -8,10 +8,11 @@ use crate::compaction::{Rewritten, sync_dirs};
 use crate::error::{Error, Result};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
+use crate::objects::ALL_KEYS;
 use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
-use crate::types::{Durability, Sequence};
-use crate::version::{Change, Levels};
+use crate::types::{Durability, Sequence, Version};
+use crate::version::{Change, FloorKind, Levels};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -21,6 +22,8 @@ struct Part<'a> {
     tree: Arc<TreeState>,
     memtables: Vec<Arc<dyn Memtable>>,
     upto: Sequence,
+    /// The memtables lack entries that are shadowed at this version.
+    superseded: Version,
     bytes: u64,
     written: Option<Rewritten<'a>>,
 }
@@ -71,6 +74,7 @@ impl Shared {
         let now = self.parts.clock.monotonic();
         let is_full = self.disk.is_full() || self.log.out_of_space().is_some();
         let marker = self.settings.purge.map(|keys| keys.marker);
+        let memtable_bytes_max = self.settings.memtable_limit_bytes();
         let mut chosen = BTreeSet::new();
         let mut rest = Vec::new();
         for tree in &trees {
@@ -78,7 +82,9 @@ impl Shared {
             let pins = sources.first_unflushed().is_some_and(|first| first < pinned_below);
             let rests = self.resting.is_idle_with_garbage(tree, &sources, &log, marker, now, is_full);
             let has_garbage = sources.wants_garbage_flush() || tree.has_removable_deletions(&sources);
-            if pins || rests || has_garbage || !sources.sealed.is_empty() {
+            let is_large =
+                sources.active.as_ref().is_some_and(|active| active.summary().bytes >= memtable_bytes_max);
+            if pins || rests || has_garbage || is_large || !sources.sealed.is_empty() {
                 chosen.insert(tree.id);
             } else if let Some(active) = &sources.active {
                 rest.push((active.summary().bytes, tree.id));
@@ -121,6 +127,11 @@ impl Shared {
         if !is_mutated(Mutation::TableBeforeLog) {
             self.log.commit(last, Durability::Synced).wait()?;
         }
+        for part in parts.iter().filter(|part| part.superseded > part.tree.floor(FloorKind::History)) {
+            part.tree.raise_floor(FloorKind::History, part.superseded);
+            self.floors_rose();
+        }
+
         let mut loan = self.disk.lend_to_flush();
         for part in &mut parts {
             part.written = Some(self.write_memtables(&part.tree, &part.memtables, part.upto, &mut loan)?);
@@ -149,21 +160,28 @@ impl Shared {
 
     /// Seals the trees' memtables and collects what is to be flushed.
     fn seal(&self, trees: &[Arc<TreeState>], at_seal: impl FnOnce()) -> (Sequence, Vec<Part<'_>>) {
-        let sealed = {
-            let _writer = self.writer.lock();
-            for tree in trees {
-                tree.seal();
-            }
-            at_seal();
-            self.published.load(Acquire)
-        };
-        let part = |tree: &Arc<TreeState>| {
+        // Writes go on while the unstored objects are written back.
+        trees.iter().for_each(|tree| self.lock(tree).begin_drain(&ALL_KEYS));
+
+        let writer = crate::schedule::lock(&self.writer);
+        let mut superseded = Vec::with_capacity(trees.len());
+        for tree in trees {
+            let mut locked = self.lock(tree);
+            assert!(locked.try_seal(), "no object becomes unstored during a drain");
+            locked.end_drain();
+            superseded.push(tree.superseded());
+        }
+        at_seal();
+        let sealed = self.published.load(Acquire);
+        drop(writer);
+
+        let part = |(tree, superseded): (&Arc<TreeState>, Version)| {
             let memtables = tree.sources.load().sealed.clone();
             let upto = memtables.first()?.summary().last_sequence;
             let bytes = memtables.iter().map(|memtable| memtable.summary().bytes).sum();
-            Some(Part { tree: Arc::clone(tree), memtables, upto, bytes, written: None })
+            Some(Part { tree: Arc::clone(tree), memtables, upto, superseded, bytes, written: None })
         };
-        (sealed, trees.iter().filter_map(part).collect())
+        (sealed, trees.iter().zip(superseded).filter_map(part).collect())
     }
 
     /// Returns the first sequence that the log must keep once these memtables are flushed.

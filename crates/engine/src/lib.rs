@@ -68,7 +68,7 @@
 //! [`Tree::get`] and [`Tree::range`] read through a view. [`Tree::version_of`] does not read the value, and
 //! [`Tree::get_cached`] returns a result only if it needs no disk I/O. [`Tree::scan`] and
 //! [`Tree::scan_cached`] read a range incrementally within a limit, the latter from memory only;
-//! [`Scan::visit`] passes the entries to a callback. [`Store::load_early`] prefetches for callers that are
+//! [`Scan::visit`] passes the entries to a callback. [`Store::prefetch`] prefetches for callers that are
 //! about to look up many keys.
 //!
 //! ```
@@ -162,6 +162,7 @@ mod iter;
 mod make_dir;
 mod memtable;
 mod mutations;
+mod objects;
 mod options;
 mod output;
 mod panics;
@@ -169,6 +170,7 @@ mod prefetch;
 mod rate_limiter;
 mod record;
 mod recovery;
+mod schedule;
 mod signals;
 mod snapshot;
 mod sst;
@@ -180,7 +182,6 @@ mod types;
 mod version;
 mod view;
 mod wal;
-mod warming;
 
 pub use batch::{Attributes, Batch};
 pub use check::{CheckProgress, Checked, Misordered, Salvaged, check, check_showing, rebuild, salvage};
@@ -196,6 +197,8 @@ pub use options::{
 };
 #[doc(hidden)]
 pub use panics::panic_affects_store;
+#[cfg(feature = "mutations")]
+pub use schedule::schedule_with;
 pub use snapshot::Snapshot;
 pub use stats::{LevelStats, StoreStats};
 pub use store::{Checkpoint, Room, Store, Verified};

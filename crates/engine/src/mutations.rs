@@ -104,28 +104,34 @@ pub enum Mutation {
     SwitchDuringSync,
     /// Groups that were written during a sync of the log count as synced by it.
     SyncCoversLaterWrites,
-    /// A row cache entry stays valid after its key was written.
-    RowOutlivesWrite,
-    /// Row cache entries stay valid after a clear of their tree.
-    RowOutlivesClear,
-    /// Row cache entries stay valid after files were ingested into their tree.
-    RowOutlivesArrival,
-    /// Row cache entries of a dropped tree are still returned through its handles.
-    RowOutlivesTree,
-    /// The row cache is used after a write or sync of the log has failed.
-    RowAfterPoison,
-    /// The row cache is used for reads of older versions and snapshots, not only for the newest state.
-    RowForAnyView,
-    /// A read caches its result although the key was written concurrently.
-    RowKeptAfterWrite,
-    /// Reads cache results for the keys of a batch before the batch is published.
-    RowKeptTooEarly,
-    /// A reader does not check whether the row that it copied was overwritten concurrently.
-    OverwrittenRowRead,
-    /// The absence of a key is cached on the first lookup.
-    AbsentKeptAtOnce,
-    /// Warming caches a value although its key was written concurrently.
-    WarmedOverWrite,
+    /// A hot object stays after its key was written.
+    ObjectOutlivesWrite,
+    /// Hot objects stay after a clear of their tree.
+    ObjectOutlivesClear,
+    /// Hot objects stay after files were ingested into their tree.
+    ObjectOutlivesArrival,
+    /// The hot objects of a dropped tree are still returned through its handles.
+    ObjectOutlivesTree,
+    /// Hot objects are used after a write or sync of the log has failed.
+    ObjectAfterPoison,
+    /// A hot object answers reads of older versions and snapshots.
+    ObjectForAnyView,
+    /// A read adds a hot object although the tree was written meanwhile.
+    AdmittedAfterWrite,
+    /// A read adds a hot object although a batch that it does not see has already written to the tree.
+    AdmittedBeforePublication,
+    /// A lookup searches the memtable although an entry of its key is unstored.
+    LookupWithoutWriteBack,
+    /// A scan reads the memtable although entries of its keys are unstored.
+    ScanWithoutWriteBack,
+    /// The log is freed although it has the only durable copy of an unstored entry.
+    UnstoredDoesNotPinLog,
+    /// A replaced entry is dropped although the write that replaced it can still fail.
+    ReplacedBeforeAcknowledgement,
+    /// A replaced entry is dropped although a snapshot sees it.
+    ReplacedUnderSnapshot,
+    /// A version can still be read after an entry that it sees was dropped.
+    SupersededWithoutFloor,
 }
 
 #[cfg(feature = "mutations")]

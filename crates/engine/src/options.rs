@@ -20,10 +20,6 @@ const PROCESS_BYTES: u64 = 104 << 20;
 /// setting. A small setting is exceeded instead, because a store without a cache would be useless.
 const PROCESS_EIGHTHS_MAX: u64 = 3;
 
-/// The share of the cache memory that hot rows may take, in tenths. Reading a value from a row takes less
-/// than half as long as reading it from a block.
-const ROWS_TENTHS: u64 = 7;
-
 /// The configuration of a store. Sizes are in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -34,9 +30,8 @@ pub struct Settings {
     /// - A sixteenth for the log's two buffers.
     /// - 104 MiB, but at most three eighths, for the program itself: threads, connections, flushes,
     ///   compactions, and memory that the allocator retains.
-    /// - The rest, 80 MiB by default, for the caches. Up to seven tenths of this hold hot rows: keys of at
-    ///   most 1 KiB that have been read, with their values. If reads are frequent and all rows fit, the
-    ///   unread ones are loaded too. The remainder holds blocks, indexes and filters.
+    /// - The rest, 80 MiB by default, for the caches. Up to seven tenths of this hold hot objects: keys that
+    ///   have been read, with their newest values, up to 4 KiB each. The remainder holds blocks, indexes and filters.
     ///
     /// A budget below about 128 MiB is exceeded, because the program needs about 50 MiB even with few
     /// connections.
@@ -212,12 +207,6 @@ impl Settings {
             + self.memory_bytes / LOG_PART
             + PROCESS_BYTES.min(self.memory_bytes / 8 * PROCESS_EIGHTHS_MAX);
         self.memory_bytes.saturating_sub(others).max(1 << 16)
-    }
-
-    /// Returns the share of the cache budget that hot rows may take. Memory that they do not use is available
-    /// for blocks.
-    pub(crate) fn rows_bytes(&self) -> u64 {
-        self.cache_bytes() / 10 * ROWS_TENTHS
     }
 
     /// Returns the maximum size of a batch's log record. It fits a value of half the write buffers, its key,

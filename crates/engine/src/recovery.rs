@@ -102,7 +102,6 @@ pub(crate) fn open(path: &Path, settings: Settings, parts: Parts) -> Result<Shar
     if let Some(torn) = &replayed.torn {
         log_torn_tail(torn, replayed.next_sequence - 1);
     }
-    shared.fit_rows();
     ballast::allocate_ballast_from_free_space(&*fs, path, shared.settings.disk_reserve_bytes);
     shared.disk.measure();
     if shared.settings.wal_retention == WalRetention::All {

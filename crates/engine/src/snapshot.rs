@@ -41,6 +41,11 @@ impl Snapshots {
         sequences
     }
 
+    /// Returns the highest sequence of a live snapshot.
+    pub(crate) fn newest(&self) -> Option<Sequence> {
+        self.live.lock().last_key_value().map(|((sequence, _), _)| *sequence)
+    }
+
     /// Returns the creation time of the oldest live snapshot.
     pub(crate) fn oldest(&self) -> Option<Duration> {
         self.live.lock().keys().map(|(_, taken)| *taken).min()

@@ -1,7 +1,6 @@
 //! Store statistics.
 
 use crate::blob::live_bytes;
-use crate::cache::Rows;
 use crate::compaction::CompactionStats;
 use crate::store::{Shared, Store};
 use crate::tree::{Sources, TreeState};
@@ -25,11 +24,11 @@ pub struct StoreStats {
     pub memtable_bytes: u64,
     /// Memory of indexes and filters, in bytes.
     pub pinned_bytes: u64,
-    /// The memory of cached blocks, cached values and the row cache, in bytes.
+    /// The memory of cached blocks, cached values and hot objects, in bytes.
     pub cache_bytes: u64,
     /// The number of cache misses.
     pub cache_misses: u64,
-    /// The number of cache hits for blocks and large values. Hits in the row cache, which is checked first,
+    /// The number of cache hits for blocks and large values. Hits of hot objects, which are checked first,
     /// are not counted.
     pub cache_hits: u64,
     /// The number of tables.
@@ -147,14 +146,14 @@ fn figures(shared: &Shared) -> StoreStats {
     let usage = shared.log.usage();
     let now = shared.parts.clock.monotonic();
     let cache = shared.files.cache.stats();
-    let rows_bytes = shared.rows.as_ref().map_or(0, Rows::bytes);
+    let object_bytes = shared.files.cache.object_bytes();
     let counters = &shared.counters;
     StoreStats {
         visible: shared.visible(),
         synced: shared.log.synced(),
         memtable_bytes: shared.stall.used(),
-        pinned_bytes: cache.pinned_bytes.saturating_sub(rows_bytes),
-        cache_bytes: cache.block_bytes + rows_bytes,
+        pinned_bytes: cache.pinned_bytes.saturating_sub(object_bytes),
+        cache_bytes: cache.block_bytes + object_bytes,
         cache_misses: cache.misses,
         cache_hits: cache.hits,
         batches: counters.batches.load(Relaxed),
@@ -183,7 +182,7 @@ fn figures(shared: &Shared) -> StoreStats {
 fn add_tree(stats: &mut StoreStats, tree: &TreeState) -> u64 {
     let sources = tree.sources.load_full();
     stats.trees += 1;
-    stats.entries += tree.memory().entries;
+    stats.entries += tree.memtables_summary().entries;
     for (tables, level) in sources.levels.iter().zip(&mut stats.levels) {
         level.tables += tables.len() as u64;
         level.bytes += tables.iter().map(|table| table.meta.file_bytes).sum::<u64>();

@@ -1,11 +1,14 @@
 //! The program's global allocator.
 
+mod recent;
+
+use recent::RecentFirst;
 use std::ffi::{c_int, c_long};
 
 // Values are constantly allocated on one network thread and freed on another, which makes both wait with the
 // system allocator.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: RecentFirst = RecentFirst;
 
 /// The name of the global allocator.
 pub(crate) const NAME: &str = "mimalloc";
@@ -35,6 +38,7 @@ pub(crate) fn shorten_purge_delay() {
 /// with a delayed purge can leave the timer of later purges unset (`mi_arenas_try_purge`), and only a forced purge recovers.
 #[expect(unsafe_code, reason = "the allocator's function has no safe interface")]
 pub(crate) fn collect() {
+    recent::release();
     // SAFETY: the function works on this thread's own heap, while the thread is not allocating.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }

@@ -3,10 +3,6 @@
 
 use std::ffi::{c_int, c_ulong};
 
-/// `PR_THP_DISABLE_EXCEPT_ADVISED` of Linux 6.18 and later, which keeps the huge pages that the row cache
-/// requests.
-const EXCEPT_ADVISED: c_ulong = 1 << 1;
-
 /// Opts this process out of huge pages if the system's mode is `always`.
 pub(crate) fn restrict() {
     restrict_for(&std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default());
@@ -14,29 +10,25 @@ pub(crate) fn restrict() {
 
 /// `modes` lists the system's modes, with the current one in brackets.
 fn restrict_for(modes: &str) {
-    if modes.contains("[always]")
-        && !is_restricted()
-        && prctl(libc::PR_SET_THP_DISABLE, 1, EXCEPT_ADVISED) != 0
-    {
-        // Older kernels can only disable all huge pages.
-        prctl(libc::PR_SET_THP_DISABLE, 1, 0);
+    if modes.contains("[always]") {
+        prctl(libc::PR_SET_THP_DISABLE, 1);
     }
 }
 
-fn is_restricted() -> bool {
-    prctl(libc::PR_GET_THP_DISABLE, 0, 0) > 0
-}
-
-#[expect(unsafe_code, reason = "the flags of this call have no safe interface")]
-fn prctl(operation: c_int, value: c_ulong, flags: c_ulong) -> c_int {
+#[expect(unsafe_code, reason = "the operations have no safe interface")]
+fn prctl(operation: c_int, value: c_ulong) -> c_int {
     const UNUSED: c_ulong = 0;
     // SAFETY: the two operations used in this file take only integers and access no memory of the process.
-    unsafe { libc::prctl(operation, value, flags, UNUSED, UNUSED) }
+    unsafe { libc::prctl(operation, value, UNUSED, UNUSED, UNUSED) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn is_restricted() -> bool {
+        prctl(libc::PR_GET_THP_DISABLE, 0) > 0
+    }
 
     /// Regression test: the allocator's `no_thp` feature only omits its own request for huge pages.
     #[test]

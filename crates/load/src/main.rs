@@ -30,6 +30,10 @@ struct Options {
     /// Connects each client to all servers, and sends each command to the server of its key.
     #[arg(long, conflicts_with = "fill")]
     cluster: bool,
+    /// Prints this many commands instead of sending them, each after its length in four big-endian bytes. They are the
+    /// same in every run with the same seed.
+    #[arg(long, conflicts_with = "fill")]
+    print: Option<u32>,
     #[arg(long, default_value_t = 50)]
     clients: usize,
     /// The number of commands that a client sends before it reads their replies.
@@ -49,6 +53,10 @@ fn run(options: &Options) -> io::Result<()> {
     let workload = Workload::new(options.load, &options.shape);
     let slots = options.cluster.then(|| run::fetch_slots(&options.addresses)).transpose()?;
     let run = Run::connect(&options.addresses, options.clients, slots, workload)?;
+    if let Some(count) = options.print {
+        return run.print(count);
+    }
+
     let pace = options.rate.map_or(Pace::Pipeline(options.pipeline), Pace::Rate);
     let tally = match options.fill {
         true => run.fill()?,

@@ -17,6 +17,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of steps of the initial data that a client sends at once.
 const FILL_PIPELINE: usize = 32;
 
+/// The time of the first printed command, in Unix milliseconds.
+const PRINTED_FROM_MS: u64 = 1_800_000_000_000;
+
 /// When clients send their commands.
 #[derive(Clone, Copy)]
 pub(crate) enum Pace {
@@ -106,6 +109,19 @@ impl Run {
             }
         })?;
         Ok(self.tally)
+    }
+
+    /// Writes commands to the standard output, as if 100 of them were sent in each millisecond.
+    pub(crate) fn print(mut self, count: u32) -> io::Result<()> {
+        let mut output = io::BufWriter::new(io::stdout().lock());
+        let mut command = Vec::new();
+        for number in 0..count {
+            command.clear();
+            self.workload.next(PRINTED_FROM_MS + u64::from(number / 100), &mut command);
+            output.write_all(&(command.len() as u32).to_be_bytes())?;
+            output.write_all(&command)?;
+        }
+        output.flush()
     }
 
     pub(crate) fn measure(mut self, pace: Pace, duration: Duration) -> io::Result<Tally> {

@@ -175,7 +175,12 @@ impl<'r> Context<'_, 'r> {
         {
             let mut seen = self.seen.borrow_mut();
             if !seen.iter().any(|seen| *seen.key == *key) {
-                seen.push(ReadCollection { key: key.into(), tag: record.tag, all, part: None });
+                seen.push(ReadCollection {
+                    key: SmallVec::from_slice(key),
+                    tag: record.tag,
+                    all,
+                    part: None,
+                });
             }
         }
         Ok(found)

@@ -6,7 +6,6 @@ use crate::view::TAG_STRING;
 use crate::write_limits::PIECE_BYTES;
 use bytes::Bytes;
 use std::borrow::Borrow;
-use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 
 /// The maximum number of effects (puts and deletes) that are searched linearly. Longer lists get an index by
@@ -131,7 +130,7 @@ impl<'r> Effect<'r> {
 pub struct Effects<'r> {
     list: Vec<Effect<'r>>,
     /// Maps each changed key to its index in `list`. Empty while the list is short.
-    places: HashMap<Value<'r>, usize>,
+    places: foldhash::HashMap<Value<'r>, usize>,
     /// Whether all keys of the namespace are deleted first.
     clears: bool,
     /// The changes inside collections that are stored with one entry per element. The change to each

@@ -102,6 +102,11 @@ pub(crate) fn hex(whole: &[u8], fraction: &[u8], exponent: i64) -> (u128, i64, b
 /// Parses a double as Redis parses scores: decimal, hexadecimal or infinite; `None` for anything
 /// else, or out of range.
 pub(crate) fn parse(text: &[u8]) -> Option<f64> {
+    // Most scores are counts or timestamps. The conversion rounds to the nearest number, as parsing does.
+    if let Some(integer) = crate::number::parse_i64(text) {
+        return Some(integer as f64);
+    }
+
     let (number, spelled) = nearest(text)?;
     let fits = match spelled {
         NumberText::Infinite => true,

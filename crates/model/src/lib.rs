@@ -56,7 +56,9 @@ pub use command::keyspace::{SCAN_COUNT_DEFAULT, ScanOptions, check_flush, patter
 pub use command::part::STRING_BYTES_MAX;
 pub use command::rename::{cross_database_spec, restage};
 pub use command::replicate::{CHECK_POSITION, FLUSH, PATCH, PUBLISH_STAGED, READ_POSITION};
-pub use command::script::{script_name, script_words, with_caller_rules};
+pub use command::script::{
+    script_command_by_digest, script_command_by_text, script_name, script_words, with_caller_rules,
+};
 pub use context::{Context, evaluate, evaluate_at};
 pub use duration::duration_ms;
 pub use effects::{Effect, Effects, SpaceUse, Value};

@@ -88,7 +88,16 @@ impl Packed {
             Some((other, _)) => return Err(Unreadable::Encoding(*other)),
             None => return Err(Unreadable::Damaged),
         };
+
+        // Nearly all lengths take one byte, and skipping such elements needs only one check of the bounds each.
         let mut count = 0;
+        let mut at = 0;
+        while let Some(&length @ ..MORE) = rest.get(at) {
+            count += 1;
+            at += 1 + usize::from(length);
+        }
+
+        rest = rest.get(at..).ok_or(Unreadable::Damaged)?;
         while !rest.is_empty() {
             (_, rest) = first_element(rest).ok_or(Unreadable::Damaged)?;
             count += 1;
@@ -125,6 +134,20 @@ impl Packed {
     /// The elements in their order.
     pub(crate) fn iter(&self) -> Elements<'_> {
         Elements::new(self.value.get(1..).unwrap_or_default(), self.count)
+    }
+
+    /// Returns the elements of a hash from the value of `field` on, or `None` if it has no such field.
+    pub(crate) fn after_field(&self, field: &[u8]) -> Option<Elements<'_>> {
+        let mut rest = self.value.get(1..)?;
+        let mut left = self.count;
+        loop {
+            let (name, from_value) = first_element(rest)?;
+            if is_same(name, field) {
+                return Some(Elements::new(from_value, left - 1));
+            }
+            (_, rest) = first_element(from_value)?;
+            left -= 2;
+        }
     }
 
     /// Iterates over pairs: field and value, or score and member.
@@ -207,6 +230,13 @@ impl<'v> Run<'v> {
     }
 }
 
+/// Compares two names. Those of one collection often have the same length and differ at their end, which this finds
+/// without a call to `memcmp`.
+#[inline]
+pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
+    one.len() == other.len() && one.last() == other.last() && one == other
+}
+
 /// Splits `bytes` into the first element and the remaining bytes.
 #[inline]
 fn first_element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -217,6 +247,7 @@ fn first_element(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
+#[cold]
 fn long_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut length = 0u64;
     for (at, byte) in bytes.iter().take(LENGTH_BYTES_MAX).enumerate() {

@@ -49,10 +49,25 @@ fn crc16(bytes: &[u8]) -> u16 {
     rest.iter().fold(crc, |crc, byte| (crc << 8) ^ one[usize::from((crc >> 8) as u8 ^ byte)])
 }
 
+/// Looks at eight bytes at a time, which the standard library does only for slices that are longer than most keys.
+#[inline]
+fn has_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let has_brace = |word: &[u8; 8]| {
+        // Only a byte that is zero gets its high bit from the subtraction alone.
+        let differences = u64::from_ne_bytes(*word) ^ (ONES * u64::from(b'{'));
+        differences.wrapping_sub(ONES) & !differences & (ONES << 7) != 0
+    };
+
+    match key.last_chunk() {
+        Some(last) => has_brace(last) || key.as_chunks().0.iter().any(has_brace),
+        None => key.contains(&b'{'),
+    }
+}
+
 /// The part of the key that is hashed: the bytes between the first `{` and the next `}`, if it is not empty; else the whole key.
 pub fn hashed_part(key: &[u8]) -> &[u8] {
-    // Most keys have no tag, and this search looks at several bytes at a time.
-    if !key.contains(&b'{') {
+    if !has_brace(key) {
         return key;
     }
     let tag = key.iter().position(|byte| *byte == b'{').and_then(|open| {

@@ -90,11 +90,11 @@ const EMPTY: u16 = u16::MAX;
 static INDEX: [u16; INDEX_SLOTS] = index();
 
 const fn hash(name: &[u8]) -> usize {
-    // FNV-1a over the name in lower case.
+    // FNV-1a over the name without the bit by which the cases of a letter differ.
     let mut hash: u32 = 0x811c_9dc5;
     let mut at = 0;
     while at < name.len() {
-        hash = (hash ^ name[at].to_ascii_lowercase() as u32).wrapping_mul(0x0100_0193);
+        hash = (hash ^ (name[at] | 0x20) as u32).wrapping_mul(0x0100_0193);
         at += 1;
     }
     (hash ^ (hash >> 15)) as usize % INDEX_SLOTS
@@ -136,7 +136,11 @@ pub fn place(name: &[u8]) -> Option<usize> {
     let mut slot = hash(name);
     loop {
         let place = usize::from(*INDEX.get(slot)?);
-        if TABLE.get(place)?.name.as_bytes().eq_ignore_ascii_case(name) {
+        let own = TABLE.get(place)?.name.as_bytes();
+        // The names in the table are in lower case.
+        if own.len() == name.len()
+            && own.iter().zip(name).all(|(own, other)| *own == other.to_ascii_lowercase())
+        {
             return Some(place);
         }
         slot = (slot + 1) % INDEX_SLOTS;

@@ -20,6 +20,7 @@ mod reply;
 mod sandbox;
 mod script;
 mod stack;
+mod wrappers;
 
 pub use cache::{HashedText, Scripts};
 pub use functions::FunctionLibrary;

@@ -1,7 +1,8 @@
 //! A cache by digest with limits on size and count, which drops the least recently used values.
 
 use crate::script::Digest;
-use std::collections::{BTreeMap, HashMap};
+use foldhash::HashMap;
+use std::collections::BTreeMap;
 
 #[derive(Debug)]
 pub(crate) struct LruCache<V> {
@@ -23,7 +24,14 @@ struct CacheEntry<V> {
 
 impl<V: Clone> LruCache<V> {
     pub(crate) fn new(bytes_max: usize, entries_max: usize) -> LruCache<V> {
-        LruCache { bytes_max, entries_max, bytes: 0, known: HashMap::new(), order: BTreeMap::new(), uses: 0 }
+        LruCache {
+            bytes_max,
+            entries_max,
+            bytes: 0,
+            known: HashMap::default(),
+            order: BTreeMap::new(),
+            uses: 0,
+        }
     }
 
     /// Adds a value of size `bytes`, unless the digest is already cached or the value exceeds the limit by

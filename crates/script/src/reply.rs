@@ -157,21 +157,30 @@ impl<'m> Converter<'m> {
 
     fn table(&mut self, table: StackTable, depth: usize) -> mlua::Result<Reply> {
         let stack = self.stack;
-        if let Some(reply) = self.scalar(table)? {
+        if !stack.is_short_without_fields(table)?
+            && let Some(reply) = self.by_field(table, depth)?
+        {
             return Ok(reply);
         }
-        if let Some(map) = stack.field(table, "map", |fields| self.map(fields, depth))?? {
-            return Ok(map);
-        }
-        if let Some(set) = stack.field(table, "set", |members| self.set(members, depth))?? {
-            return Ok(set);
-        }
+
         let mut items = Vec::new();
         let mut convert = |item: Item<'_>| (!matches!(item, Item::Nil)).then(|| self.reply(item, depth));
         while let Some(item) = stack.element(table, items.len() + 1, &mut convert)? {
             items.push(item?);
         }
         Ok(Reply::Array(items))
+    }
+
+    /// Returns the reply for a table with a field that says what it stands for.
+    fn by_field(&mut self, table: StackTable, depth: usize) -> mlua::Result<Option<Reply>> {
+        let stack = self.stack;
+        if let Some(reply) = self.scalar(table)? {
+            return Ok(Some(reply));
+        }
+        if let Some(map) = stack.field(table, "map", |fields| self.map(fields, depth))?? {
+            return Ok(Some(map));
+        }
+        stack.field(table, "set", |members| self.set(members, depth))?
     }
 
     /// Returns a field of a table if it is a string, which counts towards the size of the reply.

@@ -10,9 +10,13 @@
 use mlua::{Error, Function, Lua, RegistryKey, Result, ffi};
 use std::ffi::c_int;
 use std::marker::PhantomData;
+use std::mem::MaybeUninit;
 
 /// The number of slots that a method may use above the values that it leaves on the stack.
 const SPARE_SLOTS: c_int = 4;
+
+/// Lua allows 200 nested calls from C, each of which has a frame. Fewer frames than this leave room for a finalizer.
+const SHALLOW_CALLS: c_int = 100;
 
 /// The main thread of a Lua state, which the handle keeps alive.
 pub(crate) struct MainThread {
@@ -186,6 +190,18 @@ impl Unlimited<'_> {
             0
         }
         let state = self.reserve()?;
+        // SAFETY: there is room for the thread, and Lua only writes to the record of the frame.
+        let is_shallow = unsafe {
+            // A coroutine also counts the calls of the threads that have resumed it.
+            let is_main = ffi::lua_pushthread(state) != 0;
+            ffi::lua_pop(state, 1);
+            let mut frame = MaybeUninit::<ffi::lua_Debug>::uninit();
+            is_main && ffi::lua_getstack(state, SHALLOW_CALLS, frame.as_mut_ptr()) == 0
+        };
+        if is_shallow {
+            return Ok(());
+        }
+
         // SAFETY: the call is protected, and there is room for its error.
         if unsafe { ffi::lua_cpcall(state, nothing, std::ptr::null_mut()) } == ffi::LUA_OK {
             return Ok(());
@@ -288,6 +304,31 @@ impl Unlimited<'_> {
     fn index_of(&self, table: StackTable) -> c_int {
         assert!(table.0 <= self.0.height() && matches!(self.0.item(table.0), Item::Table(_)));
         table.0
+    }
+
+    /// Returns whether a table has few entries, none of which has a string as its key. This is cheaper than looking up
+    /// several fields.
+    pub(crate) fn is_short_without_fields(&self, table: StackTable) -> Result<bool> {
+        const ENTRIES_MAX: usize = 8;
+
+        let table = self.index_of(table);
+        let state = self.reserve()?;
+        // SAFETY: there is room for a key and a value, and the key on top is nil or one of the table.
+        unsafe {
+            let height = ffi::lua_gettop(state);
+            ffi::lua_pushnil(state);
+            for _ in 0..=ENTRIES_MAX {
+                if ffi::lua_next(state, table) == 0 {
+                    return Ok(true);
+                }
+                ffi::lua_settop(state, height + 1);
+                if ffi::lua_type(state, -1) == ffi::LUA_TSTRING {
+                    break;
+                }
+            }
+            ffi::lua_settop(state, height);
+        }
+        Ok(false)
     }
 
     /// Passes a field of a table to `read`.

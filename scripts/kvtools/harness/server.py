@@ -25,6 +25,8 @@ class Server(ABC):
         # Additional flags and environment variables for every start.
         self.flags: list[str] = []
         self.environment: dict[str, str] = {}
+        # A program that runs the server, such as a profiler, with its flags.
+        self.wrapper: list[str] = []
         self._process: subprocess.Popen[bytes] | None = None
         self._log_offset = 0
 
@@ -39,7 +41,7 @@ class Server(ABC):
         with self.log.open("ab") as log:
             self._log_offset = log.tell()
             self._process = subprocess.Popen(
-                [*self.command(), *self.flags, *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                [*self.wrapper, *self.command(), *self.flags, *flags], stdin=subprocess.DEVNULL, stdout=log, stderr=log,
                 env=os.environ | self.environment, start_new_session=self.is_detached,
             )
 

@@ -3,6 +3,7 @@
 import random
 import sys
 from collections.abc import Callable
+from hashlib import sha1
 
 from kvtools.harness.resp import Command, encode, errors_in
 from kvtools.harness.server import Server
@@ -14,6 +15,12 @@ CLIENTS = 32
 KEYS = 20_000
 COUNTER = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return n"
 JOB = "local job = redis.call('RPOP', KEYS[1]) if job then redis.call('HSET', KEYS[2], 'job', cjson.encode({job, ARGV[1]})) end return job"
+STOCK = """
+local row = redis.call('HMGET', KEYS[1], 'left', 'sold')
+local left, sold = (tonumber(row[1]) or 100) - ARGV[1], (tonumber(row[2]) or 0) + ARGV[1]
+redis.call('HSET', KEYS[1], 'left', math.max(left, 0), 'sold', sold)
+return {left, sold}
+"""
 
 
 def name(kind: str, number: int) -> str:
@@ -26,6 +33,7 @@ def strings(draw: Callable[[int], int]) -> list[Command]:
     choices: list[Command] = [
         ("SET", key, "v" * draw(200), "EX", str(1 + draw(100))), ("SET", key, "v", "NX"), ("GET", key), ("APPEND", key, "more"), ("INCR", name("number", draw(KEYS))),
         ("MGET", *others), ("MSET", *pairs), ("DEL", *others), ("EXISTS", key), ("PEXPIRE", key, "500"), ("TTL", key), ("PING",), ("PUBLISH", "news", key),
+        ("GETEX", key, "PX", "90000"),
     ]
     return [choices[draw(len(choices))]]
 
@@ -52,7 +60,8 @@ def large_reads(draw: Callable[[int], int]) -> list[Command]:
     part, at = name("part", draw(10 * KEYS)), draw(1000)
     choices: list[Command] = [
         ("LRANGE", "queue", str(at), str(at + draw(200))), ("HGET", "table", part), ("SISMEMBER", "members", part), ("ZRANK", "ranking", part),
-        ("ZRANGEBYSCORE", "ranking", str(draw(1 << 30)), "+inf", "LIMIT", "0", "10"), ("HSCAN", "table", "0"),
+        ("ZRANGEBYSCORE", "ranking", str(draw(1 << 30)), "+inf", "LIMIT", "0", "10"), ("HSCAN", "table", "0"), ("ZSCORE", "ranking", part),
+        ("ZRANGE", "ranking", "0", str(draw(30)), "REV", "WITHSCORES"),
     ]
     return [choices[draw(len(choices))]]
 
@@ -66,6 +75,7 @@ def jobs(draw: Callable[[int], int]) -> list[Command]:
     waiting, active, stream = (f"{{jobs{number}}}:{kind}" for number in [draw(8)] for kind in ("waiting", "active", "stream"))
     choices: list[list[Command]] = [
         [("EVAL", COUNTER, "1", name("limit", draw(KEYS)), "60000")],
+        [("EVALSHA", sha1(STOCK.encode()).hexdigest(), "1", name("stock", draw(KEYS)), str(1 + draw(5)))],
         [("LPUSH", waiting, "job"), ("EVAL", JOB, "2", waiting, active, "worker")],
         [("MULTI",), ("LPUSH", waiting, "job"), ("HINCRBY", active, "count", "1"), ("EXEC",), ("BRPOP", waiting, "0.01")],
         [("XADD", stream, "MAXLEN", "~", "1000", "*", "job", "v" * 50), ("XREVRANGE", stream, "+", "-", "COUNT", "3")],
@@ -82,6 +92,7 @@ def send_mix(server: Server, share: float) -> None:
     """Sends the fraction `share` of a full run: half of each family's steps singly, half in pipelines of 16.
     """
     draw = random.Random(1).randrange
+    server.call("SCRIPT", "LOAD", STOCK)
     connections = [server.connect(timeout=60) for _ in range(CLIENTS)]
     for family, steps in FAMILIES:
         for pipeline in (1, 16):

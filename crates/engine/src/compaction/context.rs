@@ -66,7 +66,7 @@ impl CompactionContext {
         let (expiry_floor, notes_floor) = (tree.floor(FloorKind::Expiry), tree.floor(FloorKind::Notes));
         let collected = tree.floor(FloorKind::Gc);
         let present = present_of(shared, tree, floor);
-        drop(shared.writer.lock());
+        drop(crate::schedule::lock(&shared.writer));
         let sources = tree.sources.load_full();
         if shared.is_replaying() {
             let rules = Rules::of_replay(&sources, shared.snapshots.sequences());

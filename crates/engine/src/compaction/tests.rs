@@ -123,7 +123,7 @@ fn compaction_preserves_snapshots_and_the_history_above_the_floor() {
 #[test]
 fn rows_cached_before_a_clear_do_not_reappear_after_compaction() {
     let dir = TempDir::new().unwrap();
-    // Use enough memory to enable the row cache.
+    // Use enough memory for hot objects.
     let settings = Settings { memory_bytes: 64 << 20, background_threads: false, ..Settings::of_server() };
     let store = Store::open(dir.path(), settings, Parts::real()).unwrap();
     let tree = store.tree("t", TreeSettings::newest_only()).unwrap();

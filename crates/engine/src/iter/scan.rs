@@ -104,7 +104,6 @@ type WinningEntry = (Head, Bytes);
 enum BlobHandling {
     Read,
     Empty,
-    LeftOut,
 }
 
 /// The outcome of advancing a scan, with an entry if there is a key to return.
@@ -201,11 +200,6 @@ impl Scan {
     #[must_use]
     pub fn keys_only(self) -> Scan {
         Scan { apart: BlobHandling::Empty, ..self }
-    }
-
-    /// Skips keys whose values are in blob files.
-    pub(crate) fn without_blobs(self) -> Scan {
-        Scan { apart: BlobHandling::LeftOut, ..self }
     }
 
     /// Adds up the sizes of the remaining entries of a forward scan, for [`Tree::live_bytes`](crate::Tree::live_bytes).
@@ -406,8 +400,7 @@ impl EntryFilter<'_> {
     /// Returns whether the scan includes a key with this winning entry.
     fn has(&self, head: &Head) -> bool {
         let is_cleared = self.cleared.is_some_and(|cleared| cleared.deletes(head));
-        let is_left_out = head.kind == Kind::BlobPointer && self.apart == BlobHandling::LeftOut;
-        !is_cleared && !is_left_out && (self.tombstones || FoundKind::of(head.kind) == FoundKind::Value)
+        !is_cleared && (self.tombstones || FoundKind::of(head.kind) == FoundKind::Value)
     }
 
     fn found(&self, key: &[u8], (head, payload): WinningEntry) -> Result<Found> {

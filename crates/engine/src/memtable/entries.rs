@@ -66,12 +66,34 @@ pub(super) struct Entry {
     expires_at: Option<u64>,
     /// The key's next entry in internal order.
     next: AtomicU32,
+    /// By how much the memtable's last sequence was ahead of `sequence` when the entry was inserted.
+    delay: u32,
 }
 
 impl Entry {
     pub(super) fn new(bytes: Bytes, key_len: u16, head: &Head) -> Entry {
         let &Head { version, sequence, kind, late, expires_at, tag } = head;
-        Entry { bytes, key_len, kind, late, tag, version, sequence, expires_at, next: AtomicU32::new(NONE) }
+        Entry {
+            bytes,
+            key_len,
+            kind,
+            late,
+            tag,
+            version,
+            sequence,
+            expires_at,
+            next: AtomicU32::new(NONE),
+            delay: 0,
+        }
+    }
+
+    pub(super) fn set_inserted_at(&mut self, last_sequence: Sequence) {
+        self.delay = u32::try_from(last_sequence.saturating_sub(self.sequence)).unwrap_or(u32::MAX);
+    }
+
+    /// Returns a sequence that neither this entry nor any before it exceeds.
+    pub(super) fn inserted_at(&self) -> Sequence {
+        if self.delay == u32::MAX { Sequence::MAX } else { self.sequence + u64::from(self.delay) }
     }
 
     pub(super) fn key(&self) -> &[u8] {

@@ -7,7 +7,10 @@ use super::first_bytes::FirstBytes;
 use super::index::{Index, Slot};
 use super::order::Order;
 use super::survivors::survivors;
-use super::{Keys, Memtable, MemtableEntry, RangeCursor, ShadowPredicate, Summary, Visit, VisitWithKey};
+use super::{
+    FLUSH_COST_EACH, FLUSH_COST_ENTRIES, Keys, Memtable, MemtableEntry, RangeCursor, ShadowPredicate,
+    Summary, Visit, VisitWithKey,
+};
 use crate::error::Result;
 use crate::options::KeySections;
 use crate::prefetch::prefetch_all;
@@ -42,6 +45,7 @@ pub(crate) struct HashMemtable {
     notes: RwLock<SideMap>,
     clears: RwLock<SideMap>,
     bytes: AtomicU64,
+    reserved_bytes: AtomicU64,
     side_entries: AtomicU64,
     first_sequence: AtomicU64,
     last_sequence: AtomicU64,
@@ -114,11 +118,12 @@ impl HashMemtable {
 
     fn insert_data(&self, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64 {
         let (bytes, kept) = self.arena.lock().keep(key, payload);
-        let entry = Entry::new(bytes, u16::try_from(key.len()).unwrap_or(u16::MAX), head);
+        let mut entry = Entry::new(bytes, u16::try_from(key.len()).unwrap_or(u16::MAX), head);
+        entry.set_inserted_at(self.last_sequence.load(Relaxed));
         let (slot, indexed) = self.index.slot(hash);
         let mut before = None;
         let mut behind = slot.as_ref().and_then(Slot::first);
-        // Insert after all higher versions; the new entry always has the highest sequence. It nearly always
+        // Insert after all higher versions; the new entry has the highest sequence of its key. It nearly always
         // has the highest version too, and then no other entry needs to be read.
         if head.version < self.highest_version.load(Relaxed) {
             while let Some(other) = behind
@@ -159,7 +164,7 @@ impl HashMemtable {
         if self.first_sequence.load(Relaxed) == 0 {
             self.first_sequence.store(head.sequence, Relaxed);
         }
-        self.last_sequence.store(head.sequence, Relaxed);
+        raise(&self.last_sequence, head.sequence);
     }
 }
 
@@ -181,6 +186,19 @@ impl Memtable for HashMemtable {
         };
         add(&self.bytes, taken);
         taken
+    }
+
+    fn cover(&self, head: &Head) {
+        self.count(Space::Data, head);
+    }
+
+    fn reserve(&self, bytes: u64) {
+        self.reserved_bytes.store(bytes, Relaxed);
+    }
+
+    fn has_costly_garbage(&self) -> bool {
+        let entries = u64::from(self.entries.len()) + self.side_entries.load(Relaxed);
+        self.crossed.load(Relaxed) >= FLUSH_COST_ENTRIES + entries * FLUSH_COST_EACH
     }
 
     fn prefetch(&self, hash: u64) {
@@ -269,8 +287,9 @@ impl Memtable for HashMemtable {
         each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         let newest_first = (0..self.entries.len()).rev().filter_map(|index| self.entries.get(index));
-        let later = newest_first.take_while(|entry| entry.head().sequence > after);
-        later.filter(|entry| entry.head().sequence <= upto).try_for_each(|entry| each(entry.key()))
+        let later = newest_first.take_while(|entry| entry.inserted_at() > after);
+        let is_between = |entry: &&Entry| after < entry.head().sequence && entry.head().sequence <= upto;
+        later.filter(is_between).try_for_each(|entry| each(entry.key()))
     }
 
     fn sample(&self, step: usize, keys: &mut Vec<Bytes>) {
@@ -303,7 +322,7 @@ impl Memtable for HashMemtable {
 
     fn summary(&self) -> Summary {
         Summary {
-            bytes: self.bytes.load(Relaxed),
+            bytes: self.bytes.load(Relaxed).max(self.reserved_bytes.load(Relaxed)),
             entries: u64::from(self.entries.len()) + self.side_entries.load(Relaxed),
             first_sequence: self.first_sequence.load(Relaxed),
             last_sequence: self.last_sequence.load(Relaxed),
@@ -312,7 +331,6 @@ impl Memtable for HashMemtable {
             has_retracts: self.has_retracts.load(Relaxed),
             tombstones: self.tombstones.load(Relaxed),
             largest_tombstone: self.largest_tombstone.load(Relaxed),
-            crossed: self.crossed.load(Relaxed),
         }
     }
 }

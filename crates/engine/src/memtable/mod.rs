@@ -1,5 +1,5 @@
 //! Memtables, which hold the newest entries of a tree in memory. They support one writer at a time, the
-//! holder of the store's writer lock, and any number of readers.
+//! holder of the tree's lock, and any number of readers.
 
 mod entries;
 mod first_bytes;
@@ -45,6 +45,17 @@ pub(crate) trait Memtable: Send + Sync {
     /// Adds an entry and returns the newly allocated bytes. Only one thread may call this at a time. `hash`
     /// is the [`key_hash`](crate::checksum::key_hash) of the key.
     fn insert(&self, space: Space, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64;
+
+    /// Includes an entry in the summary before it is inserted. It may be inserted after later entries of other keys, or
+    /// never.
+    fn cover(&self, head: &Head);
+
+    /// Makes the summary report at least this size, which includes the entries that are yet to be inserted.
+    fn reserve(&self, bytes: u64);
+
+    /// Returns whether scans have spent more time skipping garbage than a flush would take. A flush drops old
+    /// versions and lets compaction remove the tombstones.
+    fn has_costly_garbage(&self) -> bool;
 
     /// Prefetches the index slot for a lookup or insertion of a key with this hash.
     fn prefetch(&self, hash: u64);
@@ -132,8 +143,6 @@ pub(crate) struct Summary {
     /// The number of tombstones of keys, and their highest version.
     pub(crate) tombstones: u64,
     pub(crate) largest_tombstone: Version,
-    /// The number of dead entries that scans have skipped.
-    pub(crate) crossed: u64,
 }
 
 impl Summary {
@@ -142,11 +151,5 @@ impl Summary {
     pub(crate) fn is_mostly_deleted(&self, floor: Version) -> bool {
         self.tombstones >= TOMBSTONES_MIN.max(self.entries / TOMBSTONES_PART)
             && self.largest_tombstone <= floor
-    }
-
-    /// Returns whether scans have spent more time skipping garbage than a flush would take. A flush drops old
-    /// versions and lets compaction remove the tombstones.
-    pub(crate) fn has_costly_garbage(&self) -> bool {
-        self.crossed >= FLUSH_COST_ENTRIES + self.entries * FLUSH_COST_EACH
     }
 }

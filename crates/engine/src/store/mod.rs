@@ -3,6 +3,7 @@
 mod admission;
 mod checkpoint;
 mod format;
+mod prefetch;
 mod replay;
 mod scrub;
 mod shared;
@@ -61,44 +62,7 @@ impl Store {
     /// Sets how much of [`Settings::memory_bytes`] the caller currently uses for other purposes. The caches
     /// shrink by that amount, as far as they can.
     pub fn lend_memory(&self, bytes: u64) {
-        let shared = &*self.shared;
-        let Some(rows) = &shared.rows else {
-            shared.files.cache.lend(bytes, 0);
-            return;
-        };
-        let left_bytes = shared.files.cache.lend(bytes, rows.bytes());
-        // Resizing the row cache needs the writer lock, whose holder may be waiting for the disk. Do not
-        // block: the caller will call again soon.
-        if let Some(parts) = rows.parts_for(left_bytes)
-            && let Some(_writer) = shared.writer.try_lock()
-        {
-            rows.resize(parts);
-        }
-    }
-
-    /// Prefetches the memory that lookups of these keys will need, so that their CPU cache misses overlap.
-    /// This pays off from about four keys. The keys are given by their [`key_hash`](crate::key_hash).
-    pub fn load_early(&self, hashes: &[u64]) {
-        if let Some(rows) = &self.shared.rows {
-            rows.load_early(hashes);
-        }
-    }
-
-    /// Like [`Store::load_early`], for keys that are about to be [read and written](Tree::get_to_write). Each
-    /// hash is given with its tree.
-    pub fn load_early_to_write<'t>(&self, keys: impl Iterator<Item = (&'t Tree, u64)>) {
-        let keys: Vec<_> = keys.map(|(tree, hash)| (tree.state().active(), hash)).collect();
-        let in_memory = || keys.iter().filter_map(|(memtable, hash)| Some((memtable.as_ref()?, *hash)));
-        // Run each step for all keys before the next step, so that the cache misses overlap.
-        in_memory().for_each(|(memtable, hash)| memtable.prefetch(hash));
-        let mut hashes: Vec<_> = keys.iter().map(|(_, hash)| *hash).collect();
-        self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&hashes));
-        let mut memtables = keys.iter().map(|(memtable, _)| memtable.as_ref());
-        // Prefetch from the row cache only for keys that are not in the memtables, because a writer's lookup
-        // searches the memtables first.
-        hashes.retain(|hash| !memtables.next().flatten().is_some_and(|active| active.prefetch_entry(*hash)));
-        self.load_early(&hashes);
-        in_memory().for_each(|(memtable, hash)| memtable.prefetch_content(hash));
+        self.shared.files.cache.lend(bytes);
     }
 
     /// Returns the store's directory.
@@ -189,7 +153,7 @@ impl Store {
     }
 
     /// Runs one step of background work, for stores without background threads. Syncs the log and, if needed,
-    /// runs one flush, compaction or warming step, subject to [`Settings::background_bytes_per_second`].
+    /// runs one flush or compaction, subject to [`Settings::background_bytes_per_second`].
     /// Returns whether there may be more to do.
     ///
     /// # Errors
@@ -198,13 +162,13 @@ impl Store {
         self.shared.check_open()?;
         background::check_disk_space(&self.shared);
         self.shared.log.maintain();
-        self.shared.fit_rows();
+        self.shared.evict_objects();
         if background::turn(&self.shared)? {
             return Ok(true);
         }
         let more = self.shared.compact_some()?;
         self.shared.note_debt();
-        Ok(more || self.shared.warm_some())
+        Ok(more)
     }
 
     /// Closes the store: rejects further writes, makes all earlier writes durable, and records the clean
@@ -222,7 +186,7 @@ impl Closer {
         let shared = &self.shared;
         {
             let _naming = shared.naming.lock();
-            let _writer = shared.writer.lock();
+            let _writer = crate::schedule::lock(&shared.writer);
             if shared.closed.swap(true, AcqRel) {
                 return Ok(());
             }

@@ -1,7 +1,6 @@
 //! Replays the log into memtables when a store is opened.
 
 use super::Shared;
-use super::write::insert_operation;
 use crate::error::Result;
 use crate::mutations::{Mutation, is_mutated};
 use crate::options::WalRetention;
@@ -36,10 +35,9 @@ impl Replay for Replayer<'_> {
             return Err(log_without_manifest(&shared.path, &log_dir()));
         }
 
-        let (last, added, count) =
+        let (last, count) =
             shared.replay_record(first, record).map_err(|what| bad_record(&log_dir(), first, what))?;
         self.operations += count;
-        shared.stall.add(added);
         shared.published.store(last, Release);
 
         if shared.stall.excess() > 0 && shared.stall.used() >= self.flush_from {
@@ -84,11 +82,12 @@ impl Shared {
         Ok((recovered, replayer.operations))
     }
 
-    /// Returns the record's last sequence, the memory used, and the number of operations that were not in
+    /// Returns the record's last sequence, and the number of operations that were not in
     /// tables yet. For a malformed record, the error describes what was expected.
-    fn replay_record(&self, first: Sequence, record: &[u8]) -> Result<(Sequence, u64, u64), &'static str> {
+    fn replay_record(&self, first: Sequence, record: &[u8]) -> Result<(Sequence, u64), &'static str> {
         let trees = self.trees.read();
-        let (mut last, mut added, mut count) = (first, 0, 0);
+        let mut last = first;
+        let mut count = 0;
         for (sequence, operation) in (first..).zip(Operations::new(record)) {
             let operation = operation?;
             last = sequence;
@@ -100,19 +99,20 @@ impl Shared {
             if sequence > state.flushed.load(Acquire) {
                 let hash =
                     if operation.space == Space::Data { self.settings.index_hash(operation.key) } else { 0 };
-                let memtable = state.writable(self.settings.sections);
-                added += insert_operation(state, &*memtable, &operation, hash, first, sequence).0;
+                let mut locked = self.lock(state);
+                locked.apply(&operation, hash, first, sequence, false);
+                locked.account();
                 count += 1;
             }
         }
-        Ok((last, added, count))
+        Ok((last, count))
     }
 
     /// Returns the trees with the largest memtables, as many as must be flushed to get back within the budget.
     fn largest_trees(&self) -> Vec<Arc<TreeState>> {
         let mut excess = self.stall.excess();
         let mut trees: Vec<_> =
-            self.tree_states().into_iter().map(|tree| (tree.memory().bytes, tree)).collect();
+            self.tree_states().into_iter().map(|tree| (tree.memtables_summary().bytes, tree)).collect();
         trees.sort_by_key(|(bytes, tree)| (std::cmp::Reverse(*bytes), tree.id));
         let mut chosen = Vec::new();
         for (bytes, tree) in trees {

@@ -1,13 +1,13 @@
 //! The state shared by all handles, trees and background threads of a store.
 
 use crate::ballast::Ballast;
-use crate::cache::Rows;
 use crate::compaction::Compactions;
 use crate::counters::Counters;
 use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::idle_trees::IdleTracker;
 use crate::mutations::{Mutation, is_mutated};
+use crate::objects::EvictionHand;
 use crate::options::{Parts, Settings, WalRetention};
 use crate::panics::Changing;
 use crate::rate_limiter::RateLimiter;
@@ -20,7 +20,6 @@ use crate::tree::TreeState;
 use crate::types::{Sequence, TreeId};
 use crate::version::{Change, Files, FloorKind, StoreState, VersionSet};
 use crate::wal::{Log, write_catalog};
-use crate::warming::Warming;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -40,7 +39,7 @@ pub(crate) struct Shared {
     /// The writer lock. It is held while sequences are assigned, so that batches are logged, inserted and
     /// published in the same order. It is never held during a sync, because writers may hold latches.
     pub(crate) writer: Mutex<()>,
-    /// Everything up to this sequence is in the memtables of all trees.
+    /// Everything up to this sequence is in the memtables or hot objects of all trees.
     pub(crate) published: AtomicU64,
     pub(crate) trees: RwLock<Trees>,
     pub(crate) snapshots: Arc<Snapshots>,
@@ -52,9 +51,7 @@ pub(crate) struct Shared {
     pub(crate) rate_limiter: RateLimiter,
     pub(crate) signals: Arc<Signals>,
     pub(crate) counters: Counters,
-    /// The row cache.
-    pub(crate) rows: Option<Rows>,
-    pub(crate) warming: Warming,
+    pub(crate) eviction: EvictionHand,
     /// Ensures that only one flush runs at a time.
     pub(crate) flushing: Mutex<()>,
     /// Serializes the creation, dropping and renaming of trees.
@@ -109,7 +106,6 @@ impl Shared {
         let stall = Stall::new(&settings);
         let disk = Disk::new(&files, &parts.clock, &path, settings.disk_reserve_bytes);
         let rate_limiter = RateLimiter::new(settings.background_bytes_per_second);
-        let rows = Rows::new(settings.rows_bytes(), &files.cache);
         let signals = Arc::default();
         log.report_to(&signals);
         Shared {
@@ -129,8 +125,7 @@ impl Shared {
             rate_limiter,
             signals,
             counters: Counters::default(),
-            rows,
-            warming: Warming::default(),
+            eviction: EvictionHand::default(),
             flushing: Mutex::default(),
             naming: Mutex::default(),
             closed: AtomicBool::new(false),

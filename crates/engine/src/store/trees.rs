@@ -2,7 +2,6 @@
 
 use super::{Shared, Store};
 use crate::error::{Error, Result};
-use crate::mutations::{Mutation, is_mutated};
 use crate::options::TreeSettings;
 use crate::tree::{Sources, Tree, TreeState};
 use crate::version::{Change, TreeRecord};
@@ -111,7 +110,7 @@ impl Store {
         }
         let changes = states.values().map(|state| Change::TreeDropped { tree: state.id }).collect();
         shared.edit(changes, || {
-            let _writer = shared.writer.lock();
+            let _writer = crate::schedule::lock(&shared.writer);
             states.iter().for_each(|(name, state)| shared.forget_tree(name, state));
         })?;
         Ok(states.len())
@@ -152,10 +151,13 @@ impl Shared {
         trees.by_name.remove(name);
         trees.by_id.remove(&state.id);
         state.dropped.store(true, Release);
-        self.stall.sub(state.memory().bytes);
-        let voiding = (!is_mutated(Mutation::RowOutlivesTree)).then(|| state.era.invalidate());
+
+        let mut locked = self.lock(state);
+        locked.forget_everything();
+        self.stall.sub(state.memtables_summary().bytes);
         let sources = state.sources.swap(Arc::new(Sources::default()));
-        drop(voiding);
+        drop(locked);
+
         sources.tables().for_each(|table| table.remove_when_unused());
         sources.blobs.iter().for_each(|blob| blob.remove_when_unused());
     }

@@ -4,26 +4,20 @@
 use super::admission::Admission;
 use super::{Shared, Store};
 use crate::batch::{Batch, BatchTree};
-use crate::cache::RowWriteGuard;
 use crate::error::{Error, Result};
-use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
+use crate::objects::{LockedTree, Superseding};
 use crate::panics::Changing;
-use crate::record::{CLEAR_BELOW_TAG, Operation, Operations};
-use crate::sst::Head;
-use crate::tree::{TreeState, clear_payload};
-use crate::types::{Durability, Kind, Sequence, Space};
+use crate::record::Operations;
+use crate::schedule;
+use crate::types::{Durability, Sequence, Space};
 use crate::wal::Commit;
 use std::borrow::Borrow;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
 /// The maximum size of a batch that may no longer be rejected (see `Store::write_admitted`). Only the file
 /// formats limit such a batch.
 const ADMITTED_BYTES_MAX: u64 = u32::MAX as u64 - (1 << 20);
-
-/// The maximum number of keys of a batch to prefetch. More would evict each other from the CPU cache.
-const PREFETCHED_KEYS_MAX: usize = 4096;
 
 impl Store {
     /// Writes a batch atomically, without blocking. Readers see it when this returns, and the commit resolves
@@ -76,8 +70,8 @@ impl Store {
         if batch.is_empty() {
             return Ok(self.commit_at(self.visible(), durability));
         }
-        shared.prefetch(batch);
-        let writer = shared.writer.lock();
+        shared.prefetch_batch(batch);
+        let writer = schedule::lock(&shared.writer);
         shared.check_open()?;
         let bytes = batch.record.len() as u64;
         // Validate the batch's trees and versions before admission control, so that an invalid batch does not
@@ -93,19 +87,10 @@ impl Store {
         if is_mutated(Mutation::PublishedTooEarly) {
             shared.published.store(first + batch.operations - 1, Release);
         }
-        let mut rows = shared.rows.as_ref().map(|rows| rows.write(&batch.hashes));
-        let cleared =
-            batch.trees.iter().filter(|tree| tree.clears && !is_mutated(Mutation::RowOutlivesClear));
-        let voiding: Vec<_> = cleared.map(|tree| tree.state.era.invalidate()).collect();
-        if is_mutated(Mutation::RowKeptTooEarly) {
-            rows.take().into_iter().for_each(RowWriteGuard::published);
-        }
         shared.insert(batch, first)?;
         let last = first + batch.operations - 1;
+        schedule::switch_point();
         shared.published.store(last, Release);
-        // Let the batch's keys into the row cache again only now that lookups find the new entries.
-        rows.into_iter().for_each(RowWriteGuard::published);
-        drop(voiding);
         drop(writer);
         let counters = &shared.counters;
         counters.batches.fetch_add(1, Relaxed);
@@ -151,89 +136,54 @@ fn check_tree(tree: &BatchTree, takes_over: bool) -> Result<()> {
 }
 
 impl Shared {
-    /// Prefetches the index slots of a batch's keys in the hot rows and the memtables, before the writer lock
-    /// is taken.
-    fn prefetch(&self, batch: &Batch) {
-        let hashes = batch.hashes.get(..PREFETCHED_KEYS_MAX).unwrap_or(&batch.hashes);
-        self.rows.iter().for_each(|rows| rows.prefetch_index(hashes));
-        let mut hashes = hashes.iter();
-        for run in batch.hashed_trees.chunk_by(|one, other| one == other) {
-            let tree = run.first().and_then(|&at| batch.trees.get(at as usize));
-            let sources = tree.map(|tree| tree.state.sources.load());
-            let active = sources.as_ref().and_then(|sources| sources.active.as_ref());
-            hashes
-                .by_ref()
-                .take(run.len())
-                .for_each(|&hash| active.iter().for_each(|active| active.prefetch(hash)));
-        }
-    }
-
     fn insert(&self, batch: &Batch, first: Sequence) -> Result<()> {
-        let sections = self.settings.sections;
-        let trees: Vec<_> =
-            batch.trees.iter().map(|tree| (&tree.state, tree.state.writable(sections))).collect();
-        let mut added = 0;
+        let superseding = Superseding::new(self, first);
         let mut hashed = batch.hashes.iter().zip(&batch.hashed_trees);
+        // The tree of the previous operation, which usually is that of the next one too.
+        let mut current: Option<(usize, LockedTree<'_>)> = None;
+        let mut due_trees = Vec::new();
+
         for (sequence, operation) in (first..).zip(Operations::new(&batch.record)) {
             let operation =
                 operation.map_err(|expected| Error::Invalid(format!("a batch's record lacks {expected}")))?;
             let known = if operation.space == Space::Data { hashed.next() } else { None };
             let (hash, at) = match known {
-                Some((hash, at)) => (*hash, Some(*at as usize)),
-                None => (0, trees.iter().position(|(state, _)| state.id == operation.tree)),
-            };
-            let Some((state, memtable)) = at.and_then(|at| trees.get(at)) else {
-                return Err(Error::Invalid(
-                    "a batch's record refers to a tree that is not in the batch".into(),
-                ));
+                Some((hash, at)) => (*hash, *at as usize),
+                None => (0, batch.index_of(operation.tree)?),
             };
 
-            let (bytes, late) = insert_operation(state, &**memtable, &operation, hash, first, sequence);
-            added += bytes;
-            self.counters.operation(operation.kind, late);
+            if let Some((other, locked)) = current.take_if(|(other, _)| *other != at) {
+                due_trees.extend(self.finish_run(locked).then_some(other));
+            }
+            let tree = &batch.trees[at];
+            let (_, locked) = current.get_or_insert_with(|| {
+                let mut locked = self.lock(&tree.state);
+                if tree.supersedes {
+                    locked.drop_replaced(&superseding, tree.lowest);
+                }
+                (at, locked)
+            });
+            let is_late = locked.apply(&operation, hash, first, sequence, tree.supersedes);
+            self.counters.operation(operation.kind, is_late);
         }
-        self.after_insert(&trees, added);
+        if let Some((at, locked)) = current {
+            due_trees.extend(self.finish_run(locked).then_some(at));
+        }
+
+        // A tree with unstored entries is sealed by the flush thread, which writes them back piece by piece.
+        for &at in &due_trees {
+            self.lock(&batch.trees[at].state).try_seal();
+        }
+        if !due_trees.is_empty() || self.stall.used() >= self.disk.unflushed_bytes_max() {
+            self.signals.flush_wanted();
+        }
         Ok(())
     }
 
-    /// Seals memtables that have become large or whose garbage slows down scans, and wakes the flush thread.
-    fn after_insert(&self, trees: &[(&Arc<TreeState>, Arc<dyn Memtable>)], added: u64) {
-        let limit = self.settings.memtable_limit_bytes();
-        let mut wanted = self.stall.add(added) || self.stall.used() >= self.disk.unflushed_bytes_max();
-        for (state, memtable) in trees {
-            let summary = memtable.summary();
-            let wants_garbage_flush =
-                summary.has_costly_garbage() && state.sources.load().wants_garbage_flush();
-            wanted |= (summary.bytes >= limit || wants_garbage_flush) && state.seal();
-        }
-        if wanted {
-            self.signals.flush_wanted();
-        }
+    /// Ends consecutive operations on a tree. Returns whether its memtable should be sealed, because it has become large
+    /// or its garbage slows down scans.
+    #[inline]
+    fn finish_run(&self, mut locked: LockedTree<'_>) -> bool {
+        locked.account() >= self.settings.memtable_limit_bytes() || locked.wants_garbage_flush()
     }
-}
-
-/// Inserts one operation into its tree's memtable. Returns the memory used, and whether the write was late:
-/// its version was not above all versions in the tree's sealed memtables and tables.
-pub(super) fn insert_operation(
-    state: &TreeState,
-    memtable: &dyn Memtable,
-    operation: &Operation<'_>,
-    hash: u64,
-    batch: Sequence,
-    sequence: Sequence,
-) -> (u64, bool) {
-    let late = operation.space == Space::Data && operation.version <= state.sealed_largest.load(Relaxed);
-    let &Operation { space, kind, version, expires_at, tag, key, payload, .. } = operation;
-    let head = Head { version, sequence, kind, late, expires_at, tag };
-    if space == Space::Clears {
-        // A clear (a tombstone for the whole tree) also deletes the writes at its own version that precede
-        // `batch`, the first sequence of its batch. With 0, as for `Batch::clear_below`, it deletes none of
-        // them.
-        let batch = if tag == CLEAR_BELOW_TAG { 0 } else { batch };
-        let payload = if kind == Kind::Clear { &clear_payload(batch)[..] } else { &[] };
-        let added = memtable.insert(space, &head, 0, key, payload);
-        state.note_clear(&head, payload);
-        return (added, late);
-    }
-    (memtable.insert(space, &head, hash, key, payload), late)
 }

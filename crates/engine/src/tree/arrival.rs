@@ -98,8 +98,11 @@ impl Shared {
             changes.push(Change::RunAdded { tree: tree.id, number, run });
         }
 
-        let _voiding = (!is_mutated(Mutation::RowOutlivesArrival)).then(|| tree.era.invalidate());
         self.edit(changes, || {
+            let mut locked = self.lock(tree);
+            if !is_mutated(Mutation::ObjectOutlivesArrival) {
+                locked.forget_objects();
+            }
             tree.sources.rcu(|sources| {
                 let mut next = Sources::clone(sources);
                 let mut levels = Levels::clone(&next.levels);

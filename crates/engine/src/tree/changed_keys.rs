@@ -3,6 +3,7 @@
 use super::{Tree, Wanted};
 use crate::error::Result;
 use crate::iter::{Bounds, Cursor as _, Merge, Visibility};
+use crate::objects::first_bytes_of;
 use crate::snapshot::Snapshot;
 use crate::sst::Reading;
 use crate::types::{Sequence, Space, TreeId, Version};
@@ -71,7 +72,14 @@ impl Tree {
     ) -> Result<Option<Vec<Bytes>>> {
         let earlier = baseline.snapshot.sequence().min(snapshot.sequence());
         let later = baseline.snapshot.sequence().max(snapshot.sequence());
-        let sources = (earlier < later).then(|| self.pin(&View::newest().of(snapshot)).0);
+        let mut sources = None;
+        if earlier < later {
+            let keys = first_bytes_of(&Bounds::prefix(prefix));
+            let Some((pinned, _)) = self.pin_keys(&keys, &View::newest().of(snapshot), self.access()) else {
+                return Ok(None);
+            };
+            sources = Some(pinned);
+        }
         self.state.check_readable(Version::MAX)?;
         if baseline.tree != self.id()
             || baseline.unlogged_changes != self.state.unlogged_changes.load(Acquire)

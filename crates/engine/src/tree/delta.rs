@@ -3,6 +3,8 @@
 use super::{Sources, Tree, Wanted};
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Cursor, Merge, Visibility};
+use crate::objects::ALL_KEYS;
+use crate::sst::Access;
 use crate::sst::{Head, Reading};
 use crate::types::{Kind, Sequence, Space, Version};
 use crate::version::FloorKind;
@@ -53,7 +55,7 @@ impl Tree {
     /// `HistoryGone` if a tombstone above `since` was already dropped, because the replica would keep deleted
     /// data. `Io` and `Damaged` from reading files; the iterator can also return these, and then ends.
     pub fn delta(&self, since: Version, view: &View<'_>) -> Result<Delta> {
-        let (pin, upto) = self.pin(view);
+        let (pin, upto) = self.pin_keys(&ALL_KEYS, view, Access::Wait).ok_or(Error::WouldRead)?;
         self.state.check_readable(view.at)?;
         let gone = self.state.floor(FloorKind::Gc);
         if since < gone {

@@ -1,75 +1,48 @@
-//! Point lookups, which search the row cache, the memtables and the tables.
+//! Point lookups, which search the hot objects, the memtables and the tables.
 
 use super::{Sources, Tree, Wanted};
-use crate::cache::{Answer, AppendHeader, RowKey, RowLookup, Rows};
 use crate::error::Result;
 use crate::iter::{ENTRY_OVERHEAD_BYTES, Lookup, Step, Visibility};
 use crate::mutations::{Mutation, is_mutated};
+use crate::objects::{AdmissionTicket, Object};
 use crate::options::PurgeKeys;
 use crate::sst::{Access, BlobPointer, Head, Lookup as TableLookup, LookupOutcome};
 use crate::types::{Kind, Sequence, Version};
 use crate::version::{LEVELS, TableFile};
 use crate::view::{Cached, Found, FoundKind, FoundVersion, View};
+use arc_swap::Guard;
 use bytes::Bytes;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
-/// The key and options of a lookup.
-struct LookupRequest<'t, 'k> {
+/// Whether the entry that a lookup finds in the memtables or tables becomes a hot object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Admit {
+    IfNewest,
+    Never,
+}
+
+/// A lookup that no hot object has answered.
+struct LookupRequest<'k> {
     key: &'k [u8],
     hash: u64,
-    /// Where to cache the result: the row cache, the row's key, and the key's write counter before the
-    /// lookup.
-    keeps: Option<(&'t Rows, RowKey<'k>, u64)>,
-    /// Whether only the memtables are searched.
-    in_memtables: bool,
-    /// Whether a row cache miss counts towards triggering a cache warm-up. A writer's lookup does not,
-    /// because the key is about to change.
-    warms: bool,
+    /// Holding these keeps a blob file that the found entry refers to from being removed before it is read.
+    sources: Guard<Arc<Sources>>,
+    upto: Sequence,
+    ticket: Option<AdmissionTicket>,
+}
+
+enum Begun<'k, T> {
+    Answered(T),
+    Request(LookupRequest<'k>),
 }
 
 impl Tree {
     pub(super) fn get_by(&self, key: &[u8], view: &View<'_>, access: Access) -> Result<Cached> {
-        let sought = match self.look_in_rows(key, view, Rows::get) {
-            Ok(answer) => return Ok(Cached::Ready(answer.map(|(head, value)| found(&head, value.into())))),
-            Err(sought) => sought,
-        };
-        self.get_from_sources(&sought, view, access)
-    }
-
-    /// Prepares a lookup in the memtables only, and prefetches the row cache's index bucket that the
-    /// following write will change.
-    fn sought_by_writer<'k>(&self, key: &'k [u8]) -> LookupRequest<'_, 'k> {
-        let hash = self.index_hash(key);
-        self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
-        LookupRequest { key, hash, keeps: None, in_memtables: true, warms: false }
-    }
-
-    /// Looks up the newest entry for a caller that is about to write the key.
-    pub(super) fn get_by_writer(&self, key: &[u8]) -> Result<Cached> {
-        let (sought, view) = (self.sought_by_writer(key), View::newest());
-        if let found @ Cached::Ready(_) = self.get_from_sources(&sought, &view, Access::Cached)? {
-            return Ok(found);
-        }
-        match self.look_in_rows(key, &view, Rows::get) {
-            Ok(answer) => Ok(Cached::Ready(answer.map(|(head, value)| found(&head, value.into())))),
-            Err(sought) => {
-                self.get_from_sources(&LookupRequest { warms: false, ..sought }, &view, Access::Cached)
-            }
-        }
-    }
-
-    /// Looks up the newest version for a caller that is about to write the key. Caches no row, because the
-    /// write would invalidate it.
-    pub(super) fn version_by_writer(&self, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
-        let (sought, view) = (self.sought_by_writer(key), View::newest());
-        if let found @ Cached::Ready(_) = self.version_from_sources(&sought, &view, Access::Cached)? {
-            return Ok(found);
-        }
-        match self.look_in_rows(key, &view, Rows::get_head) {
-            Ok(answer) => Ok(Cached::Ready(answer.map(|(head, ())| FoundVersion::of(&head)))),
-            Err(sought) => {
-                self.version_from_sources(&LookupRequest { keeps: None, ..sought }, &view, Access::Cached)
-            }
+        let copy = |object: &Object| found(&object.head(), Bytes::copy_from_slice(object.value()));
+        match self.begin_lookup(key, view, Admit::IfNewest, copy)? {
+            Begun::Answered(found) => Ok(Cached::Ready(Some(found))),
+            Begun::Request(request) => self.get_from_sources(&request, view, access),
         }
     }
 
@@ -77,41 +50,43 @@ impl Tree {
         &self,
         key: &[u8],
         out: &mut Vec<u8>,
-        begin: &AppendHeader<'_>,
+        begin: &dyn Fn(&mut Vec<u8>, usize),
     ) -> Result<Cached<Option<FoundVersion>>> {
         let view = View::newest();
-        let sought = match self.look_in_rows(key, &view, |rows, key| rows.append(key, out, begin)) {
-            Ok(answer) => return Ok(Cached::Ready(answer.map(|(head, ())| FoundVersion::of(&head)))),
-            Err(sought) => sought,
+        let mut append = |value: &[u8]| {
+            begin(out, value.len());
+            out.extend_from_slice(value);
         };
-        let Cached::Ready(found) = self.get_from_sources(&sought, &view, Access::Cached)? else {
+        let begun = self.begin_lookup(key, &view, Admit::IfNewest, |object| {
+            append(object.value());
+            FoundVersion::of(&object.head())
+        })?;
+        let request = match begun {
+            Begun::Answered(found) => return Ok(Cached::Ready(Some(found))),
+            Begun::Request(request) => request,
+        };
+
+        let Cached::Ready(found) = self.get_from_sources(&request, &view, Access::Cached)? else {
             return Ok(Cached::WouldRead);
         };
-        Ok(Cached::Ready(found.map(|Found { version, sequence, kind, value, expires_at, tag }| {
-            if kind == FoundKind::Value {
-                begin(out, value.len());
-                out.extend_from_slice(&value);
-            }
-            FoundVersion { version, sequence, kind, expires_at, tag }
-        })))
+        if let Some(found) = found.as_ref().filter(|found| found.kind == FoundKind::Value) {
+            append(&found.value);
+        }
+        Ok(Cached::Ready(found.map(|found| found.without_value())))
     }
 
-    /// Looks up a key in the memtables and tables, after a miss in the row cache.
     fn get_from_sources(
         &self,
-        sought: &LookupRequest<'_, '_>,
+        request: &LookupRequest<'_>,
         view: &View<'_>,
         access: Access,
     ) -> Result<Cached> {
-        // Hold a reference to the tree's current memtables and files, so that a blob file that the found
-        // entry refers to is not removed before it is read.
-        let sources = self.state.sources.load();
-        let Cached::Ready(answer) = self.find(&sources, sought, view, access)? else {
+        let Cached::Ready(answer) = self.find(request, view, access)? else {
             return Ok(Cached::WouldRead);
         };
         let Some((head, payload)) = answer else { return Ok(Cached::Ready(None)) };
         let value = match head.kind {
-            Kind::BlobPointer => sources.blobs.read(&payload, sought.key, head.version, access)?,
+            Kind::BlobPointer => request.sources.blobs.read(&payload, request.key, head.version, access)?,
             _ => Some(payload),
         };
         Ok(value.map_or(Cached::WouldRead, |value| Cached::Ready(Some(found(&head, value)))))
@@ -123,12 +98,15 @@ impl Tree {
     /// # Errors
     /// As [`Tree::get`].
     pub fn get_with_size(&self, key: &[u8], view: &View<'_>) -> Result<Option<(Found, u64)>> {
-        let sought =
-            LookupRequest { key, hash: self.index_hash(key), keeps: None, in_memtables: false, warms: false };
-        let sources = self.state.sources.load();
-        let Cached::Ready(Some((head, payload))) = self.find(&sources, &sought, view, Access::Wait)? else {
-            return Ok(None);
+        let copy = |object: &Object| (object.head(), Bytes::copy_from_slice(object.value()));
+        let (head, payload) = match self.begin_lookup(key, view, Admit::Never, copy)? {
+            Begun::Answered(entry) => entry,
+            Begun::Request(request) => match self.find(&request, view, Access::Wait)? {
+                Cached::Ready(Some(entry)) => entry,
+                _ => return Ok(None),
+            },
         };
+
         let (value_bytes, value) = match head.kind {
             Kind::BlobPointer => {
                 (BlobPointer::decode(&payload).map_or(0, |blob| blob.value_bytes), Bytes::new())
@@ -144,88 +122,81 @@ impl Tree {
         key: &[u8],
         view: &View<'_>,
         access: Access,
+        admit: Admit,
     ) -> Result<Cached<Option<FoundVersion>>> {
-        let sought = match self.look_in_rows(key, view, Rows::get_head) {
-            Ok(answer) => return Ok(Cached::Ready(answer.map(|(head, ())| FoundVersion::of(&head)))),
-            Err(sought) => sought,
+        let request = match self.begin_lookup(key, view, admit, |object| FoundVersion::of(&object.head()))? {
+            Begun::Answered(found) => return Ok(Cached::Ready(Some(found))),
+            Begun::Request(request) => request,
         };
-        self.version_from_sources(&sought, view, access)
-    }
-
-    fn version_from_sources(
-        &self,
-        sought: &LookupRequest<'_, '_>,
-        view: &View<'_>,
-        access: Access,
-    ) -> Result<Cached<Option<FoundVersion>>> {
-        let sources = self.state.sources.load();
-        Ok(match self.find(&sources, sought, view, access)? {
+        Ok(match self.find(&request, view, access)? {
             Cached::Ready(answer) => Cached::Ready(answer.map(|(head, _)| FoundVersion::of(&head))),
             Cached::WouldRead => Cached::WouldRead,
         })
     }
 
-    /// Returns the result from the row cache or, on a miss, the lookup to run on the memtables and tables.
-    /// The tree's list of memtables and tables must be loaded after this call.
-    fn look_in_rows<'t, 'k, T>(
-        &'t self,
+    /// Passes the key's hot object to `read` if the view sees it, and otherwise prepares the search of the sources.
+    #[inline]
+    fn begin_lookup<'k, T>(
+        &self,
         key: &'k [u8],
         view: &View<'_>,
-        look: impl FnOnce(&Rows, &RowKey<'_>) -> RowLookup<T>,
-    ) -> std::result::Result<Answer<T>, LookupRequest<'t, 'k>> {
+        admit: Admit,
+        read: impl FnOnce(&Object) -> T,
+    ) -> Result<Begun<'k, T>> {
         let hash = self.index_hash(key);
-        let newest = view.at == Version::MAX && view.hidden.is_empty() && view.snapshot.is_none();
-        let newest = newest && self.past_since.is_none() || is_mutated(Mutation::RowForAnyView);
-        let poisoned = || self.shared.log.is_poisoned() && !is_mutated(Mutation::RowAfterPoison);
-        let rows =
-            self.shared.rows.as_ref().filter(|_| newest && !poisoned() && !self.state.misses.are_expected());
-        let known = rows.zip(self.state.era.now()).map(|(rows, era)| {
-            let key = RowKey { tree: self.state.id, era, hash, key };
-            (rows, key, look(rows, &key))
-        });
-        match known {
-            Some((_, _, RowLookup::Answer(answer))) => {
-                self.state.misses.note(hash, false);
-                Ok(answer)
-            }
-            Some((rows, row, RowLookup::Unknown(Some(stamp)))) => Err(LookupRequest {
-                key,
-                hash,
-                keeps: Some((rows, row, stamp)),
-                in_memtables: false,
-                warms: true,
-            }),
-            _ => Err(LookupRequest { key, hash, keeps: None, in_memtables: false, warms: true }),
+        let mut locked = self.shared.lock(&self.state);
+        // An earlier state may have had a higher version of the key, which was then retracted. The log is checked after
+        // the sequence is taken, because its failure moves that sequence back.
+        let upto = self.read_sequence(view);
+        let is_present = (view.snapshot.is_none() || is_mutated(Mutation::ObjectForAnyView))
+            && (!self.shared.log.is_poisoned() || is_mutated(Mutation::ObjectAfterPoison));
+
+        let is_visible = |head: &Head| {
+            let is_admitted =
+                head.sequence <= upto && head.version <= view.at && !view.hidden.contains(&head.version);
+            is_present && (is_admitted || is_mutated(Mutation::ObjectForAnyView))
+        };
+        if let Some(object) = locked.object(hash, key, is_visible) {
+            self.state.check_readable(view.at)?;
+            return Ok(Begun::Answered(read(object)));
         }
+
+        // The sources are taken before the sequence, so they have no table from which a later write has removed an entry
+        // that this sequence sees.
+        let sources = self.state.sources.load();
+        let upto = self.read_sequence(view);
+        let is_newest =
+            is_present && view.at == Version::MAX && view.hidden.is_empty() && self.past_since.is_none();
+        let ticket = if is_newest && admit == Admit::IfNewest { locked.admission_ticket(upto) } else { None };
+        Ok(Begun::Request(LookupRequest { key, hash, sources, upto, ticket }))
     }
 
-    /// Searches the memtables and tables in `sources`. These were loaded before the read sequence is taken
-    /// here, so any writes that they lack are the most recent ones, never older ones.
+    /// Searches the memtables and tables.
     fn find(
         &self,
-        sources: &Sources,
-        sought: &LookupRequest<'_, '_>,
+        request: &LookupRequest<'_>,
         view: &View<'_>,
         access: Access,
-    ) -> Result<Cached<Answer<Bytes>>> {
-        let upto = view.snapshot.map_or_else(|| self.shared.visible(), |s| s.sequence());
+    ) -> Result<Cached<Option<(Head, Bytes)>>> {
+        crate::schedule::switch_point();
+        let sources = &**request.sources;
         self.state.check_readable(view.at)?;
-        let visibility = Visibility { at: view.at, upto, hidden: view.hidden };
+        let visibility = Visibility { at: view.at, upto: request.upto, hidden: view.hidden };
         let cleared = sources.clears.as_ref().and_then(|clears| clears.seen(&visibility));
+
         let mut lookup = Lookup::new(visibility);
-        let in_memory = find_in_memory(sources, sought, view.at, &mut lookup)?;
-        let key = TableLookup::new(sought.key, view.at, upto);
-        if in_memory != Some(Step::Done)
-            && (sought.in_memtables
-                || find_in_tables(sources, &key, access, &mut lookup)? == LookupOutcome::WouldRead)
+        let key = || TableLookup::new(request.key, view.at, request.upto);
+        if find_in_memory(request, view.at, &mut lookup)? != Some(Step::Done)
+            && find_in_tables(sources, &key(), access, &mut lookup)? == LookupOutcome::WouldRead
         {
             return Ok(Cached::WouldRead);
         }
         if let wanted @ Wanted::WithPast { .. } = self.wanted_by(sources, view)
-            && find_in_past(sources, wanted, &key, access, &mut lookup)? == LookupOutcome::WouldRead
+            && find_in_past(sources, wanted, &key(), access, &mut lookup)? == LookupOutcome::WouldRead
         {
             return Ok(Cached::WouldRead);
         }
+
         let mut answer = lookup.into_best();
         if let Some(cleared) = cleared
             && answer.as_ref().is_none_or(|(head, _)| cleared.deletes(head))
@@ -237,21 +208,26 @@ impl Tree {
                 Head { version, sequence, kind: Kind::Tombstone, late: false, expires_at: None, tag: 0 };
             answer = Some((head, Bytes::new()));
         }
-        if !sought.in_memtables && view.snapshot.is_none() {
-            self.state.misses.note(sought.hash, answer.is_none());
-        }
-        // Do not cache tombstones or purge markers: the row would outlive them when compaction drops them.
-        let is_marker = |keys: PurgeKeys| sought.key.starts_with(&[keys.marker]);
-        if let Some((rows, key, stamp)) = &sought.keeps
-            && !self.shared.settings.purge.is_some_and(is_marker)
-            && answer.as_ref().is_none_or(|(head, _)| head.kind == Kind::Value)
-            && rows.keep(key, *stamp, answer.as_ref().map(|(head, value)| (*head, &**value)))
-            && answer.is_some()
-            && sought.warms
-        {
-            self.shared.note_cold_read(in_memory != Some(Step::Done));
+
+        if let Some((head, value)) = &answer {
+            self.admit(request, head, value);
         }
         Ok(Cached::Ready(answer))
+    }
+
+    /// Makes the entry that a lookup has found a hot object, if it can be one and there is room.
+    fn admit(&self, request: &LookupRequest<'_>, head: &Head, value: &[u8]) {
+        let Some(ticket) = request.ticket else { return };
+        // The object of a purge marker would outlive it when compaction drops it.
+        let is_marker = |keys: PurgeKeys| request.key.starts_with(&[keys.marker]);
+
+        if Object::can_hold(head, request.key, value)
+            && !self.shared.settings.purge.is_some_and(is_marker)
+            && self.shared.files.cache.request_room_for_object()
+        {
+            let object = Object::new(head, request.key, value);
+            self.shared.lock(&self.state).admit(ticket, request.hash, object);
+        }
     }
 }
 
@@ -261,15 +237,10 @@ fn found(head: &Head, value: Bytes) -> Found {
 
 /// Offers the memtables' entries to the lookup and returns its last step, or `None` if they have no entry for
 /// the key.
-fn find_in_memory(
-    sources: &Sources,
-    sought: &LookupRequest<'_, '_>,
-    at: Version,
-    lookup: &mut Lookup<'_>,
-) -> Result<Option<Step>> {
+fn find_in_memory(request: &LookupRequest<'_>, at: Version, lookup: &mut Lookup<'_>) -> Result<Option<Step>> {
     let mut last = None;
-    for memtable in sources.memtables() {
-        memtable.lookup(sought.key, sought.hash, at, &mut |head, payload| {
+    for memtable in request.sources.memtables() {
+        memtable.lookup(request.key, request.hash, at, &mut |head, payload| {
             let step = lookup.offer(head, || Ok(payload()))?;
             last = Some(step);
             Ok(if step == Step::Next { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })

@@ -8,7 +8,6 @@ mod ingest;
 mod landmarks;
 mod live_bytes;
 mod lookup;
-mod misses;
 mod sample;
 mod scan;
 mod sidecar;
@@ -24,12 +23,14 @@ pub(crate) use state::{Sources, TreeState, Wanted, clear_payload};
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cursor, Merge, Range, ScanLimit};
 use crate::mutations::{Mutation, is_mutated};
+use crate::objects::{ALL_KEYS, FirstBytes, LockedTree};
 use crate::options::TreeSettings;
 use crate::sst::Access;
 use crate::store::Shared;
 use crate::types::{Kind, Sequence, Space, TreeId, Version};
 use crate::view::{Cached, Direction, Found, FoundVersion, View};
 use bytes::Bytes;
+use lookup::Admit;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -142,10 +143,6 @@ impl Tree {
     /// Makes the lookups, scans and writes of all handles fail with `Dropped` once the tree is dropped.
     pub fn fail_reads_when_dropped(&self) {
         self.state.fails_when_dropped.store(true, Release);
-        if self.state.dropped.load(Acquire) {
-            // Reads since the drop may have cached their keys as absent.
-            drop(self.state.era.invalidate());
-        }
     }
 
     /// Returns the entry that the view sees for a key, which may be a tombstone. May wait for the disk.
@@ -168,30 +165,25 @@ impl Tree {
         self.get_by(key, view, Access::Cached)
     }
 
-    /// Like [`Tree::get_cached`] on the newest state, for a caller that is about to write the key. It is
-    /// cheaper if the key was written recently: memtables are searched before hot rows, and a result from
-    /// them is not cached, because the write would invalidate it.
+    /// Like [`Tree::get_cached`] on the newest state, for a caller that is about to write the key.
     ///
     /// # Errors
     /// As [`Tree::get`].
     pub fn get_to_write(&self, key: &[u8]) -> Result<Cached> {
-        self.get_by_writer(key)
+        self.get_by(key, &View::newest(), Access::Cached)
     }
 
     /// Prefetches the memory that [`Tree::get_to_write`] and a write of the key access first. Does not block.
     pub fn prefetch_to_write(&self, key: &[u8]) {
-        let hash = self.index_hash(key);
-        let sources = self.state.sources.load();
-        self.shared.rows.iter().for_each(|rows| rows.prefetch_index(&[hash]));
-        sources.active.iter().for_each(|memtable| memtable.prefetch(hash));
+        self.shared.lock(&self.state).prefetch_for_write(self.index_hash(key));
     }
 
-    /// Like [`Tree::get_to_write`], but without the value. The result is never cached as a hot row.
+    /// Like [`Tree::get_to_write`], but without the value.
     ///
     /// # Errors
     /// As [`Tree::get`].
     pub fn version_to_write(&self, key: &[u8]) -> Result<Cached<Option<FoundVersion>>> {
-        self.version_by_writer(key)
+        self.version_by(key, &View::newest(), Access::Cached, Admit::Never)
     }
 
     /// Like [`Tree::get_cached`] on the newest state, but appends the value to `out`, for a reader that would
@@ -213,7 +205,7 @@ impl Tree {
     /// # Errors
     /// As [`Tree::get`].
     pub fn version_of(&self, key: &[u8], view: &View<'_>) -> Result<Option<FoundVersion>> {
-        match self.version_by(key, view, self.access())? {
+        match self.version_by(key, view, self.access(), Admit::IfNewest)? {
             Cached::Ready(found) => Ok(found),
             Cached::WouldRead => Err(Error::WouldRead),
         }
@@ -224,7 +216,7 @@ impl Tree {
     /// # Errors
     /// As [`Tree::get`].
     pub fn version_of_cached(&self, key: &[u8], view: &View<'_>) -> Result<Cached<Option<FoundVersion>>> {
-        self.version_by(key, view, Access::Cached)
+        self.version_by(key, view, Access::Cached, Admit::IfNewest)
     }
 
     /// Iterates over the newest visible entry of each key in a range, in ascending or descending key order.
@@ -250,8 +242,29 @@ impl Tree {
         self.range_within(Bounds::prefix(prefix), view, direction)
     }
 
-    fn pin(&self, view: &View<'_>) -> (Arc<Sources>, Sequence) {
-        self.state.pin(|| view.snapshot.map_or_else(|| self.shared.visible(), |s| s.sequence()))
+    /// Returns the tree's sources, and a read sequence up to which they have every entry that is not in a hot object.
+    fn pin(&self, _locked: &LockedTree<'_>, view: &View<'_>) -> (Arc<Sources>, Sequence) {
+        (self.state.sources.load_full(), self.read_sequence(view))
+    }
+
+    /// Like [`Tree::pin`], but the sources have every entry of `keys`. Returns `None` if that would take longer than
+    /// `access` allows.
+    fn pin_keys(
+        &self,
+        keys: &FirstBytes,
+        view: &View<'_>,
+        access: Access,
+    ) -> Option<(Arc<Sources>, Sequence)> {
+        if is_mutated(Mutation::ScanWithoutWriteBack) {
+            return Some(self.pin(&self.shared.lock(&self.state), view));
+        }
+        let locked = self.shared.lock_written_back(&self.state, keys, access)?;
+        Some(self.pin(&locked, view))
+    }
+
+    #[inline]
+    fn read_sequence(&self, view: &View<'_>) -> Sequence {
+        view.snapshot.map_or_else(|| self.shared.visible(), |snapshot| snapshot.sequence())
     }
 
     /// Returns the note (an opaque record that the caller stored with `Batch::note`) of exactly this version.
@@ -269,7 +282,7 @@ impl Tree {
     /// # Errors
     /// `Io` and `Damaged` from reading files.
     pub fn notes(&self, versions: impl RangeBounds<Version>) -> Result<Vec<(Version, Bytes)>> {
-        let (sources, upto) = self.pin(&View::default());
+        let (sources, upto) = self.pin(&self.shared.lock(&self.state), &View::default());
         let mut merge =
             Merge::new(sources.cursors(Space::Notes, &Bounds::all(), false)?, Space::Notes, false);
         let mut notes = Vec::new();
@@ -296,6 +309,8 @@ impl Tree {
     /// Estimates the number of entries in the present whose key begins with this byte, including old versions and
     /// tombstones. For tables written by release 0.1.0, all entries are counted.
     pub fn entries_with(&self, first: u8) -> u64 {
+        // Counted first, so that objects which are written back meanwhile are not missed.
+        let unstored = self.shared.lock(&self.state).unstored_count(&(first..=first)) as u64;
         let sources = self.state.sources.load();
         let in_memory = sources
             .memtables()
@@ -304,7 +319,7 @@ impl Tree {
             let properties = &table.meta.properties;
             properties.first_bytes.of(first).unwrap_or(properties.entries)
         });
-        in_memory.sum::<u64>() + in_tables.sum::<u64>()
+        unstored + in_memory.sum::<u64>() + in_tables.sum::<u64>()
     }
 
     /// Returns whether a table may have entries that expire at or after `from` and before `to`.
@@ -316,14 +331,15 @@ impl Tree {
 
     /// Returns the tree's statistics.
     pub fn stats(&self) -> TreeStats {
-        let memory = self.state.memory();
+        let unstored = self.shared.lock(&self.state).unstored_count(&ALL_KEYS) as u64;
+        let memory = self.state.memtables_summary();
         let sources = self.state.sources.load();
         let tables = sources.tables();
         let (count, entries, bytes) = tables.fold((0, 0, 0), |(count, entries, bytes), table| {
             (count + 1, entries + table.meta.properties.entries, bytes + table.meta.file_bytes)
         });
         TreeStats {
-            entries: memory.entries + entries,
+            entries: unstored + memory.entries + entries,
             memtable_bytes: memory.bytes,
             tables: count,
             table_bytes: bytes,

@@ -35,7 +35,7 @@ impl Tree {
         random_below: &mut dyn FnMut(u64) -> u64,
         is_wanted: &mut dyn FnMut(&[u8], &FoundVersion) -> bool,
     ) -> Result<Option<Bytes>> {
-        let (sources, _) = self.pin(view);
+        let (sources, _) = self.pin_keys(&(first..=first), view, self.access()).ok_or(Error::WouldRead)?;
         let weighted = weighted_sources(&sources, first);
         let total: u64 = weighted.iter().map(|(weight, _)| weight).sum();
         if total == 0 || !matches!(self.wanted_by(&sources, view), Wanted::All) {

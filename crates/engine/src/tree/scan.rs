@@ -3,6 +3,7 @@
 use super::{Tree, Wanted};
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Visibility, Waste};
+use crate::objects::first_bytes_of;
 use crate::sst::{Access, Reading};
 use crate::types::Space;
 use crate::view::{Direction, View};
@@ -63,7 +64,10 @@ impl Tree {
     /// Sorts all unsorted memtable entries in this key range, however many there are, so that
     /// [`Tree::scan_cached`] does not have to. Does not wait for the disk.
     pub fn bring_into_order<'k>(&self, keys: impl RangeBounds<&'k [u8]>) {
-        let Bounds { low, high } = owned(&keys);
+        let bounds = owned(&keys);
+        drop(self.shared.lock_written_back(&self.state, &first_bytes_of(&bounds), Access::Wait));
+
+        let Bounds { low, high } = bounds;
         for memtable in self.state.sources.load_full().memtables() {
             memtable.stretch((low.clone(), high.clone()), false, Access::Wait);
         }
@@ -77,14 +81,20 @@ impl Tree {
         access: Access,
         limit: ScanLimit,
     ) -> Result<Scan> {
-        let (pin, upto) = self.pin(view);
+        let pinned = self.pin_keys(&first_bytes_of(&bounds), view, access);
+        let is_complete = pinned.is_some();
+        let (pin, upto) = pinned.unwrap_or_else(|| self.pin(&self.shared.lock(&self.state), view));
         self.state.check_readable(view.at)?;
         let wanted = self.wanted_by(&pin, view);
         let backward = direction == Direction::Backward;
         let view = Visibility { at: view.at, upto, hidden: view.hidden.to_vec() };
         let cleared = pin.clears.as_ref().and_then(|clears| clears.seen(&view));
         let reading = if access == Access::Cached { Reading::Memory } else { Reading::Cache };
-        let (cursors, would_read) = match pin.cursors_of(Space::Data, &bounds, backward, wanted, reading) {
+        let cursors = match is_complete {
+            true => pin.cursors_of(Space::Data, &bounds, backward, wanted, reading),
+            false => Err(Error::WouldRead),
+        };
+        let (cursors, would_read) = match cursors {
             Err(Error::WouldRead) => (Vec::new(), true),
             cursors => (cursors?, false),
         };

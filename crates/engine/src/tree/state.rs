@@ -1,19 +1,19 @@
 //! The state shared by all handles of a tree: its memtables and files, and its garbage collection limits
 //! (floors).
 
-use super::misses::Misses;
 use crate::blob::BlobSet;
-use crate::cache::Generation;
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, TableCursor};
 use crate::memtable::{HashMemtable, Memtable, Summary};
+use crate::mutations::{Mutation, is_mutated};
+use crate::objects::TreeMemory;
 use crate::options::{KeySections, TreeSettings};
 use crate::sst::{Access, Head, Reading};
 use crate::types::{Kind, Sequence, Space, TreeId, Version};
 use crate::version::{Files, FloorKind, Levels, Past, Run, TableFile, TreeRecord};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{
@@ -47,9 +47,11 @@ pub(crate) struct TreeState {
     pub(crate) dropped: AtomicBool,
     /// Whether reads fail once the tree is dropped, instead of finding it empty.
     pub(crate) fails_when_dropped: AtomicBool,
-    /// The generation in which the tree's row cache entries are valid.
-    pub(crate) era: Generation,
-    pub(crate) misses: Misses,
+    /// Taken with [`Shared::lock`](crate::store::Shared::lock).
+    pub(crate) memory: Mutex<TreeMemory>,
+    /// Entries that are shadowed at this version may have been dropped before they reached a memtable. It acts as a history
+    /// floor, and becomes one when the writes that shadow them are durable.
+    superseded: AtomicU64,
     /// Counts the events that can change what an existing snapshot sees: ingestions, and lowerings of the expiry floor.
     pub(crate) unlogged_changes: AtomicU64,
 }
@@ -94,7 +96,7 @@ impl Sources {
     /// Returns whether the active memtable should be flushed to remove its garbage. Returns `false` while
     /// flushes or compactions are lagging, because more sources would not make scans faster.
     pub(crate) fn wants_garbage_flush(&self) -> bool {
-        self.active.as_ref().is_some_and(|active| active.summary().has_costly_garbage())
+        self.active.as_ref().is_some_and(|active| active.has_costly_garbage())
             && self.sealed.is_empty()
             && self.levels.level(0).len() < GARBAGE_FLUSH_TABLES_MAX
     }
@@ -204,21 +206,10 @@ impl TreeState {
             flushed: AtomicU64::new(record.flushed),
             dropped: AtomicBool::new(false),
             fails_when_dropped: AtomicBool::new(false),
-            era: Generation::default(),
-            misses: Misses::default(),
+            memory: Mutex::default(),
+            superseded: AtomicU64::new(0),
             unlogged_changes: AtomicU64::new(0),
         })
-    }
-
-    /// Returns the tree's current memtables and files together with a consistent read sequence: they include
-    /// every clear (a tombstone for the whole tree) up to that sequence.
-    pub(crate) fn pin(&self, upto: impl Fn() -> Sequence) -> (Arc<Sources>, Sequence) {
-        loop {
-            let (sources, upto) = (self.sources.load_full(), upto());
-            if Arc::ptr_eq(&sources, &self.sources.load()) {
-                return (sources, upto);
-            }
-        }
     }
 
     pub(crate) fn floor(&self, floor: FloorKind) -> u64 {
@@ -267,25 +258,17 @@ impl TreeState {
         }
     }
 
-    /// Returns the active memtable, if there is one yet.
-    pub(crate) fn active(&self) -> Option<Arc<dyn Memtable>> {
-        self.sources.load().active.clone()
-    }
-
-    /// Returns the active memtable, creating it if necessary. Only the writer may call this.
-    pub(crate) fn writable(&self, sections: Option<KeySections>) -> Arc<dyn Memtable> {
-        if let Some(active) = &self.sources.load().active {
-            return Arc::clone(active);
-        }
+    /// Creates the active memtable. The tree's lock must be held.
+    #[cold]
+    pub(crate) fn begin_memtable(&self, sections: Option<KeySections>) -> Arc<dyn Memtable> {
         let fresh: Arc<dyn Memtable> = Arc::new(HashMemtable::new(sections));
         self.sources.rcu(|sources| Sources { active: Some(Arc::clone(&fresh)), ..Sources::clone(sources) });
         fresh
     }
 
-    /// Seals the active memtable and returns whether there was one. Called under the writer lock, between two
-    /// batches.
-    pub(crate) fn seal(&self) -> bool {
-        let Some(active) = self.sources.load().active.clone() else { return false };
+    /// Seals the active memtable, if there is one. The tree's lock must be held.
+    pub(crate) fn seal(&self) {
+        let Some(active) = self.sources.load().active.clone() else { return };
         // Raise the highest version outside the active memtable. Later writes at or below it are marked as
         // late, so that lookups do not stop at them but also search older data.
         self.sealed_largest.fetch_max(active.summary().largest_version, Relaxed);
@@ -295,10 +278,9 @@ impl TreeState {
             sealed.extend(sources.sealed.iter().cloned());
             Sources { active: None, sealed, ..Sources::clone(sources) }
         });
-        true
     }
 
-    pub(crate) fn memory(&self) -> Summary {
+    pub(crate) fn memtables_summary(&self) -> Summary {
         let mut total = Summary::default();
         for memtable in self.sources.load().memtables() {
             let summary = memtable.summary();
@@ -313,7 +295,28 @@ impl TreeState {
         if self.settings.newest_only {
             return self.floor(FloorKind::Gc);
         }
-        self.floor(FloorKind::History).max(self.present_floor())
+        self.read_floor().max(self.present_floor())
+    }
+
+    /// Returns the version below which reads fail.
+    #[inline]
+    fn read_floor(&self) -> Version {
+        self.floor(FloorKind::History).max(self.superseded())
+    }
+
+    pub(crate) fn superseded(&self) -> Version {
+        self.superseded.load(Acquire)
+    }
+
+    /// Records that an entry which is shadowed at `version` was dropped. The tree's lock must be held.
+    #[inline]
+    pub(crate) fn note_superseded(&self, version: Version) {
+        if version > self.superseded()
+            && !self.settings.newest_only
+            && !is_mutated(Mutation::SupersededWithoutFloor)
+        {
+            self.superseded.store(version, Release);
+        }
     }
 
     /// Must be called after the sources were loaded, because they may be replaced at any time before.
@@ -321,7 +324,7 @@ impl TreeState {
         if self.dropped.load(Acquire) && self.fails_when_dropped.load(Acquire) {
             return Err(Error::Dropped);
         }
-        let floor = self.floor(FloorKind::History);
+        let floor = self.read_floor();
         if at < floor { Err(Error::HistoryGone { asked: at, floor }) } else { Ok(()) }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::atomic::half_a_batch_is_seen;
 use crate::crash::holds;
-use crate::rows;
+use crate::objects;
 use kvorum_engine::{Mutation, mutate};
 use kvorum_testkit::sampled;
 
@@ -94,14 +94,16 @@ fn a_recovery_that_loses_writes_is_caught() {
 }
 
 #[test]
-fn hot_rows_that_break_a_rule_are_caught() {
-    let rules: [(Mutation, fn() -> bool); 6] = [
-        (Mutation::RowOutlivesWrite, rows::a_write_is_seen),
-        (Mutation::RowOutlivesClear, rows::a_clear_is_seen),
-        (Mutation::RowOutlivesArrival, rows::ingested_files_are_seen),
-        (Mutation::RowOutlivesTree, rows::a_dropped_tree_is_empty),
-        (Mutation::RowAfterPoison, rows::a_poisoned_log_hides_unacknowledged_writes),
-        (Mutation::RowForAnyView, rows::older_views_are_unchanged),
+fn hot_objects_that_break_a_rule_are_caught() {
+    let rules: [(Mutation, fn() -> bool); 8] = [
+        (Mutation::ObjectOutlivesWrite, objects::a_write_is_seen),
+        (Mutation::ObjectOutlivesClear, objects::a_clear_is_seen),
+        (Mutation::ObjectOutlivesArrival, objects::ingested_files_are_seen),
+        (Mutation::ObjectOutlivesTree, objects::a_dropped_tree_is_empty),
+        (Mutation::ObjectAfterPoison, objects::a_poisoned_log_hides_an_unacknowledged_retract),
+        (Mutation::ReplacedBeforeAcknowledgement, objects::a_poisoned_log_hides_unacknowledged_writes),
+        (Mutation::UnstoredDoesNotPinLog, objects::an_unstored_entry_survives_the_flushes_of_other_trees),
+        (Mutation::ObjectForAnyView, objects::older_views_are_unchanged),
     ];
     for (bug, holds) in rules {
         mutate(Some(bug));
@@ -109,7 +111,29 @@ fn hot_rows_that_break_a_rule_are_caught() {
         mutate(None);
         assert!(!held, "{bug:?} was not caught");
     }
-    let bug = Mutation::RowKeptTooEarly;
-    assert!(!rows::an_unpublished_batch_is_not_cached(|| mutate(Some(bug))), "{bug:?} was not caught");
-    mutate(None);
+}
+
+#[test]
+fn lost_unstored_entries_are_caught() {
+    for bug in [
+        Mutation::LookupWithoutWriteBack,
+        Mutation::ScanWithoutWriteBack,
+        Mutation::ReplacedUnderSnapshot,
+        Mutation::SupersededWithoutFloor,
+    ] {
+        mutate(Some(bug));
+        let caught = (0..100).any(|seed| !crate::objects_model::holds(seed));
+        mutate(None);
+        assert!(caught, "{bug:?}");
+    }
+}
+
+#[test]
+fn objects_that_are_added_during_a_write_are_caught() {
+    for bug in [Mutation::AdmittedAfterWrite, Mutation::AdmittedBeforePublication] {
+        mutate(Some(bug));
+        let outcome = crate::objects_threads::explore_schedules(1000);
+        mutate(None);
+        assert!(outcome.is_err(), "{bug:?}");
+    }
 }

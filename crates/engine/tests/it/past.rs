@@ -289,7 +289,7 @@ fn a_memtable_that_is_mostly_deleted_is_flushed_once_the_floor_has_passed_it() {
     assert_eq!(fixture.tree.stats().skipped_entries, 0);
 }
 
-/// Keys that differ only in the last byte of their counter share a slot in the memtable's index and in the row cache.
+/// Keys that differ only in the last byte of their counter share a slot in the memtable's index and among the hot objects.
 #[test]
 fn neighbouring_counter_keys_are_told_apart_in_memory_and_after_a_replay() {
     let counter_key = |counter: u64| [&[0x60, 1], &counter.to_be_bytes()[..]].concat();

@@ -189,14 +189,14 @@ fn markers_are_ordinary_entries_if_purging_is_not_configured_for_the_tree() {
 }
 
 #[test]
-fn hot_rows_return_live_elements_but_no_dropped_markers() {
+fn hot_objects_return_live_elements_but_no_dropped_markers() {
     let store = open(&SimFs::new(1), "/store");
     let tree = tree(&store);
     fill(&store, &tree, 1, 1);
     purge(&store, &tree, 1, 10);
     let ask = |key: &[u8]| {
         let ask = || tree.get(key, &View::newest()).expect("readable").map(|found| found.version);
-        // Read the key repeatedly, so that the result enters the row cache.
+        // Read the key repeatedly, so that the result becomes a hot object.
         assert_eq!((ask(), ask()), (ask(), ask()));
         ask()
     };

@@ -7,7 +7,7 @@ use kvorum_model::{Effect, ElementChanges, WRITE_OVERHEAD_BYTES};
 use std::hash::BuildHasher;
 
 /// Up to this number of changes, lookups use a linear search.
-const SCANNED_MAX: usize = 8;
+const SCANNED_MAX: usize = 16;
 
 /// The initial capacity of the hash index over the keys that a pipeline has changed.
 const FIRST_INDEXED: usize = 56;
@@ -30,6 +30,8 @@ pub(crate) struct Overlay<'r> {
     changes: Vec<Change<'r>>,
     /// The total size of `changes` in a write batch, in bytes.
     change_bytes: u64,
+    /// Has the [bit](bit_of) of each changed key. Most keys that are looked up have not been changed.
+    key_bits: u128,
     index: HashTable<u32>,
     hasher: foldhash::fast::FixedState,
     /// The namespaces that were cleared. Only the keys in `changes` exist in them.
@@ -48,6 +50,13 @@ pub(crate) enum OverlayLookup<'o, 'r> {
     Cleared,
     /// The key's newest change.
     Change(&'o Change<'r>),
+}
+
+/// Returns one of 128 bits, chosen by the length and the end of a key, where keys usually differ.
+#[inline]
+fn bit_of(key: &[u8]) -> u128 {
+    let end = key.last_chunk().copied().map_or(0, u32::from_le_bytes);
+    1 << ((end ^ key.len() as u32).wrapping_mul(0x9e37_79b9) >> 25)
 }
 
 impl<'r> Overlay<'r> {
@@ -75,6 +84,11 @@ impl<'r> Overlay<'r> {
         if let Some(former) = self.place(namespace, key).and_then(|place| self.changes.get_mut(place)) {
             self.change_bytes -= effect_bytes(&former.effect);
             return Some(std::mem::replace(former, change));
+        }
+
+        self.key_bits |= bit_of(key);
+        if self.changes.capacity() == 0 {
+            self.changes.reserve(SCANNED_MAX / 2);
         }
         self.changes.push(change);
         if self.changes.len() == SCANNED_MAX + 1 {
@@ -136,6 +150,7 @@ impl<'r> Overlay<'r> {
     pub(crate) fn reset(&mut self) {
         self.changes.clear();
         self.change_bytes = 0;
+        self.key_bits = 0;
         self.index.clear();
         self.cleared.clear();
         self.elements.clear();
@@ -172,7 +187,12 @@ impl<'r> Overlay<'r> {
         &self.changes
     }
 
+    #[inline]
     fn place(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
+        if self.key_bits & bit_of(key) == 0 { None } else { self.search(namespace, key) }
+    }
+
+    fn search(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
         let is = |change: &Change<'_>| change.effect.key() == key && change.namespace == namespace;
         if self.changes.len() <= SCANNED_MAX {
             return self.changes.iter().position(is);

@@ -1,6 +1,7 @@
 //! The namespaces of a node and their shards, and the changes to them in its store.
 
 mod access;
+mod contention;
 mod copies;
 mod databases;
 mod eviction;

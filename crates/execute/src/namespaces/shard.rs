@@ -371,7 +371,10 @@ impl<'n> Latches<'n> {
             // split or merged, a shard may point to a latch that is out of lock order. That latch is skipped,
             // and the shard stays unlatched.
             if held.last().is_none_or(|(last, _)| last.first < first && !last.contains(first)) {
-                let mut writer = shard.latch();
+                let mut writer = shard.latch.try_lock().unwrap_or_else(|| {
+                    table.contention.note();
+                    shard.latch()
+                });
                 writer.close();
                 hints[usize::from(first.index % SHARDS_DEFAULT)] = held.len() as u8;
                 held.push((writer.guards(first), writer));

@@ -2,6 +2,7 @@
 //! slot is filled once and never changes.
 
 use super::access::AccessState;
+use super::contention::Contention;
 use super::databases::Databases;
 use super::eviction::EvictionState;
 use super::last_uses::LastUses;
@@ -51,6 +52,7 @@ pub struct Table {
     pub last_uses: LastUses,
     /// The number of keys that this node has evicted, including those of dropped namespaces.
     pub evicted: AtomicU64,
+    pub(crate) contention: Contention,
 }
 
 /// This node's state for a namespace: a set of keys with its own settings and shards, like a Redis database.
@@ -245,6 +247,7 @@ impl Table {
     /// Loads the table from the store's rows and attaches the existing trees. Writers continue in `epoch`.
     pub(crate) fn open(store: &Store, rows: &BTreeMap<u16, Row>, epoch: u64) -> Result<Table> {
         let table = Table {
+            contention: Contention::default(),
             first: places(),
             rows: (0..(1 << 16) / ROW).map(|_| OnceLock::new()).collect(),
             names: RwLock::default(),

@@ -7,7 +7,6 @@ use crate::tidy::{root, sources};
 /// may only become shorter.
 const STILL_COMPARED: &[(&str, &str)] = &[
     ("node/src/available/serve.rs", "conflicts"),
-    ("node/src/route/gateway/scripts.rs", "let by_text"),
     ("server/src/acl/mod.rs", "debug|"),
     ("server/src/clients/monitors.rs", "AUTH"),
     ("server/src/clients/monitors.rs", "HELLO"),

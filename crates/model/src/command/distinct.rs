@@ -1,6 +1,6 @@
 //! Looks up several words of a command in a single pass over a collection.
 
-use crate::packed::{Packed, Packer};
+use crate::packed::{Packed, Packer, is_same};
 use foldhash::HashMap;
 use smallvec::SmallVec;
 
@@ -48,7 +48,7 @@ impl<'w> Distinct<'w> {
         if self.words.len() > COMPARED_WORDS_MAX {
             return self.places.get(word).copied();
         }
-        self.words.iter().position(|(each, _)| *each == word)
+        self.words.iter().position(|(each, _)| is_same(each, word))
     }
 
     /// Marks a word as found and returns its index. Returns `None` if it is not in the set or was already

@@ -187,6 +187,23 @@ pub fn script_name<'r>(command: &[u8], argument: &'r [u8]) -> ScriptName<'r> {
     }
 }
 
+/// The commands that take the text of a script, each with the one that takes its digest.
+const TEXT_AND_DIGEST: [(&str, &str); 2] = [("eval", "evalsha"), ("eval_ro", "evalsha_ro")];
+
+/// If `command` takes the digest of a script, returns the name of the command that takes its text instead.
+#[inline]
+pub fn script_command_by_text(command: &[u8]) -> Option<&'static str> {
+    let found =
+        TEXT_AND_DIGEST.iter().find(|(_, by_digest)| command.eq_ignore_ascii_case(by_digest.as_bytes()));
+    found.map(|(by_text, _)| *by_text)
+}
+
+/// If `command` takes the text of a script, returns the name of the command that takes its digest instead.
+pub fn script_command_by_digest(command: &[u8]) -> Option<&'static str> {
+    let found = TEXT_AND_DIGEST.iter().find(|(by_text, _)| command.eq_ignore_ascii_case(by_text.as_bytes()));
+    found.map(|(_, by_digest)| *by_digest)
+}
+
 pub(super) fn run(
     context: &mut Context<'_, '_>,
     args: Args<'_>,

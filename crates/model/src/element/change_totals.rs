@@ -51,7 +51,7 @@ impl ChangeTotals {
     {
         let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if buckets.is_empty() {
-            *buckets = split(TreeKey::new(), changes_from(&[]));
+            *buckets = split(TreeKey::default(), changes_from(&[]));
         }
 
         let place = place_of(&buckets, end);

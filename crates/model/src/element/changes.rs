@@ -318,7 +318,10 @@ impl<'r> ElementChanges<'r> {
     #[inline]
     pub fn clear(&mut self) {
         self.few.clear();
-        self.many.clear();
+        // Clearing even an empty map takes as long as a simple command's own work.
+        if !self.many.is_empty() {
+            self.many.clear();
+        }
         self.batch_bytes = 0;
         self.empty_ranges.clear();
         self.totals.clear();
@@ -425,10 +428,9 @@ impl<'r> ElementChanges<'r> {
 }
 
 /// Prefixes a tree key with its shard number, which keeps the changes of different shards apart.
+#[inline]
 pub(super) fn in_shard(shard: u16, tree_key: &[u8]) -> TreeKey {
-    let mut key = TreeKey::from_slice(&shard.to_be_bytes());
-    key.extend_from_slice(tree_key);
-    key
+    TreeKey::joined(&shard.to_be_bytes(), &[tree_key])
 }
 
 pub(super) fn tree_key(key: &[u8]) -> &[u8] {

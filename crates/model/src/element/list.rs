@@ -107,7 +107,9 @@ impl List<'_> {
 impl<'k> LongList<'k> {
     /// Encodes the metadata state of a dense list whose first element is at position `first`.
     pub(super) fn state(first: u64) -> Bytes {
-        [&[DENSE][..], &first.to_be_bytes()].concat().into()
+        let mut state = [DENSE; 1 + size_of::<u64>()];
+        state[1..].copy_from_slice(&first.to_be_bytes());
+        Bytes::copy_from_slice(&state)
     }
 
     /// Decodes the list that a metadata entry describes. Returns `None` if the entry is damaged.

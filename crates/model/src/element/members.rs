@@ -59,8 +59,7 @@ impl Shape {
     pub(super) fn pack(self, mut all: Vec<Member>) -> Packer {
         let mut packer = Packer::new(all.iter().map(|(name, value)| name.len() + value.len() + 2).sum());
         if self == Shape::Sorted {
-            let place = |value: &[u8]| name::ordered(score(value));
-            all.sort_by(|one, other| (place(&one.1), &one.0).cmp(&(place(&other.1), &other.0)));
+            sort_by_score(&mut all);
         }
         all.iter().for_each(|(name, value)| self.push(&mut packer, name, value));
         packer
@@ -80,6 +79,16 @@ impl Shape {
             }
         }
     }
+}
+
+/// Sorts the members of a sorted set by their scores, and then by their names.
+pub(super) fn sort_by_score(members: &mut [Member]) {
+    let place = |(_, value): &Member| u64::from_be_bytes(name::ordered(score(value)));
+    // The members of a backward scan would be the worst case for sorting a short slice.
+    if members.first().map(place) > members.last().map(place) {
+        members.reverse();
+    }
+    members.sort_by(|one, other| place(one).cmp(&place(other)).then_with(|| one.0.cmp(&other.0)));
 }
 
 /// The location of the elements of an expanded hash, set or sorted set.
@@ -165,17 +174,9 @@ impl<'k> Members<'k> {
     ) where
         'k: 'r,
     {
-        let stored = match self.shape {
-            Shape::Sorted => Value::Owned(Bytes::copy_from_slice(&name::ordered(score(value)))),
-            _ => Value::Owned(new.share(value)),
-        };
-        context.set_element(&self.key_of(name), name::value(name, stored));
-        if self.shape == Shape::Sorted {
-            if let Some(before) = before {
-                context.delete_element(&name::by_score(self.key, self.incarnation, score(before), name));
-            }
-            let at = name::by_score(self.key, self.incarnation, score(value), name);
-            context.set_element(&at, name::value(name, Value::Borrowed(&[])));
+        match self.shape {
+            Shape::Sorted => self.change_score(context, name, before.map(score), Some(score(value))),
+            _ => context.set_element(&self.key_of(name), name::value(name, Value::Owned(new.share(value)))),
         }
     }
 
@@ -185,9 +186,37 @@ impl<'k> Members<'k> {
     where
         'k: 'r,
     {
-        context.delete_element(&self.key_of(name));
-        if self.shape == Shape::Sorted {
-            context.delete_element(&name::by_score(self.key, self.incarnation, score(value), name));
+        match self.shape {
+            Shape::Sorted => self.change_score(context, name, Some(score(value)), None),
+            _ => context.delete_element(&self.key_of(name)),
+        }
+    }
+
+    /// Changes both entries of a member of a sorted set. A score of `None` stands for the member's absence.
+    pub(super) fn change_score<'r>(
+        &self,
+        context: &mut Context<'_, 'r>,
+        name: &[u8],
+        old: Option<f64>,
+        new: Option<f64>,
+    ) where
+        'k: 'r,
+    {
+        let by_name = self.key_of(name);
+        match new {
+            Some(new) => {
+                let stored = Value::Owned(Bytes::copy_from_slice(&name::ordered(new)));
+                context.set_element(&by_name, name::value(name, stored));
+            }
+            None => context.delete_element(&by_name),
+        }
+
+        let by_score = |score| name::by_score(self.key, self.incarnation, score, name);
+        if let Some(old) = old {
+            context.delete_element(&by_score(old));
+        }
+        if let Some(new) = new {
+            context.set_element(&by_score(new), name::value(name, Value::Borrowed(&[])));
         }
     }
 }

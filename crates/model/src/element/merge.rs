@@ -7,8 +7,9 @@ use crate::element_value::ElementValue;
 use crate::error::Stop;
 use std::ops::ControlFlow;
 
-/// The number of changes in a range up to which one read of the stored elements allows for all of them.
-const COUNTED_MAX: usize = 128;
+/// With fewer changes in a range, one read of the stored elements allows for all of them. With more, the start of the range
+/// that they have emptied is remembered, so that repeated pops do not read it again.
+const COUNTED_MAX: usize = 4;
 
 /// A visitor for a range of a collection's elements. It receives each element's storage key without the
 /// common prefix, and its value.

@@ -12,6 +12,7 @@
 
 mod access;
 mod builder;
+mod by_name;
 mod change_totals;
 mod changes;
 mod choice;
@@ -23,7 +24,6 @@ mod empty_ranges;
 mod entry_size;
 mod expanded;
 mod field_times;
-mod growing;
 mod list;
 mod long_reply;
 mod members;
@@ -42,16 +42,17 @@ mod small;
 mod span;
 mod sparse;
 mod ties;
+mod tree_key;
 mod whole;
 
 pub(crate) use builder::Builder;
+pub(crate) use by_name::{ByName, PerName, read_each};
 pub use changes::{ElementChange, ElementChanges, covered};
 pub(crate) use choice::Choice;
 pub(crate) use entry_size::expanded_bytes_min;
 pub(crate) use expanded::{Expanded, put_varint, varint};
 pub(crate) use field_times::{Due, DueTimes, FIELD_TIME_MAX};
 pub use field_times::{earliest_field_expiry, key_expiry};
-pub(crate) use growing::HashOrSet;
 pub(crate) use list::{End, List};
 pub(crate) use long_reply::PageItems;
 pub use long_reply::{LongReply, LongReplyFn};
@@ -61,13 +62,13 @@ pub(crate) use operands::{Operand, ResultBound};
 pub(crate) use pages::Text;
 pub(crate) use pages::pages_of;
 pub use pages::string_bytes;
-pub(crate) use part::{INDEPENDENT_POPS_MEMBERS_MAX, Part, ScoreRange};
+pub(crate) use part::{INDEPENDENT_POPS_MEMBERS_MAX, Part, ScoreRange, SortedPart};
 pub(crate) use range::{NameLimit, NameRange};
 pub(crate) use sample::Sample;
 pub(crate) use set_merge::{MergedMember, SetMerge};
 pub(crate) use small::{INTEGERS_MAX, SHORT_BYTES_MAX, in_reply_order, sort_if_intset};
 
-use smallvec::SmallVec;
+pub use tree_key::TreeKey;
 
 /// The first byte of an element's tree key.
 pub const ELEMENT_KIND: u8 = 0x20;
@@ -84,10 +85,6 @@ const OP_ID_BYTES: usize = 8;
 /// The length of the common prefix of the storage keys of a collection's elements: a marker byte, the
 /// collection's id, and a byte for the kind of entry.
 const REST: usize = 2 + INCARNATION_BYTES;
-
-/// A key in a shard's LSM tree. Short keys need no allocation.
-pub type TreeKey = SmallVec<[u8; INLINE_KEY_BYTES]>;
-const INLINE_KEY_BYTES: usize = 36;
 
 /// The id of one lifetime of a collection that is stored with one entry per element. It is never reused: it
 /// consists of the id (op id) of the log entry that creates the collection, and an index within that entry.
@@ -179,16 +176,14 @@ pub struct ElementKey<'k> {
 impl<'k> ElementKey<'k> {
     /// Creates the key of an element of the collection under the user key `owner`. The parts of `rest` are
     /// concatenated to form the suffix.
+    #[inline]
     pub(crate) fn new(
         owner: &'k [u8],
         incarnation: Incarnation,
         space: Space,
         rest: &[&[u8]],
     ) -> ElementKey<'k> {
-        let mut tree_key = first_key(incarnation, space);
-        tree_key.reserve(rest.iter().map(|part| part.len()).sum());
-        rest.iter().for_each(|part| tree_key.extend_from_slice(part));
-        ElementKey { owner, tree_key }
+        ElementKey { owner, tree_key: TreeKey::joined(&prefix(incarnation, space), rest) }
     }
 
     /// The user key of the collection: its shard stores the element.
@@ -208,12 +203,17 @@ impl<'k> ElementKey<'k> {
     }
 }
 
-fn first_key(incarnation: Incarnation, space: Space) -> TreeKey {
-    // Fill the buffer in one step: growing a key byte by byte costs more than looking it up.
-    let mut bytes = [ELEMENT_KIND; INLINE_KEY_BYTES];
+/// Returns the start that the keys of a collection's entries of one kind have in common.
+#[inline]
+fn prefix(incarnation: Incarnation, space: Space) -> [u8; REST] {
+    let mut bytes = [ELEMENT_KIND; REST];
     bytes[1..REST - 1].copy_from_slice(&incarnation.0);
     bytes[REST - 1] = space.0;
-    TreeKey::from_buf_and_len(bytes, REST)
+    bytes
+}
+
+fn first_key(incarnation: Incarnation, space: Space) -> TreeKey {
+    TreeKey::joined(&prefix(incarnation, space), &[])
 }
 
 /// Returns an element's storage key without the prefix that identifies its collection and the kind of entry.
@@ -247,7 +247,7 @@ pub fn incarnation_of(tree_key: &[u8]) -> Option<Incarnation> {
 
 /// A key range over one kind of a collection's entries, such as a sorted set's members by score, in key order
 /// or backwards.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElementRange<'k> {
     owner: &'k [u8],
     /// The inclusive lower bound, as a tree key.
@@ -256,13 +256,6 @@ pub struct ElementRange<'k> {
     high: TreeKey,
     is_backward: bool,
     limit: usize,
-}
-
-// A derived `Clone` would copy the keys byte by byte.
-impl Clone for ElementRange<'_> {
-    fn clone(&self) -> Self {
-        ElementRange { low: TreeKey::from_slice(&self.low), high: TreeKey::from_slice(&self.high), ..*self }
-    }
 }
 
 impl<'k> ElementRange<'k> {
@@ -280,9 +273,7 @@ impl<'k> ElementRange<'k> {
 
     /// Returns the tree key of the element whose key without the common prefix is `rest`.
     pub fn key(&self, rest: &[u8]) -> TreeKey {
-        let mut key = TreeKey::from_slice(self.low.get(..REST).unwrap_or(&self.low));
-        key.extend_from_slice(rest);
-        key
+        TreeKey::joined(self.low.get(..REST).unwrap_or(&self.low), &[rest])
     }
 
     /// Sets an inclusive lower bound at the key suffix `rest`.

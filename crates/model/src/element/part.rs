@@ -5,7 +5,7 @@
 
 use super::builder::Builder;
 use super::entry_size::expanded_bytes_min;
-use super::members::{Member, Members, Shape};
+use super::members::{Member, Members, Shape, sort_by_score};
 use super::name::{HASH_BYTES, SCORE_BYTES, hash, ordered};
 use super::range::{NameRange, Selection};
 use super::sample::HASHES;
@@ -16,6 +16,7 @@ use crate::error::{ErrorReply, Stop};
 use crate::hints::WholeRead;
 use crate::number::places;
 use crate::packed::Packed;
+use crate::view::TAG_SORTED_SET;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -39,6 +40,9 @@ const NARROW_WINDOWS: usize = 4;
 /// cluster avoids favouring some of its members.
 const RUN_MAX: usize = 256;
 
+/// The number of members for which a read allocates room before it knows that they exist.
+const RESERVED_MEMBERS_MAX: usize = 16;
+
 /// The elements of a collection that a command accesses.
 pub(crate) enum Part<'p> {
     /// Elements with these names.
@@ -54,6 +58,20 @@ pub(crate) enum Part<'p> {
     AllScores(&'p [ScoreRange]),
     /// Members of a sorted set by name, if all scores are equal; otherwise all members.
     Names { names: NameRange<'p>, is_reversed: bool, skip: usize, count: usize },
+}
+
+enum ReadPart {
+    Whole(Packed),
+    /// The requested elements of an expanded collection, and its expiry time.
+    Elements(Shape, Vec<Member>, Option<u64>),
+}
+
+/// What a command has read of a sorted set.
+pub(crate) enum SortedPart {
+    /// The whole set, from which the command has yet to select.
+    Whole(Packed),
+    /// The requested members in ascending order.
+    Selected(Vec<Member>),
 }
 
 /// A range of scores from `low` (inclusive) to `high` (exclusive), in their order-preserving encoding.
@@ -82,12 +100,34 @@ impl<'r> Context<'_, 'r> {
     /// whole. For an expanded one, which has separate entries for each element, the result holds those of the
     /// requested elements that exist.
     pub(crate) fn part(&self, key: &[u8], tag: u8, part: &Part<'_>) -> Result<Packed, Stop> {
+        match self.read_part(key, tag, part)? {
+            ReadPart::Whole(whole) => Ok(whole),
+            ReadPart::Elements(shape, elements, expires_at) => {
+                let packed = shape.pack(elements).into_packed(expires_at)?;
+                self.note_part(key, &packed);
+                Ok(packed)
+            }
+        }
+    }
+
+    /// Like [`Context::part`], for a command that only returns the members of a sorted set, and so need not pack them.
+    pub(crate) fn sorted_part(&self, key: &[u8], part: &Part<'_>) -> Result<SortedPart, Stop> {
+        let mut members = match self.read_part(key, TAG_SORTED_SET, part)? {
+            ReadPart::Whole(whole) => return Ok(SortedPart::Whole(whole)),
+            ReadPart::Elements(_, members, _) => members,
+        };
+        sort_by_score(&mut members);
+        Ok(SortedPart::Selected(members))
+    }
+
+    fn read_part(&self, key: &[u8], tag: u8, part: &Part<'_>) -> Result<ReadPart, Stop> {
         let found = self.record(key)?;
         let all = found.as_ref().filter(|record| record.tag == tag);
         let all = all.and_then(|record| Expanded::read(&record.value, record.expires_at));
         let (Some(all), Some(shape)) = (all, Shape::of(tag)) else {
-            return self.collection_of(key, found, tag);
+            return self.collection_of(key, found, tag).map(ReadPart::Whole);
         };
+
         let members = Members { key, shape, incarnation: all.incarnation };
         let named = if let Part::Named(names) = part { Some(*names) } else { None };
         let gone = self.expired_field_names(&members, &all, named)?;
@@ -111,13 +151,14 @@ impl<'r> Context<'_, 'r> {
                     let selection = Selection { is_reversed: *is_reversed, skip: *skip, count: *count };
                     self.selected(&members, range, selection, all.count)?
                 }
-                None => return self.collection_of(key, found, tag),
+                None => return self.collection_of(key, found, tag).map(ReadPart::Whole),
             },
         };
-        elements.retain(|(name, _)| !gone.contains(name));
-        let packed = shape.pack(elements).into_packed(all.expires_at)?;
-        self.note_part(key, &packed);
-        Ok(packed)
+
+        if !gone.is_empty() {
+            elements.retain(|(name, _)| !gone.contains(name));
+        }
+        Ok(ReadPart::Elements(shape, elements, all.expires_at))
     }
 
     /// Whether the command has read only a subset of the elements of the collection under `key`.
@@ -183,7 +224,7 @@ impl<'r> Context<'_, 'r> {
     /// Returns the number of members that precede the given one in an expanded sorted set, and the total
     /// number of members.
     pub(crate) fn rank(&self, key: &[u8], score: f64, name: &[u8]) -> Result<(usize, usize), Stop> {
-        let Some((_, incarnation, count)) = self.part_of(key) else { return Ok((0, 0)) };
+        let Some((incarnation, count)) = self.seen(key) else { return Ok((0, 0)) };
         let members = Members { key, shape: Shape::Sorted, incarnation };
         let own = self.boundary(&members, score, name, false)?;
         let below = self.view().count(&members.by_score().before(&own))?;
@@ -299,7 +340,7 @@ impl<'r> Context<'_, 'r> {
         count: usize,
     ) -> Result<Vec<Member>, Stop> {
         let range = range.clone().limit(skip.saturating_add(count).min(range.elements_max()));
-        let mut found = Vec::new();
+        let mut found = Vec::with_capacity(count.min(RESERVED_MEMBERS_MAX));
         self.visit_members(members, &range, |at| at >= skip, size_of::<Member>(), &mut |name, value| {
             found.push((name.to_vec(), value.to_vec()));
         })?;

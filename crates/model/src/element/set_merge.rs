@@ -34,7 +34,7 @@ pub(crate) struct SetMerge<'k> {
 enum Input<'k> {
     /// The members of a packed set with their keys, in descending order.
     Packed(Vec<(TreeKey, Member)>),
-    Scanned(Members<'k>, Cursor<'k>),
+    Scanned(Members<'k>, Box<Cursor<'k>>),
     /// A set that is much larger than the result, and in which members are therefore looked up.
     LookedUp(Members<'k>),
 }
@@ -126,7 +126,9 @@ impl<'k> Input<'k> {
         if let Some(incarnation) = Expanded::incarnation(&record.value) {
             let members = Members { key, shape, incarnation };
             return Ok(match page_bytes {
-                Some(bytes) => Input::Scanned(members, Cursor::with_page_bytes(members.by_name(), bytes)),
+                Some(bytes) => {
+                    Input::Scanned(members, Box::new(Cursor::with_page_bytes(members.by_name(), bytes)))
+                }
                 None => Input::LookedUp(members),
             });
         }

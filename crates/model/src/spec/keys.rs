@@ -145,7 +145,10 @@ pub(crate) fn option_value(
 
 /// An iterator over the keys of a command: first those at fixed indexes, then the movable ones.
 pub(super) struct Keys<'r> {
-    found: StepBy<Copied<Iter<'r, &'r [u8]>>>,
+    /// The words from the next key at a fixed index on, and the distance between such keys.
+    fixed: &'r [&'r [u8]],
+    step: usize,
+    movable: Option<StepBy<Copied<Iter<'r, &'r [u8]>>>>,
     rest: &'static [KeySpec],
     args: Args<'r>,
 }
@@ -163,26 +166,34 @@ impl<'r> Keys<'r> {
     ) -> Keys<'r> {
         let (first, end) = range(args.len(), first, last);
         let step = usize::try_from(step).unwrap_or(1).max(1);
-        let found = args.words().get(first..end).unwrap_or_default();
-        Keys { found: found.iter().copied().step_by(step), rest: specs, args }
+        let fixed = args.words().get(first..end).unwrap_or_default();
+        Keys { fixed, step, movable: None, rest: specs, args }
+    }
+
+    fn next_movable(&mut self) -> Option<&'r [u8]> {
+        loop {
+            if let Some(key) = self.movable.as_mut().and_then(Iterator::next) {
+                return Some(key);
+            }
+            let (spec, rest) = self.rest.split_first()?;
+            self.rest = rest;
+            if spec.is_movable() {
+                self.movable = Some(spec.words(self.args));
+            }
+        }
     }
 }
 
 impl<'r> Iterator for Keys<'r> {
     type Item = &'r [u8];
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<&'r [u8]> {
-        loop {
-            if let Some(key) = self.found.next() {
-                return Some(key);
-            }
-            let (spec, rest) = self.rest.split_first()?;
-            self.rest = rest;
-            if spec.is_movable() {
-                self.found = spec.words(self.args);
-            }
+        if let Some(key) = self.fixed.first() {
+            self.fixed = self.fixed.get(self.step..).unwrap_or_default();
+            return Some(key);
         }
+        if self.rest.is_empty() && self.movable.is_none() { None } else { self.next_movable() }
     }
 }
 

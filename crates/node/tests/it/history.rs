@@ -183,7 +183,7 @@ fn an_expired_collection_keeps_its_elements_while_the_history_includes_it() {
     Client::new(&node).run(&format!("SADD set{members}; EXPIRE set 10"));
 
     pass(&world, &node, 150);
-    // Until a restart, the row cache may still have the key.
+    // Until a restart, a hot object may still have the key.
     drop(node);
 
     let node = world.open();

@@ -83,6 +83,9 @@ function behind.setmetatable(t, metatable)
 end
 
 function behind.unpack(t, from, to)
+  if from == nil and to == nil and type(t) == "table" and #t < UNPACKED_MAX then
+    return lua.unpack(t)
+  end
   need_table(t, "unpack")
   from, to = tonumber(from or 1), tonumber(to or #t)
   if not from or not to then

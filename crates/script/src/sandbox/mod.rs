@@ -5,8 +5,10 @@ use crate::library::{Library, base, bit, json, msgpack, os, packed, random, redi
 use crate::meter::{HOOK_INSTRUCTIONS, Meter};
 use crate::raise::SANDBOX_CHUNK;
 use crate::stack::{MainThread, Unlimited};
+use crate::wrappers::{counting_insert, guarded_inserts, quick_tonumber};
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value, VmState};
+use std::cell::Cell;
 use std::rc::Rc;
 
 /// Lua's built-in globals that scripts can use directly.
@@ -55,6 +57,8 @@ pub(crate) struct Sandbox {
     /// The read-only proxies that scripts see instead of the real tables. They are empty unless one of Lua's
     /// built-in functions has written into them.
     views: RegistryKey,
+    /// The result of [`guarded_inserts`] when the proxies were last known to be empty.
+    tidied_at: Cell<u64>,
 }
 
 impl Sandbox {
@@ -63,6 +67,10 @@ impl Sandbox {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
         let meter = Rc::new(Meter::new(memory_bytes_max));
         let native = lua.globals();
+        native.raw_set("tonumber", quick_tonumber(&lua, &native.raw_get("tonumber")?)?)?;
+        let table: Table = native.raw_get("table")?;
+        table.raw_set("insert", counting_insert(&lua, &table.raw_get("insert")?)?)?;
+
         let inner = lua.create_table()?;
         let globals = lua.create_table()?;
         for name in PLAIN {
@@ -101,7 +109,17 @@ impl Sandbox {
         let main = MainThread::of(&lua)?;
         lua.gc_collect()?;
         lua.set_memory_limit(memory_bytes_max)?;
-        Ok(Sandbox { lua, main, meter, globals, run, raised, library_globals, views })
+        Ok(Sandbox {
+            lua,
+            main,
+            meter,
+            globals,
+            run,
+            raised,
+            library_globals,
+            views,
+            tidied_at: Cell::new(guarded_inserts()),
+        })
     }
 
     /// Returns whether the state can still create the handles that every script needs.
@@ -111,6 +129,13 @@ impl Sandbox {
 
     /// Clears the proxy tables, so that no data leaks from one script to the next.
     pub(crate) fn tidy(&self) -> mlua::Result<()> {
+        if self.tidied_at.replace(guarded_inserts()) == guarded_inserts() {
+            debug_assert!(
+                self.main.has_only_empty_tables(&self.views),
+                "only table.insert writes into a proxy"
+            );
+            return Ok(());
+        }
         if self.main.has_only_empty_tables(&self.views) {
             return Ok(());
         }

@@ -57,6 +57,10 @@ impl Worker {
     }
 }
 
+/// The number of times that a thread runs tasks before it polls its sockets although more tasks are ready. This lets
+/// many connections finish their [turns](crate::net::turns) before others begin.
+const POLLS_BETWEEN_EVENTS: u32 = 256;
+
 /// Starts the workers, on the node's network threads if it has any. Returns the workers and a sender of
 /// connections for each.
 pub(crate) fn start_all(
@@ -86,6 +90,7 @@ pub(crate) fn start_all(
 
 fn runtime(number: usize) -> io::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.event_interval(POLLS_BETWEEN_EVENTS);
     builder.enable_all().max_blocking_threads(COLD_READERS_MAX).thread_name(format!("cold-{number}")).build()
 }
 

@@ -1,5 +1,6 @@
 //! State shared by the connections of a worker thread: a buffer pool and the number of active connections.
 
+use super::turns::{Turns, WAITING_MAX};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use tokio::sync::Notify;
@@ -11,7 +12,7 @@ pub(crate) const INPUT_BYTES: usize = 64 * 1024;
 const KEPT_OUTPUT_BYTES_MAX: usize = 64 * 1024;
 
 /// The maximum number of pooled buffers of each kind.
-const KEPT_BUFFERS_MAX: usize = 64;
+const KEPT_BUFFERS_MAX: usize = WAITING_MAX;
 
 /// State shared by the connections of one thread: a buffer pool and the number of active connections. Only
 /// this thread and connections that have migrated from it use the state, so the locks are rarely contended.
@@ -20,6 +21,7 @@ pub(crate) struct WorkerState {
     /// The number of Redis protocol commands, and the number of them that were served as plain string reads.
     pub(crate) commands: AtomicU64,
     pub(crate) string_reads: AtomicU64,
+    pub(crate) turns: Turns,
     busy: AtomicUsize,
     quiet: Notify,
     /// Set while a task is waiting for any connection of this thread to start serving input.
@@ -64,9 +66,8 @@ impl WorkerState {
 
     /// Returns an input buffer to the pool.
     pub(crate) fn return_input(&self, buffer: Vec<u8>) {
-        let mut kept = self.inputs.lock();
-        if buffer.len() == INPUT_BYTES && kept.len() < KEPT_BUFFERS_MAX {
-            kept.push(buffer);
+        if buffer.len() == INPUT_BYTES {
+            keep(&self.inputs, buffer);
         }
     }
 
@@ -78,9 +79,8 @@ impl WorkerState {
     /// Returns an output buffer to the pool.
     pub(crate) fn return_output(&self, mut buffer: Vec<u8>) {
         buffer.clear();
-        let mut kept = self.outputs.lock();
-        if (1..=KEPT_OUTPUT_BYTES_MAX).contains(&buffer.capacity()) && kept.len() < KEPT_BUFFERS_MAX {
-            kept.push(buffer);
+        if (1..=KEPT_OUTPUT_BYTES_MAX).contains(&buffer.capacity()) {
+            keep(&self.outputs, buffer);
         }
     }
 
@@ -92,6 +92,13 @@ impl WorkerState {
             }
             quiet.await;
         }
+    }
+}
+
+fn keep(pool: &Mutex<Vec<Vec<u8>>>, buffer: Vec<u8>) {
+    let mut kept = pool.lock();
+    if kept.len() < KEPT_BUFFERS_MAX {
+        kept.push(buffer);
     }
 }
 

@@ -7,5 +7,6 @@ pub(crate) mod socket;
 pub(crate) mod stream;
 pub(crate) mod threads;
 pub(crate) mod tls;
+pub(crate) mod turns;
 pub(crate) mod unix;
 pub(crate) mod write_timeout;

@@ -12,6 +12,7 @@ use crate::memory::Reservation;
 use crate::net::local::INPUT_BYTES;
 use crate::net::stream::Stream;
 use crate::net::threads::Thread;
+use crate::net::turns::give_way;
 use crate::shared::Shared;
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_node::offload;
@@ -96,19 +97,20 @@ impl ThreadContext {
         let ThreadContext { shared, client, home, thread } = &self;
         let mut misplaced = 0;
         loop {
-            connection
-                .pipeline
-                .receive(&mut connection.input, &mut wire)
-                .await
-                .ok()
-                .filter(|bytes| *bytes > 0)?;
+            let received = connection.pipeline.receive(&mut connection.input, &mut wire).await;
+            let received = received.ok().filter(|bytes| *bytes > 0)?;
+
             // Mark both the current thread and the thread that first received the connection as busy, so that
             // neither exits before the replies are sent.
             let busy = (thread.local.begin(), (thread.number != home.number).then(|| home.local.begin()));
+            let has_others = thread.local.turns.after_receiving(received).await;
             let now = time::now();
             client.begin(now);
+
             // This future is several times as large as the rest of a connection, so an idle one must not keep it.
-            let served = Box::pin(connection.serve_batch(&mut wire)).await;
+            // Allocating first lets the compiler build it in place.
+            let serving = Box::write(Box::new_uninit(), connection.serve_batch(&mut wire, has_others));
+            let served = Box::into_pin(serving).await;
             if connection.parser.incomplete_words() < offload::WORDS_MIN {
                 offload::end().await;
             }
@@ -152,8 +154,9 @@ struct Connection {
 
 impl Connection {
     /// Executes the received input and any input that has arrived since, then sends all replies after a
-    /// single wait for durability. Returns when the client has read the replies or sent more.
-    async fn serve_batch(&mut self, wire: &mut ClientSocket) -> io::Result<()> {
+    /// single wait for durability. Returns when the client has read the replies or sent more. `has_others`
+    /// means that other connections take their [turns](crate::net::turns) with this one.
+    async fn serve_batch(&mut self, wire: &mut ClientSocket, has_others: bool) -> io::Result<()> {
         let mut taken = 0;
         loop {
             taken += self.input.unused().len();
@@ -175,6 +178,11 @@ impl Connection {
                     break;
                 }
             }
+        }
+
+        // The wait for a commit lets the others execute too.
+        if has_others && !self.pipeline.output.awaits_commit() {
+            give_way().await;
         }
         self.pipeline.flush(wire).await?;
         self.pipeline.session.client.progress.activity.rest();

@@ -97,6 +97,11 @@ impl Output {
         std::mem::replace(&mut self.is_muted, is_muted)
     }
 
+    /// Returns whether the buffered replies have to wait for writes to become durable.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        self.commit.is_some()
+    }
+
     /// Whether replies are suppressed.
     pub(crate) fn is_muted(&self) -> bool {
         self.is_muted

@@ -272,11 +272,17 @@ enum LineKind {
 
 /// Parses the count after the type byte at `at`; returns it with the position after its line, or
 /// `None` while the line is incomplete.
+#[inline]
 fn count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usize)>, ProtocolError> {
-    let rest = input.get(at + 1..).unwrap_or_default();
-    if let Some((number, length)) = short_count(rest) {
-        return Ok(Some((number, at + 1 + length + 2)));
+    match short_count(input.get(at + 1..).unwrap_or_default()) {
+        Some((number, length)) => Ok(Some((number, at + 1 + length + 2))),
+        None => any_count(input, at, kind),
     }
+}
+
+#[cold]
+fn any_count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usize)>, ProtocolError> {
+    let rest = input.get(at + 1..).unwrap_or_default();
     let Some(length) = memchr(b'\r', rest.get(..LINE_BYTES_MAX).unwrap_or(rest)) else {
         if rest.len() >= LINE_BYTES_MAX {
             return Err(ProtocolError::new(match kind {
@@ -286,8 +292,7 @@ fn count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usize)>
         }
         return Ok(None);
     };
-    // Wait until the byte after `\r` has arrived too. It is assumed to be `
-    // `, and is not checked.
+    // Wait until the byte after `\r` has arrived too. It is assumed to be a line feed, and is not checked.
     if rest.len() < length + 2 {
         return Ok(None);
     }
@@ -302,6 +307,7 @@ fn count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usize)>
 
 /// Fast path for a count of up to four digits on a complete line. Returns the count and its number of digits.
 /// Nearly all counts qualify, and searching for the end of the line would be slower.
+#[inline]
 fn short_count(rest: &[u8]) -> Option<(i64, usize)> {
     let mut number = 0;
     for (length, byte) in rest.first_chunk::<6>()?.iter().enumerate() {

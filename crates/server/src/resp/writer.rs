@@ -17,6 +17,7 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
         Reply::Ok => out.extend_from_slice(b"+OK\r\n"),
         Reply::Simple(text) => line(out, b'+', text.as_bytes()),
         Reply::Error(error) => line(out, b'-', error.text().as_bytes()),
+        Reply::Integer(number @ 0..1000) => length(out, b':', *number as usize),
         Reply::Integer(number) => prefixed(out, b':', *number),
         Reply::Bulk(bytes) => bulk(out, bytes),
         Reply::Nil | Reply::NilArray if three => out.extend_from_slice(b"_\r\n"),
@@ -57,8 +58,12 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
                 write(out, value, protocol);
             }
         }
-        Reply::Double(number) => double(out, &double_text(*number), three),
-        Reply::Decimal(number) => double(out, &decimal_text(*number), three),
+        // Most scores are positive integers, which need no allocation.
+        Reply::Double(number @ 1.0..=1e15) if *number as i64 as f64 == *number => {
+            double(out, digits(*number as u64, &mut [0; INTEGER_BYTES_MAX]), three);
+        }
+        Reply::Double(number) => double(out, double_text(*number).as_bytes(), three),
+        Reply::Decimal(number) => double(out, decimal_text(*number).as_bytes(), three),
         Reply::Boolean(truth) if three => out.extend_from_slice(if *truth { b"#t\r\n" } else { b"#f\r\n" }),
         Reply::Boolean(truth) => prefixed(out, b':', i64::from(*truth)),
         Reply::Verbatim(text) if three => {
@@ -81,8 +86,8 @@ pub(crate) fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn double(out: &mut Vec<u8>, text: &str, three: bool) {
-    if three { line(out, b',', text.as_bytes()) } else { bulk(out, text.as_bytes()) }
+fn double(out: &mut Vec<u8>, text: &[u8], three: bool) {
+    if three { line(out, b',', text) } else { bulk(out, text) }
 }
 
 fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
@@ -162,23 +167,26 @@ pub(crate) fn begin_key(out: &mut Vec<u8>, protocol: Protocol) {
 const INTEGER_BYTES_MAX: usize = 20;
 
 fn prefixed(out: &mut Vec<u8>, kind: u8, number: i64) {
-    let mut text = [0u8; INTEGER_BYTES_MAX];
-    let mut rest = number.unsigned_abs();
-    let mut digits = 0;
-    for place in text.iter_mut().rev() {
-        *place = b'0' + u8::try_from(rest % 10).unwrap_or(0);
-        rest /= 10;
-        digits += 1;
-        if rest == 0 {
-            break;
-        }
-    }
     out.push(kind);
     if number < 0 {
         out.push(b'-');
     }
-    out.extend_from_slice(text.get(INTEGER_BYTES_MAX - digits..).expect_or_default());
+    out.extend_from_slice(digits(number.unsigned_abs(), &mut [0; INTEGER_BYTES_MAX]));
     out.extend_from_slice(b"\r\n");
+}
+
+/// Writes the decimal digits of a number at the end of `text`, and returns them.
+fn digits(mut number: u64, text: &mut [u8; INTEGER_BYTES_MAX]) -> &[u8] {
+    let mut count = 0;
+    for place in text.iter_mut().rev() {
+        *place = b'0' + (number % 10) as u8;
+        number /= 10;
+        count += 1;
+        if number == 0 {
+            break;
+        }
+    }
+    text.get(INTEGER_BYTES_MAX - count..).expect_or_default()
 }
 
 #[cfg(test)]
@@ -253,6 +261,8 @@ mod tests {
         );
         differ(&Reply::Set(vec![Reply::Ok]), "*1\r\n+OK\r\n", "~1\r\n+OK\r\n");
         differ(&Reply::Boolean(true), ":1\r\n", "#t\r\n");
+        differ(&Reply::Double(120.0), "$3\r\n120\r\n", ",120\r\n");
+        differ(&Reply::Double(1e15), "$16\r\n1000000000000000\r\n", ",1000000000000000\r\n");
         differ(&Reply::Double(1.5), "$3\r\n1.5\r\n", ",1.5\r\n");
         differ(&Reply::Double(f64::INFINITY), "$3\r\ninf\r\n", ",inf\r\n");
         differ(&Reply::Double(1e21), "$5\r\n1e+21\r\n", ",1e+21\r\n");

@@ -7,7 +7,7 @@ use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Dice, Fault, FaultKind, Operation, SimFs};
 use kvorum_engine::{
     Attributes, Batch, Commit, Durability, Error, Parts, Result, Sequence, Settings, Store, Tree, TreeId,
-    TreeSettings, WalRetention,
+    TreeSettings, View, WalRetention,
 };
 use std::sync::Arc;
 
@@ -42,6 +42,8 @@ pub(crate) struct World {
     pub(super) version: u64,
     /// The usual maximum size of a value, in bytes.
     pub(super) value_bytes: usize,
+    /// Whether most batches supersede older versions, so that their writes may stay out of the memtables.
+    pub(super) supersedes: bool,
     /// Whether reads are misdirected in this run, so that damage may be reported where there is none.
     pub(super) lies: bool,
     /// Whether this run is free of faults.
@@ -68,6 +70,7 @@ impl World {
         let value_bytes = if dice.one_in(3) { 6000 } else { 60 };
         World {
             settings: settings(&mut dice),
+            supersedes: dice.one_in(4),
             fs,
             dice,
             model: Model::default(),
@@ -442,6 +445,7 @@ impl World {
     pub(super) fn compose(&mut self, store: &Store) -> Option<(Batch, Vec<(TreeId, Op)>)> {
         let mut batch = Batch::new();
         let mut ops = Vec::new();
+        let mut superseded = Vec::new();
         for _ in 0..1 + self.dice.index(5) {
             let Some((name, id)) = self.any_tree() else { break };
             let Some(tree) = store.find_tree(&name) else {
@@ -449,8 +453,24 @@ impl World {
                 break;
             };
             let op = self.op(id);
+            if let Op::Put { key, .. } = &op
+                && self.supersedes
+            {
+                // This makes the key a hot object, unless the read fails.
+                _ = tree.get(key, &View::newest());
+            }
             add(&mut batch, &tree, &op);
             ops.push((id, op));
+            if self.supersedes && !self.dice.one_in(4) {
+                superseded.push(tree);
+            }
+        }
+
+        for tree in superseded {
+            batch.supersede(&tree);
+            if let Some(model) = self.model.trees.get_mut(&tree.id()).filter(|model| !model.newest_only) {
+                model.floor = model.floor.max(self.version);
+            }
         }
         (!ops.is_empty()).then_some((batch, ops))
     }
@@ -487,7 +507,7 @@ impl World {
             self.version = self.version.max(lowest) + 1;
             self.version
         };
-        let key = vec![b'k', b'0' + dice.below(10) as u8];
+        let key = vec![b'k', b'0' + dice.below(if self.supersedes { 3 } else { 10 }) as u8];
         match dice.below(30) {
             0 => {
                 self.version = self.version.max(lowest) + 1;

@@ -64,11 +64,11 @@ impl RankChanges {
             // For a stream, the cache holds only the key ranges that contain no pending entries. Only a write
             // can invalidate such a range, so record the writes and ignore the deletions.
             let added = elements.pending(shard, incarnation).filter(|(_, change)| change.value.is_some());
-            added.map(|(key, _)| (key.into(), true)).collect()
+            added.map(|(key, _)| (TreeKey::from_slice(key), true)).collect()
         } else {
             let changed = elements.by_score(shard, incarnation).filter_map(|(key, change)| {
                 let is_there = change.value.is_some();
-                (is_there != change.was_there).then(|| (key.into(), is_there))
+                (is_there != change.was_there).then(|| (TreeKey::from_slice(key), is_there))
             });
             changed.collect()
         };

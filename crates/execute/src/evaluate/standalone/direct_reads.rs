@@ -80,11 +80,20 @@ pub fn read<'t>(
     capacity: &mut u64,
     mut depend_on: impl FnMut(FoundVersion),
 ) -> SmallVec<[u64; 16]> {
-    let keys = || requests.iter().map(|request| request.args.at(1));
-    early_loads::load(&local.store, keys);
+    let keys = requests.iter().map(|request| request.args.at(1));
+    // Finding a tree costs as much as a lookup, so the trees of the prefetched keys are kept.
+    let mut trees = SmallVec::<[Option<&Tree>; 32]>::new();
+    if requests.len() > 1 {
+        trees.extend(keys.clone().take(early_loads::KEYS_MAX).map(&tree_of));
+        early_loads::load_from(
+            &local.store,
+            trees.iter().zip(keys.clone()).filter_map(|(tree, key)| Some(((*tree)?, key))),
+        );
+    }
+
     let mut lengths = SmallVec::new();
-    for key in keys() {
-        let found = match tree_of(key) {
+    for (at, key) in keys.enumerate() {
+        let found = match trees.get(at).copied().unwrap_or_else(|| tree_of(key)) {
             Some(tree) => match with_user_key(key, |key| strings.take(tree, key)) {
                 Ok(Cached::Ready(found)) => found,
                 Ok(Cached::WouldRead) if is_mutated!("plain-read-skips-disk") => None,

@@ -68,7 +68,15 @@ pub(crate) fn write(
 
     let mut batch = SpareBatch::take();
     let mut records = ChangeRecords::default();
-    let count = fill(&mut batch, &mut records, local, &mut latches, writes().zip(&slots), now_ms);
+    let count = fill(
+        &mut batch,
+        &mut records,
+        local,
+        &mut latches,
+        writes().zip(&slots),
+        now_ms,
+        stored.keeps_history(),
+    );
     let stamps = records.add_to(&mut batch, local, &mut latches, now_ms);
 
     let taken = if count > 0 { local.store.write(&*batch, durability).ok() } else { None };
@@ -105,6 +113,7 @@ fn fill<'s, 'r: 's>(
     latches: &mut Latches<'_>,
     writes: impl Iterator<Item = (&'s Request<'r>, &'s u16)>,
     now_ms: u64,
+    wants_history: bool,
 ) -> usize {
     let mut count = 0;
     // A bitmap of the written slots, indexed by their low bits.
@@ -142,6 +151,9 @@ fn fill<'s, 'r: 's>(
             if !(may_repeat && keys.contains(key)) {
                 keys.add_write(key, Some((TAG_STRING, value)));
             }
+        }
+        if writer.window.is_none() && !wants_history {
+            batch.supersede(tree);
         }
         count += 1;
     }

@@ -4,40 +4,68 @@
 use super::plan::Plan;
 use crate::local_store::LocalStore;
 use crate::session::Request;
+use kvorum_catalog::NamespaceId;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_engine::{Store, key_hash};
+use kvorum_engine::{Store, Tree, key_hash};
 use smallvec::SmallVec;
 
 /// The minimum number of keys for which prefetching into the CPU caches pays off.
 const KEYS_MIN: usize = 4;
 /// The maximum number of keys that are prefetched into the CPU caches. More would evict each other before
 /// they are looked up.
-const KEYS_MAX: usize = 256;
+pub(super) const KEYS_MAX: usize = 256;
 
-pub fn load<'k, K: Iterator<Item = &'k [u8]>>(store: &Store, keys: impl Fn() -> K) {
-    if keys().take(KEYS_MIN).count() == KEYS_MIN {
-        let hashes: SmallVec<[u64; 64]> =
-            keys().take(KEYS_MAX).map(|key| with_user_key(key, key_hash)).collect();
-        store.load_early(&hashes);
+/// The keys to prefetch, each as its tree and its hash.
+#[derive(Default)]
+struct HashedKeys<'t>(SmallVec<[(&'t Tree, u64); 32]>);
+
+impl<'t> HashedKeys<'t> {
+    /// Adds a key, unless it repeats the previous one.
+    #[inline]
+    fn add(&mut self, tree: &'t Tree, key: &[u8]) {
+        let hash = with_user_key(key, key_hash);
+        if self.0.last().is_none_or(|(_, last)| *last != hash) {
+            self.0.push((tree, hash));
+        }
+    }
+
+    fn prefetch(&self, store: &Store) {
+        if self.0.len() >= KEYS_MIN {
+            store.prefetch(&self.0);
+        }
     }
 }
 
-/// Prefetches the keys of read-modify-write requests. Consecutive duplicates are skipped.
-pub(crate) fn load_to_write(local: &LocalStore, requests: &[Request<'_>], plan: &Plan) {
-    let mut keys = SmallVec::<[_; 64]>::new();
-    for (request, first_shard) in requests.iter().zip(&plan.shards) {
-        if !request.spec.is_write() || request.spec.writes_string.is_some() {
-            continue;
-        }
-        let mut known = *first_shard;
-        for key in request.spec.keys_of(request.args).take(KEYS_MAX - keys.len()) {
-            let shard = known.take().unwrap_or_else(|| shard_of(request.namespace, key));
-            if keys.last().is_none_or(|(_, last)| *last != key) {
-                keys.extend(local.tree(shard).map(|tree| (tree, key)));
+/// Prefetches keys, each with its tree.
+pub(crate) fn load_from<'t, 'k>(store: &Store, keys: impl Iterator<Item = (&'t Tree, &'k [u8])>) {
+    let mut hashed = HashedKeys::default();
+    keys.take(KEYS_MAX).for_each(|(tree, key)| hashed.add(tree, key));
+    hashed.prefetch(store);
+}
+
+/// Prefetches keys, each with its namespace.
+pub fn load<'k>(local: &LocalStore, keys: impl Iterator<Item = (NamespaceId, &'k [u8])>) {
+    let with_tree = |(namespace, key)| Some((local.tree(shard_of(namespace, key))?, key));
+    load_from(&local.store, keys.filter_map(with_tree));
+}
+
+/// Prefetches the keys of the requests that a plan is for.
+pub(crate) fn load_planned(local: &LocalStore, requests: &[Request<'_>], plan: &Plan) {
+    let word_count: usize = requests.iter().take(KEYS_MIN).map(|request| request.args.len() - 1).sum();
+    if requests.len() < KEYS_MIN && word_count < 2 * KEYS_MIN {
+        return;
+    }
+
+    let mut hashed = HashedKeys::default();
+    let mut keys_left = KEYS_MAX;
+    for (request, mut first_shard) in requests.iter().zip(plan.shards.iter().copied()) {
+        for key in request.spec.keys_of(request.args).take(keys_left) {
+            keys_left -= 1;
+            let shard = first_shard.take().unwrap_or_else(|| shard_of(request.namespace, key));
+            if let Some(tree) = local.tree(shard) {
+                hashed.add(tree, key);
             }
         }
     }
-    if keys.len() >= KEYS_MIN {
-        local.store.load_early_to_write(keys.iter().map(|(tree, key)| (*tree, with_user_key(key, key_hash))));
-    }
+    hashed.prefetch(&local.store);
 }

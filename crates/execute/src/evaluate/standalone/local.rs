@@ -29,7 +29,7 @@ use crate::namespaces::shard::Latches;
 use crate::session::Request;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{Error, Mode, NamespaceId, ShardId, SpareBatch, full_disk};
-use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
+use kvorum_engine::{Attributes, Durability, Sequence, Tree};
 use kvorum_history::ChangedKeys;
 use kvorum_model::{Effect, Effects, ErrorReply, Reply, SpaceUse, Stop};
 use std::cell::{Cell, RefCell};
@@ -98,6 +98,8 @@ pub(crate) struct LocalSite<'n> {
     rank_changes: RankChanges,
     /// The keys that `batch` changes in shards with a history. `None` if no latched shard has one.
     changes: Option<ChangeRecords>,
+    /// Whether nothing will read or restore the versions that `batch` overwrites, because there is no history and no replica.
+    supersedes: bool,
     /// The shards that `batch` clears.
     cleared: BTreeSet<ShardId>,
 }
@@ -145,6 +147,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     replicated: None,
                     rank_changes: RankChanges::default(),
                     changes: has_history.then(ChangeRecords::default),
+                    supersedes: plan.standalone && !has_history && !plan.wants_history,
                     cleared: BTreeSet::new(),
                 },
                 local,
@@ -322,8 +325,30 @@ impl LocalSite<'_> {
     fn add_waiting(&mut self, overlay: &mut Overlay<'_>) {
         self.waiting_bytes = 0;
         for (shard, Change { namespace, version, effect, .. }) in overlay.take_waiting() {
-            put(self.local, &mut self.batch, written_tree(self.local, shard), *version, *namespace, effect);
+            self.put(written_tree(self.local, shard), *version, *namespace, effect);
             self.record_effect(shard, effect);
+        }
+    }
+
+    fn put(&mut self, tree: &Tree, version: u64, namespace: NamespaceId, effect: &Effect<'_>) {
+        let LocalSite { local, batch, .. } = self;
+        let of = |tag| match namespace.mode() {
+            Mode::Strong => tag,
+            // In an available namespace, an entry's tag holds its number of copies instead of its type.
+            Mode::Available => local.default_copies(namespace),
+        };
+        with_user_key(effect.key(), |key| match effect {
+            Effect::Put { value, expires_at, tag, .. } => {
+                let attributes = Attributes { expires_at: *expires_at, tag: of(*tag) };
+                batch.put(tree, key, version, value.as_slice(), attributes);
+            }
+            Effect::Delete { .. } => {
+                batch.delete(tree, key, version, Attributes { expires_at: None, tag: of(0) });
+            }
+        });
+
+        if self.supersedes {
+            self.batch.supersede(tree);
         }
     }
 
@@ -486,7 +511,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                 Some(replicated) => add(replicated.writes(shard), &change.effect),
                 None => {
                     let version = writer.write();
-                    put(site.local, &mut site.batch, tree, version, change.namespace, &change.effect);
+                    site.put(tree, version, change.namespace, &change.effect);
                     site.record_effect(shard, &change.effect);
                     if let Some(elements) = overlay.elements(change.namespace) {
                         let ranks = &site.local.ranks;
@@ -524,30 +549,6 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
 #[track_caller]
 fn written_tree(local: &LocalStore, shard: ShardId) -> &Tree {
     local.tree(shard).expect("the plan creates the trees before the first write")
-}
-
-fn put(
-    local: &LocalStore,
-    batch: &mut Batch,
-    tree: &Tree,
-    version: u64,
-    namespace: NamespaceId,
-    effect: &Effect<'_>,
-) {
-    let of = |tag| match namespace.mode() {
-        Mode::Strong => tag,
-        // In an available namespace, an entry's tag holds its number of copies instead of its type.
-        Mode::Available => local.default_copies(namespace),
-    };
-    with_user_key(effect.key(), |key| match effect {
-        Effect::Put { value, expires_at, tag, .. } => {
-            let attributes = Attributes { expires_at: *expires_at, tag: of(*tag) };
-            batch.put(tree, key, version, value.as_slice(), attributes);
-        }
-        Effect::Delete { .. } => {
-            batch.delete(tree, key, version, Attributes { expires_at: None, tag: of(0) });
-        }
-    });
 }
 
 /// Returns the hybrid timestamp of the command under evaluation, which is the version of its writes in an

@@ -197,10 +197,8 @@ fn execute_round(
     let key = request_id.as_deref().map(idempotency_record_key);
     let seeds = Seeds::from(fetched.seed);
     let ready = requests.get(..plan.ready).expect_or_default();
-    let reads = || ready.iter().filter(|request| !request.spec.is_write());
     // Prefetch before taking the latches, for which other connections may be waiting.
-    early_loads::load(&local.store, || reads().flat_map(|request| request.spec.keys_of(request.args)));
-    early_loads::load_to_write(local, ready, &plan);
+    early_loads::load_planned(local, ready, &plan);
     let mut evaluation =
         LocalEvaluation::local(local, &plan, Isolation::Each, &fetched, &seeds, key.as_deref());
     let first = replies.len();

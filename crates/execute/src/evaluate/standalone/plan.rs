@@ -26,9 +26,11 @@ pub(crate) struct Plan {
     /// Whether the requests run in standalone mode, without any replica.
     pub(crate) standalone: bool,
     /// The shard of each ready request's first key, if it was computed for the latches.
-    pub(crate) shards: SmallVec<[Option<ShardId>; 64]>,
+    pub(crate) shards: SmallVec<[Option<ShardId>; 16]>,
     /// The strictest durability class among the namespaces that are touched.
     pub(crate) durability: Durability,
+    /// Whether one of those namespaces is set to keep a history, which may not have begun yet.
+    pub(crate) wants_history: bool,
 }
 
 /// Caches the shard of one key of the current request. It is needed several times, and hashing costs as much
@@ -63,6 +65,7 @@ impl Plan {
             standalone: guard.is_some(),
             shards: SmallVec::new(),
             durability: Durability::Buffered,
+            wants_history: false,
         }
     }
 
@@ -93,6 +96,7 @@ impl Plan {
                     }
                     plan.durability =
                         plan.durability.max(namespace_entry.durability(asked, local.durability()));
+                    plan.wants_history |= namespace_entry.keeps_history();
                     namespace_entry
                 }
             };

@@ -1,8 +1,8 @@
 //! Chooses the extent of a round and its additional latches.
 //!
 //! The requests of a round share their latches and one write batch, which is cheapest for ordinary commands. A script
-//! runs ten times as long, so it gets a round with few latches, and the scripts of several connections can run on
-//! several cores.
+//! runs ten times as long, so while threads compete for latches, it gets a round with few of them. The scripts of
+//! several connections can then run on several cores.
 
 use super::direct_keyspace;
 use crate::evaluate::disk::fetched::Fetched;
@@ -40,7 +40,8 @@ pub(super) fn next<'q, 'r>(
         round.iter().skip(1).take_while(|request| direct_keyspace::read_of(request).is_none()).count();
     let round = round.get(..=others).unwrap_or(round);
 
-    if session.wide_rounds > 0 { round } else { around_script(round) }
+    let is_narrowed = session.wide_rounds == 0 && round.len() > 1 && local.namespaces.contention.is_recent();
+    if is_narrowed { around_script(round) } else { round }
 }
 
 /// Leaves the reads after the last write to the next round, in which they need no latches.
@@ -125,6 +126,19 @@ mod tests {
             [2, 2, 3]
         );
         assert_eq!(rounds(&["EVAL s 2 a b", "MGET a b", "EVAL s 1 b", "EVAL s 0", "DEL c"]), [4, 1]);
+    }
+
+    #[test]
+    fn scripts_get_rounds_of_their_own_only_for_a_while_after_a_wait_for_a_latch() {
+        let node = TestStore::new(1);
+        let lines = ["EVAL s 1 a", "EVAL s 1 b"];
+        let first_round =
+            || with_requests(NamespaceId::ZERO, &lines, |all| next(&node.local, &node.session, all).len());
+        assert_eq!(first_round(), 2);
+
+        node.local.namespaces.contention.note();
+        assert_eq!(first_round(), 1);
+        assert!((0..1000).any(|_| first_round() == 2));
     }
 
     /// Regression: a read took no latch, and so took effect before the earlier writes of its round.

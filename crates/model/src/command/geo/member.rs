@@ -8,14 +8,12 @@ use crate::command::sorted_set::add::{AddOptions, add};
 use crate::command::sorted_set::entry::Entry;
 use crate::command::sorted_set::named::Named;
 use crate::context::Context;
-use crate::element::Part;
 use crate::error::{ErrorReply, Stop};
 use crate::event::EventClasses;
 use crate::reply::Reply;
 use crate::spec::CommandSpec;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
 use crate::spec::flags::Flags;
-use crate::view::TAG_SORTED_SET;
 
 const MEMBERS: &[Argument] = &[KEY, Argument::string("member").optional().multiple()];
 
@@ -89,8 +87,7 @@ fn each<'r>(
     absent: &Reply,
     reply: fn(f64) -> Reply,
 ) -> Result<Reply, Stop> {
-    let set = context.part(args.at(1), TAG_SORTED_SET, &Part::Named(args.from(2)))?;
-    let named = Named::find(&set, args.from(2).iter().copied());
+    let named = Named::read(context, args.at(1), args.from(2).iter().copied())?;
     let member = |member: &&[u8]| named.score(member).map_or_else(|| absent.clone(), reply);
     Ok(Reply::Array(args.from(2).iter().map(member).collect()))
 }
@@ -126,8 +123,7 @@ fn geodist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
         [word] => unit(word)?,
         _ => return Err(ErrorReply::syntax().into()),
     };
-    let set = context.part(args.at(1), TAG_SORTED_SET, &Part::Named(&[args.at(2), args.at(3)]))?;
-    let named = Named::find(&set, [args.at(2), args.at(3)]);
+    let named = Named::read(context, args.at(1), [args.at(2), args.at(3)])?;
     Ok(match (named.score(args.at(2)), named.score(args.at(3))) {
         (Some(one), Some(other)) => distance_reply(area::distance(position(one), position(other)) / metres),
         _ => Reply::Nil,

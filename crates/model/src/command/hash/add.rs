@@ -4,7 +4,7 @@ use super::super::distinct::Distinct;
 use super::read::value;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{Due, HashOrSet, Part};
+use crate::element::{ByName, Due, Part};
 use crate::error::{ErrorReply, Stop};
 use crate::float;
 use crate::long_double::LongDouble;
@@ -26,7 +26,20 @@ pub(super) fn set<'r>(
     pairs: &[&[u8]],
     due: &Due<'_>,
 ) -> Result<usize, Stop> {
-    let (mut fields, mut values) = (Distinct::default(), SmallVec::<[&[u8]; 4]>::new());
+    if let [field, value] = pairs
+        && let Some(mut rest) = hash.after_field(field)
+    {
+        let mut new = Packer::new(hash.bytes().saturating_add(value.len() + LENGTH_BYTES));
+        new.run(hash.iter().until(&rest));
+        new.push(value);
+        rest.next();
+        new.run(rest.rest());
+        context.put_hash(key, new, hash.expires_at(), due)?;
+        return Ok(0);
+    }
+
+    let mut fields = Distinct::default();
+    let mut values = SmallVec::<[&[u8]; 4]>::new();
     for pair in pairs.chunks_exact(2) {
         let [field, value] = pair else { continue };
         match values.get_mut(fields.insert(field)) {
@@ -69,9 +82,9 @@ fn set_all<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, name: &str) -> Res
     if !pairs.len().is_multiple_of(2) {
         return Err(ErrorReply::wrong_arity(name).into());
     }
-    match context.growing(args.at(1), TAG_HASH, || fields_of(pairs))? {
-        HashOrSet::Packed(hash) => set(context, args.at(1), &hash, pairs, &Due::Never),
-        HashOrSet::Long(hash) => {
+    match context.by_name(args.at(1), TAG_HASH, pairs.iter().step_by(2).copied())? {
+        ByName::Packed(hash) => set(context, args.at(1), &hash, pairs, &Due::Never),
+        ByName::Expanded(hash) => {
             hash.add(context, pairs.as_chunks().0.iter().map(|[field, value]| (*field, *value)))
         }
     }

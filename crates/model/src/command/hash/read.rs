@@ -4,15 +4,19 @@ use super::super::distinct::Distinct;
 use super::super::scan;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{LongReply, PageItems, Part};
+use crate::element::{ByName, LongReply, PageItems, read_each};
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
 use crate::reply::{Container, Reply};
 use crate::view::TAG_HASH;
+use bytes::Bytes;
+
+/// Up to this number of fields are searched one by one, which is faster than collecting them for a single pass.
+const SEARCHED_FIELDS_MAX: usize = 4;
 
 /// The value of a field.
 pub(super) fn value<'h>(hash: &'h Packed, field: &[u8]) -> Option<&'h [u8]> {
-    hash.pairs().find(|(each, _)| *each == field).map(|(_, value)| value)
+    hash.after_field(field)?.next()
 }
 
 /// The values of fields, nil for absent ones; a field may be named several times.
@@ -21,6 +25,15 @@ pub(super) fn values(
     hash: &Packed,
     fields: &[&[u8]],
 ) -> Result<Vec<Reply>, ErrorReply> {
+    let mut room = context.room();
+    let mut reply = |value: Option<&[u8]>| match value {
+        None => Ok(Reply::Nil),
+        Some(value) => room.take(value.len()).map(|()| Reply::Bulk(hash.share(value))),
+    };
+    if fields.len() <= SEARCHED_FIELDS_MAX {
+        return fields.iter().map(|field| reply(value(hash, field))).collect();
+    }
+
     let mut names = Distinct::default();
     let places: Vec<usize> = fields.iter().map(|field| names.insert(field)).collect();
     let mut found = vec![None; names.len()];
@@ -32,32 +45,44 @@ pub(super) fn values(
             }
         }
     }
-    let mut room = context.room();
-    let reply = |place: usize| match found.get(place).copied().flatten() {
-        None => Ok(Reply::Nil),
-        Some(value) => room.take(value.len()).map(|()| Reply::Bulk(hash.share(value))),
-    };
-    places.into_iter().map(reply).collect()
+    places.into_iter().map(|place| reply(found.get(place).copied().flatten())).collect()
+}
+
+/// Returns the value of the field that follows the key.
+fn named_value(context: &Context<'_, '_>, args: Args<'_>) -> Result<Option<Bytes>, Stop> {
+    let field = args.at(2);
+    match context.by_name(args.at(1), TAG_HASH, [field])? {
+        ByName::Packed(hash) => Ok(value(&hash, field).map(|value| hash.share(value))),
+        ByName::Expanded(hash) => hash.value(context, field),
+    }
 }
 
 pub(super) fn hget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(&[args.at(2)]))?;
-    Ok(value(&hash, args.at(2)).map_or(Reply::Nil, |value| Reply::Bulk(hash.share(value))))
+    Ok(named_value(context, args)?.map_or(Reply::Nil, Reply::Bulk))
 }
 
 pub(super) fn hmget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(args.from(2)))?;
-    Ok(Reply::Array(values(context, &hash, args.from(2))?))
+    let fields = args.from(2);
+    let hash = match context.by_name(args.at(1), TAG_HASH, fields.iter().copied())? {
+        ByName::Packed(hash) => return Ok(Reply::Array(values(context, &hash, fields)?)),
+        ByName::Expanded(hash) => hash,
+    };
+
+    let mut room = context.room();
+    let found = read_each(fields.iter().copied(), |field| {
+        let value = hash.value(context, field)?;
+        room.take(value.as_ref().map_or(0, Bytes::len))?;
+        Ok(value)
+    })?;
+    Ok(Reply::Array(found.into_iter().map(|value| value.map_or(Reply::Nil, Reply::Bulk)).collect()))
 }
 
 pub(super) fn hexists<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(&[args.at(2)]))?;
-    Ok(Reply::Integer(i64::from(value(&hash, args.at(2)).is_some())))
+    Ok(Reply::Integer(i64::from(named_value(context, args)?.is_some())))
 }
 
 pub(super) fn hstrlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(&[args.at(2)]))?;
-    Ok(Reply::count(value(&hash, args.at(2)).map_or(0, <[u8]>::len)))
+    Ok(Reply::count(named_value(context, args)?.map_or(0, |value| value.len())))
 }
 
 pub(super) fn hlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

@@ -3,7 +3,7 @@
 use super::super::distinct::{Distinct, without};
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{HashOrSet, Part};
+use crate::element::{ByName, Part};
 use crate::error::Stop;
 use crate::event::{Event, EventClasses, KeyChange};
 use crate::packed::{Packed, Packer};
@@ -54,9 +54,9 @@ fn remove<'r>(
 
 pub(super) fn sadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, members) = (args.at(1), args.from(2));
-    let added = match context.growing(key, TAG_SET, || members.to_vec())? {
-        HashOrSet::Packed(set) => add(context, key, &set, members),
-        HashOrSet::Long(set) => set.add(context, members.iter().map(|member| (*member, &[][..]))),
+    let added = match context.by_name(key, TAG_SET, members.iter().copied())? {
+        ByName::Packed(set) => add(context, key, &set, members),
+        ByName::Expanded(set) => set.add(context, members.iter().map(|member| (*member, &[][..]))),
     };
     added.map(Reply::count)
 }

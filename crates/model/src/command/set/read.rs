@@ -4,8 +4,9 @@ use super::super::distinct::Distinct;
 use super::super::scan;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::{LongReply, PageItems, Part, in_reply_order, sort_if_intset};
+use crate::element::{ByName, LongReply, PageItems, Part, in_reply_order, sort_if_intset};
 use crate::error::Stop;
+use crate::packed::is_same;
 use crate::reply::{Container, Reply};
 use crate::view::TAG_SET;
 
@@ -14,8 +15,12 @@ pub(super) fn scard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
 }
 
 pub(super) fn sismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let set = context.part(args.at(1), TAG_SET, &Part::Named(args.from(2)))?;
-    Ok(Reply::Integer(i64::from(set.iter().any(|member| member == args.at(2)))))
+    let wanted = args.at(2);
+    let is_member = match context.by_name(args.at(1), TAG_SET, [wanted])? {
+        ByName::Packed(set) => set.iter().any(|member| is_same(member, wanted)),
+        ByName::Expanded(set) => set.value(context, wanted)?.is_some(),
+    };
+    Ok(Reply::Integer(i64::from(is_member)))
 }
 
 pub(super) fn smismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {

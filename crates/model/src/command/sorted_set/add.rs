@@ -1,13 +1,11 @@
 //! `ZADD` and `ZINCRBY`.
 
-use super::change::rewritten;
 use super::entry::Entry;
 use super::named::Named;
 use super::{STORE, spec};
 use crate::args::Args;
 use crate::command::access::{RW_ACCESS_UPDATE, RW_UPDATE};
 use crate::context::Context;
-use crate::element::Part;
 use crate::error::{ErrorReply, Stop};
 use crate::event::{Event, EventClasses, KeyChange};
 use crate::float;
@@ -15,7 +13,7 @@ use crate::reply::Reply;
 use crate::spec::CommandSpec;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
 use crate::spec::flags::Flags;
-use crate::view::TAG_SORTED_SET;
+use smallvec::SmallVec;
 
 const MEMBER: Argument = Argument::string("member");
 
@@ -152,7 +150,7 @@ fn add_words<'r>(
         [score, member] => Ok(Entry { score: float::number(score)?, member }),
         _ => Err(ErrorReply::syntax()),
     };
-    let given = pairs.chunks_exact(2).map(entry).collect::<Result<Vec<_>, _>>()?;
+    let given = pairs.chunks_exact(2).map(entry).collect::<Result<SmallVec<[_; 2]>, _>>()?;
     add(context, args.at(1), options, &given)
 }
 
@@ -163,10 +161,9 @@ pub(crate) fn add<'r>(
     options: AddOptions,
     given: &[Entry<'r>],
 ) -> Result<Reply, Stop> {
-    let members = || given.iter().map(|entry| entry.member);
-    let set = context.part(key, TAG_SORTED_SET, &Part::Named(&members().collect::<Vec<_>>()))?;
-    let named = Named::find(&set, members());
-    let mut scores: Vec<_> = named.iter().map(|(_, score)| score).collect();
+    let named = Named::read(context, key, given.iter().map(|entry| entry.member))?;
+    let mut scores = named.scores();
+
     let (mut added, mut changed, mut last) = (0, 0, None);
     for entry in given {
         let Some(current) = named.place(entry.member).and_then(|at| scores.get_mut(at)) else { continue };
@@ -178,23 +175,8 @@ pub(crate) fn add<'r>(
         }
         *current = last;
     }
-    let mut new: Vec<_> = named
-        .iter()
-        .zip(&scores)
-        .filter(|((_, old), new)| old != *new)
-        .filter_map(|((member, _), new)| Some(Entry { score: (*new)?, member }))
-        .collect();
-    if !new.is_empty() {
-        new.sort_unstable_by(Entry::place);
-        let moves = |member: &[u8]| {
-            let new = named.place(member).and_then(|at| scores.get(at));
-            new.is_some_and(|new| *new != named.score(member))
-        };
-        let changed = rewritten(&set, &new, moves);
-        // Storing many members fills the write buffers, so free the lookup tables first.
-        drop((named, scores, new));
-        context.put_collection(key, TAG_SORTED_SET, changed, set.expires_at())?;
-    }
+    named.store(context, scores)?;
+
     Ok(match last {
         Some(score) if options.increments => Reply::Double(score),
         None if options.increments => Reply::Nil,

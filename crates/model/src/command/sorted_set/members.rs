@@ -1,14 +1,14 @@
 //! Commands about single members.
 
-use super::change::rewritten;
 use super::entry::{count, entries};
 use super::named::Named;
 use super::{READ_FAST, spec};
 use crate::args::Args;
 use crate::command::access::{RO, RO_ACCESS, RW_DELETE};
 use crate::context::Context;
-use crate::element::Part;
+use crate::element::{ByName, PerName};
 use crate::error::{ErrorReply, Stop};
+use crate::packed::is_same;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY};
 use crate::spec::flags::Flags;
@@ -51,13 +51,11 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 ];
 
 fn zrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let set = context.part(args.at(1), TAG_SORTED_SET, &Part::Named(args.from(2)))?;
-    let named = Named::find(&set, args.from(2).iter().copied());
-    let removed = named.iter().filter(|(_, score)| score.is_some()).count();
-    if removed > 0 {
-        let rest = rewritten(&set, &[], |member| named.place(member).is_some());
-        context.put_collection(args.at(1), TAG_SORTED_SET, rest, set.expires_at())?;
-    }
+    let named = Named::read(context, args.at(1), args.from(2).iter().copied())?;
+    let scores = named.scores();
+    let removed = scores.iter().flatten().count();
+
+    named.store(context, PerName::from_elem(None, scores.len()))?;
     Ok(Reply::count(removed))
 }
 
@@ -66,14 +64,12 @@ fn zcard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
 }
 
 fn zscore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let set = context.part(args.at(1), TAG_SORTED_SET, &Part::Named(args.from(2)))?;
-    let found = entries(&set).find(|entry| entry.member == args.at(2));
-    Ok(found.map_or(Reply::Nil, |entry| Reply::Double(entry.score)))
+    let named = Named::read(context, args.at(1), [args.at(2)])?;
+    Ok(named.score(args.at(2)).map_or(Reply::Nil, Reply::Double))
 }
 
 fn zmscore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let set = context.part(args.at(1), TAG_SORTED_SET, &Part::Named(args.from(2)))?;
-    let named = Named::find(&set, args.from(2).iter().copied());
+    let named = Named::read(context, args.at(1), args.from(2).iter().copied())?;
     let score = |member: &&[u8]| named.score(member).map_or(Reply::Nil, Reply::Double);
     Ok(Reply::Array(args.from(2).iter().map(score).collect()))
 }
@@ -100,16 +96,7 @@ fn rank_of<'r>(
         [_] => return Err(ErrorReply::syntax().into()),
         _ => return Err(ErrorReply::wrong_arity(name).into()),
     };
-    let set = context.part(args.at(1), TAG_SORTED_SET, &Part::Named(&[args.at(2)]))?;
-    let found = entries(&set).enumerate().find(|(_, entry)| entry.member == args.at(2));
-    let found = match found {
-        Some((_, entry)) if context.is_part(args.at(1)) => {
-            let (below, all) = context.rank(args.at(1), entry.score, entry.member)?;
-            Some((below, entry.score, all))
-        }
-        found => found.map(|(below, entry)| (below, entry.score, count(&set))),
-    };
-    Ok(match found {
+    Ok(match locate(context, args.at(1), args.at(2))? {
         None if has_score => Reply::NilArray,
         None => Reply::Nil,
         Some((below, score, all)) => {
@@ -117,4 +104,20 @@ fn rank_of<'r>(
             if has_score { Reply::Array(vec![rank, Reply::Double(score)]) } else { rank }
         }
     })
+}
+
+/// Returns the number of members below a member, its score, and the total number of members.
+fn locate(context: &Context<'_, '_>, key: &[u8], member: &[u8]) -> Result<Option<(usize, f64, usize)>, Stop> {
+    let score = match context.by_name(key, TAG_SORTED_SET, [member])? {
+        ByName::Expanded(set) => set.score(context, member)?,
+        ByName::Packed(part) if context.is_part(key) => entries(&part).next().map(|entry| entry.score),
+        ByName::Packed(set) => {
+            let found = entries(&set).enumerate().find(|(_, entry)| is_same(entry.member, member));
+            return Ok(found.map(|(below, entry)| (below, entry.score, count(&set))));
+        }
+    };
+
+    let Some(score) = score else { return Ok(None) };
+    let (below, all) = context.rank(key, score, member)?;
+    Ok(Some((below, score, all)))
 }

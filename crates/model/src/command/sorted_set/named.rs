@@ -1,30 +1,73 @@
-//! Looks up any number of named members in a single pass over a sorted set.
+//! Reads and changes the scores of the members that a command names.
 
-use super::entry::entries;
+use super::change::rewritten;
+use super::entry::{Entry, entries};
 use crate::command::distinct::Distinct;
+use crate::context::Context;
+use crate::element::{ByName, PerName, read_each};
+use crate::error::Stop;
 use crate::packed::Packed;
+use crate::view::TAG_SORTED_SET;
 
 /// The distinct members that a command names, each with its score if it is in the sorted set.
 pub(crate) struct Named<'r> {
+    key: &'r [u8],
+    set: ByName<'r>,
     members: Distinct<'r>,
     /// The score of each member, by its index in `members`.
-    scores: Vec<Option<f64>>,
+    scores: PerName<f64>,
 }
 
 impl<'r> Named<'r> {
-    /// Looks for `members` in `set`.
-    pub(crate) fn find(set: &Packed, members: impl IntoIterator<Item = &'r [u8]>) -> Named<'r> {
+    /// Looks for `members` in the sorted set under `key`.
+    pub(crate) fn read(
+        context: &Context<'_, '_>,
+        key: &'r [u8],
+        members: impl IntoIterator<Item = &'r [u8]>,
+    ) -> Result<Named<'r>, Stop> {
         let mut members = Distinct::of(members);
-        let mut scores = vec![None; members.len()];
-        for entry in entries(set) {
-            if members.left() == 0 {
-                break;
-            }
-            if let Some(score) = members.find(entry.member).and_then(|place| scores.get_mut(place)) {
-                *score = Some(entry.score);
-            }
+        let set = context.by_name(key, TAG_SORTED_SET, members.words())?;
+        let scores = match &set {
+            ByName::Packed(set) => find(set, &mut members),
+            ByName::Expanded(set) => read_each(members.words(), |member| set.score(context, member))?,
+        };
+        Ok(Named { key, set, members, scores })
+    }
+
+    /// Returns the score of each distinct member, by its [index](Named::place).
+    pub(crate) fn scores(&self) -> PerName<f64> {
+        PerName::from_slice(&self.scores)
+    }
+
+    /// Gives the members new scores, or removes those whose score is `None`. Writes nothing if no score changes.
+    pub(crate) fn store(self, context: &mut Context<'_, 'r>, scores: PerName<f64>) -> Result<(), Stop> {
+        if scores == self.scores {
+            return Ok(());
         }
-        Named { members, scores }
+        let Named { key, set, members, scores: former } = self;
+        let all = members.words().zip(former.iter().copied()).zip(scores.iter().copied());
+        let changes = all.filter(|((_, old), new)| old != new);
+
+        let set = match set {
+            ByName::Packed(set) => set,
+            ByName::Expanded(mut set) => {
+                for ((member, old), new) in changes {
+                    set.change_score(context, member, old, new)?;
+                }
+                set.store(context);
+                return Ok(());
+            }
+        };
+
+        let mut new: Vec<_> =
+            changes.filter_map(|((member, _), new)| Some(Entry { score: new?, member })).collect();
+        new.sort_unstable_by(Entry::place);
+        let goes = |member: &[u8]| members.place(member).is_some_and(|at| scores.get(at) != former.get(at));
+        let changed = rewritten(&set, &new, goes);
+
+        // Storing many members fills the write buffers, so free the lookup tables first.
+        drop((members, former, scores, new));
+        context.put_collection(key, TAG_SORTED_SET, changed, set.expires_at())
     }
 
     /// Returns the index of `member` among the distinct members that the command names.
@@ -36,10 +79,18 @@ impl<'r> Named<'r> {
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         self.scores.get(self.place(member)?).copied().flatten()
     }
+}
 
-    /// Iterates over the distinct members that the command names, each with its score if it is in the sorted
-    /// set.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&'r [u8], Option<f64>)> {
-        self.members.words().zip(self.scores.iter().copied())
+/// Returns the scores of `members`, in a single pass over a packed sorted set.
+fn find(set: &Packed, members: &mut Distinct<'_>) -> PerName<f64> {
+    let mut scores = PerName::from_elem(None, members.len());
+    for entry in entries(set) {
+        if members.left() == 0 {
+            break;
+        }
+        if let Some(score) = members.find(entry.member).and_then(|place| scores.get_mut(place)) {
+            *score = Some(entry.score);
+        }
     }
+    scores
 }

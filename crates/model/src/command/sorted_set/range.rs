@@ -7,9 +7,10 @@ use super::{READ, STORE, spec};
 use crate::args::Args;
 use crate::command::access::{OW_UPDATE, RO_ACCESS};
 use crate::context::Context;
-use crate::element::{LongReply, Part};
+use crate::element::{LongReply, Part, SortedPart};
 use crate::error::{ErrorReply, Stop};
 use crate::event::result_stored;
+use crate::float;
 use crate::number;
 use crate::packed::Packed;
 use crate::reply::Reply;
@@ -194,12 +195,26 @@ fn answer<'r>(
     is_reversed: Option<bool>,
 ) -> Result<Reply, Stop> {
     let query = Query::parse(args, 1, by, is_reversed, false)?;
-    let set = context.part(args.at(1), TAG_SORTED_SET, &query.part())?;
-    let mut found = query.select(&set, context.is_part(args.at(1)));
-    if query.is_reversed {
-        found.reverse();
+    match context.sorted_part(args.at(1), &query.part())? {
+        SortedPart::Whole(set) => {
+            let mut found = query.select(&set, false);
+            if query.is_reversed {
+                found.reverse();
+            }
+            Ok(reply(found.into_iter().map(|entry| (&set, entry)), query.has_scores))
+        }
+        SortedPart::Selected(mut found) => {
+            if query.is_reversed {
+                found.reverse();
+            }
+            let found =
+                found.into_iter().map(|(name, score)| (Reply::Bulk(name.into()), float::score(&score)));
+            Ok(match query.has_scores {
+                true => Reply::Pairs(found.map(|(name, score)| (name, Reply::Double(score))).collect()),
+                false => Reply::Array(found.map(|(name, _)| name).collect()),
+            })
+        }
     }
-    Ok(reply(found.into_iter().map(|entry| (&set, entry)), query.has_scores))
 }
 
 fn paged_reply<'r>(

@@ -69,7 +69,8 @@ proptest! {
         let range = ElementRange::all(OWNER, Incarnation::new(1, 0), Space::LIST).from(&[from]).before(&[to]);
         let range = if is_backward { range.backward() } else { range }.limit(limit);
         let visit = |map: &BTreeMap<u8, u8>, range: &ElementRange<'_>, each: Visit<'_>| {
-            let wanted = map.iter().filter(|(at, _)| (from..to).contains(*at));
+            let (low, high) = range.bounds();
+            let wanted = map.iter().filter(|(at, _)| (low..high).contains(&key(&[**at]).as_slice()));
             let wanted: Vec<_> = if range.is_backward() { wanted.rev().collect() } else { wanted.collect() };
             for (at, value) in wanted.into_iter().take(range.elements_max()) {
                 if each(&[*at], &(&Bytes::from(vec![*value])).into()).is_break() {

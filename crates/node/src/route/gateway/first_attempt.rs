@@ -9,6 +9,7 @@ use super::detached::DetachedRouting;
 use super::retry::{RetryReason, TIMEOUT_MS};
 use super::router::{ANSWER_WITHIN, Router};
 use crate::node::Node;
+use crate::route::calls::Call;
 use crate::route::calls::gateway::{OpenCall, Tried};
 use crate::route::gatherer::MEMBERS_MAX;
 use crate::route::leader::batcher;
@@ -19,7 +20,9 @@ use crate::runtime::{Cluster, Exchange};
 use bytes::Bytes;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::version::Feature;
 use kvorum_execute::{Command, FORWARD_BYTES_MAX, Waits};
+use kvorum_model::Args;
 use kvorum_sync::{Epoch, Moment, StoreId};
 use kvorum_transport::CallError;
 use std::sync::atomic::Ordering::Relaxed;
@@ -79,7 +82,34 @@ impl Router<'_> {
         }
         let has_reads = commands.clone().any(|(spec, _)| !spec.is_write());
         let epoch = if has_reads { confirmed_epoch(self.cluster, shard) } else { Epoch::ZERO };
-        BegunAttempt::Remote(open, to, forward_batch::encode(TIMEOUT_MS as u32, shard, epoch, call, commands))
+        BegunAttempt::Remote(open, to, self.encode_without_scripts(shard, epoch, call, commands))
+    }
+
+    /// Encodes a batch in which the scripts that the client has named by their digests are named so again. If the leader lacks
+    /// one, it executes nothing, so the retry keeps the order of the commands.
+    fn encode_without_scripts<'c>(
+        &self,
+        shard: ShardId,
+        epoch: Epoch,
+        call: Option<Call>,
+        commands: impl ExactSizeIterator<Item = Command<'c>> + Clone,
+    ) -> Bytes {
+        let has_scripts = commands.clone().any(|(spec, _)| spec.runs_scripts());
+        if !has_scripts || !Feature::ScriptDigests.is_in(self.node.inner.cluster_version()) {
+            return forward_batch::encode(TIMEOUT_MS as u32, shard, epoch, call, commands);
+        }
+
+        let digests: Vec<_> = commands.clone().map(|command| self.node.original_digest(command)).collect();
+        let mut shortened: Vec<Option<Vec<&[u8]>>> = Vec::with_capacity(digests.len());
+        for ((_, args), digest) in commands.clone().zip(&digests) {
+            let start = digest.as_ref().map(|(name, digest)| [name.as_bytes(), digest.as_str().as_bytes()]);
+            shortened.push(start.map(|start| [&start, args.from(2)].concat()));
+        }
+
+        let commands = commands
+            .zip(&shortened)
+            .map(|((spec, args), words)| (spec, words.as_deref().map_or(args, Args::new)));
+        forward_batch::encode(TIMEOUT_MS as u32, shard, epoch, call, commands)
     }
 
     /// Waits for the outcome of an attempt that was begun at the time `begun`.

@@ -1,13 +1,16 @@
 //! The node's script cache, and the rewriting of `EVALSHA` for the group that executes it.
 
 use crate::node::Node;
-use kvorum_execute::{Request, RunningCode, find_script};
-use kvorum_model::{Args, CommandSpec, ErrorReply, ScriptName, lookup, script_name};
+use kvorum_execute::{Command, Request, RunningCode, find_script};
+use kvorum_model::{
+    Args, CommandSpec, ErrorReply, ScriptName, lookup, script_command_by_digest, script_command_by_text,
+    script_name,
+};
 use kvorum_script::{Digest, Script};
 use std::sync::Arc;
 
-/// The requests that name a script by digest, with their scripts. The text is sent to the group, whose leader
-/// may not know the script.
+/// The requests that name a script by digest, with their scripts. All routes carry the text, because the
+/// group's leader may not know the script. Only a first attempt at another node leaves it out.
 pub(crate) struct ResolvedScripts(Vec<(usize, &'static CommandSpec, Arc<Script>)>);
 
 impl ResolvedScripts {
@@ -99,23 +102,28 @@ impl Node {
     pub(crate) fn resolve_scripts(&self, requests: &[Request<'_>]) -> Option<ResolvedScripts> {
         let mut resolved_scripts = Vec::new();
         for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.spec.runs_scripts()) {
-            let by_text = match request.spec.name {
-                "evalsha" => "eval",
-                "evalsha_ro" => "eval_ro",
-                // Function calls need no rewriting, because all nodes know all functions.
-                "fcall" | "fcall_ro" => continue,
-                _ => {
-                    // Cache the script, and ignore a compile error: the group's leader reports it to the
-                    // client.
-                    let _ = find_script(&self.inner.scripts.scripts, ScriptName::Text(request.args.at(1)));
-                    continue;
-                }
-            };
+            let name = request.spec.name.as_bytes();
+            if script_command_by_digest(name).is_some() {
+                // Cache the script, and ignore a compile error: the group's leader reports it to the client.
+                let _ = find_script(&self.inner.scripts.scripts, ScriptName::Text(request.args.at(1)));
+            }
+            // Function calls need no rewriting, because all nodes know all functions.
+            let Some(by_text) = script_command_by_text(name) else { continue };
+
             // A script that is unknown here may be known to the leader.
             let script = find_script(&self.inner.scripts.scripts, ScriptName::Digest(request.args.at(1)));
             resolved_scripts
                 .extend(script.ok().zip(lookup(by_text.as_bytes())).map(|(script, spec)| (at, spec, script)));
         }
         (!resolved_scripts.is_empty()).then_some(ResolvedScripts(resolved_scripts))
+    }
+
+    /// Returns the name and the digest with which the client has sent a command, if [`Node::resolve_scripts`] has rewritten it.
+    /// A leader probably knows such a script too, unlike one that the client has sent as text.
+    pub(super) fn original_digest(&self, (spec, args): Command<'_>) -> Option<(&'static str, Digest)> {
+        let by_digest = script_command_by_digest(spec.name.as_bytes())?;
+        let script = find_script(&self.inner.scripts.scripts, ScriptName::Text(args.at(1))).ok()?;
+        // A rewritten command borrows the cached text.
+        std::ptr::eq(&**script.text(), args.at(1)).then(|| (by_digest, script.digest()))
     }
 }

@@ -73,8 +73,11 @@ async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot:
         queued.iter().zip(senders).map(|(queued, to)| Replies::new(queued.asks.parts.len(), to)).collect();
     let words: Vec<Words<'_>> = queued.iter().map(|queued| queued.asks.words()).collect();
     let batches = batches_of(&node, &queued, &words, &mut replies);
-    let reads = || batches.iter().filter(|batch| !batch.writes).flat_map(|batch| &batch.commands);
-    early_loads::load(&node.inner.store, || reads().flat_map(|(spec, args)| spec.keys_of(*args)));
+    let keys = batches.iter().flat_map(|batch| {
+        let keys = batch.commands.iter().flat_map(|(spec, args)| spec.keys_of(*args));
+        keys.map(|key| (batch.namespace, key))
+    });
+    early_loads::load(&node.inner, keys);
     let mut running = Running::new();
     cluster.with_outbound_data(|| {
         for batch in batches {

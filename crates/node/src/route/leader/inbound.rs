@@ -12,8 +12,8 @@ use crate::route::wire::forward_codec::{
 use crate::runtime::now;
 use bytes::Bytes;
 use kvorum_catalog::{Error, offload};
-use kvorum_execute::{DecodeError, REPLIES_BYTES_MAX};
-use kvorum_model::{ErrorReply, Reply};
+use kvorum_execute::{DecodeError, REPLIES_BYTES_MAX, find_script};
+use kvorum_model::{ErrorReply, Reply, ScriptName};
 use kvorum_sync::{Confirmation, StoreId};
 use kvorum_transport::FRAME_BYTES_MAX;
 
@@ -33,7 +33,13 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
         if node.inner.cluster.get().is_none() {
             return Err("the node is starting".to_owned());
         }
-        let asked = forward_batch::decode(body.clone()).map_err(lacks)?;
+        let mut asked = forward_batch::decode(body.clone()).map_err(lacks)?;
+        let find = |digest: &[u8]| find_script(&node.inner.scripts.scripts, ScriptName::Digest(digest)).ok();
+        if !asked.resolve_scripts(|digest| find(digest).map(|script| script.text().clone())) {
+            // The gateway node's next attempt includes the text.
+            return Err("a script is unknown".to_owned());
+        }
+
         let Some(BatchReplies { all: mut answers, .. }) = batcher::execute(node, from, asked).await else {
             // The node is shutting down, so the outcome is unknown.
             let lost = forward_batch::decode(body).map_err(lacks)?.lost();

@@ -16,7 +16,7 @@ use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_execute::{Command, DecodeError, ErrorFormat, Field, Reader, put_bytes, put_count};
-use kvorum_model::{Args, CommandSpec, ErrorReply, Invariant, resolve_forwarded};
+use kvorum_model::{Args, CommandSpec, ErrorReply, Invariant, resolve_forwarded, script_command_by_text};
 use kvorum_sync::Epoch;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -59,6 +59,9 @@ pub(crate) struct ForwardBatch {
     words: SmallVec<[Range<usize>; 3]>,
     /// The command table entry of each command, if this node has already resolved them. Otherwise empty.
     specs: SmallVec<[&'static CommandSpec; 2]>,
+    /// The commands that name a script by its digest: the index of their first word, the command that takes the
+    /// script's text instead, and that text.
+    scripts: Vec<(usize, &'static str, Bytes)>,
 }
 
 /// The commands of a forwarded batch that go to one replica group.
@@ -97,7 +100,8 @@ pub(crate) fn for_own_group<'c>(
         ends.push(words.len());
         specs.push(spec);
     }
-    ForwardBatch { body: body.into(), timeout_ms, parts: SmallVec::from_buf([part]), ends, words, specs }
+    let parts = SmallVec::from_buf([part]);
+    ForwardBatch { body: body.into(), timeout_ms, parts, ends, words, specs, scripts: Vec::new() }
 }
 
 /// The commands of one connection, and their call.
@@ -207,13 +211,37 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
         let epoch = Some(epoch).filter(|epoch| *epoch != Epoch::ZERO);
         parts.push(BatchPart { shard, epoch, record_key: None, call, commands: first..ends.len() });
     }
-    Ok(ForwardBatch { body, timeout_ms, parts, ends, words, specs: SmallVec::new() })
+    Ok(ForwardBatch { body, timeout_ms, parts, ends, words, specs: SmallVec::new(), scripts: Vec::new() })
 }
 
 impl ForwardBatch {
     /// Returns the words of all commands, concatenated.
     pub(crate) fn words(&self) -> Words<'_> {
-        self.words.iter().map(|word| self.body.get(word.clone()).unwrap_or_default()).collect()
+        let mut words: Words<'_> = self.words.iter().map(|word| self.word(word)).collect();
+        for (first, command, text) in &self.scripts {
+            words[*first] = command.as_bytes();
+            words[first + 1] = text;
+        }
+        words
+    }
+
+    fn word(&self, range: &Range<usize>) -> &[u8] {
+        self.body.get(range.clone()).unwrap_or_default()
+    }
+
+    /// Replaces the digests of scripts with the texts that `find` returns, so that none can leave the cache before it runs.
+    /// Returns `false` if one is unknown.
+    #[must_use]
+    pub(crate) fn resolve_scripts(&mut self, find: impl Fn(&[u8]) -> Option<Bytes>) -> bool {
+        let starts = std::iter::once(0).chain(self.ends.iter().copied());
+        for (first, end) in starts.zip(self.ends.iter().copied()) {
+            let [name, digest, ..] = &self.words[first..end] else { continue };
+            let Some(by_text) = script_command_by_text(self.word(name)) else { continue };
+
+            let Some(text) = find(self.word(digest)) else { return false };
+            self.scripts.push((first, by_text, text));
+        }
+        true
     }
 
     /// Returns, for each group of the batch, whether its commands include a write.
@@ -336,6 +364,19 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn digests_are_replaced_with_the_texts_of_their_scripts() {
+        let words: [&[&[u8]]; 3] =
+            [&[b"GET", b"a"], &[b"EVALSHA", b"known", b"0"], &[b"evalsha_ro", b"other", b"0"]];
+        let commands = words.map(|words| Request::resolve(NamespaceId::ZERO, words).unwrap().command());
+        let body = encode(77, ShardId { namespace: 0, index: 0 }, Epoch::ZERO, None, commands.into_iter());
+
+        let mut batch = decode(body.clone()).unwrap();
+        assert!(batch.resolve_scripts(|digest| Some(digest.to_ascii_uppercase().into())));
+        assert_eq!(batch.words().join(&b' '), b"GET a eval KNOWN 0 eval_ro OTHER 0");
+        assert!(!decode(body).unwrap().resolve_scripts(|digest| (digest == b"known").then(Bytes::new)));
     }
 
     #[test]

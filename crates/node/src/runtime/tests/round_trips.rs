@@ -225,3 +225,23 @@ fn plain_writes_of_many_connections_share_a_record() {
         }
     });
 }
+
+#[test]
+fn a_script_is_forwarded_by_its_digest_and_again_as_text_to_a_leader_that_lacks_it() {
+    run(async {
+        let fixture = Fixture::with_groups(1).await;
+        let pipeline = async |gateway: &Node| {
+            let digest = gateway.load_script(b"return redis.call('APPEND', KEYS[1], 's')").unwrap();
+            let lines = format!("SET a 1 · EVALSHA {digest} 1 a · APPEND a 2 · GET a");
+            let replies = fixture.serve(gateway, Session::new(), &lines).await;
+            assert_eq!(replies, [Reply::Ok, Reply::Integer(2), Reply::Integer(3), Reply::bulk("1s2")]);
+        };
+        assert_eq!(fixture.cost(pipeline).await[0], 1);
+
+        let after_flush = async |gateway: &Node| {
+            fixture.world.running().for_each(Node::forget_scripts);
+            pipeline(gateway).await;
+        };
+        assert_eq!(fixture.cost(after_flush).await[0], 2);
+    });
+}

@@ -117,7 +117,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "cache_requests",
         &["result"],
-        "Cache lookups of blocks and large values, by hit or miss; reads served from hot rows are not counted",
+        "Cache lookups of blocks and large values, by hit or miss; reads served from hot objects are not counted",
         |from, to| {
             to.with(["hit"], from.measures.store.cache_hits);
             to.with(["miss"], from.measures.store.cache_misses);

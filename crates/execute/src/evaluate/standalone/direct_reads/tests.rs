@@ -132,7 +132,7 @@ fn strings_are_serialized_with_the_framing_of_the_protocol() {
         });
         (read.answered, read.found, read.commit.is_some(), String::from_utf8(buffer).unwrap())
     };
-    // The second round is served from hot rows.
+    // The second round is served from hot objects.
     for _ in 0..2 {
         assert_eq!(read(&["GET a", "GET none", "GET b", "GET a"]), (4, 3, true, "<11;-222;11;".to_owned()));
         assert_eq!(read(&["GET b", "GET list", "GET a"]), (1, 1, true, "<222;".to_owned()));

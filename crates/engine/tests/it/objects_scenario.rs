@@ -1,28 +1,28 @@
-//! Runs readers concurrently with everything that invalidates hot rows. The steps and the state after each
-//! are generated in advance, so every result can be compared with the states that existed during its lookup.
+//! A writer's steps that change hot objects, and readers that check what they see meanwhile. The steps and the state after
+//! each are generated in advance, so every result can be compared with the states that existed during its lookup.
 //! A reader must never go back to an earlier state, whichever keys it reads.
 
 use crate::settings::server_settings;
 use kvorum_engine::fs::sim::{Dice, Fault, Operation, SimFs};
 use kvorum_engine::{
-    Attributes, Batch, Durability, Error, Found, Parts, Store, SystemClock, Tree, TreeSettings, View,
+    Attributes, Batch, Direction, Durability, Error, Found, Parts, Store, SystemClock, Tree, TreeSettings,
+    View,
 };
+use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{
-    AtomicUsize,
-    Ordering::{Acquire, Release},
-};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::{Acquire, Release};
 
 const KEYS: u8 = 6;
-const STEPS: usize = 400;
 /// The distance between the versions of two steps. Late writes use the versions in between.
 const APART: u64 = 1000;
-const SEEDS: u64 = 8;
 
 #[derive(Debug, Clone)]
-enum Step {
+pub(crate) enum Step {
     Put(Vec<u8>, u64),
+    /// Writes the keys twice in a batch that supersedes older versions.
+    Supersede(Vec<u8>, u64),
     Retract(u8, u64),
     Clear(u64),
     RetractClear(u64),
@@ -44,6 +44,8 @@ struct Model {
     written: Vec<(u8, u64)>,
     arrived: Vec<u64>,
     clears: Vec<u64>,
+    /// Whether batches supersede older versions, which rules out late writes and retracts.
+    supersedes: bool,
 }
 
 impl Model {
@@ -57,6 +59,15 @@ impl Model {
     }
 
     fn draw(&mut self, at: u64, dice: &mut Dice) -> Step {
+        if self.supersedes && !dice.one_in(30) {
+            let keys: Vec<u8> = (0..KEYS).filter(|_| dice.coin()).collect();
+            self.written.extend(keys.iter().map(|key| (*key, at * APART)));
+            return Step::Supersede(keys, at * APART);
+        }
+        if self.supersedes {
+            return Step::Flush;
+        }
+
         let version = if dice.one_in(4) { dice.below(at) * APART + at } else { at * APART };
         match dice.below(20) {
             0 => {
@@ -87,15 +98,17 @@ impl Model {
 
 /// Generates the writer's steps, and the expected versions of all keys after each. The first state precedes
 /// all steps.
-fn plan(dice: &mut Dice) -> (Vec<Step>, Vec<State>) {
-    let (mut model, mut steps, mut states) = (Model::default(), Vec::new(), vec![State::default()]);
-    for at in 1..STEPS as u64 {
+fn plan(dice: &mut Dice, count: u64, supersedes: bool) -> (Vec<Step>, Vec<State>) {
+    let mut model = Model { supersedes, ..Model::default() };
+    let mut steps = Vec::new();
+    let mut states = vec![State::default()];
+    for at in 1..count {
         steps.push(model.draw(at, dice));
         states.push(model.state());
     }
     let last = model.state();
     if dice.coin() {
-        let (key, version) = (0, STEPS as u64 * APART);
+        let (key, version) = (0, count * APART);
         steps.push(Step::Poison(key, version));
         let mut seen = last;
         seen[0] = Some(version);
@@ -159,6 +172,11 @@ fn carry_out(
         Step::Put(keys, version) => {
             write(store, |batch| put_all(batch, tree, keys.iter().copied(), *version));
         }
+        Step::Supersede(keys, version) => write(store, |batch| {
+            put_all(batch, tree, keys.iter().copied(), version - 1);
+            put_all(batch, tree, keys.iter().copied(), *version);
+            batch.supersede(tree);
+        }),
         Step::Retract(key, version) => write(store, |batch| batch.retract(tree, &[*key], *version)),
         Step::Clear(version) => write(store, |batch| batch.clear(tree, *version)),
         Step::RetractClear(version) => write(store, |batch| batch.retract_clear(tree, *version)),
@@ -176,51 +194,69 @@ fn carry_out(
     }
 }
 
-/// Reads until the last step is done, and for a while after that.
-fn read(tree: &Tree, states: &[State], begun: &AtomicUsize, done: &AtomicUsize, mut dice: Dice) {
-    let (mut at, mut after) = (0, 100);
-    while after > 0 {
-        at = at.max(done.load(Acquire));
-        after -= usize::from(at + 1 == states.len());
-        let key = dice.below(u64::from(KEYS)) as u8;
-        let found = tree.get(&[key], &View::newest()).expect("readable").filter(Found::is_value);
-        let until = begun.load(Acquire);
-        let version = found.as_ref().map(|found| found.version);
-        let state = (at..=until).find(|&state| states[state][usize::from(key)] == version);
-        let expected = &states[at..=until];
-        at = state.unwrap_or_else(|| panic!("key {key} has {version:?} at {at} to {until}: {expected:?}"));
-        assert!(found.is_none_or(|found| *found.value == value(found.version)), "half a value");
+pub(crate) struct Scenario {
+    pub(crate) store: Store,
+    pub(crate) steps: Vec<Step>,
+    fs: SimFs,
+    tree: Tree,
+    states: Vec<State>,
+    files: Mutex<std::vec::IntoIter<Vec<PathBuf>>>,
+    /// The last state that may be visible, and the last that must be.
+    begun: AtomicUsize,
+    done: AtomicUsize,
+}
+
+impl Scenario {
+    /// Plans `count` steps. With `supersedes`, all but the flushes and the last step supersede older versions.
+    pub(crate) fn new(dice: &mut Dice, count: u64, supersedes: bool) -> Scenario {
+        let (steps, states) = plan(dice, count, supersedes);
+        let fs = SimFs::new(dice.next_u64());
+        let files = Mutex::new(export(&fs, &steps).into_iter());
+        let store = open(&fs, "/store");
+        let tree = store.tree("t", TreeSettings::default()).expect("a tree");
+        Scenario { store, steps, fs, tree, states, files, begun: 0.into(), done: 0.into() }
     }
-}
 
-fn run(seed: u64) {
-    let mut dice = Dice::new(seed);
-    let (steps, states) = plan(&mut dice);
-    let fs = SimFs::new(seed);
-    let mut files = export(&fs, &steps).into_iter();
-    let store = open(&fs, "/store");
-    let tree = store.tree("t", TreeSettings::default()).expect("a tree");
-    let (begun, done) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    std::thread::scope(|scope| {
-        for _ in 0..2 {
-            let dice = Dice::new(dice.next_u64());
-            scope.spawn(|| read(&tree, &states, &begun, &done, dice));
-        }
-        for (at, step) in (1..).zip(&steps) {
-            // The last step may produce two states: a write becomes visible, and is then lost when its sync
-            // fails.
-            let state = if at == steps.len() { states.len() - 1 } else { at };
-            begun.store(state, Release);
-            carry_out(step, &fs, &store, &tree, &mut files);
-            done.store(state, Release);
-            if dice.one_in(10) {
-                store.lend_memory(dice.below(1 << 20));
-            }
-        }
-    });
-}
+    /// Carries out the step with this index.
+    pub(crate) fn take_step(&self, index: usize) {
+        // The last step may produce two states: a write becomes visible, and is then lost when its sync fails.
+        let state = if index + 1 == self.steps.len() { self.states.len() - 1 } else { index + 1 };
+        self.begun.store(state, Release);
+        carry_out(&self.steps[index], &self.fs, &self.store, &self.tree, &mut *self.files.lock());
+        self.done.store(state, Release);
+    }
 
-#[test]
-fn concurrent_readers_see_states_in_order() {
-    (0..SEEDS).for_each(run);
+    /// Changes the memory that objects may use, and evicts some.
+    pub(crate) fn evict(&self, dice: &mut Dice) {
+        self.store.lend_memory(dice.below(1 << 20));
+        // This fails once the log has.
+        _ = self.store.run_background();
+    }
+
+    /// Reads until the last step is done, and `reads_after` more times. Returns the first wrong result.
+    pub(crate) fn read(&self, mut dice: Dice, mut reads_after: usize) -> Result<(), String> {
+        let mut at = 0;
+        while reads_after > 0 {
+            at = at.max(self.done.load(Acquire));
+            reads_after -= usize::from(at + 1 == self.states.len());
+
+            let key = dice.below(u64::from(KEYS)) as u8;
+            let found = if dice.one_in(20) {
+                let mut range =
+                    self.tree.prefix(&[key], &View::newest(), Direction::Forward).expect("a range");
+                range.next().map(|entry| entry.expect("readable").1)
+            } else {
+                self.tree.get(&[key], &View::newest()).expect("readable").filter(Found::is_value)
+            };
+
+            let until = self.begun.load(Acquire);
+            let version = found.as_ref().map(|found| found.version);
+            let state = (at..=until).find(|&state| self.states[state][usize::from(key)] == version);
+            let expected = &self.states[at..=until];
+            at =
+                state.ok_or_else(|| format!("key {key} has {version:?} at {at} to {until}: {expected:?}"))?;
+            assert!(found.is_none_or(|found| *found.value == value(found.version)), "half a value");
+        }
+        Ok(())
+    }
 }

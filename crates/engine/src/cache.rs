@@ -1,13 +1,9 @@
-//! The block cache and the cache of open files. Pinned memory (indexes, filters and hot rows) is counted
+//! The block cache and the cache of open files. Pinned memory (indexes, filters and hot objects) is counted
 //! against the same budget as blocks.
 //!
 //! The block cache is sharded and scan-resistant: a block that was read once is evicted before blocks that
 //! were read again (S3-FIFO, Yang et al.: *FIFO queues are all you need for cache eviction*, 2023;
 //! implemented by `quick_cache`).
-
-mod rows;
-
-pub(crate) use rows::{Answer, AppendHeader, Generation, RowKey, RowLookup, RowWriteGuard, Rows};
 
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
@@ -17,13 +13,15 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The overhead of a cached block in bytes: its key, reference counts, and the cache's own tables.
 const BLOCK_OVERHEAD_BYTES: u64 = 120;
 /// The block cache gets at least the cache budget divided by this number, however much memory indexes,
-/// filters and the row cache take, so that read performance does not collapse.
+/// filters and hot objects take, so that read performance does not collapse.
 const BLOCKS_PART_MIN: u64 = 8;
+/// The share of the budget that hot objects may take, in tenths.
+const OBJECTS_TENTHS: u64 = 7;
 /// The block size, in bytes, that is assumed when sizing the cache's tables.
 const BLOCK_BYTES_TYPICAL: u64 = 4096;
 /// The number of hit counters. Threads that look up different blocks rarely contend for the same one.
@@ -33,7 +31,8 @@ const PINNED_STEP_BYTES: u64 = 64 << 10;
 
 /// Estimates the real size of an allocation. Allocators round up to size classes, four per doubling. Blocks
 /// end slightly above their nominal size, so a fifth of their memory would otherwise go uncounted.
-fn allocated_bytes(bytes: usize) -> u64 {
+#[inline]
+pub(crate) fn allocated_bytes(bytes: usize) -> u64 {
     let step = (bytes.max(16).next_power_of_two() / 8) as u64;
     (bytes as u64).next_multiple_of(step.max(8))
 }
@@ -41,7 +40,7 @@ fn allocated_bytes(bytes: usize) -> u64 {
 /// Limits of a [`Cache`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CacheSettings {
-    /// The memory budget of cached blocks, table indexes, filters and the row cache together, in bytes.
+    /// The memory budget of cached blocks, table indexes, filters and hot objects together, in bytes.
     pub(crate) bytes_max: u64,
     /// Files that may be open at once for reading.
     pub(crate) open_files_max: usize,
@@ -87,6 +86,10 @@ pub(crate) struct Cache {
     handles: QuickCache<u64, Arc<dyn File>>,
     next_file: AtomicU64,
     pinned_bytes: AtomicU64,
+    /// The part of `pinned_bytes` that hot objects take.
+    object_bytes: AtomicU64,
+    /// Whether an entry has not become a hot object for lack of room.
+    has_refused_object: AtomicBool,
     /// The part of the memory budget that the store's owner uses for other purposes.
     lent_bytes: AtomicU64,
     /// The bytes that were taken from the block cache's budget at its last resize: pinned memory, plus the
@@ -101,7 +104,7 @@ pub(crate) struct Cache {
 pub(crate) struct CacheStats {
     /// Bytes of cached blocks, overhead included.
     pub(crate) block_bytes: u64,
-    /// The bytes of indexes, filters and the row cache.
+    /// The bytes of indexes, filters and hot objects.
     pub(crate) pinned_bytes: u64,
     /// Files open for reading.
     pub(crate) open_files: u64,
@@ -121,6 +124,8 @@ impl Cache {
             handles: QuickCache::new(settings.open_files_max.max(1)),
             next_file: AtomicU64::new(1),
             pinned_bytes: AtomicU64::new(0),
+            object_bytes: AtomicU64::new(0),
+            has_refused_object: AtomicBool::new(false),
             lent_bytes: AtomicU64::new(0),
             settled_bytes: AtomicU64::new(0),
             misses: AtomicU64::new(0),
@@ -199,15 +204,47 @@ impl Cache {
         Pinned { cache: Arc::clone(self), bytes }
     }
 
-    /// Shrinks the block cache by the `bytes` that the application currently uses for other purposes. Returns
-    /// the memory that is left for the row cache when the block cache is at its minimum. `rows_bytes` is the
-    /// row cache's current size.
-    pub(crate) fn lend(&self, bytes: u64, rows_bytes: u64) -> u64 {
+    /// Shrinks the caches by the `bytes` that the application currently uses for other purposes.
+    pub(crate) fn lend(&self, bytes: u64) {
         self.lent_bytes.store(bytes, Relaxed);
         self.settle();
-        let most = self.settings.bytes_max - self.settings.bytes_max / BLOCKS_PART_MIN;
-        let others = self.pinned_bytes.load(Relaxed).saturating_sub(rows_bytes) + bytes;
-        most.saturating_sub(others)
+    }
+
+    /// Records that a table of hot objects has changed its size.
+    pub(crate) fn resize_objects(&self, from_bytes: u64, to_bytes: u64) {
+        // A negative difference wraps around, and so does its addition.
+        let difference = to_bytes.wrapping_sub(from_bytes);
+        self.object_bytes.fetch_add(difference, Relaxed);
+        self.pinned_bytes.fetch_add(difference, Relaxed);
+        self.settle();
+    }
+
+    pub(crate) fn object_bytes(&self) -> u64 {
+        self.object_bytes.load(Relaxed)
+    }
+
+    /// Returns the share of hot objects, or less if the block cache would otherwise fall below its minimum.
+    pub(crate) fn object_bytes_max(&self) -> u64 {
+        let budget = self.settings.bytes_max;
+        let others = self.pinned_bytes.load(Relaxed).saturating_sub(self.object_bytes())
+            + self.lent_bytes.load(Relaxed);
+        let left = (budget - budget / BLOCKS_PART_MIN).saturating_sub(others);
+        left.min(budget / 10 * OBJECTS_TENTHS)
+    }
+
+    /// Returns whether another hot object fits. If not, the next eviction makes room.
+    #[inline]
+    pub(crate) fn request_room_for_object(&self) -> bool {
+        let has_room = self.object_bytes() < self.object_bytes_max();
+        if !has_room && !self.has_refused_object.load(Relaxed) {
+            self.has_refused_object.store(true, Relaxed);
+        }
+        has_room
+    }
+
+    /// Returns whether a hot object has found no room since the last call.
+    pub(crate) fn take_refused_object(&self) -> bool {
+        self.has_refused_object.swap(false, Relaxed)
     }
 
     fn settle(&self) {
@@ -256,9 +293,9 @@ mod tests {
         let fill = || (0..1000).for_each(|i| cache.keep_value(file, i, Bytes::from(vec![0; 1000])));
         fill();
         assert!(cache.stats().block_bytes > 512 << 10);
-        cache.lend(768 << 10, 0);
+        cache.lend(768 << 10);
         assert!(cache.stats().block_bytes <= 256 << 10, "{} bytes", cache.stats().block_bytes);
-        cache.lend(0, 0);
+        cache.lend(0);
         fill();
         assert!(cache.stats().block_bytes > 512 << 10);
     }

@@ -1,4 +1,4 @@
-//! Tests that a store never returns a stale result from its row cache. Each rule is a function that returns
+//! Tests that a store never returns a stale result from its hot objects. Each rule is a function that returns
 //! whether it holds, so that the mutation tests can show that it fails when its mechanism is disabled.
 
 use crate::settings::server_settings;
@@ -29,7 +29,12 @@ fn write(store: &Store, fill: impl FnOnce(&mut Batch)) {
 }
 
 fn put(store: &Store, tree: &Tree, version: u64) {
-    write(store, |batch| batch.put(tree, b"k", version, &version.to_le_bytes(), Attributes::default()));
+    write(store, |batch| add_superseding(batch, tree, version));
+}
+
+fn add_superseding(batch: &mut Batch, tree: &Tree, version: u64) {
+    batch.put(tree, b"k", version, &version.to_le_bytes(), Attributes::default());
+    batch.supersede(tree);
 }
 
 /// Returns the version of the key's value, reading it often enough that it is cached.
@@ -87,18 +92,56 @@ pub(crate) fn a_dropped_tree_is_empty() -> bool {
     newest(&tree).is_none()
 }
 
-pub(crate) fn a_poisoned_log_hides_unacknowledged_writes() -> bool {
+type Fill = dyn Fn(&mut Batch, &Tree);
+
+/// Returns the version that is read after the batches have become visible, and their sync has then failed.
+fn version_after_failure(versions: &[u64], batches: &[&Fill]) -> Option<u64> {
     let fs = SimFs::new(1);
     let store = open(&fs, "/store");
     let tree = store.tree("t", TreeSettings::default()).expect("a tree");
-    put(&store, &tree, 1);
+    for version in versions {
+        put(&store, &tree, *version);
+        assert_eq!(newest(&tree), Some(*version));
+    }
+
     fs.inject(Fault::once(Operation::Sync, "wal"));
-    let mut batch = Batch::new();
-    batch.put(&tree, b"k", 2, &2_u64.to_le_bytes(), Attributes::default());
-    let commit = store.write(&batch, Durability::Synced).expect("taken");
-    assert_eq!(newest(&tree), Some(2), "seen at once");
-    commit.wait().expect_err("the sync failed");
-    newest(&tree) == Some(1)
+    let mut last = None;
+    for fill in batches {
+        let mut batch = Batch::new();
+        fill(&mut batch, &tree);
+        last = Some(store.write(&batch, Durability::Synced).expect("taken"));
+        assert_ne!(newest(&tree), versions.last().copied(), "seen at once");
+    }
+    last.expect("a batch").wait().expect_err("the sync failed");
+    newest(&tree)
+}
+
+pub(crate) fn a_poisoned_log_hides_unacknowledged_writes() -> bool {
+    let third = |batch: &mut Batch, tree: &Tree| add_superseding(batch, tree, 3);
+    let fourth = |batch: &mut Batch, tree: &Tree| add_superseding(batch, tree, 4);
+    version_after_failure(&[1, 2], &[&third, &fourth]) == Some(2)
+}
+
+pub(crate) fn a_poisoned_log_hides_an_unacknowledged_retract() -> bool {
+    version_after_failure(&[1, 2], &[&|batch, tree| batch.retract(tree, b"k", 2)]) == Some(2)
+}
+
+pub(crate) fn an_unstored_entry_survives_the_flushes_of_other_trees() -> bool {
+    let fs = SimFs::new(1);
+    let store = open(&fs, "/store");
+    let [tree, other] = ["t", "other"].map(|name| store.tree(name, TreeSettings::default()).expect("a tree"));
+    put(&store, &tree, 1);
+    store.flush().expect("flushed");
+    assert_eq!(newest(&tree), Some(1));
+    put(&store, &tree, 2);
+
+    // An export flushes only its own tree. These writes fill several segments of the log.
+    for version in 1..=30 {
+        write(&store, |batch| batch.put(&other, b"large", version, &[7; 200_000], Attributes::default()));
+        other.export(format!("/files/{version}")).expect("exported");
+    }
+    let store = open(&fs.after_power_loss(), "/store");
+    newest(&store.find_tree("t").expect("the tree")) == Some(2)
 }
 
 pub(crate) fn older_views_are_unchanged() -> bool {
@@ -111,9 +154,8 @@ pub(crate) fn older_views_are_unchanged() -> bool {
     views.iter().all(|view| version(&tree, view) == Some(1)) && newest(&tree) == Some(2)
 }
 
-/// Returns whether the writer always sees its own writes while another thread reads the same key. `begin`
-/// runs on the writing thread.
-pub(crate) fn an_unpublished_batch_is_not_cached(begin: impl FnOnce()) -> bool {
+/// Returns whether the writer always sees its own writes while another thread reads the same key.
+fn an_unpublished_batch_is_not_cached() -> bool {
     let (store, tree) = store();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -122,13 +164,14 @@ pub(crate) fn an_unpublished_batch_is_not_cached(begin: impl FnOnce()) -> bool {
                 drop(tree.get(b"k", &View::newest()).expect("readable"));
             }
         });
-        begin();
         let holds = (1..=2000_u64).all(|version| {
+            // The tombstone removes the object, so that the reader adds it again.
             let mut batch = Batch::new();
+            batch.delete(&tree, b"k", version, Attributes::default());
+            batch.put(&tree, b"k", version, &version.to_le_bytes(), Attributes::default());
             for between in 0..50_u64 {
                 batch.put(&tree, &between.to_le_bytes(), version, b"", Attributes::default());
             }
-            batch.put(&tree, b"k", version, &version.to_le_bytes(), Attributes::default());
             while let Err(error) = store.write(&batch, Durability::Buffered).map(drop) {
                 assert!(matches!(error, kvorum_engine::Error::Busy { .. }), "{error}");
                 store.run_background().expect("the background works");
@@ -141,20 +184,22 @@ pub(crate) fn an_unpublished_batch_is_not_cached(begin: impl FnOnce()) -> bool {
 }
 
 #[test]
-fn cached_rows_are_invalidated_by_every_kind_of_change() {
+fn hot_objects_follow_every_kind_of_change() {
     assert!(a_write_is_seen());
     assert!(a_clear_is_seen());
     assert!(ingested_files_are_seen());
     assert!(a_dropped_tree_is_empty());
     assert!(a_poisoned_log_hides_unacknowledged_writes());
+    assert!(a_poisoned_log_hides_an_unacknowledged_retract());
+    assert!(an_unstored_entry_survives_the_flushes_of_other_trees());
     assert!(older_views_are_unchanged());
-    assert!(an_unpublished_batch_is_not_cached(|| {}));
+    assert!(an_unpublished_batch_is_not_cached());
 }
 
-/// An out-of-order write of a key, or the retraction of a write, removes the key from the row cache. The next
+/// An out-of-order write of a key, or the retraction of a write, removes the key from the hot objects. The next
 /// read caches the result from the memtables and tables.
 #[test]
-fn late_writes_and_retracts_invalidate_the_cached_row() {
+fn late_writes_and_retracts_remove_the_hot_object() {
     let (store, tree) = store();
     put(&store, &tree, 5);
     assert_eq!(newest(&tree), Some(5));
@@ -169,7 +214,7 @@ fn late_writes_and_retracts_invalidate_the_cached_row() {
     assert_eq!(newest(&tree), Some(2), "that there was nothing is not kept either");
 }
 
-/// Regression test: tombstones were cached as rows too, and were still returned after compaction had purged
+/// Regression test: tombstones were cached too, and were still returned after compaction had purged
 /// them.
 #[test]
 fn a_purged_tombstone_is_not_served_from_the_cache() {
@@ -185,10 +230,10 @@ fn a_purged_tombstone_is_not_served_from_the_cache() {
     assert_eq!(ask(), None);
 }
 
-/// A cached row must include the sequence of its write, because replies wait until that sequence is durable.
+/// A hot object must include the sequence of its write, because replies wait until that sequence is durable.
 /// It must also include the expiry time, which the caller compares with its own clock.
 #[test]
-fn a_cached_row_includes_sequence_expiry_and_tag() {
+fn a_hot_object_includes_sequence_expiry_and_tag() {
     let (store, tree) = store();
     write(&store, |batch| {
         batch.put(&tree, b"before", 1, b"", Attributes::default());
@@ -203,11 +248,11 @@ fn a_cached_row_includes_sequence_expiry_and_tag() {
     assert_eq!((version.sequence, version.expires_at, version.tag), (store.visible(), Some(99), 3));
 }
 
-/// Values that are too large for a row, and those in blob files, are not cached as rows.
+/// Values that are too large for an object, and those in blob files, are not cached.
 #[test]
-fn values_too_large_for_a_row_are_read_correctly() {
+fn values_too_large_for_an_object_are_read_correctly() {
     let (store, tree) = store();
-    for (version, length) in (1..).zip([0, 1, 500, 1 << 10, 5 << 10, 100]) {
+    for (version, length) in (1..).zip([0, 1, 500, 4095, 4096, 5 << 10, 100]) {
         let value = vec![7; length];
         write(&store, |batch| batch.put(&tree, b"k", version, &value, Attributes::default()));
         for _ in 0..2 {
@@ -220,4 +265,52 @@ fn values_too_large_for_a_row_are_read_correctly() {
             store.flush().expect("flushed");
         }
     }
+}
+
+#[test]
+fn a_key_that_is_rewritten_reaches_the_memtable_once() {
+    let (store, tree) = store();
+    put(&store, &tree, 1);
+    assert_eq!(newest(&tree), Some(1));
+    put(&store, &tree, 2);
+    put(&store, &tree, 3);
+    let bytes = store.stats().memtable_bytes;
+
+    (4..=5000).for_each(|version| put(&store, &tree, version));
+    assert_eq!(store.stats().memtable_bytes, bytes);
+    assert_eq!(newest(&tree), Some(5000));
+    assert!(matches!(tree.get(b"k", &View::at(3000)), Err(kvorum_engine::Error::HistoryGone { .. })));
+}
+
+#[test]
+fn objects_stay_within_the_cache_and_give_way_to_those_in_use() {
+    let (store, tree) = store();
+    let read = |keys: std::ops::Range<u32>| {
+        let misses = store.stats().cache_hits + store.stats().cache_misses;
+        keys.for_each(|key| {
+            assert!(tree.get(&key.to_be_bytes(), &View::newest()).expect("readable").is_some());
+        });
+        store.stats().cache_hits + store.stats().cache_misses - misses
+    };
+    for first in (0..20_000_u32).step_by(500) {
+        write(&store, |batch| {
+            (first..first + 500)
+                .for_each(|key| batch.put(&tree, &key.to_be_bytes(), 1, &[7; 500], Attributes::default()));
+        });
+        store.flush().expect("flushed");
+        store.compact().expect("compacted");
+    }
+
+    read(0..20_000);
+    assert!(store.stats().cache_bytes < 3 << 20, "{:?}", store.stats());
+    assert!(read(19_000..20_000) >= 1000, "there is no room");
+    for _ in 0..20 {
+        store.run_background().expect("the background works");
+        read(19_000..20_000);
+    }
+    assert_eq!(read(19_000..20_000), 0);
+
+    store.lend_memory(2 << 20);
+    store.run_background().expect("the background works");
+    assert!(store.stats().cache_bytes < 1 << 20, "{:?}", store.stats());
 }

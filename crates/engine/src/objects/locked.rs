@@ -1,0 +1,144 @@
+//! The lock of a tree, the state that it covers, and the reads of that state.
+
+use super::object::Object;
+use super::state::TreeMemory;
+use super::unstored::{FirstBytes, Unstored};
+use crate::memtable::Memtable;
+use crate::mutations::{Mutation, is_mutated};
+use crate::sst::Head;
+use crate::store::Shared;
+use crate::tree::TreeState;
+use crate::types::Sequence;
+use parking_lot::MutexGuard;
+use std::sync::Arc;
+
+/// The cache learns of a table's size when that has changed by this part, so that few writes touch shared counters.
+const REPORTED_PART: u64 = 64;
+
+/// A tree whose lock is held. The lock is never held over I/O, and is taken after the store's writer lock.
+pub(crate) struct LockedTree<'t> {
+    pub(super) shared: &'t Shared,
+    pub(super) tree: &'t TreeState,
+    pub(super) memory: MutexGuard<'t, TreeMemory>,
+}
+
+/// Allows the result of a lookup in the sources to become an object, unless the tree changes first.
+#[derive(Clone, Copy)]
+pub(crate) struct AdmissionTicket {
+    changes: u64,
+}
+
+impl Shared {
+    #[inline]
+    pub(crate) fn lock<'t>(&'t self, tree: &'t TreeState) -> LockedTree<'t> {
+        crate::schedule::switch_point();
+        LockedTree { shared: self, tree, memory: tree.memory.lock() }
+    }
+}
+
+impl LockedTree<'_> {
+    /// Returns the object of a key if it satisfies `is_visible`. Otherwise, the sources have all entries of the key
+    /// afterwards.
+    #[inline]
+    pub(crate) fn object(
+        &mut self,
+        hash: u64,
+        key: &[u8],
+        is_visible: impl FnOnce(&Head) -> bool,
+    ) -> Option<&Object> {
+        let position = self.memory.table.find(hash, key)?;
+        if !is_visible(&self.memory.table.slot(position).object.head()) {
+            if !is_mutated(Mutation::LookupWithoutWriteBack) {
+                self.write_back_object(position, hash);
+            }
+            return None;
+        }
+
+        let slot = self.memory.table.slot(position);
+        slot.is_used = true;
+        Some(&slot.object)
+    }
+
+    /// Returns a ticket for a lookup of the newest state up to the sequence `upto`, if that includes every write of the tree.
+    #[inline]
+    pub(crate) fn admission_ticket(&self, upto: Sequence) -> Option<AdmissionTicket> {
+        let is_complete = self.memory.last_write <= upto || is_mutated(Mutation::AdmittedBeforePublication);
+        is_complete.then_some(AdmissionTicket { changes: self.memory.changes })
+    }
+
+    /// Adds the entry that a lookup has found in the sources.
+    pub(crate) fn admit(&mut self, ticket: AdmissionTicket, hash: u64, object: Object) {
+        let is_current = ticket.changes == self.memory.changes || is_mutated(Mutation::AdmittedAfterWrite);
+        // Another reader may have been faster.
+        if is_current && self.memory.table.find(hash, object.key()).is_none() {
+            self.memory.table.insert(hash, object);
+            self.report_objects();
+        }
+    }
+
+    /// Prefetches the slot at which the search for an object begins.
+    #[inline]
+    pub(crate) fn prefetch_slot(&self, hash: u64) {
+        self.memory.table.prefetch(hash);
+    }
+
+    /// Prefetches the slots that a write of the key reads first.
+    #[inline]
+    pub(crate) fn prefetch_for_write(&self, hash: u64) {
+        self.memory.table.prefetch(hash);
+        self.memory.active.iter().for_each(|memtable| memtable.prefetch(hash));
+    }
+
+    /// Reads the slots and prefetches the object with this hash. Returns whether there may be one.
+    #[inline]
+    pub(crate) fn prefetch_object(&mut self, hash: u64) -> bool {
+        let Some(position) = self.memory.table.find_by(hash, |_| true) else { return false };
+        self.memory.table.slot(position).object.prefetch();
+        true
+    }
+
+    /// Returns the active memtable, if there is one yet.
+    #[inline]
+    pub(crate) fn active(&self) -> Option<&Arc<dyn Memtable>> {
+        self.memory.active.as_ref()
+    }
+
+    /// Returns at least the number of unstored objects whose keys begin with one of these bytes.
+    #[inline]
+    pub(crate) fn unstored_count(&self, keys: &FirstBytes) -> usize {
+        self.memory.unstored.count(keys)
+    }
+
+    /// Removes all objects, because any key may have changed.
+    pub(crate) fn forget_objects(&mut self) {
+        self.write_back_all();
+        self.memory.changes += 1;
+
+        // Freeing a large table takes too long for a thread that holds locks.
+        let table = std::mem::take(&mut self.memory.table);
+        let reported_bytes = std::mem::take(&mut self.memory.reported_bytes);
+        if table.bytes() > 0 {
+            self.shared.eviction.discard(table, reported_bytes);
+        }
+    }
+
+    /// Empties a tree that is being dropped.
+    pub(crate) fn forget_everything(&mut self) {
+        self.memory.unstored = Unstored::default();
+        self.memory.active = None;
+        if !is_mutated(Mutation::ObjectOutlivesTree) {
+            self.forget_objects();
+        }
+    }
+
+    /// Tells the cache about the size of the table, if that has changed enough.
+    #[inline]
+    pub(super) fn report_objects(&mut self) {
+        let bytes = self.memory.table.bytes();
+        let reported_bytes = self.memory.reported_bytes;
+        if bytes.abs_diff(reported_bytes) > bytes / REPORTED_PART {
+            self.memory.reported_bytes = bytes;
+            self.shared.files.cache.resize_objects(reported_bytes, bytes);
+        }
+    }
+}

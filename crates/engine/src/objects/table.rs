@@ -1,0 +1,271 @@
+//! The hash table of a tree's objects, with linear probing. Its parts grow and shrink independently, so that no
+//! operation rehashes all of it.
+
+use super::object::Object;
+use crate::prefetch::prefetch;
+
+const PARTS: usize = 16;
+const SLOTS_MIN: usize = 4;
+
+pub(super) struct Slot {
+    pub(super) object: Object,
+    /// The low half of the key's hash.
+    bits: u32,
+    /// Whether the object has been used since eviction last passed it.
+    pub(super) is_used: bool,
+    /// Whether the object is in no memtable or table yet.
+    pub(super) is_unstored: bool,
+}
+
+/// The place of an object. It is valid until an object is added or removed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Position {
+    part: usize,
+    slot: usize,
+}
+
+/// The number of slots is zero or a power of two, and at least a quarter of them are empty.
+#[derive(Default)]
+struct Part {
+    slots: Box<[Option<Slot>]>,
+    count: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Table {
+    /// Empty until the first object is added, because most trees of a store with many are idle.
+    parts: Box<[Part]>,
+    /// The memory of the objects and the slots.
+    bytes: u64,
+    /// The part in which eviction continues, and the next slot in each part.
+    hand: usize,
+    hands: [u32; PARTS],
+}
+
+#[inline]
+fn part_of(hash: u64) -> usize {
+    (hash >> 60) as usize % PARTS
+}
+
+impl Part {
+    /// Returns the first slot with these hash bits that satisfies `is_wanted`.
+    #[inline]
+    fn find(&self, bits: u32, is_wanted: impl Fn(&Slot) -> bool) -> Option<usize> {
+        let mask = self.slots.len().wrapping_sub(1);
+        let mut at = bits as usize & mask;
+        loop {
+            let slot = self.slots.get(at)?.as_ref()?;
+            if slot.bits == bits && is_wanted(slot) {
+                return Some(at);
+            }
+            at = (at + 1) & mask;
+        }
+    }
+
+    fn place(&mut self, slot: Slot) {
+        let mask = self.slots.len() - 1;
+        let mut at = slot.bits as usize & mask;
+        while self.slots[at].is_some() {
+            at = (at + 1) & mask;
+        }
+        self.slots[at] = Some(slot);
+    }
+
+    /// Empties a slot, and moves later objects back so that no probe ends before it reaches them.
+    fn take(&mut self, at: usize) -> Slot {
+        let taken = self.slots[at].take().expect("a position refers to an object");
+        self.count -= 1;
+
+        let mask = self.slots.len() - 1;
+        let mut hole = at;
+        let mut next = (at + 1) & mask;
+        while let Some(slot) = &self.slots[next] {
+            let from_home = next.wrapping_sub(slot.bits as usize) & mask;
+            if from_home >= next.wrapping_sub(hole) & mask {
+                self.slots.swap(hole, next);
+                hole = next;
+            }
+            next = (next + 1) & mask;
+        }
+        taken
+    }
+
+    fn bytes(&self) -> u64 {
+        size_of_val(&*self.slots) as u64
+    }
+}
+
+impl Table {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    #[inline]
+    pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<Position> {
+        self.find_by(hash, |slot| slot.object.key() == key)
+    }
+
+    /// Returns the first object that may have this hash and satisfies `is_wanted`.
+    #[inline]
+    pub(super) fn find_by(&self, hash: u64, is_wanted: impl Fn(&Slot) -> bool) -> Option<Position> {
+        let part = part_of(hash);
+        let slot = self.parts.get(part)?.find(hash as u32, is_wanted)?;
+        Some(Position { part, slot })
+    }
+
+    #[inline]
+    pub(super) fn slot(&mut self, position: Position) -> &mut Slot {
+        self.parts[position.part].slots[position.slot].as_mut().expect("a position refers to an object")
+    }
+
+    /// Prefetches the first slot that a search for this hash reads.
+    #[inline]
+    pub(super) fn prefetch(&self, hash: u64) {
+        let Some(part) = self.parts.get(part_of(hash)) else { return };
+        if let Some(slot) = part.slots.get(hash as u32 as usize & part.slots.len().wrapping_sub(1)) {
+            prefetch(slot);
+        }
+    }
+
+    /// Adds an object, whose key must not be in the table.
+    pub(super) fn insert(&mut self, hash: u64, object: Object) {
+        if self.parts.is_empty() {
+            self.parts = (0..PARTS).map(|_| Part::default()).collect();
+            self.bytes += size_of_val(&*self.parts) as u64;
+        }
+        let index = part_of(hash);
+        let part = &self.parts[index];
+        if (part.count + 1) * 4 > part.slots.len() * 3 {
+            self.resize(index, (part.slots.len() * 2).max(SLOTS_MIN));
+        }
+
+        self.bytes += object.bytes();
+        let part = &mut self.parts[index];
+        part.count += 1;
+        // An object that is not used again is evicted before those that are.
+        part.place(Slot { object, bits: hash as u32, is_used: false, is_unstored: false });
+    }
+
+    /// Replaces an object by another one of the same key, and returns the former.
+    #[inline]
+    pub(super) fn replace(&mut self, position: Position, object: Object) -> Object {
+        self.bytes += object.bytes();
+        let former = std::mem::replace(&mut self.slot(position).object, object);
+        self.bytes -= former.bytes();
+        former
+    }
+
+    pub(super) fn remove(&mut self, position: Position) {
+        let taken = self.parts[position.part].take(position.slot);
+        assert!(!taken.is_unstored, "an object is written back before it is removed");
+        self.bytes -= taken.object.bytes();
+    }
+
+    fn resize(&mut self, index: usize, slots: usize) {
+        let part = &mut self.parts[index];
+        self.bytes -= part.bytes();
+        let former = std::mem::replace(&mut part.slots, (0..slots).map(|_| None).collect());
+        self.bytes += part.bytes();
+
+        former.into_iter().flatten().for_each(|slot| part.place(slot));
+    }
+
+    /// Passes up to `slots` slots, and removes the stored objects among them that were not used since the last pass (the
+    /// CLOCK algorithm).
+    pub(super) fn evict(&mut self, slots: usize) {
+        for _ in 0..slots.min(self.slot_count()) {
+            self.hand = (self.hand + 1) % PARTS;
+            self.evict_next(self.hand);
+        }
+    }
+
+    fn evict_next(&mut self, index: usize) {
+        let part = &mut self.parts[index];
+        if part.slots.is_empty() {
+            return;
+        }
+
+        // An odd step visits every slot once in a pass. The golden ratio of the size spreads the emptied slots evenly, without which the
+        // others would become so dense that probes are long.
+        let step = ((part.slots.len() as u64 * 40_503) >> 16) as usize | 1;
+        let at = (self.hands[index] as usize + step) & (part.slots.len() - 1);
+        self.hands[index] = at as u32;
+
+        let Some(slot) = &mut part.slots[at] else { return };
+        if std::mem::take(&mut slot.is_used) || slot.is_unstored {
+            return;
+        }
+        self.remove(Position { part: index, slot: at });
+
+        let part = &self.parts[index];
+        if part.count * 8 < part.slots.len() {
+            self.resize(index, if part.count == 0 { 0 } else { part.slots.len() / 2 });
+        }
+    }
+
+    pub(super) fn slot_count(&self) -> usize {
+        self.parts.iter().map(|part| part.slots.len()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sst::Head;
+    use crate::types::Kind;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    /// Few hashes, which differ in few bits, so that probes are long and wrap around.
+    fn hash(key: u8) -> u64 {
+        (u64::from(key % 2) << 60) | (u64::from(key % 7) * 37)
+    }
+
+    fn object(key: u8, length: u8) -> Object {
+        let head = Head { version: 1, sequence: 2, kind: Kind::Value, late: false, expires_at: None, tag: 0 };
+        Object::new(&head, &[key], &vec![key; length.into()])
+    }
+
+    proptest! {
+        #[test]
+        fn the_table_holds_what_a_map_holds(changes in prop::collection::vec((0..60u8, any::<Option<u8>>()), 0..400)) {
+            let mut table = Table::default();
+            let mut model = BTreeMap::new();
+            for (key, length) in changes {
+                match (table.find(hash(key), &[key]), length) {
+                    (Some(position), Some(length)) => drop(table.replace(position, object(key, length))),
+                    (Some(position), None) => table.remove(position),
+                    (None, Some(length)) => table.insert(hash(key), object(key, length)),
+                    (None, None) => {}
+                }
+                model.insert(key, length);
+            }
+
+            let mut bytes = size_of_val(&*table.parts) as u64 + table.parts.iter().map(Part::bytes).sum::<u64>();
+            for (key, length) in model {
+                let found = table.find(hash(key), &[key]).map(|position| &table.slot(position).object);
+                prop_assert_eq!(found.map(|object| object.value().len()), length.map(usize::from));
+                bytes += found.map_or(0, Object::bytes);
+            }
+            prop_assert_eq!(table.bytes(), bytes);
+        }
+    }
+
+    #[test]
+    fn eviction_spares_the_objects_that_are_used_or_unstored() {
+        let hash = |key: u8| crate::key_hash(&[key]);
+        let mut table = Table::default();
+        (0..=255).for_each(|key| table.insert(hash(key), object(key, 100)));
+        let position = table.find(hash(0), &[0]).unwrap();
+        table.slot(position).is_unstored = true;
+
+        for _ in 0..2000 {
+            let position = table.find(hash(1), &[1]).unwrap();
+            table.slot(position).is_used = true;
+            table.evict(PARTS);
+        }
+        let left: Vec<u8> = (0..=255).filter(|key| table.find(hash(*key), &[*key]).is_some()).collect();
+        assert_eq!(left, [0, 1]);
+        assert!(table.slot_count() <= 32, "the slots are freed too");
+    }
+}

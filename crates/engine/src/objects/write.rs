@@ -1,0 +1,207 @@
+//! Applies the operations of a batch to a tree's objects and its active memtable.
+
+use super::locked::LockedTree;
+use super::object::Object;
+use super::table::Position;
+use super::unstored::Replaced;
+use crate::memtable::Memtable;
+use crate::mutations::{Mutation, is_mutated};
+use crate::record::{CLEAR_BELOW_TAG, Operation};
+use crate::sst::Head;
+use crate::store::Shared;
+use crate::tree::clear_payload;
+use crate::types::{Kind, Sequence, Space, Version};
+use std::cell::OnceCell;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The number of replaced entries that may wait for the acknowledgement of the writes that replaced them.
+const REPLACED_MAX: usize = 1024;
+
+/// What a batch that [supersedes older versions](crate::Batch::supersede) knows about the readers of the store.
+pub(crate) struct Superseding {
+    /// The writes up to this sequence are published, and stay visible even if the log fails.
+    settled: Sequence,
+    newest_snapshot: OnceCell<Option<Sequence>>,
+}
+
+impl Superseding {
+    /// `first` is the first sequence of the batch.
+    pub(crate) fn new(shared: &Shared, first: Sequence) -> Superseding {
+        let acknowledged = if is_mutated(Mutation::ReplacedBeforeAcknowledgement) {
+            first
+        } else {
+            shared.log.acknowledged()
+        };
+        Superseding { settled: acknowledged.min(first - 1), newest_snapshot: OnceCell::new() }
+    }
+
+    /// Returns whether a snapshot may see an entry that a settled write has replaced. One that is taken later sees that write.
+    fn is_in_snapshot(&self, shared: &Shared, sequence: Sequence) -> bool {
+        let newest = self.newest_snapshot.get_or_init(|| shared.snapshots.newest());
+        newest.is_some_and(|newest| newest >= sequence) && !is_mutated(Mutation::ReplacedUnderSnapshot)
+    }
+}
+
+impl LockedTree<'_> {
+    /// Applies an operation of the batch that begins at the sequence `first`. With `may_defer`, the operation may stay out
+    /// of the memtable. Returns whether it was late: its version was not above all versions in the tree's sealed memtables
+    /// and tables.
+    #[inline]
+    pub(crate) fn apply(
+        &mut self,
+        operation: &Operation<'_>,
+        hash: u64,
+        first: Sequence,
+        sequence: Sequence,
+        may_defer: bool,
+    ) -> bool {
+        let &Operation { space, kind, version, expires_at, tag, key, payload, .. } = operation;
+        let late = space == Space::Data && version <= self.tree.sealed_largest.load(Relaxed);
+        let head = Head { version, sequence, kind, late, expires_at, tag };
+        self.memory.last_write = sequence;
+        self.memory.changes += 1;
+
+        match space {
+            Space::Data => {
+                match self.memory.table.find(hash, key).filter(|_| !is_mutated(Mutation::ObjectOutlivesWrite))
+                {
+                    Some(position) => self.overwrite(position, &head, hash, operation, may_defer),
+                    None => self.store(space, &head, hash, key, payload),
+                }
+            }
+            Space::Notes => self.store(space, &head, 0, key, payload),
+            Space::Clears => self.clear(&head, first),
+        }
+        late
+    }
+
+    fn overwrite(
+        &mut self,
+        position: Position,
+        head: &Head,
+        hash: u64,
+        operation: &Operation<'_>,
+        may_defer: bool,
+    ) {
+        let Operation { key, payload, .. } = *operation;
+        let slot = self.memory.table.slot(position);
+        let was_unstored = slot.is_unstored;
+        let stays = Object::can_hold(head, key, payload) && head.version >= slot.object.head().version;
+
+        // Compaction learns of late writes from the memtable.
+        let may_defer = may_defer && !head.late && self.memory.drains == 0;
+        if stays && may_defer && (was_unstored || self.memory.unstored.has_room()) {
+            return self.defer(position, head, hash, Object::new(head, key, payload));
+        }
+
+        self.write_back_object(position, hash);
+        self.store(Space::Data, head, hash, key, payload);
+        if stays {
+            self.memory.table.replace(position, Object::new(head, key, payload));
+        } else {
+            self.memory.table.remove(position);
+        }
+    }
+
+    /// Replaces an object by an unstored one.
+    #[inline]
+    fn defer(&mut self, position: Position, head: &Head, hash: u64, object: Object) {
+        let memtable = self.writable();
+        if !is_mutated(Mutation::UnstoredDoesNotPinLog) {
+            memtable.cover(head);
+        }
+
+        let memory = &mut *self.memory;
+        memory.unstored.add(&object);
+        let former = memory.table.replace(position, object);
+        if !std::mem::replace(&mut memory.table.slot(position).is_unstored, true) {
+            return memory.unstored.list(former.key(), hash);
+        }
+
+        let replaced =
+            Replaced { object: former, hash, by_version: head.version, by_sequence: head.sequence };
+        memory.unstored.replaced.push_back(replaced);
+        if memory.unstored.replaced.len() > REPLACED_MAX {
+            self.write_back_replaced();
+        }
+    }
+
+    /// Drops the replaced entries that no reader can need, before a batch whose lowest version in this tree is `lowest`.
+    #[inline]
+    pub(crate) fn drop_replaced(&mut self, superseding: &Superseding, lowest: Version) {
+        // The caller may still write or retract a version until it has gone on to a higher one.
+        let is_due = |replaced: &mut Replaced| {
+            replaced.by_sequence <= superseding.settled && replaced.by_version < lowest
+        };
+
+        while let Some(replaced) = self.memory.unstored.replaced.pop_front_if(is_due) {
+            if superseding.is_in_snapshot(self.shared, replaced.object.head().sequence) {
+                self.store_object(&replaced.object, replaced.hash);
+            } else {
+                self.tree.note_superseded(replaced.by_version);
+                self.memory.unstored.remove(&replaced.object);
+            }
+        }
+    }
+
+    fn clear(&mut self, head: &Head, first: Sequence) {
+        if !is_mutated(Mutation::ObjectOutlivesClear) {
+            self.forget_objects();
+        }
+
+        // A clear (a tombstone for the whole tree) also deletes the writes at its own version that precede `first`,
+        // the first sequence of its batch. With 0, as for `Batch::clear_below`, it deletes none of them.
+        let first = if head.tag == CLEAR_BELOW_TAG { 0 } else { first };
+        let payload = if head.kind == Kind::Clear { &clear_payload(first)[..] } else { &[] };
+        self.store(Space::Clears, head, 0, &[], payload);
+        self.tree.note_clear(head, payload);
+    }
+
+    #[inline]
+    pub(super) fn store(&mut self, space: Space, head: &Head, hash: u64, key: &[u8], payload: &[u8]) {
+        self.memory.stored_bytes += self.writable().insert(space, head, hash, key, payload);
+    }
+
+    /// Returns the active memtable, creating it if necessary.
+    #[inline]
+    fn writable(&mut self) -> &dyn Memtable {
+        &**self.memory.active.get_or_insert_with(|| self.tree.begin_memtable(self.shared.settings.sections))
+    }
+
+    /// Accounts for the memory that the changes so far have taken. Must be called before the lock is released. Returns
+    /// the size of the active memtable with the unstored entries.
+    #[inline]
+    pub(crate) fn account(&mut self) -> u64 {
+        self.report_objects();
+
+        let bytes = self.memory.stored_bytes + self.memory.unstored.bytes();
+        if bytes > self.memory.charged_bytes {
+            self.writable().reserve(bytes);
+            if self.shared.stall.add(bytes - self.memory.charged_bytes) {
+                self.shared.signals.flush_wanted();
+            }
+            self.memory.charged_bytes = bytes;
+        }
+        self.memory.charged_bytes
+    }
+
+    /// Returns whether the active memtable should be flushed to remove its garbage.
+    #[inline]
+    pub(crate) fn wants_garbage_flush(&self) -> bool {
+        self.active().is_some_and(|active| active.has_costly_garbage())
+            && self.tree.sources.load().wants_garbage_flush()
+    }
+
+    /// Seals the active memtable, unless unstored entries belong to it. Called under the writer lock, between two batches.
+    pub(crate) fn try_seal(&mut self) -> bool {
+        if !self.memory.unstored.is_empty() {
+            return false;
+        }
+
+        self.memory.active = None;
+        self.memory.stored_bytes = 0;
+        self.memory.charged_bytes = 0;
+        self.tree.seal();
+        true
+    }
+}

@@ -1,0 +1,130 @@
+//! Copies unstored entries into the active memtable, for those who read or flush the sources.
+
+use super::locked::LockedTree;
+use super::object::Object;
+use super::table::Position;
+use super::unstored::FirstBytes;
+use crate::iter::Bounds;
+use crate::sst::Access;
+use crate::store::Shared;
+use crate::tree::TreeState;
+use crate::types::Space;
+use bytes::Bytes;
+use parking_lot::MutexGuard;
+use std::ops::Bound;
+
+/// The number of objects that are written back under one acquisition of a tree's lock, which delays all its commands.
+const PIECE_OBJECTS: usize = if cfg!(test) { 2 } else { 128 };
+/// The number of objects that a thread which must not wait writes back. That takes about as long as the sorting that it does.
+const BRIEF_OBJECTS: usize = 2048;
+
+pub(crate) const ALL_KEYS: FirstBytes = 0..=u8::MAX;
+
+pub(crate) fn first_bytes_of(bounds: &Bounds) -> FirstBytes {
+    let first_byte = |key: &Bytes| key.first().copied().unwrap_or(0);
+    let low = match &bounds.low {
+        Bound::Included(key) | Bound::Excluded(key) => first_byte(key),
+        Bound::Unbounded => 0,
+    };
+    let high = match &bounds.high {
+        Bound::Excluded(key) if key.len() == 1 => first_byte(key).saturating_sub(1),
+        Bound::Included(key) | Bound::Excluded(key) => first_byte(key),
+        Bound::Unbounded => u8::MAX,
+    };
+    low..=high
+}
+
+impl Shared {
+    /// Locks a tree whose sources then have all entries of `keys`. Returns `None` if writing them back would take longer
+    /// than `access` allows.
+    #[inline]
+    pub(crate) fn lock_written_back<'t>(
+        &'t self,
+        tree: &'t TreeState,
+        keys: &FirstBytes,
+        access: Access,
+    ) -> Option<LockedTree<'t>> {
+        let mut locked = self.lock(tree);
+        match locked.unstored_count(keys) {
+            0 => {}
+            count if access == Access::Cached && count > BRIEF_OBJECTS => return None,
+            _ => {
+                locked.begin_drain(keys);
+                locked.end_drain();
+            }
+        }
+        Some(locked)
+    }
+}
+
+impl LockedTree<'_> {
+    /// Writes back the objects of `keys` piece by piece, and lets other threads have the lock in between. No object
+    /// becomes unstored until [`LockedTree::end_drain`].
+    pub(crate) fn begin_drain(&mut self, keys: &FirstBytes) {
+        self.memory.drains += 1;
+        if let Some(switch) = crate::schedule::scheduler() {
+            while self.write_back_listed(keys, 1) {
+                MutexGuard::unlocked(&mut self.memory, switch);
+            }
+        }
+        while self.write_back_listed(keys, PIECE_OBJECTS) {
+            MutexGuard::bump(&mut self.memory);
+        }
+    }
+
+    pub(crate) fn end_drain(&mut self) {
+        self.memory.drains -= 1;
+    }
+
+    pub(super) fn write_back_all(&mut self) {
+        self.write_back_listed(&ALL_KEYS, usize::MAX);
+    }
+
+    /// Writes back up to `count` objects of `keys`. Returns whether there may be more.
+    fn write_back_listed(&mut self, keys: &FirstBytes, count: usize) -> bool {
+        for _ in 0..count {
+            let Some(hash) = self.memory.unstored.take_listed(keys) else { return false };
+            // The table compares only a part of the hash, so another unstored object may be found first.
+            while let Some(position) = self.memory.table.find_by(hash, |slot| slot.is_unstored) {
+                let own_hash = self.shared.settings.index_hash(self.memory.table.slot(position).object.key());
+                self.write_back_object(position, own_hash);
+            }
+        }
+        true
+    }
+
+    /// Writes back an object, if it is unstored.
+    #[inline]
+    pub(super) fn write_back_object(&mut self, position: Position, hash: u64) {
+        if self.memory.table.slot(position).is_unstored {
+            self.write_back_unstored(position, hash);
+        }
+    }
+
+    fn write_back_unstored(&mut self, position: Position, hash: u64) {
+        // A memtable takes the entries of a key in the order in which they were written.
+        self.write_back_replaced();
+
+        let memory = &mut *self.memory;
+        let slot = memory.table.slot(position);
+        slot.is_unstored = false;
+        let object = &slot.object;
+        let memtable = memory.active.as_ref().expect("unstored entries belong to an active memtable");
+        memory.stored_bytes +=
+            memtable.insert(Space::Data, &object.head(), hash, object.key(), object.value());
+        memory.unstored.remove(object);
+        self.account();
+    }
+
+    pub(super) fn write_back_replaced(&mut self) {
+        while let Some(replaced) = self.memory.unstored.replaced.pop_front() {
+            self.store_object(&replaced.object, replaced.hash);
+        }
+    }
+
+    /// Inserts an unstored entry that is not in the table.
+    pub(super) fn store_object(&mut self, object: &Object, hash: u64) {
+        self.store(Space::Data, &object.head(), hash, object.key(), object.value());
+        self.memory.unstored.remove(object);
+    }
+}
