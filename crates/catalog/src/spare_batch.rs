@@ -8,21 +8,23 @@ use std::ops::{Deref, DerefMut};
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    static SPARE: Cell<Option<Batch>> = const { Cell::new(None) };
+    static SPARE: Cell<Option<Box<Batch>>> = const { Cell::new(None) };
 }
 
-/// A batch that returns its buffers to the current thread when it is dropped.
-pub struct SpareBatch(Batch);
+/// A batch that returns its buffers to the current thread when it is dropped. It is boxed because a batch is large, and
+/// its owners are moved several times. The box is absent only during the drop.
+pub struct SpareBatch(Option<Box<Batch>>);
 
 impl SpareBatch {
     /// Returns an empty batch, reusing the thread's spare one if it is available.
     pub fn take() -> SpareBatch {
-        SpareBatch(SPARE.take().unwrap_or_default())
+        SpareBatch(Some(SPARE.take().unwrap_or_default()))
     }
 
     /// Empties the batch.
     pub fn reset(&mut self) {
-        if self.0.bytes() <= KEPT_BYTES_MAX { self.0.reset() } else { self.0 = Batch::new() }
+        let batch: &mut Batch = self;
+        if batch.bytes() <= KEPT_BYTES_MAX { batch.reset() } else { *batch = Batch::new() }
     }
 }
 
@@ -30,21 +32,23 @@ impl Drop for SpareBatch {
     fn drop(&mut self) {
         self.reset();
         // This fails if the thread is exiting, in which case the batch is simply freed.
-        let _ = SPARE.try_with(|spare| spare.set(Some(std::mem::take(&mut self.0))));
+        let _ = SPARE.try_with(|spare| spare.set(self.0.take()));
     }
 }
 
 impl Deref for SpareBatch {
     type Target = Batch;
 
+    #[inline]
     fn deref(&self) -> &Batch {
-        &self.0
+        self.0.as_ref().expect("the batch has not been dropped")
     }
 }
 
 impl DerefMut for SpareBatch {
+    #[inline]
     fn deref_mut(&mut self) -> &mut Batch {
-        &mut self.0
+        self.0.as_mut().expect("the batch has not been dropped")
     }
 }
 

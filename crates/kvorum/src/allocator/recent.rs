@@ -125,8 +125,14 @@ fn begin_keeping() {
 /// As [`GlobalAlloc::alloc`].
 #[inline(never)]
 unsafe fn allocate_new(layout: Layout) -> *mut u8 {
+    let layout = rounded(layout);
+    if layout.align() <= STEP_BYTES {
+        // When it is asked for an alignment, mimalloc adds it to the size, and the block may fall into the next larger class.
+        // SAFETY: like `malloc`, this aligns a block of at least `STEP_BYTES` to that size.
+        return unsafe { libmimalloc_sys::mi_malloc(layout.size()).cast() };
+    }
     // SAFETY: rounding never makes a size zero.
-    unsafe { MiMalloc.alloc(rounded(layout)) }
+    unsafe { MiMalloc.alloc(layout) }
 }
 
 /// # Safety
@@ -202,6 +208,24 @@ mod tests {
         drop(first);
         let second = std::hint::black_box(Vec::<u8>::with_capacity(110));
         assert_eq!(second.as_ptr(), address);
+    }
+
+    /// Regression test: mimalloc was asked for an alignment, so it gave 512 bytes to a hot object that was counted with 448.
+    #[test]
+    fn a_block_is_aligned_and_has_the_size_of_its_class() {
+        for size in [16, 48, 80, 448, 896, 1280] {
+            let layout = Layout::from_size_align(size, STEP_BYTES).unwrap();
+            // SAFETY: the size is not zero.
+            let blocks: Vec<_> = (0..1000).map(|_| unsafe { allocate_new(layout) }).collect();
+            for block in blocks {
+                assert!(block.addr().is_multiple_of(STEP_BYTES));
+                // SAFETY: mimalloc has allocated the block with this layout, and it is freed once.
+                unsafe {
+                    assert_eq!(libmimalloc_sys::mi_usable_size(block.cast()), size);
+                    free(block, layout);
+                }
+            }
+        }
     }
 
     #[test]

@@ -121,6 +121,15 @@ impl Stream {
         }
     }
 
+    /// Returns whether a read may find input or the end of it. This needs no system call, and registers no waker.
+    pub(crate) fn may_be_readable(&self) -> bool {
+        match self {
+            Stream::Plain(socket) => socket.try_io(Interest::READABLE, || Ok(())).is_ok(),
+            Stream::Unix(socket) => socket.try_io(Interest::READABLE, || Ok(())).is_ok(),
+            Stream::Tls(_) => true,
+        }
+    }
+
     /// Waits until the socket is readable, and returns whether the client has closed its side after any
     /// pending data. Does not consume input.
     pub(crate) async fn has_end(&self) -> bool {

@@ -90,6 +90,9 @@ impl Input {
     /// Receives input that has already arrived; `None` if there is none. Needs no system call
     /// unless the last one filled the buffer.
     pub(crate) async fn receive_more(&mut self, wire: &mut ClientSocket) -> Option<io::Result<usize>> {
+        if !wire.may_have_input() {
+            return None;
+        }
         std::future::poll_fn(|context| match self.poll_receive(wire, context) {
             Poll::Ready(received) => Poll::Ready(Some(received)),
             Poll::Pending => Poll::Ready(None),

@@ -149,6 +149,11 @@ impl ClientSocket {
         self.ahead.bytes > 0
     }
 
+    /// Returns `false` if a receive would certainly have to wait.
+    pub(super) fn may_have_input(&self) -> bool {
+        self.ahead.bytes > 0 || self.stream.may_be_readable()
+    }
+
     /// Records that the connection now uses `bytes` of memory for the purpose `what`.
     pub(crate) fn set_used(&mut self, what: MemoryUse, bytes: usize) {
         if let Some(held) = self.held.get_mut(what as usize) {

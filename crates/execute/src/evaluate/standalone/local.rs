@@ -29,7 +29,7 @@ use crate::namespaces::shard::Latches;
 use crate::session::Request;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{Error, Mode, NamespaceId, ShardId, SpareBatch, full_disk};
-use kvorum_engine::{Attributes, Durability, Sequence, Tree};
+use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
 use kvorum_history::ChangedKeys;
 use kvorum_model::{Effect, Effects, ErrorReply, Reply, SpaceUse, Stop};
 use std::cell::{Cell, RefCell};
@@ -97,7 +97,7 @@ pub(crate) struct LocalSite<'n> {
     /// The changes that `batch` makes to sorted sets with cached state.
     rank_changes: RankChanges,
     /// The keys that `batch` changes in shards with a history. `None` if no latched shard has one.
-    changes: Option<ChangeRecords>,
+    changes: Option<Box<ChangeRecords>>,
     /// Whether nothing will read or restore the versions that `batch` overwrites, because there is no history and no replica.
     supersedes: bool,
     /// The shards that `batch` clears.
@@ -123,8 +123,15 @@ impl<'f> LocalEvaluation<'f, '_> {
         // Read the clock after taking the latches, so that the time is not earlier than that of any visible
         // write.
         let now_ms = local.time.now();
-        // Build the large struct in one expression to avoid copies.
-        let mut evaluation = Evaluation {
+        let mut batch = SpareBatch::take();
+        if plan.standalone {
+            renew_exhausted_epochs(local, &mut latches, &mut batch);
+        }
+        let has_holds = !local.long_commands.holds.is_empty();
+        let changes = has_history.then(Box::default);
+
+        // The compiler builds this large struct in place only if it is the result, and nothing in it can panic.
+        Evaluation {
             view: BufferView {
                 site: LocalSite {
                     handle: local,
@@ -134,7 +141,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     time_used_ms: now_ms,
                     durability: plan.durability,
                     dependencies: ReadDependencies::default(),
-                    batch: SpareBatch::take(),
+                    batch,
                     waiting_bytes: 0,
                     space_use: SpaceUse::Removes,
                     batch_from: 0,
@@ -146,7 +153,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                     is_dependent: Cell::default(),
                     replicated: None,
                     rank_changes: RankChanges::default(),
-                    changes: has_history.then(ChangeRecords::default),
+                    changes,
                     supersedes: plan.standalone && !has_history && !plan.wants_history,
                     cleared: BTreeSet::new(),
                 },
@@ -164,15 +171,11 @@ impl<'f> LocalEvaluation<'f, '_> {
                 crossed: Cell::default(),
                 has_next_command: false,
                 read_ahead: Cell::default(),
-                has_holds: !local.long_commands.holds.is_empty(),
+                has_holds,
             },
             effects: Effects::new(),
             idempotency_key: idempotency_key.map(|key| (0, key)),
-        };
-        if plan.standalone {
-            evaluation.view.site.renew_exhausted_epochs();
         }
-        evaluation
     }
 }
 
@@ -291,18 +294,6 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
 }
 
 impl LocalSite<'_> {
-    /// Starts a new epoch for each latched shard that has used nearly all serial numbers of its current one.
-    /// The new epoch becomes durable with its first writes.
-    fn renew_exhausted_epochs(&mut self) {
-        for writer in self.latches.writers().filter(|writer| writer.is_exhausted()) {
-            // If there is no next epoch, the following writes use the remaining serials, a reserve of
-            // millions.
-            if let Ok(epoch) = self.local.system.next_epoch(&mut self.batch) {
-                writer.begin_epoch(epoch);
-            }
-        }
-    }
-
     /// Deletes all keys of a namespace, whose shards are all latched.
     fn clear(&mut self, namespace: NamespaceId) {
         for shard in ShardId::all_of(namespace) {
@@ -540,6 +531,17 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         match site.replicated {
             Some(_) => site.propose(overlay),
             None => site.write_batch(),
+        }
+    }
+}
+
+/// Starts a new epoch for each latched shard that has used nearly all serial numbers of its current one.
+/// The new epoch becomes durable with its first writes.
+fn renew_exhausted_epochs(local: &LocalStore, latches: &mut Latches<'_>, batch: &mut Batch) {
+    for writer in latches.writers().filter(|writer| writer.is_exhausted()) {
+        // If there is no next epoch, the following writes use the remaining serials, a reserve of millions.
+        if let Ok(epoch) = local.system.next_epoch(batch) {
+            writer.begin_epoch(epoch);
         }
     }
 }

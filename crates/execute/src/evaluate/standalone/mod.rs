@@ -199,24 +199,26 @@ fn execute_round(
     let ready = requests.get(..plan.ready).expect_or_default();
     // Prefetch before taking the latches, for which other connections may be waiting.
     early_loads::load_planned(local, ready, &plan);
-    let mut evaluation =
-        LocalEvaluation::local(local, &plan, Isolation::Each, &fetched, &seeds, key.as_deref());
     let first = replies.len();
-    let mut needs = evaluate_leading(&mut evaluation, ready, replies, capacity).err();
-    let mut executed = replies.len() - first;
-    let stopped_early = executed < ready.len();
-    if let Err(capacity) = evaluation.write(executed) {
-        needs = Some(Needs::Capacity(capacity));
-    }
-    evaluation.correct(replies.get_mut(first..).expect_or_default());
-    if let Some(Needs::Capacity(capacity)) = &needs {
-        executed = capacity.from;
-        replies.truncate(first + executed);
-    }
-    let depends_on = evaluation.depends_on();
-    let needed = needs.map(|needs| evaluation.work(needs, ready.get(executed..).expect_or_default()));
-    // Release the latches first: dropping fetched data acquires them.
-    drop(evaluation);
+    // The latches are released at the end of the block, because dropping fetched data acquires them.
+    let (executed, needed, depends_on) = {
+        let mut evaluation =
+            LocalEvaluation::local(local, &plan, Isolation::Each, &fetched, &seeds, key.as_deref());
+        let mut needs = evaluate_leading(&mut evaluation, ready, replies, capacity).err();
+        if let Err(capacity) = evaluation.write(replies.len() - first) {
+            needs = Some(Needs::Capacity(capacity));
+        }
+        evaluation.correct(replies.get_mut(first..).expect_or_default());
+        if let Some(Needs::Capacity(capacity)) = &needs {
+            replies.truncate(first + capacity.from);
+        }
+
+        let executed = replies.len() - first;
+        let depends_on = evaluation.depends_on();
+        let needed = needs.map(|needs| evaluation.work(needs, ready.get(executed..).expect_or_default()));
+        (executed, needed, depends_on)
+    };
+
     if let Some(work) = needed {
         // The prefetched data belongs to the first request, so keep it only if that request is still blocked.
         let mut had = if executed == 0 { fetched } else { Fetched::default() };
@@ -229,7 +231,7 @@ fn execute_round(
             // No I/O is needed, only more latches, which the next round of evaluation takes.
             session.fetched = prefetch.run();
         }
-    } else if !stopped_early {
+    } else if executed == ready.len() {
         progress.blocked = work.map(|work| Prefetch::new(local, work, Fetched::default()));
         progress.elsewhere = plan.elsewhere;
     }
