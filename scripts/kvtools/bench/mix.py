@@ -3,12 +3,14 @@
     scripts/bench/with-peers scripts/bench/mix [ROW…] [--synced] [--three] [--also BINARY] [-- FLAGS OF kvorum-load]
 
 A row is LOAD:DEPTH for pipelines of that depth, or LOAD:half for half of the rate that the slowest server reaches without
-pipelines. The latency of such a row counts from the time at which a command was due. The servers take turns, and each
-figure is the median of the rounds. Flags such as `-- --keys 1000000 --value-bytes 200 --limiter window` vary the data.
+pipelines. The latency of such a row counts from the time at which a command was due. The servers take turns. Each
+figure is the mean of the rounds, so that flushes and compactions count, and the table says how many flushes there were.
+Flags such as `-- --keys 1000000 --value-bytes 200 --limiter window` vary the data.
 """
 
 import json
 import os
+import re
 import statistics
 import subprocess
 import sys
@@ -19,6 +21,7 @@ from dataclasses import dataclass
 from kvtools.bench.comparison import start_server
 from kvtools.bench.tables import heading
 from kvtools.harness.cluster import Cluster
+from kvtools.harness.node import Node
 from kvtools.harness.options import Options, argument_parser
 from kvtools.harness.paths import ROOT, TARGET
 from kvtools.harness.server import Server
@@ -40,11 +43,18 @@ class Contestant:
 
     def run(self, generator: list[str], *flags: object) -> Result:
         before = [cpu_us(server) for server in self.servers]
+        flushes_before = self.flushes()
         result: Result = json.loads(subprocess.check_output([*generator, *map(str, flags), *(server.resp for server in self.servers)]))
         # Background work would otherwise slow down the next server's turn.
         settle(self.servers, idle_cores=0.125 * len(self.servers), interval=0.2)
         busiest = max(cpu_us(server) - earlier for earlier, server in zip(before, self.servers, strict=True))
-        return result | {"rate": result["commands"] / result["seconds"], "cpu": busiest / max(1, result["commands"])}
+        return result | {"rate": result["commands"] / result["seconds"], "cpu": busiest, "flushes": self.flushes() - flushes_before}
+
+    def flushes(self) -> float:
+        """Returns the number of flushes of the first server, which is 0 for a peer."""
+        first = self.servers[0]
+        metrics = first.get("/metrics") if isinstance(first, Node) else ""
+        return sum(map(float, re.findall(r"^kvorum_flushes_total (\S+)", metrics, re.MULTILINE)))
 
 
 def build_generator() -> str:
@@ -79,17 +89,19 @@ def measure(row: str, program: str, options: Options) -> None:
         flags = ["--seconds", options.seconds, *(["--rate", min(warm_up_rates) / 2] if pace == "half" else ["--pipeline", depth])]
         rounds = [{each.name: each.run(generator, *flags, "--seed", seed) for each in ours + peers} for seed in range(1, options.rounds + 1)]
 
-    def median(name: str, figure: str) -> float:
-        return statistics.median(results[name][figure] for results in rounds)
+    def figures(name: str, figure: str) -> list[float]:
+        return [results[name][figure] for results in rounds]
 
-    best = max((median(peer.name, "rate") for peer in peers), default=median("Kvorum", "rate"))
+    best = max((statistics.mean(figures(peer.name, "rate")) for peer in peers), default=statistics.mean(figures("Kvorum", "rate")))
     for name in rounds[0]:
-        rate, cpu, p50, p99, p999 = (median(name, figure) for figure in ("rate", "cpu", "p50", "p99", "p999"))
-        print(f"| {row} | {name} | {rate / 1e3:.1f} | {rate / best:.2f} | {cpu:.2f} | {p50:.2f} | {p99:.2f} | {p999:.1f} |", flush=True)
+        rate, p50, p99, p999 = (statistics.mean(figures(name, figure)) for figure in ("rate", "p50", "p99", "p999"))
+        cpu = sum(figures(name, "cpu")) / max(1, sum(figures(name, "commands")))
+        latencies = f"{p50:.2f} | {p99:.2f} | {p999:.1f} | {max(figures(name, 'max')):.1f}"
+        print(f"| {row} | {name} | {rate / 1e3:.1f} | {rate / best:.2f} | {cpu:.2f} | {latencies} | {sum(figures(name, 'flushes')):.0f} |", flush=True)
 
 
 def main() -> None:
-    parser = argument_parser(__doc__, seconds=3.0, rounds=3, threads=0, memory="auto")
+    parser = argument_parser(__doc__, seconds=10.0, rounds=3, threads=0, memory="auto")
     parser.add_argument("rows", nargs="*", default=ROWS, metavar="ROW")
     parser.add_argument("--synced", action="store_true", help="compare `synced` with `appendfsync always`")
     parser.add_argument("--three", action="store_true", help="use three nodes; CPU time is that of the busiest")
@@ -100,7 +112,7 @@ def main() -> None:
     options = parser.parse_args(words[:end])
     options.flags = words[end + 1 :]
     program = os.environ.get("LOAD_GENERATOR") or build_generator()
-    heading("load", "server", "k/s", "÷ the better peer", "CPU µs", "p50 ms", "p99 ms", "p99.9 ms")
+    heading("load", "server", "k/s", "÷ the better peer", "CPU µs", "p50 ms", "p99 ms", "p99.9 ms", "longest ms", "flushes")
     for row in options.rows:
         measure(row, program, options)
 

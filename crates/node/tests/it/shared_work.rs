@@ -94,7 +94,11 @@ fn a_direct_read_needs_a_quorum_and_returns_no_uncommitted_write() {
         assert_ne!(read_directly(&mut client, &["GET k"]).await.as_deref(), Some("new;"));
         drop(stalled_disks);
 
-        followers.into_iter().for_each(|follower| drop(world.nodes[follower].take()));
+        // A node that is only dropped may go on answering for a moment.
+        for follower in followers {
+            let node = world.nodes[follower].take().unwrap();
+            tokio::task::spawn_blocking(move || node.shutdown()).await.unwrap().unwrap();
+        }
         assert_eq!(read_directly(&mut client, &["GET other"]).await, None);
     });
 }

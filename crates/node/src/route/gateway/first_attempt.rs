@@ -1,7 +1,7 @@
 //! Sends a connection's commands for one replica group to its leader, once. If that fails, the router continues from
 //! the outcome.
 //!
-//! The string commands of all connections that are ready on a thread share a message for each group. A message is
+//! The short commands of all connections that are ready on a thread share a message for each group. A message is
 //! answered as a whole, so one for several groups would let a group without a majority delay the others. The transport
 //! still writes all messages for a node at once, and that node executes them with one sync.
 
@@ -22,7 +22,7 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
 use kvorum_execute::{Command, FORWARD_BYTES_MAX, Waits};
-use kvorum_model::Args;
+use kvorum_model::{Args, CommandSpec};
 use kvorum_sync::{Epoch, Moment, StoreId};
 use kvorum_transport::CallError;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,18 +55,22 @@ impl Router<'_> {
         commands: impl ExactSizeIterator<Item = Command<'c>> + Clone,
         are_short: bool,
     ) -> BegunAttempt {
-        let (mut writes, mut are_strings, mut are_blind, mut bytes) = (false, true, true, 0);
+        let (mut writes, mut are_string_reads, mut are_blind, mut bytes) = (false, true, true, 0);
         for (spec, args) in commands.clone() {
             writes |= spec.is_write();
-            are_strings &= spec.reads_string || spec.writes_string.is_some();
+            are_string_reads &= spec.reads_string;
             are_blind = are_blind && spec.writes_string.is_some_and(|write| write(args, 0).is_some());
             bytes += forward_batch::command_bytes(args);
         }
         let (to, count, is_local) =
             (Destination { leader, shard, writes }, commands.len(), leader == self.cluster.me);
         // The writes of a list run in order, so none of a joined one may need the disk.
-        let is_joined = (are_blind || !writes) && count <= JOINED_MAX && bytes <= JOINED_BYTES_MAX;
-        if are_short && are_strings && bytes <= SHARED_BYTES_MAX && (!is_local || is_joined && writes) {
+        let is_joined = (are_blind || are_string_reads) && count <= JOINED_MAX && bytes <= JOINED_BYTES_MAX;
+        let is_shared = are_short
+            && bytes <= SHARED_BYTES_MAX
+            && (!is_local || is_joined && writes)
+            && commands.clone().all(|(spec, _)| may_share_message(spec));
+        if is_shared {
             let shared =
                 SharedCommands { encoded: forward_batch::encode_commands(commands), count, is_joined };
             return BegunAttempt::Shared(
@@ -168,6 +172,15 @@ impl Router<'_> {
         join(closing).await;
         all
     }
+}
+
+/// Returns whether a command may share a message with those of other connections. The leader refuses a command that needs
+/// much work, which is then sent alone. That leaves two kinds: scripts, for which it may refuse a whole message, and writes
+/// that return stored data, whose replies would be lost if together they exceeded the size of a message.
+fn may_share_message(spec: &CommandSpec) -> bool {
+    let may_return_data = || spec.key_flags.contains(&"access") || !spec.key_specs.is_empty();
+    let is_plain = || !spec.runs_scripts() && !spec.is_block() && !(spec.is_write() && may_return_data());
+    spec.reads_string || spec.writes_string.is_some() || is_plain()
 }
 
 /// Sends the commands of several connections, and returns the outcome for each connection.

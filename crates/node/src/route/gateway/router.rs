@@ -200,7 +200,8 @@ impl Router<'_> {
                 let rest = (namespace, &left[..], attempt.may_be_done());
                 return Box::pin(self.finish_in_new_groups(part, rest, options, (outcomes, wrote))).await;
             }
-            let now_left = at_once(part, &left);
+            // The first attempt has carried all commands, even if their scripts do not fit into a message as text.
+            let now_left = if first.is_some() { left.clone() } else { at_once(part, &left) };
             let list = commands_at(part, &now_left);
             let id = options.id.filter(|_| now_left.iter().any(has_id)).map(|(_, id)| id);
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));

@@ -23,7 +23,7 @@ pub(crate) struct Batcher {
     pub(crate) inquiries: Gatherer<(NamespaceId, ShardId), Vec<KeyHash>, Arc<KeyStates>>,
     /// The confirmations of string reads at a leader, with the uncommitted entries that each has read.
     pub(crate) read_rounds: Gatherer<(NamespaceId, ShardId, (Epoch, u64)), Ops, ()>,
-    /// The string commands that share a message to a leader.
+    /// The short commands that share a message to a leader.
     pub(crate) messages: Gatherer<Destination, SharedCommands, SharedOutcome>,
     pub(crate) slots: CallSlots,
     pub(super) closed: ClosedCalls,

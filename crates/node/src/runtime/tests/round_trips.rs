@@ -227,6 +227,44 @@ fn plain_writes_of_many_connections_share_a_record() {
 }
 
 #[test]
+fn short_commands_of_many_connections_share_a_message_unless_they_remove_and_return_data() {
+    const CONNECTIONS: usize = 50;
+    run(async {
+        let fixture = Fixture::with_groups(1).await;
+        let requests_of = async |command: &'static str, reply: Reply| {
+            let (node, namespace) = (fixture.gateway().clone(), fixture.namespace);
+            fixture.take_exchanges();
+            // The task keeps the only worker busy until all its connections have joined the message.
+            let together = tokio::spawn(async move {
+                let serve = |own: usize| -> Boxed<'_, _> {
+                    let (node, line) = (&node, command.replace('#', &own.to_string()));
+                    Box::pin(async move {
+                        let (mut session, words) = (Session::new(), words([&*line]));
+                        session.expects_short_replies = true;
+                        node.serve(&mut session, &requests(namespace, &words)).await
+                    })
+                };
+                join((0..CONNECTIONS).map(serve).collect()).await
+            });
+            assert_eq!(together.await.unwrap(), vec![vec![reply]; CONNECTIONS], "{command}");
+            fixture.take_exchanges().into_iter().filter(|exchange| *exchange == Exchange::Request).count()
+        };
+
+        // A change of leader makes each connection retry by itself, so the lowest of several tries counts.
+        let mut lowest = [usize::MAX; 3];
+        for _ in 0..TRIES {
+            let found = [
+                requests_of("RPUSH list# job", Reply::Integer(1)).await,
+                requests_of("LRANGE list# 0 -1", Reply::Array(vec![Reply::bulk("job")])).await,
+                requests_of("LPOP list#", Reply::bulk("job")).await,
+            ];
+            lowest = std::array::from_fn(|at| lowest[at].min(found[at]));
+        }
+        assert_eq!(lowest, [1, 1, CONNECTIONS]);
+    });
+}
+
+#[test]
 fn a_script_is_forwarded_by_its_digest_and_again_as_text_to_a_leader_that_lacks_it() {
     run(async {
         let fixture = Fixture::with_groups(1).await;
@@ -243,5 +281,36 @@ fn a_script_is_forwarded_by_its_digest_and_again_as_text_to_a_leader_that_lacks_
             pipeline(gateway).await;
         };
         assert_eq!(fixture.cost(after_flush).await[0], 2);
+    });
+}
+
+/// Regression: the outcome of a first attempt counted as lost if its commands did not fit into one message with the text of
+/// their scripts, and the leader had left some of them for later.
+#[test]
+fn a_pipeline_of_long_scripts_continues_after_a_partial_first_attempt() {
+    const SCRIPT_BYTES: usize = 600 << 10;
+    const CALLS: usize = kvorum_execute::FORWARD_BYTES_MAX / SCRIPT_BYTES + 10;
+    run(async {
+        let fixture = Fixture::with_groups(1).await;
+        // The long replies make the leader stop early.
+        let code = "return {redis.call('INCR', KEYS[1]), string.rep('x', 100000)} --";
+        let script = format!("{code}{}", "-".repeat(SCRIPT_BYTES));
+        let digests: Vec<_> =
+            fixture.world.running().map(|node| node.load_script(script.as_bytes()).unwrap()).collect();
+
+        for (number, (node, digest)) in fixture.world.running().zip(digests).enumerate() {
+            let line = format!("EVALSHA {digest} 1 counter{number}");
+            let words = words([&*line; CALLS]);
+            let requests = requests(fixture.namespace, &words);
+            let (mut session, mut replies) = (Session::new(), Vec::new());
+            while replies.len() < CALLS {
+                replies.extend(node.serve(&mut session, &requests[replies.len()..]).await);
+            }
+
+            for (count, reply) in (1..).zip(replies) {
+                let Reply::Array(parts) = reply else { panic!("node {number}, call {count}: {reply:?}") };
+                assert_eq!(parts[0], Reply::Integer(count));
+            }
+        }
     });
 }
