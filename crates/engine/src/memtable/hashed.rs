@@ -6,6 +6,7 @@ use super::entries::{Entries, Entry};
 use super::first_bytes::FirstBytes;
 use super::index::{Index, Slot};
 use super::order::Order;
+use super::shortcuts::Shortcuts;
 use super::survivors::survivors;
 use super::{
     FLUSH_COST_EACH, FLUSH_COST_ENTRIES, Keys, Memtable, MemtableEntry, RangeCursor, ShadowPredicate,
@@ -37,6 +38,7 @@ const SIDE_ENTRY_BYTES: u64 = 96;
 pub(crate) struct HashMemtable {
     entries: Entries,
     index: Index,
+    shortcuts: Shortcuts,
     order: Order,
     first_bytes: FirstBytes,
     arena: Mutex<Arena>,
@@ -218,7 +220,8 @@ impl Memtable for HashMemtable {
     }
 
     fn lookup(&self, key: &[u8], hash: u64, at: Version, visit: &mut Visit<'_>) -> Result<()> {
-        let mut next = self.index.first(hash);
+        let mut next =
+            self.index.first(hash).map(|first| self.shortcuts.start(&self.entries, hash, first, at));
         while let Some(entry) = next.and_then(|index| self.entries.get(index)) {
             // Keys whose hashes collide share a list, so compare the key.
             let is_shown = entry.version() <= at && entry.key() == key;

@@ -8,6 +8,7 @@ mod index;
 mod order;
 mod piece;
 mod pieces;
+mod shortcuts;
 mod sort;
 mod stretch;
 mod survivors;
