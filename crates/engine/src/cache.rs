@@ -32,7 +32,7 @@ const PINNED_STEP_BYTES: u64 = 64 << 10;
 /// Estimates the real size of an allocation. Allocators round up to size classes, four per doubling. Blocks
 /// end slightly above their nominal size, so a fifth of their memory would otherwise go uncounted.
 #[inline]
-pub(crate) fn allocated_bytes(bytes: usize) -> u64 {
+fn allocated_bytes(bytes: usize) -> u64 {
     let step = (bytes.max(16).next_power_of_two() / 8) as u64;
     (bytes as u64).next_multiple_of(step.max(8))
 }

@@ -1,7 +1,8 @@
 //! The lock of a tree, the state that it covers, and the reads of that state.
 
-use super::object::Object;
+use super::object::{NewObject, Object};
 use super::state::TreeMemory;
+use super::table::Position;
 use super::unstored::{FirstBytes, Unstored};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
@@ -45,18 +46,30 @@ impl LockedTree<'_> {
         hash: u64,
         key: &[u8],
         is_visible: impl FnOnce(&Head) -> bool,
-    ) -> Option<&Object> {
-        let position = self.memory.table.find(hash, key)?;
-        if !is_visible(&self.memory.table.slot(position).object.head()) {
+    ) -> Option<Object<'_>> {
+        let position = self.find_object(hash, key)?;
+        if !is_visible(&self.memory.table.object(position).head()) {
             if !is_mutated(Mutation::LookupWithoutWriteBack) {
-                self.write_back_object(position, hash);
+                self.write_back_object(position);
             }
             return None;
         }
 
-        let slot = self.memory.table.slot(position);
-        slot.is_used = true;
-        Some(&slot.object)
+        self.memory.table.slot(position).is_used = true;
+        Some(self.memory.table.object(position))
+    }
+
+    /// Finds the object of a key. An outdated one is written back and removed instead.
+    #[inline]
+    pub(super) fn find_object(&mut self, hash: u64, key: &[u8]) -> Option<Position> {
+        let position = self.memory.table.find(hash, key)?;
+        if !self.memory.table.is_outdated(position) {
+            return Some(position);
+        }
+
+        self.write_back_object(position);
+        self.memory.table.remove(position);
+        None
     }
 
     /// Returns a ticket for a lookup of the newest state up to the sequence `upto`, if that includes every write of the tree.
@@ -67,11 +80,11 @@ impl LockedTree<'_> {
     }
 
     /// Adds the entry that a lookup has found in the sources.
-    pub(crate) fn admit(&mut self, ticket: AdmissionTicket, hash: u64, object: Object) {
+    pub(crate) fn admit(&mut self, ticket: AdmissionTicket, object: NewObject<'_>) {
         let is_current = ticket.changes == self.memory.changes || is_mutated(Mutation::AdmittedAfterWrite);
         // Another reader may have been faster.
-        if is_current && self.memory.table.find(hash, object.key()).is_none() {
-            self.memory.table.insert(hash, object);
+        if is_current && self.memory.table.find(object.hash, object.key).is_none() {
+            self.memory.table.insert(object);
             self.report_objects();
         }
     }
@@ -91,9 +104,9 @@ impl LockedTree<'_> {
 
     /// Reads the slots and prefetches the object with this hash. Returns whether there may be one.
     #[inline]
-    pub(crate) fn prefetch_object(&mut self, hash: u64) -> bool {
+    pub(crate) fn prefetch_object(&self, hash: u64) -> bool {
         let Some(position) = self.memory.table.find_by(hash, |_| true) else { return false };
-        self.memory.table.slot(position).object.prefetch();
+        self.memory.table.object(position).prefetch();
         true
     }
 
@@ -107,6 +120,14 @@ impl LockedTree<'_> {
     #[inline]
     pub(crate) fn unstored_count(&self, keys: &FirstBytes) -> usize {
         self.memory.unstored.count(keys)
+    }
+
+    /// Keeps all objects from being used again after a clear. One batch can clear every tree of the store, so writing back
+    /// their unstored entries now would stop all writers for too long.
+    pub(super) fn outdate_objects(&mut self) {
+        if self.memory.unstored.is_empty() || !self.memory.table.try_outdate() {
+            self.forget_objects();
+        }
     }
 
     /// Removes all objects, because any key may have changed.

@@ -1,4 +1,4 @@
-//! The table of hot objects. A *hot object* is the newest entry of a key that has been read, in one allocation. Each tree
+//! The table of hot objects. A *hot object* is the newest entry of a key that has been read. Each tree
 //! has a hash table of them in front of its memtables and tables, which together are called its *sources*.
 //!
 //! A read adds an object, and a write replaces it, so a key that is in use is never searched for in the sources. If its
@@ -8,7 +8,8 @@
 //! One lock for each tree covers its table and the insertions into its active memtable. These rules hold under it:
 //!
 //! - **An object is the newest entry of its key.** A write that is not, such as a late write or a retract, removes the
-//!   object. Clears, ingestions and drops remove all.
+//!   object. Ingestions and drops remove all. So does a clear, unless some are unstored: it then marks all as *outdated*,
+//!   and the next use of a key writes back and removes its object.
 //! - **A read adds an object only if the tree has not changed** since the read took its sources, and no batch was
 //!   halfway through it then.
 //! - **A reader of the sources writes back first.** That is a lookup which the object cannot answer, a scan of its key,
@@ -17,6 +18,7 @@
 //!   snapshot sees it. If it is needed, it is written back before any later entry.
 //! - **Unstored entries count as part of the active memtable**, so they pin the log and use the write buffers.
 
+mod cells;
 mod eviction;
 mod locked;
 mod object;
@@ -27,7 +29,7 @@ mod write;
 mod write_back;
 
 pub(crate) use locked::{AdmissionTicket, LockedTree};
-pub(crate) use object::Object;
+pub(crate) use object::{NewObject, Object};
 pub(crate) use state::{EvictionHand, TreeMemory};
 pub(crate) use unstored::FirstBytes;
 pub(crate) use write::Superseding;

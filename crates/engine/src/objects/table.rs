@@ -1,16 +1,19 @@
 //! The hash table of a tree's objects, with linear probing. Its parts grow and shrink independently, so that no
 //! operation rehashes all of it.
 
-use super::object::Object;
+use super::cells::{Address, Cells};
+use super::object::{NewObject, Object};
 use crate::prefetch::prefetch;
 
 const PARTS: usize = 16;
 const SLOTS_MIN: usize = 4;
 
 pub(super) struct Slot {
-    pub(super) object: Object,
+    address: Address,
     /// The low half of the key's hash.
     bits: u32,
+    /// The table's generation when the object was added.
+    generation: u16,
     /// Whether the object has been used since eviction last passed it.
     pub(super) is_used: bool,
     /// Whether the object is in no memtable or table yet.
@@ -35,8 +38,11 @@ struct Part {
 pub(super) struct Table {
     /// Empty until the first object is added, because most trees of a store with many are idle.
     parts: Box<[Part]>,
-    /// The memory of the objects and the slots.
-    bytes: u64,
+    cells: Cells,
+    /// The memory of the slots.
+    slot_bytes: u64,
+    /// The objects of earlier generations are outdated.
+    generation: u16,
     /// The part in which eviction continues, and the next slot in each part.
     hand: usize,
     hands: [u32; PARTS],
@@ -96,13 +102,14 @@ impl Part {
 }
 
 impl Table {
+    #[inline]
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.slot_bytes + self.cells.bytes()
     }
 
     #[inline]
     pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<Position> {
-        self.find_by(hash, |slot| slot.object.key() == key)
+        self.find_by(hash, |slot| Object(self.cells.get(slot.address)).key() == key)
     }
 
     /// Returns the first object that may have this hash and satisfies `is_wanted`.
@@ -118,6 +125,28 @@ impl Table {
         self.parts[position.part].slots[position.slot].as_mut().expect("a position refers to an object")
     }
 
+    #[inline]
+    fn slot_at(&self, position: Position) -> &Slot {
+        self.parts[position.part].slots[position.slot].as_ref().expect("a position refers to an object")
+    }
+
+    #[inline]
+    pub(super) fn object(&self, position: Position) -> Object<'_> {
+        Object(self.cells.get(self.slot_at(position).address))
+    }
+
+    #[inline]
+    pub(super) fn is_outdated(&self, position: Position) -> bool {
+        self.slot_at(position).generation != self.generation
+    }
+
+    /// Marks all objects as outdated. Returns `false` if there is no further generation, so that a new table is needed.
+    pub(super) fn try_outdate(&mut self) -> bool {
+        let Some(next) = self.generation.checked_add(1) else { return false };
+        self.generation = next;
+        true
+    }
+
     /// Prefetches the first slot that a search for this hash reads.
     #[inline]
     pub(super) fn prefetch(&self, hash: u64) {
@@ -128,10 +157,11 @@ impl Table {
     }
 
     /// Adds an object, whose key must not be in the table.
-    pub(super) fn insert(&mut self, hash: u64, object: Object) {
+    pub(super) fn insert(&mut self, object: NewObject<'_>) {
+        let hash = object.hash;
         if self.parts.is_empty() {
             self.parts = (0..PARTS).map(|_| Part::default()).collect();
-            self.bytes += size_of_val(&*self.parts) as u64;
+            self.slot_bytes += size_of_val(&*self.parts) as u64;
         }
         let index = part_of(hash);
         let part = &self.parts[index];
@@ -139,33 +169,48 @@ impl Table {
             self.resize(index, (part.slots.len() * 2).max(SLOTS_MIN));
         }
 
-        self.bytes += object.bytes();
+        let address = self.cells.add(object.len());
+        object.write(self.cells.get_mut(address));
+
+        let generation = self.generation;
         let part = &mut self.parts[index];
         part.count += 1;
         // An object that is not used again is evicted before those that are.
-        part.place(Slot { object, bits: hash as u32, is_used: false, is_unstored: false });
+        part.place(Slot { address, bits: hash as u32, generation, is_used: false, is_unstored: false });
     }
 
-    /// Replaces an object by another one of the same key, and returns the former.
+    /// Replaces an object by another one of the same key.
     #[inline]
-    pub(super) fn replace(&mut self, position: Position, object: Object) -> Object {
-        self.bytes += object.bytes();
-        let former = std::mem::replace(&mut self.slot(position).object, object);
-        self.bytes -= former.bytes();
-        former
+    pub(super) fn replace(&mut self, position: Position, object: NewObject<'_>) {
+        let former = self.slot(position).address;
+        if former.is_for(object.len()) {
+            return object.write(self.cells.get_mut(former));
+        }
+
+        let address = self.cells.add(object.len());
+        object.write(self.cells.get_mut(address));
+        self.slot(position).address = address;
+        self.free_cell(former);
     }
 
     pub(super) fn remove(&mut self, position: Position) {
         let taken = self.parts[position.part].take(position.slot);
         assert!(!taken.is_unstored, "an object is written back before it is removed");
-        self.bytes -= taken.object.bytes();
+        self.free_cell(taken.address);
+    }
+
+    fn free_cell(&mut self, address: Address) {
+        let Some(moved_from) = self.cells.remove(address) else { return };
+        let hash = Object(self.cells.get(address)).hash();
+        let position = self.find_by(hash, |slot| slot.address == moved_from).expect("each cell has a slot");
+        self.slot(position).address = address;
     }
 
     fn resize(&mut self, index: usize, slots: usize) {
         let part = &mut self.parts[index];
-        self.bytes -= part.bytes();
+        self.slot_bytes -= part.bytes();
         let former = std::mem::replace(&mut part.slots, (0..slots).map(|_| None).collect());
-        self.bytes += part.bytes();
+        self.slot_bytes += part.bytes();
 
         former.into_iter().flatten().for_each(|slot| part.place(slot));
     }
@@ -209,63 +254,4 @@ impl Table {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sst::Head;
-    use crate::types::Kind;
-    use proptest::prelude::*;
-    use std::collections::BTreeMap;
-
-    /// Few hashes, which differ in few bits, so that probes are long and wrap around.
-    fn hash(key: u8) -> u64 {
-        (u64::from(key % 2) << 60) | (u64::from(key % 7) * 37)
-    }
-
-    fn object(key: u8, length: u8) -> Object {
-        let head = Head { version: 1, sequence: 2, kind: Kind::Value, late: false, expires_at: None, tag: 0 };
-        Object::new(&head, &[key], &vec![key; length.into()])
-    }
-
-    proptest! {
-        #[test]
-        fn the_table_holds_what_a_map_holds(changes in prop::collection::vec((0..60u8, any::<Option<u8>>()), 0..400)) {
-            let mut table = Table::default();
-            let mut model = BTreeMap::new();
-            for (key, length) in changes {
-                match (table.find(hash(key), &[key]), length) {
-                    (Some(position), Some(length)) => drop(table.replace(position, object(key, length))),
-                    (Some(position), None) => table.remove(position),
-                    (None, Some(length)) => table.insert(hash(key), object(key, length)),
-                    (None, None) => {}
-                }
-                model.insert(key, length);
-            }
-
-            let mut bytes = size_of_val(&*table.parts) as u64 + table.parts.iter().map(Part::bytes).sum::<u64>();
-            for (key, length) in model {
-                let found = table.find(hash(key), &[key]).map(|position| &table.slot(position).object);
-                prop_assert_eq!(found.map(|object| object.value().len()), length.map(usize::from));
-                bytes += found.map_or(0, Object::bytes);
-            }
-            prop_assert_eq!(table.bytes(), bytes);
-        }
-    }
-
-    #[test]
-    fn eviction_spares_the_objects_that_are_used_or_unstored() {
-        let hash = |key: u8| crate::key_hash(&[key]);
-        let mut table = Table::default();
-        (0..=255).for_each(|key| table.insert(hash(key), object(key, 100)));
-        let position = table.find(hash(0), &[0]).unwrap();
-        table.slot(position).is_unstored = true;
-
-        for _ in 0..2000 {
-            let position = table.find(hash(1), &[1]).unwrap();
-            table.slot(position).is_used = true;
-            table.evict(PARTS);
-        }
-        let left: Vec<u8> = (0..=255).filter(|key| table.find(hash(*key), &[*key]).is_some()).collect();
-        assert_eq!(left, [0, 1]);
-        assert!(table.slot_count() <= 32, "the slots are freed too");
-    }
-}
+mod tests;

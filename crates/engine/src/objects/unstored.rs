@@ -5,8 +5,8 @@ use crate::types::{Sequence, Version};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-/// Beyond these limits, the writes of further keys go to the memtable. They bound the time for which a clear or an
-/// ingestion, which write back everything at once, hold the lock of a tree.
+/// Beyond these limits, the writes of further keys go to the memtable. They bound the time for which an
+/// ingestion, which writes back everything at once, holds the lock of a tree.
 const OBJECTS_MAX: usize = 32 << 10;
 const BYTES_MAX: u64 = 16 << 20;
 /// The memory that an entry takes in a memtable beside its object's size.
@@ -17,11 +17,17 @@ pub(crate) type FirstBytes = RangeInclusive<u8>;
 
 /// An unstored entry that a later write has replaced.
 pub(super) struct Replaced {
-    pub(super) object: Object,
-    pub(super) hash: u64,
+    pub(super) bytes: Box<[u8]>,
     /// The version and the sequence of that write.
     pub(super) by_version: Version,
     pub(super) by_sequence: Sequence,
+}
+
+impl Replaced {
+    #[inline]
+    pub(super) fn object(&self) -> Object<'_> {
+        Object(&self.bytes)
+    }
 }
 
 #[derive(Default)]
@@ -58,14 +64,14 @@ impl Unstored {
 
     /// Counts an entry that is not stored.
     #[inline]
-    pub(super) fn add(&mut self, object: &Object) {
-        self.bytes += object.bytes() + MEMTABLE_OVERHEAD_BYTES;
+    pub(super) fn add(&mut self, object_bytes: usize) {
+        self.bytes += object_bytes as u64 + MEMTABLE_OVERHEAD_BYTES;
     }
 
     /// Stops counting an entry that was written back or dropped.
     #[inline]
-    pub(super) fn remove(&mut self, object: &Object) {
-        self.bytes -= object.bytes() + MEMTABLE_OVERHEAD_BYTES;
+    pub(super) fn remove(&mut self, object_bytes: usize) {
+        self.bytes -= object_bytes as u64 + MEMTABLE_OVERHEAD_BYTES;
         if self.bytes == 0 {
             self.lists.clear();
             self.listed = 0;

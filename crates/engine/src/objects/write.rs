@@ -1,7 +1,7 @@
 //! Applies the operations of a batch to a tree's objects and its active memtable.
 
 use super::locked::LockedTree;
-use super::object::Object;
+use super::object::NewObject;
 use super::table::Position;
 use super::unstored::Replaced;
 use crate::memtable::Memtable;
@@ -63,9 +63,14 @@ impl LockedTree<'_> {
 
         match space {
             Space::Data => {
-                match self.memory.table.find(hash, key).filter(|_| !is_mutated(Mutation::ObjectOutlivesWrite))
-                {
-                    Some(position) => self.overwrite(position, &head, hash, operation, may_defer),
+                match self.find_object(hash, key).filter(|_| !is_mutated(Mutation::ObjectOutlivesWrite)) {
+                    Some(position) => {
+                        self.overwrite(
+                            position,
+                            NewObject { head: &head, hash, key, value: payload },
+                            may_defer,
+                        );
+                    }
                     None => self.store(space, &head, hash, key, payload),
                 }
             }
@@ -75,29 +80,21 @@ impl LockedTree<'_> {
         late
     }
 
-    fn overwrite(
-        &mut self,
-        position: Position,
-        head: &Head,
-        hash: u64,
-        operation: &Operation<'_>,
-        may_defer: bool,
-    ) {
-        let Operation { key, payload, .. } = *operation;
-        let slot = self.memory.table.slot(position);
-        let was_unstored = slot.is_unstored;
-        let stays = Object::can_hold(head, key, payload) && head.version >= slot.object.head().version;
+    fn overwrite(&mut self, position: Position, object: NewObject<'_>, may_defer: bool) {
+        let NewObject { head, hash, key, value } = object;
+        let was_unstored = self.memory.table.slot(position).is_unstored;
+        let stays = object.is_allowed() && head.version >= self.memory.table.object(position).head().version;
 
         // Compaction learns of late writes from the memtable.
         let may_defer = may_defer && !head.late && self.memory.drains == 0;
         if stays && may_defer && (was_unstored || self.memory.unstored.has_room()) {
-            return self.defer(position, head, hash, Object::new(head, key, payload));
+            return self.defer(position, object);
         }
 
-        self.write_back_object(position, hash);
-        self.store(Space::Data, head, hash, key, payload);
+        self.write_back_object(position);
+        self.store(Space::Data, head, hash, key, value);
         if stays {
-            self.memory.table.replace(position, Object::new(head, key, payload));
+            self.memory.table.replace(position, object);
         } else {
             self.memory.table.remove(position);
         }
@@ -105,22 +102,24 @@ impl LockedTree<'_> {
 
     /// Replaces an object by an unstored one.
     #[inline]
-    fn defer(&mut self, position: Position, head: &Head, hash: u64, object: Object) {
+    fn defer(&mut self, position: Position, object: NewObject<'_>) {
+        let head = object.head;
         let memtable = self.writable();
         if !is_mutated(Mutation::UnstoredDoesNotPinLog) {
             memtable.cover(head);
         }
 
         let memory = &mut *self.memory;
-        memory.unstored.add(&object);
-        let former = memory.table.replace(position, object);
-        if !std::mem::replace(&mut memory.table.slot(position).is_unstored, true) {
-            return memory.unstored.list(former.key(), hash);
+        memory.unstored.add(object.len());
+        if std::mem::replace(&mut memory.table.slot(position).is_unstored, true) {
+            let bytes = memory.table.object(position).copy();
+            let replaced = Replaced { bytes, by_version: head.version, by_sequence: head.sequence };
+            memory.unstored.replaced.push_back(replaced);
+        } else {
+            memory.unstored.list(object.key, object.hash);
         }
 
-        let replaced =
-            Replaced { object: former, hash, by_version: head.version, by_sequence: head.sequence };
-        memory.unstored.replaced.push_back(replaced);
+        memory.table.replace(position, object);
         if memory.unstored.replaced.len() > REPLACED_MAX {
             self.write_back_replaced();
         }
@@ -135,18 +134,18 @@ impl LockedTree<'_> {
         };
 
         while let Some(replaced) = self.memory.unstored.replaced.pop_front_if(is_due) {
-            if superseding.is_in_snapshot(self.shared, replaced.object.head().sequence) {
-                self.store_object(&replaced.object, replaced.hash);
+            if superseding.is_in_snapshot(self.shared, replaced.object().head().sequence) {
+                self.store_replaced(&replaced);
             } else {
                 self.tree.note_superseded(replaced.by_version);
-                self.memory.unstored.remove(&replaced.object);
+                self.memory.unstored.remove(replaced.object().len());
             }
         }
     }
 
     fn clear(&mut self, head: &Head, first: Sequence) {
         if !is_mutated(Mutation::ObjectOutlivesClear) {
-            self.forget_objects();
+            self.outdate_objects();
         }
 
         // A clear (a tombstone for the whole tree) also deletes the writes at its own version that precede `first`,

@@ -1,9 +1,8 @@
 //! Copies unstored entries into the active memtable, for those who read or flush the sources.
 
 use super::locked::LockedTree;
-use super::object::Object;
 use super::table::Position;
-use super::unstored::FirstBytes;
+use super::unstored::{FirstBytes, Replaced};
 use crate::iter::Bounds;
 use crate::sst::Access;
 use crate::store::Shared;
@@ -86,8 +85,7 @@ impl LockedTree<'_> {
             let Some(hash) = self.memory.unstored.take_listed(keys) else { return false };
             // The table compares only a part of the hash, so another unstored object may be found first.
             while let Some(position) = self.memory.table.find_by(hash, |slot| slot.is_unstored) {
-                let own_hash = self.shared.settings.index_hash(self.memory.table.slot(position).object.key());
-                self.write_back_object(position, own_hash);
+                self.write_back_unstored(position);
             }
         }
         true
@@ -95,36 +93,35 @@ impl LockedTree<'_> {
 
     /// Writes back an object, if it is unstored.
     #[inline]
-    pub(super) fn write_back_object(&mut self, position: Position, hash: u64) {
+    pub(super) fn write_back_object(&mut self, position: Position) {
         if self.memory.table.slot(position).is_unstored {
-            self.write_back_unstored(position, hash);
+            self.write_back_unstored(position);
         }
     }
 
-    fn write_back_unstored(&mut self, position: Position, hash: u64) {
+    fn write_back_unstored(&mut self, position: Position) {
         // A memtable takes the entries of a key in the order in which they were written.
         self.write_back_replaced();
 
         let memory = &mut *self.memory;
-        let slot = memory.table.slot(position);
-        slot.is_unstored = false;
-        let object = &slot.object;
+        memory.table.slot(position).is_unstored = false;
+        let object = memory.table.object(position);
         let memtable = memory.active.as_ref().expect("unstored entries belong to an active memtable");
         memory.stored_bytes +=
-            memtable.insert(Space::Data, &object.head(), hash, object.key(), object.value());
-        memory.unstored.remove(object);
+            memtable.insert(Space::Data, &object.head(), object.hash(), object.key(), object.value());
+        memory.unstored.remove(object.len());
         self.account();
     }
 
     pub(super) fn write_back_replaced(&mut self) {
         while let Some(replaced) = self.memory.unstored.replaced.pop_front() {
-            self.store_object(&replaced.object, replaced.hash);
+            self.store_replaced(&replaced);
         }
     }
 
-    /// Inserts an unstored entry that is not in the table.
-    pub(super) fn store_object(&mut self, object: &Object, hash: u64) {
-        self.store(Space::Data, &object.head(), hash, object.key(), object.value());
-        self.memory.unstored.remove(object);
+    pub(super) fn store_replaced(&mut self, replaced: &Replaced) {
+        let object = replaced.object();
+        self.store(Space::Data, &object.head(), object.hash(), object.key(), object.value());
+        self.memory.unstored.remove(object.len());
     }
 }

@@ -21,7 +21,7 @@ impl Store {
 
         let mut others: Vec<(Arc<dyn Memtable>, u64)> = Vec::new();
         for &(tree, hash) in keys {
-            let mut locked = self.shared.lock(tree.state());
+            let locked = self.shared.lock(tree.state());
             if !locked.prefetch_object(hash)
                 && let Some(memtable) = locked.active()
             {

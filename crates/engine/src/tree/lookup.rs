@@ -4,7 +4,7 @@ use super::{Sources, Tree, Wanted};
 use crate::error::Result;
 use crate::iter::{ENTRY_OVERHEAD_BYTES, Lookup, Step, Visibility};
 use crate::mutations::{Mutation, is_mutated};
-use crate::objects::{AdmissionTicket, Object};
+use crate::objects::{AdmissionTicket, NewObject, Object};
 use crate::options::PurgeKeys;
 use crate::sst::{Access, BlobPointer, Head, Lookup as TableLookup, LookupOutcome};
 use crate::types::{Kind, Sequence, Version};
@@ -39,7 +39,7 @@ enum Begun<'k, T> {
 
 impl Tree {
     pub(super) fn get_by(&self, key: &[u8], view: &View<'_>, access: Access) -> Result<Cached> {
-        let copy = |object: &Object| found(&object.head(), Bytes::copy_from_slice(object.value()));
+        let copy = |object: Object<'_>| found(&object.head(), Bytes::copy_from_slice(object.value()));
         match self.begin_lookup(key, view, Admit::IfNewest, copy)? {
             Begun::Answered(found) => Ok(Cached::Ready(Some(found))),
             Begun::Request(request) => self.get_from_sources(&request, view, access),
@@ -98,7 +98,7 @@ impl Tree {
     /// # Errors
     /// As [`Tree::get`].
     pub fn get_with_size(&self, key: &[u8], view: &View<'_>) -> Result<Option<(Found, u64)>> {
-        let copy = |object: &Object| (object.head(), Bytes::copy_from_slice(object.value()));
+        let copy = |object: Object<'_>| (object.head(), Bytes::copy_from_slice(object.value()));
         let (head, payload) = match self.begin_lookup(key, view, Admit::Never, copy)? {
             Begun::Answered(entry) => entry,
             Begun::Request(request) => match self.find(&request, view, Access::Wait)? {
@@ -141,7 +141,7 @@ impl Tree {
         key: &'k [u8],
         view: &View<'_>,
         admit: Admit,
-        read: impl FnOnce(&Object) -> T,
+        read: impl FnOnce(Object<'_>) -> T,
     ) -> Result<Begun<'k, T>> {
         let hash = self.index_hash(key);
         let mut locked = self.shared.lock(&self.state);
@@ -221,12 +221,12 @@ impl Tree {
         // The object of a purge marker would outlive it when compaction drops it.
         let is_marker = |keys: PurgeKeys| request.key.starts_with(&[keys.marker]);
 
-        if Object::can_hold(head, request.key, value)
+        let object = NewObject { head, hash: request.hash, key: request.key, value };
+        if object.is_allowed()
             && !self.shared.settings.purge.is_some_and(is_marker)
             && self.shared.files.cache.request_room_for_object()
         {
-            let object = Object::new(head, request.key, value);
-            self.shared.lock(&self.state).admit(ticket, request.hash, object);
+            self.shared.lock(&self.state).admit(ticket, object);
         }
     }
 }

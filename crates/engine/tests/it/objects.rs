@@ -70,6 +70,26 @@ pub(crate) fn a_clear_is_seen() -> bool {
     cleared && newest(&tree) == Some(1)
 }
 
+/// Regression test: a clear copied all unstored entries to the memtable, while no other batch could be written.
+#[test]
+fn a_clear_hides_unstored_entries_without_storing_them() {
+    let (store, tree) = store();
+    put(&store, &tree, 1);
+    assert_eq!(newest(&tree), Some(1));
+    put(&store, &tree, 2);
+    let snapshot = store.snapshot();
+    // The entry that this replaces is counted only once it is stored.
+    put(&store, &tree, 3);
+
+    let entries = tree.stats().entries;
+    write(&store, |batch| batch.clear(&tree, 5));
+    assert_eq!(tree.stats().entries, entries + 1, "only the clear is stored");
+
+    put(&store, &tree, 4);
+    assert_eq!(newest(&tree), None, "the clear also hides a late write");
+    assert_eq!(version(&tree, &View::newest().of(&snapshot)), Some(2));
+}
+
 pub(crate) fn ingested_files_are_seen() -> bool {
     let fs = SimFs::new(1);
     let (store, other) = (open(&fs, "/store"), open(&fs, "/other"));

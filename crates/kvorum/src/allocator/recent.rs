@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(second.as_ptr(), address);
     }
 
-    /// Regression test: mimalloc was asked for an alignment, so it gave 512 bytes to a hot object that was counted with 448.
+    /// Regression test: mimalloc was asked for an alignment, so it gave 512 bytes for a request of 448.
     #[test]
     fn a_block_is_aligned_and_has_the_size_of_its_class() {
         for size in [16, 48, 80, 448, 896, 1280] {
