@@ -22,6 +22,8 @@ const BLOCK_OVERHEAD_BYTES: u64 = 120;
 const BLOCKS_PART_MIN: u64 = 8;
 /// The share of the budget that hot objects may take, in tenths.
 const OBJECTS_TENTHS: u64 = 7;
+/// Until the next eviction, writes may take hot objects above their limit by this fraction of it.
+const OBJECTS_EXCESS_PART: u64 = 16;
 /// The block size, in bytes, that is assumed when sizing the cache's tables.
 const BLOCK_BYTES_TYPICAL: u64 = 4096;
 /// The number of hit counters. Threads that look up different blocks rarely contend for the same one.
@@ -240,6 +242,14 @@ impl Cache {
             self.has_refused_object.store(true, Relaxed);
         }
         has_room
+    }
+
+    /// Returns whether a write may enlarge a hot object. They may exceed their limit a little, because reads keep them
+    /// at that limit, and a key that is in use should not be lost whenever its value grows.
+    #[inline]
+    pub(crate) fn lets_objects_grow(&self) -> bool {
+        let limit = self.object_bytes_max();
+        self.object_bytes() < limit + limit / OBJECTS_EXCESS_PART
     }
 
     /// Returns whether a hot object has found no room since the last call.

@@ -160,14 +160,14 @@ impl Shared {
 
     /// Seals the trees' memtables and collects what is to be flushed.
     fn seal(&self, trees: &[Arc<TreeState>], at_seal: impl FnOnce()) -> (Sequence, Vec<Part<'_>>) {
-        // Writes go on while the unstored objects are written back.
+        // Writes go on while the dirty objects are written back.
         trees.iter().for_each(|tree| self.lock(tree).begin_drain(&ALL_KEYS));
 
         let writer = crate::schedule::lock(&self.writer);
         let mut superseded = Vec::with_capacity(trees.len());
         for tree in trees {
             let mut locked = self.lock(tree);
-            assert!(locked.try_seal(), "no object becomes unstored during a drain");
+            assert!(locked.try_seal(), "no object becomes dirty during a drain");
             locked.end_drain();
             superseded.push(tree.superseded());
         }

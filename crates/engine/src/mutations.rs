@@ -120,12 +120,12 @@ pub enum Mutation {
     AdmittedAfterWrite,
     /// A read adds a hot object although a batch that it does not see has already written to the tree.
     AdmittedBeforePublication,
-    /// A lookup searches the memtable although an entry of its key is unstored.
+    /// A lookup searches the memtable although an entry of its key is dirty.
     LookupWithoutWriteBack,
-    /// A scan reads the memtable although entries of its keys are unstored.
+    /// A scan reads the memtable although entries of its keys are dirty.
     ScanWithoutWriteBack,
-    /// The log is freed although it has the only durable copy of an unstored entry.
-    UnstoredDoesNotPinLog,
+    /// The log is freed although it has the only durable copy of a dirty entry.
+    DirtyDoesNotPinLog,
     /// A replaced entry is dropped although the write that replaced it can still fail.
     ReplacedBeforeAcknowledgement,
     /// A replaced entry is dropped although a snapshot sees it.

@@ -5,11 +5,11 @@
 
 use crate::store::Shared;
 
-/// When reads have found no room, a turn frees this part of the limit.
+/// When reads have found no room, the next eviction frees this fraction of the limit.
 const FREED_PART: u64 = 16;
 /// The number of slots that are passed under one acquisition of a tree's lock.
 const PIECE_SLOTS: usize = 256;
-/// The number of slots after which a turn ends, because its thread also syncs the log.
+/// The number of slots after which an eviction pauses, because its thread also syncs the log.
 const TURN_SLOTS_MAX: usize = 512 << 10;
 /// Each tree in turn gives up the unused objects of this part of its slots, so that all trees age at the same rate.
 const VISITED_PART: usize = 32;
@@ -35,7 +35,7 @@ impl Shared {
         let next = trees.partition_point(|tree| tree.id <= *last_tree);
         trees.rotate_left(next);
 
-        // After two passes, only unstored objects and those in constant use are left.
+        // After two passes, only dirty objects and those in constant use are left.
         let mut slots_left = TURN_SLOTS_MAX;
         for tree in trees.iter().cycle().take(2 * VISITED_PART * trees.len()) {
             if cache.object_bytes() <= target || slots_left == 0 {

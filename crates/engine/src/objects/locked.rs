@@ -1,9 +1,9 @@
 //! The lock of a tree, the state that it covers, and the reads of that state.
 
+use super::dirty::{Dirty, FirstBytes};
 use super::object::{NewObject, Object};
 use super::state::TreeMemory;
 use super::table::Position;
-use super::unstored::{FirstBytes, Unstored};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
 use crate::sst::Head;
@@ -116,16 +116,16 @@ impl LockedTree<'_> {
         self.memory.active.as_ref()
     }
 
-    /// Returns at least the number of unstored objects whose keys begin with one of these bytes.
+    /// Returns at least the number of dirty objects whose keys begin with one of these bytes.
     #[inline]
-    pub(crate) fn unstored_count(&self, keys: &FirstBytes) -> usize {
-        self.memory.unstored.count(keys)
+    pub(crate) fn dirty_count(&self, keys: &FirstBytes) -> usize {
+        self.memory.dirty.count(keys)
     }
 
     /// Keeps all objects from being used again after a clear. One batch can clear every tree of the store, so writing back
-    /// their unstored entries now would stop all writers for too long.
+    /// their dirty entries now would stop all writers for too long.
     pub(super) fn outdate_objects(&mut self) {
-        if self.memory.unstored.is_empty() || !self.memory.table.try_outdate() {
+        if self.memory.dirty.is_empty() || !self.memory.table.try_outdate() {
             self.forget_objects();
         }
     }
@@ -145,7 +145,7 @@ impl LockedTree<'_> {
 
     /// Empties a tree that is being dropped.
     pub(crate) fn forget_everything(&mut self) {
-        self.memory.unstored = Unstored::default();
+        self.memory.dirty = Dirty::default();
         self.memory.active = None;
         if !is_mutated(Mutation::ObjectOutlivesTree) {
             self.forget_objects();

@@ -1,7 +1,7 @@
 //! The state that each tree and the store keep for hot objects.
 
+use super::dirty::Dirty;
 use super::table::Table;
-use super::unstored::Unstored;
 use crate::memtable::Memtable;
 use crate::types::{Sequence, TreeId};
 use parking_lot::Mutex;
@@ -13,14 +13,14 @@ pub(crate) struct TreeMemory {
     pub(super) table: Table,
     /// The size of the table that the cache knows of.
     pub(super) reported_bytes: u64,
-    pub(super) unstored: Unstored,
-    /// The number of threads that are writing back piece by piece. Meanwhile all writes go to the memtable, so that they finish.
+    pub(super) dirty: Dirty,
+    /// The number of threads that are writing back dirty objects. Meanwhile no object becomes dirty, or they might never finish.
     pub(super) drains: u32,
     /// The active memtable of the tree's sources.
     pub(super) active: Option<Arc<dyn Memtable>>,
     /// The memory that the active memtable has allocated.
     pub(super) stored_bytes: u64,
-    /// The most that this and the unstored entries have taken together. It counts as used in the write buffers.
+    /// The most that this and the dirty entries have taken together. It counts as used in the write buffers.
     pub(super) charged_bytes: u64,
     /// The sequence of the tree's last operation, which may not be published yet.
     pub(super) last_write: Sequence,

@@ -17,7 +17,7 @@ pub(super) struct Slot {
     /// Whether the object has been used since eviction last passed it.
     pub(super) is_used: bool,
     /// Whether the object is in no memtable or table yet.
-    pub(super) is_unstored: bool,
+    pub(super) is_dirty: bool,
 }
 
 /// The place of an object. It is valid until an object is added or removed.
@@ -176,7 +176,7 @@ impl Table {
         let part = &mut self.parts[index];
         part.count += 1;
         // An object that is not used again is evicted before those that are.
-        part.place(Slot { address, bits: hash as u32, generation, is_used: false, is_unstored: false });
+        part.place(Slot { address, bits: hash as u32, generation, is_used: false, is_dirty: false });
     }
 
     /// Replaces an object by another one of the same key.
@@ -195,7 +195,7 @@ impl Table {
 
     pub(super) fn remove(&mut self, position: Position) {
         let taken = self.parts[position.part].take(position.slot);
-        assert!(!taken.is_unstored, "an object is written back before it is removed");
+        assert!(!taken.is_dirty, "an object is written back before it is removed");
         self.free_cell(taken.address);
     }
 
@@ -237,7 +237,7 @@ impl Table {
         self.hands[index] = at as u32;
 
         let Some(slot) = &mut part.slots[at] else { return };
-        if std::mem::take(&mut slot.is_used) || slot.is_unstored {
+        if std::mem::take(&mut slot.is_used) || slot.is_dirty {
             return;
         }
         self.remove(Position { part: index, slot: at });

@@ -1,9 +1,9 @@
 //! Applies the operations of a batch to a tree's objects and its active memtable.
 
+use super::dirty::Replaced;
 use super::locked::LockedTree;
 use super::object::NewObject;
 use super::table::Position;
-use super::unstored::Replaced;
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
 use crate::record::{CLEAR_BELOW_TAG, Operation};
@@ -82,12 +82,14 @@ impl LockedTree<'_> {
 
     fn overwrite(&mut self, position: Position, object: NewObject<'_>, may_defer: bool) {
         let NewObject { head, hash, key, value } = object;
-        let was_unstored = self.memory.table.slot(position).is_unstored;
-        let stays = object.is_allowed() && head.version >= self.memory.table.object(position).head().version;
+        let was_dirty = self.memory.table.slot(position).is_dirty;
+        let former = self.memory.table.object(position);
+        let fits = object.len() <= former.len() || self.shared.files.cache.lets_objects_grow();
+        let stays = object.is_allowed() && fits && head.version >= former.head().version;
 
         // Compaction learns of late writes from the memtable.
         let may_defer = may_defer && !head.late && self.memory.drains == 0;
-        if stays && may_defer && (was_unstored || self.memory.unstored.has_room()) {
+        if stays && may_defer && (was_dirty || self.memory.dirty.has_room()) {
             return self.defer(position, object);
         }
 
@@ -100,27 +102,27 @@ impl LockedTree<'_> {
         }
     }
 
-    /// Replaces an object by an unstored one.
+    /// Replaces an object by a dirty one.
     #[inline]
     fn defer(&mut self, position: Position, object: NewObject<'_>) {
         let head = object.head;
         let memtable = self.writable();
-        if !is_mutated(Mutation::UnstoredDoesNotPinLog) {
+        if !is_mutated(Mutation::DirtyDoesNotPinLog) {
             memtable.cover(head);
         }
 
         let memory = &mut *self.memory;
-        memory.unstored.add(object.len());
-        if std::mem::replace(&mut memory.table.slot(position).is_unstored, true) {
+        memory.dirty.add(object.len());
+        if std::mem::replace(&mut memory.table.slot(position).is_dirty, true) {
             let bytes = memory.table.object(position).copy();
             let replaced = Replaced { bytes, by_version: head.version, by_sequence: head.sequence };
-            memory.unstored.replaced.push_back(replaced);
+            memory.dirty.replaced.push_back(replaced);
         } else {
-            memory.unstored.list(object.key, object.hash);
+            memory.dirty.list(object.key, object.hash);
         }
 
         memory.table.replace(position, object);
-        if memory.unstored.replaced.len() > REPLACED_MAX {
+        if memory.dirty.replaced.len() > REPLACED_MAX {
             self.write_back_replaced();
         }
     }
@@ -133,12 +135,12 @@ impl LockedTree<'_> {
             replaced.by_sequence <= superseding.settled && replaced.by_version < lowest
         };
 
-        while let Some(replaced) = self.memory.unstored.replaced.pop_front_if(is_due) {
+        while let Some(replaced) = self.memory.dirty.replaced.pop_front_if(is_due) {
             if superseding.is_in_snapshot(self.shared, replaced.object().head().sequence) {
                 self.store_replaced(&replaced);
             } else {
                 self.tree.note_superseded(replaced.by_version);
-                self.memory.unstored.remove(replaced.object().len());
+                self.memory.dirty.remove(replaced.object().len());
             }
         }
     }
@@ -168,12 +170,12 @@ impl LockedTree<'_> {
     }
 
     /// Accounts for the memory that the changes so far have taken. Must be called before the lock is released. Returns
-    /// the size of the active memtable with the unstored entries.
+    /// the size of the active memtable with the dirty entries.
     #[inline]
     pub(crate) fn account(&mut self) -> u64 {
         self.report_objects();
 
-        let bytes = self.memory.stored_bytes + self.memory.unstored.bytes();
+        let bytes = self.memory.stored_bytes + self.memory.dirty.bytes();
         if bytes > self.memory.charged_bytes {
             self.writable().reserve(bytes);
             if self.shared.stall.add(bytes - self.memory.charged_bytes) {
@@ -191,9 +193,9 @@ impl LockedTree<'_> {
             && self.tree.sources.load().wants_garbage_flush()
     }
 
-    /// Seals the active memtable, unless unstored entries belong to it. Called under the writer lock, between two batches.
+    /// Seals the active memtable, unless dirty entries belong to it. Called under the writer lock, between two batches.
     pub(crate) fn try_seal(&mut self) -> bool {
-        if !self.memory.unstored.is_empty() {
+        if !self.memory.dirty.is_empty() {
             return false;
         }
 

@@ -1,8 +1,8 @@
-//! Copies unstored entries into the active memtable, for those who read or flush the sources.
+//! Copies dirty entries into the active memtable, before the sources are read or flushed.
 
+use super::dirty::{FirstBytes, Replaced};
 use super::locked::LockedTree;
 use super::table::Position;
-use super::unstored::{FirstBytes, Replaced};
 use crate::iter::Bounds;
 use crate::sst::Access;
 use crate::store::Shared;
@@ -14,8 +14,8 @@ use std::ops::Bound;
 
 /// The number of objects that are written back under one acquisition of a tree's lock, which delays all its commands.
 const PIECE_OBJECTS: usize = if cfg!(test) { 2 } else { 128 };
-/// The number of objects that a thread which must not wait writes back. That takes about as long as the sorting that it does.
-const BRIEF_OBJECTS: usize = 2048;
+/// The number of objects that a network thread writes back for a scan of one tree. A command may scan every shard.
+const BRIEF_OBJECTS: usize = 256;
 
 pub(crate) const ALL_KEYS: FirstBytes = 0..=u8::MAX;
 
@@ -44,7 +44,7 @@ impl Shared {
         access: Access,
     ) -> Option<LockedTree<'t>> {
         let mut locked = self.lock(tree);
-        match locked.unstored_count(keys) {
+        match locked.dirty_count(keys) {
             0 => {}
             count if access == Access::Cached && count > BRIEF_OBJECTS => return None,
             _ => {
@@ -58,7 +58,7 @@ impl Shared {
 
 impl LockedTree<'_> {
     /// Writes back the objects of `keys` piece by piece, and lets other threads have the lock in between. No object
-    /// becomes unstored until [`LockedTree::end_drain`].
+    /// becomes dirty until [`LockedTree::end_drain`].
     pub(crate) fn begin_drain(&mut self, keys: &FirstBytes) {
         self.memory.drains += 1;
         if let Some(switch) = crate::schedule::scheduler() {
@@ -82,39 +82,39 @@ impl LockedTree<'_> {
     /// Writes back up to `count` objects of `keys`. Returns whether there may be more.
     fn write_back_listed(&mut self, keys: &FirstBytes, count: usize) -> bool {
         for _ in 0..count {
-            let Some(hash) = self.memory.unstored.take_listed(keys) else { return false };
-            // The table compares only a part of the hash, so another unstored object may be found first.
-            while let Some(position) = self.memory.table.find_by(hash, |slot| slot.is_unstored) {
-                self.write_back_unstored(position);
+            let Some(hash) = self.memory.dirty.take_listed(keys) else { return false };
+            // The table compares only a part of the hash, so another dirty object may be found first.
+            while let Some(position) = self.memory.table.find_by(hash, |slot| slot.is_dirty) {
+                self.write_back_dirty(position);
             }
         }
         true
     }
 
-    /// Writes back an object, if it is unstored.
+    /// Writes back an object, if it is dirty.
     #[inline]
     pub(super) fn write_back_object(&mut self, position: Position) {
-        if self.memory.table.slot(position).is_unstored {
-            self.write_back_unstored(position);
+        if self.memory.table.slot(position).is_dirty {
+            self.write_back_dirty(position);
         }
     }
 
-    fn write_back_unstored(&mut self, position: Position) {
+    fn write_back_dirty(&mut self, position: Position) {
         // A memtable takes the entries of a key in the order in which they were written.
         self.write_back_replaced();
 
         let memory = &mut *self.memory;
-        memory.table.slot(position).is_unstored = false;
+        memory.table.slot(position).is_dirty = false;
         let object = memory.table.object(position);
-        let memtable = memory.active.as_ref().expect("unstored entries belong to an active memtable");
+        let memtable = memory.active.as_ref().expect("dirty entries belong to an active memtable");
         memory.stored_bytes +=
             memtable.insert(Space::Data, &object.head(), object.hash(), object.key(), object.value());
-        memory.unstored.remove(object.len());
+        memory.dirty.remove(object.len());
         self.account();
     }
 
     pub(super) fn write_back_replaced(&mut self) {
-        while let Some(replaced) = self.memory.unstored.replaced.pop_front() {
+        while let Some(replaced) = self.memory.dirty.replaced.pop_front() {
             self.store_replaced(&replaced);
         }
     }
@@ -122,6 +122,6 @@ impl LockedTree<'_> {
     pub(super) fn store_replaced(&mut self, replaced: &Replaced) {
         let object = replaced.object();
         self.store(Space::Data, &object.head(), object.hash(), object.key(), object.value());
-        self.memory.unstored.remove(object.len());
+        self.memory.dirty.remove(object.len());
     }
 }

@@ -170,7 +170,7 @@ impl Shared {
             due_trees.extend(self.finish_run(locked).then_some(at));
         }
 
-        // A tree with unstored entries is sealed by the flush thread, which writes them back piece by piece.
+        // A tree with dirty entries is sealed by the flush thread, which writes them back piece by piece.
         for &at in &due_trees {
             self.lock(&batch.trees[at].state).try_seal();
         }

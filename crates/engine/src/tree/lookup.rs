@@ -145,9 +145,9 @@ impl Tree {
     ) -> Result<Begun<'k, T>> {
         let hash = self.index_hash(key);
         let mut locked = self.shared.lock(&self.state);
-        // An earlier state may have had a higher version of the key, which was then retracted. The log is checked after
-        // the sequence is taken, because its failure moves that sequence back.
         let upto = self.read_sequence(view);
+        // An object cannot answer for an earlier state, which may have had a higher version that was then retracted. A
+        // failure of the log moves the read sequence back to such a state, so the log is checked after the sequence is taken.
         let is_present = (view.snapshot.is_none() || is_mutated(Mutation::ObjectForAnyView))
             && (!self.shared.log.is_poisoned() || is_mutated(Mutation::ObjectAfterPoison));
 
@@ -161,7 +161,7 @@ impl Tree {
             return Ok(Begun::Answered(read(object)));
         }
 
-        // The sources are taken before the sequence, so they have no table from which a later write has removed an entry
+        // The sequence is taken again, after the sources, so they have no table from which a later write has removed an entry
         // that this sequence sees.
         let sources = self.state.sources.load();
         let upto = self.read_sequence(view);

@@ -243,6 +243,7 @@ impl Tree {
     }
 
     /// Returns the tree's sources, and a read sequence up to which they have every entry that is not in a hot object.
+    /// That holds only while the tree is locked, which `_locked` proves.
     fn pin(&self, _locked: &LockedTree<'_>, view: &View<'_>) -> (Arc<Sources>, Sequence) {
         (self.state.sources.load_full(), self.read_sequence(view))
     }
@@ -310,7 +311,7 @@ impl Tree {
     /// tombstones. For tables written by release 0.1.0, all entries are counted.
     pub fn entries_with(&self, first: u8) -> u64 {
         // Counted first, so that objects which are written back meanwhile are not missed.
-        let unstored = self.shared.lock(&self.state).unstored_count(&(first..=first)) as u64;
+        let dirty = self.shared.lock(&self.state).dirty_count(&(first..=first)) as u64;
         let sources = self.state.sources.load();
         let in_memory = sources
             .memtables()
@@ -319,7 +320,7 @@ impl Tree {
             let properties = &table.meta.properties;
             properties.first_bytes.of(first).unwrap_or(properties.entries)
         });
-        unstored + in_memory.sum::<u64>() + in_tables.sum::<u64>()
+        dirty + in_memory.sum::<u64>() + in_tables.sum::<u64>()
     }
 
     /// Returns whether a table may have entries that expire at or after `from` and before `to`.
@@ -331,7 +332,7 @@ impl Tree {
 
     /// Returns the tree's statistics.
     pub fn stats(&self) -> TreeStats {
-        let unstored = self.shared.lock(&self.state).unstored_count(&ALL_KEYS) as u64;
+        let dirty = self.shared.lock(&self.state).dirty_count(&ALL_KEYS) as u64;
         let memory = self.state.memtables_summary();
         let sources = self.state.sources.load();
         let tables = sources.tables();
@@ -339,7 +340,7 @@ impl Tree {
             (count + 1, entries + table.meta.properties.entries, bytes + table.meta.file_bytes)
         });
         TreeStats {
-            entries: unstored + memory.entries + entries,
+            entries: dirty + memory.entries + entries,
             memtable_bytes: memory.bytes,
             tables: count,
             table_bytes: bytes,

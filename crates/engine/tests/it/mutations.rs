@@ -102,7 +102,7 @@ fn hot_objects_that_break_a_rule_are_caught() {
         (Mutation::ObjectOutlivesTree, objects::a_dropped_tree_is_empty),
         (Mutation::ObjectAfterPoison, objects::a_poisoned_log_hides_an_unacknowledged_retract),
         (Mutation::ReplacedBeforeAcknowledgement, objects::a_poisoned_log_hides_unacknowledged_writes),
-        (Mutation::UnstoredDoesNotPinLog, objects::an_unstored_entry_survives_the_flushes_of_other_trees),
+        (Mutation::DirtyDoesNotPinLog, objects::a_dirty_entry_survives_the_flushes_of_other_trees),
         (Mutation::ObjectForAnyView, objects::older_views_are_unchanged),
     ];
     for (bug, holds) in rules {
@@ -114,7 +114,7 @@ fn hot_objects_that_break_a_rule_are_caught() {
 }
 
 #[test]
-fn lost_unstored_entries_are_caught() {
+fn lost_dirty_entries_are_caught() {
     for bug in [
         Mutation::LookupWithoutWriteBack,
         Mutation::ScanWithoutWriteBack,

@@ -70,9 +70,9 @@ pub(crate) fn a_clear_is_seen() -> bool {
     cleared && newest(&tree) == Some(1)
 }
 
-/// Regression test: a clear copied all unstored entries to the memtable, while no other batch could be written.
+/// Regression test: a clear copied all dirty entries to the memtable, while no other batch could be written.
 #[test]
-fn a_clear_hides_unstored_entries_without_storing_them() {
+fn a_clear_hides_dirty_entries_without_storing_them() {
     let (store, tree) = store();
     put(&store, &tree, 1);
     assert_eq!(newest(&tree), Some(1));
@@ -146,7 +146,7 @@ pub(crate) fn a_poisoned_log_hides_an_unacknowledged_retract() -> bool {
     version_after_failure(&[1, 2], &[&|batch, tree| batch.retract(tree, b"k", 2)]) == Some(2)
 }
 
-pub(crate) fn an_unstored_entry_survives_the_flushes_of_other_trees() -> bool {
+pub(crate) fn a_dirty_entry_survives_the_flushes_of_other_trees() -> bool {
     let fs = SimFs::new(1);
     let store = open(&fs, "/store");
     let [tree, other] = ["t", "other"].map(|name| store.tree(name, TreeSettings::default()).expect("a tree"));
@@ -211,7 +211,7 @@ fn hot_objects_follow_every_kind_of_change() {
     assert!(a_dropped_tree_is_empty());
     assert!(a_poisoned_log_hides_unacknowledged_writes());
     assert!(a_poisoned_log_hides_an_unacknowledged_retract());
-    assert!(an_unstored_entry_survives_the_flushes_of_other_trees());
+    assert!(a_dirty_entry_survives_the_flushes_of_other_trees());
     assert!(older_views_are_unchanged());
     assert!(an_unpublished_batch_is_not_cached());
 }
@@ -333,4 +333,25 @@ fn objects_stay_within_the_cache_and_give_way_to_those_in_use() {
     store.lend_memory(2 << 20);
     store.run_background().expect("the background works");
     assert!(store.stats().cache_bytes < 1 << 20, "{:?}", store.stats());
+}
+
+/// Regression test: writes enlarged objects without regard to their limit.
+#[test]
+fn objects_that_grow_stay_within_the_cache() {
+    let (store, tree) = store();
+    let keys = || (0..2000_u32).map(u32::to_be_bytes);
+    let put_all = |version: u64, value: &[u8]| {
+        for key in keys() {
+            write(&store, |batch| batch.put(&tree, &key, version, value, Attributes::default()));
+            if key[3] == 0 {
+                store.flush().expect("flushed");
+            }
+        }
+    };
+    put_all(1, b"small");
+    keys().for_each(|key| assert!(tree.get(&key, &View::newest()).expect("readable").is_some()));
+
+    put_all(2, &[0; 4000]);
+    let cache_bytes = store.stats().cache_bytes;
+    assert!(cache_bytes < 6 << 20, "{cache_bytes} bytes of a store with 8 MiB");
 }

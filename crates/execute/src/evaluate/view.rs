@@ -82,8 +82,8 @@ trait Entry: Sized {
 impl Entry for Found {
     const WITH_VALUE: bool = true;
 
-    fn cached(tree: &Tree, key: &[u8], is_write: bool) -> kvorum_engine::Result<Cached<Option<Found>>> {
-        if is_write { tree.get_to_write(key) } else { tree.get_cached(key, &TreeView::newest()) }
+    fn cached(tree: &Tree, key: &[u8], _: bool) -> kvorum_engine::Result<Cached<Option<Found>>> {
+        tree.get_cached(key, &TreeView::newest())
     }
 
     fn fetched(key: &FetchedKey) -> Option<Found> {

@@ -1,12 +1,14 @@
 //! State shared by the connections of a worker thread: a buffer pool and the number of active connections.
 
-use super::turns::{Turns, WAITING_MAX};
+use super::turns::{INPUT_BYTES_MAX, Turns, WAITING_MAX};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use tokio::sync::Notify;
 
 /// Size of an input buffer in the pool.
 pub(crate) const INPUT_BYTES: usize = 64 * 1024;
+const _: () =
+    assert!(INPUT_BYTES_MAX < INPUT_BYTES, "input that waits for its turn must not fill its buffer");
 
 /// Larger output buffers are not returned to the pool.
 const KEPT_OUTPUT_BYTES_MAX: usize = 64 * 1024;

@@ -10,9 +10,11 @@ use std::task::Poll;
 /// The number of connections that wait together. Each holds an input buffer meanwhile.
 pub(crate) const WAITING_MAX: usize = 64;
 
-/// Longer input gains nothing from waiting. Since it is also less than a read can return, the connection's next read
-/// waits for the thread to poll its sockets, so a client that keeps sending cannot postpone that by waiting for turns.
-const INPUT_BYTES_MAX: usize = 16 * 1024;
+/// Longer input gains nothing from waiting.
+///
+/// A read of this size does not fill its buffer, so the connection's next read has to wait until the thread has polled its
+/// sockets. A client that keeps sending therefore cannot keep the thread from polling them.
+pub(super) const INPUT_BYTES_MAX: usize = 16 * 1024;
 
 /// The connections of a thread that have received input, and wait for their turn to execute it.
 #[derive(Default)]

@@ -50,11 +50,11 @@ proptest! {
 }
 
 #[test]
-fn eviction_spares_the_objects_that_are_used_or_unstored() {
+fn eviction_spares_the_objects_that_are_used_or_dirty() {
     let mut table = Table::default();
     (0..=255).for_each(|key| insert(&mut table, &[key], 100));
     let position = find(&table, &[0]).unwrap();
-    table.slot(position).is_unstored = true;
+    table.slot(position).is_dirty = true;
 
     for _ in 0..2000 {
         let position = find(&table, &[1]).unwrap();

@@ -87,11 +87,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         self.check_latched(key.owner())?;
         let Some(tree) = self.site.tree(self.namespace, key.owner()) else { return Ok(None) };
-        let found = match self.is_write {
-            true => tree.get_to_write(key.tree_key()),
-            false => tree.get_cached(key.tree_key(), &TreeView::newest()),
-        };
-        match found.map_err(stop)? {
+        match tree.get_cached(key.tree_key(), &TreeView::newest()).map_err(stop)? {
             Cached::Ready(found) => Ok(found.filter(Found::is_value).map(|found| found.value)),
             Cached::WouldRead => {
                 let wanted = WantedElements::one(self.namespace, key);

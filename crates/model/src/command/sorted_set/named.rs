@@ -62,8 +62,9 @@ impl<'r> Named<'r> {
         let mut new: Vec<_> =
             changes.filter_map(|((member, _), new)| Some(Entry { score: new?, member })).collect();
         new.sort_unstable_by(Entry::place);
-        let goes = |member: &[u8]| members.place(member).is_some_and(|at| scores.get(at) != former.get(at));
-        let changed = rewritten(&set, &new, goes);
+        let is_removed_or_moved =
+            |member: &[u8]| members.place(member).is_some_and(|at| scores.get(at) != former.get(at));
+        let changed = rewritten(&set, &new, is_removed_or_moved);
 
         // Storing many members fills the write buffers, so free the lookup tables first.
         drop((members, former, scores, new));

@@ -86,12 +86,12 @@ impl Router<'_> {
         }
         let has_reads = commands.clone().any(|(spec, _)| !spec.is_write());
         let epoch = if has_reads { confirmed_epoch(self.cluster, shard) } else { Epoch::ZERO };
-        BegunAttempt::Remote(open, to, self.encode_without_scripts(shard, epoch, call, commands))
+        BegunAttempt::Remote(open, to, self.encode_with_digests(shard, epoch, call, commands))
     }
 
-    /// Encodes a batch in which the scripts that the client has named by their digests are named so again. If the leader lacks
-    /// one, it executes nothing, so the retry keeps the order of the commands.
-    fn encode_without_scripts<'c>(
+    /// Encodes a batch, with the digest in place of the text for each script that the client has called by its digest. If the
+    /// leader lacks one, it executes nothing, so the retry keeps the order of the commands.
+    fn encode_with_digests<'c>(
         &self,
         shard: ShardId,
         epoch: Epoch,

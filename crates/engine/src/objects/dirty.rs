@@ -15,7 +15,7 @@ const MEMTABLE_OVERHEAD_BYTES: u64 = 80;
 /// The keys that begin with one of these bytes.
 pub(crate) type FirstBytes = RangeInclusive<u8>;
 
-/// An unstored entry that a later write has replaced.
+/// A dirty entry that a later write has replaced.
 pub(super) struct Replaced {
     pub(super) bytes: Box<[u8]>,
     /// The version and the sequence of that write.
@@ -31,11 +31,11 @@ impl Replaced {
 }
 
 #[derive(Default)]
-pub(super) struct Unstored {
-    /// The hashes of the unstored objects, by the first byte of their keys. Some may have been written back since.
+pub(super) struct Dirty {
+    /// The hashes of the dirty objects, by the first byte of their keys. Some may have been written back since.
     lists: Vec<(u8, Vec<u64>)>,
     listed: usize,
-    /// Oldest first. The objects of their keys are unstored too.
+    /// Oldest first. The objects of their keys are dirty too.
     pub(super) replaced: VecDeque<Replaced>,
     /// The memory that all these entries will take in the memtable.
     bytes: u64,
@@ -47,7 +47,7 @@ fn first_byte(key: &[u8]) -> u8 {
     key.first().copied().unwrap_or(0)
 }
 
-impl Unstored {
+impl Dirty {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.bytes == 0
@@ -78,7 +78,7 @@ impl Unstored {
         }
     }
 
-    /// Notes a key whose object has become unstored.
+    /// Notes a key whose object has become dirty.
     pub(super) fn list(&mut self, key: &[u8], hash: u64) {
         let first = first_byte(key);
         match self.lists.iter_mut().find(|(other, _)| *other == first) {
@@ -96,7 +96,7 @@ impl Unstored {
         Some(hash)
     }
 
-    /// Returns at least the number of unstored objects whose keys begin with one of these bytes.
+    /// Returns at least the number of dirty objects whose keys begin with one of these bytes.
     #[inline]
     pub(super) fn count(&self, keys: &FirstBytes) -> usize {
         let lists = self.lists.iter().filter(|(first, _)| keys.contains(first));
