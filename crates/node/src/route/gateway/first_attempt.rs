@@ -179,8 +179,8 @@ impl Router<'_> {
 /// that return stored data, whose replies would be lost if together they exceeded the size of a message.
 fn may_share_message(spec: &CommandSpec) -> bool {
     let may_return_data = || spec.key_flags.contains(&"access") || !spec.key_specs.is_empty();
-    let is_plain = || !spec.runs_scripts() && !spec.is_block() && !(spec.is_write() && may_return_data());
-    spec.reads_string || spec.writes_string.is_some() || is_plain()
+    let travels_alone = || spec.runs_scripts() || spec.is_block() || spec.is_write() && may_return_data();
+    spec.reads_string || spec.writes_string.is_some() || !travels_alone()
 }
 
 /// Sends the commands of several connections, and returns the outcome for each connection.
