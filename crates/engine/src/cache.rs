@@ -22,7 +22,7 @@ const BLOCK_OVERHEAD_BYTES: u64 = 120;
 const BLOCKS_PART_MIN: u64 = 8;
 /// The share of the budget that hot objects may take, in tenths.
 const OBJECTS_TENTHS: u64 = 7;
-/// Until the next eviction, writes may take hot objects above their limit by this fraction of it.
+/// Writes may enlarge hot objects until they exceed their limit by the limit divided by this number.
 const OBJECTS_EXCESS_PART: u64 = 16;
 /// The block size, in bytes, that is assumed when sizing the cache's tables.
 const BLOCK_BYTES_TYPICAL: u64 = 4096;

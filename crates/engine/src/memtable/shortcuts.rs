@@ -23,7 +23,8 @@ fn list(entries: &Entries, first: Option<u32>) -> impl Iterator<Item = (u32, &En
 }
 
 impl Shortcuts {
-    /// Returns an entry of the list that begins at `first`, before which all entries have versions above `at`.
+    /// Returns the entry at which a search for the version `at` can start, in the list that begins at `first`. Only entries
+    /// with higher versions are skipped.
     #[inline]
     pub(super) fn start(&self, entries: &Entries, hash: u64, first: u32, at: Version) -> u32 {
         if at == Version::MAX {
@@ -62,7 +63,8 @@ mod tests {
     /// Regression test: each read of an old version visited all newer ones, so a standby never caught up with a hot key.
     #[test]
     fn a_search_begins_shortly_before_its_version_while_the_list_grows() {
-        let (entries, shortcuts) = (Entries::default(), Shortcuts::default());
+        let entries = Entries::default();
+        let shortcuts = Shortcuts::default();
         let mut first = None;
         for sequence in 0..3000 {
             // Some entries share their version.

@@ -35,7 +35,7 @@ pub(super) struct Dirty {
     /// The hashes of the dirty objects, by the first byte of their keys. Some may have been written back since.
     lists: Vec<(u8, Vec<u64>)>,
     listed: usize,
-    /// Oldest first. The objects of their keys are dirty too.
+    /// The dirty entries that later writes have replaced, oldest first. The current object of each of their keys is dirty too.
     pub(super) replaced: VecDeque<Replaced>,
     /// The memory that all these entries will take in the memtable.
     bytes: u64,

@@ -14,7 +14,8 @@ use std::ops::Bound;
 
 /// The number of objects that are written back under one acquisition of a tree's lock, which delays all its commands.
 const PIECE_OBJECTS: usize = if cfg!(test) { 2 } else { 128 };
-/// The number of objects that a network thread writes back for a scan of one tree. A command may scan every shard.
+/// The maximum number of objects that a network thread writes back before it scans a tree. It is small because one command
+/// may scan the trees of all shards.
 const BRIEF_OBJECTS: usize = 256;
 
 pub(crate) const ALL_KEYS: FirstBytes = 0..=u8::MAX;

@@ -161,8 +161,8 @@ impl Tree {
             return Ok(Begun::Answered(read(object)));
         }
 
-        // The sequence is taken again, after the sources, so they have no table from which a later write has removed an entry
-        // that this sequence sees.
+        // A compaction drops the entries that later writes have replaced. With a sequence that is older than the sources, this
+        // read could need such an entry, so the sequence is taken again after them.
         let sources = self.state.sources.load();
         let upto = self.read_sequence(view);
         let is_newest =

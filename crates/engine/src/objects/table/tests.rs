@@ -28,7 +28,8 @@ proptest! {
         let mut table = Table::default();
         let mut model = BTreeMap::new();
         for (step, (name, length)) in changes.into_iter().enumerate() {
-            let (hash, key) = (weak_hash(name), &[name]);
+            let hash = weak_hash(name);
+            let key = &[name];
             let value = length.map(|length| vec![step as u8; length]);
             let object = value.as_deref().map(|value| NewObject { head: &HEAD, hash, key, value });
             match (table.find(hash, key), object) {

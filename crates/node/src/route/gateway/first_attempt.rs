@@ -55,7 +55,10 @@ impl Router<'_> {
         commands: impl ExactSizeIterator<Item = Command<'c>> + Clone,
         are_short: bool,
     ) -> BegunAttempt {
-        let (mut writes, mut are_string_reads, mut are_blind, mut bytes) = (false, true, true, 0);
+        let mut writes = false;
+        let mut are_string_reads = true;
+        let mut are_blind = true;
+        let mut bytes = 0;
         for (spec, args) in commands.clone() {
             writes |= spec.is_write();
             are_string_reads &= spec.reads_string;

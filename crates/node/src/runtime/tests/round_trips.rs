@@ -232,14 +232,17 @@ fn short_commands_of_many_connections_share_a_message_unless_they_remove_and_ret
     run(async {
         let fixture = Fixture::with_groups(1).await;
         let requests_of = async |command: &'static str, reply: Reply| {
-            let (node, namespace) = (fixture.gateway().clone(), fixture.namespace);
+            let node = fixture.gateway().clone();
+            let namespace = fixture.namespace;
             fixture.take_exchanges();
             // The task keeps the only worker busy until all its connections have joined the message.
             let together = tokio::spawn(async move {
                 let serve = |own: usize| -> Boxed<'_, _> {
-                    let (node, line) = (&node, command.replace('#', &own.to_string()));
+                    let node = &node;
+                    let line = command.replace('#', &own.to_string());
                     Box::pin(async move {
-                        let (mut session, words) = (Session::new(), words([&*line]));
+                        let mut session = Session::new();
+                        let words = words([&*line]);
                         session.expects_short_replies = true;
                         node.serve(&mut session, &requests(namespace, &words)).await
                     })
@@ -302,7 +305,8 @@ fn a_pipeline_of_long_scripts_continues_after_a_partial_first_attempt() {
             let line = format!("EVALSHA {digest} 1 counter{number}");
             let words = words([&*line; CALLS]);
             let requests = requests(fixture.namespace, &words);
-            let (mut session, mut replies) = (Session::new(), Vec::new());
+            let mut session = Session::new();
+            let mut replies = Vec::new();
             while replies.len() < CALLS {
                 replies.extend(node.serve(&mut session, &requests[replies.len()..]).await);
             }
