@@ -1,6 +1,7 @@
 //! Begins calls on the gateway node, and finds out what they have executed if their outcome is lost.
 
 use super::Call;
+use super::local::LocalRecords;
 use crate::node::Node;
 use crate::route::gateway::retry::{RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
 use crate::route::gateway::router::{Router, ShardResponse};
@@ -27,6 +28,14 @@ pub(crate) struct OpenCall {
     commands: usize,
     begun: Moment,
     timeout_micros: u64,
+    local: Option<LocalRecords>,
+}
+
+impl OpenCall {
+    /// Returns the place for the call's long records, for a call that this node executes itself.
+    pub(crate) fn local_records(&mut self) -> LocalRecords {
+        self.local.get_or_insert_default().clone()
+    }
 }
 
 impl Node {
@@ -61,7 +70,7 @@ impl Node {
         }
         let nominated = map.group_of(shard).and_then(|(_, row)| row.manager());
         let call = self.inner.batcher.slots.begin(shard, nominated.map_or(Epoch::ZERO, |(epoch, _)| epoch));
-        Some(OpenCall { call, shard, commands, begun: now(), timeout_micros })
+        Some(OpenCall { call, shard, commands, begun: now(), timeout_micros, local: None })
     }
 
     /// Ends a call whose outcome is known. Otherwise returns it, and [`Router::end_call`] must close it.
@@ -108,13 +117,18 @@ impl Router<'_> {
         reach!("call/lost");
         Box::pin(async move {
             self.lost_answer.store(true, Relaxed);
-            let Some((recorded_last, recorded)) = self.recorded(&open).await else { return tried };
+            let Some((recorded_last, mut recorded)) = self.recorded(&open).await else { return tried };
             self.node.inner.batcher.slots.finish(open.call);
             let (last, mut all) = match tried {
                 Ok(ForwardReply::CommandOutcome { last, all }) => (last, all),
                 _ => (0, vec![CommandOutcome::Unknown; open.commands]),
             };
             let known = recorded.iter().position(|outcome| *outcome == CommandOutcome::Unknown);
+            if let Some(local) = &open.local {
+                let committed = known.unwrap_or(recorded.len());
+                local.complete(&mut recorded[..committed]);
+            }
+
             let mut recorded = recorded.into_iter();
             for outcome in all.iter_mut().take(known.unwrap_or(usize::MAX)) {
                 match (recorded.next(), &outcome) {

@@ -3,7 +3,8 @@
 //! A *call* is one attempt to execute some commands of one connection in one replica group. It is never sent twice.
 //!
 //! 1. The gateway node gives the call an identity, and names the latest epoch in which it may run ([`slots`]).
-//! 2. Each log item with writes of the call also stores the replies up to these writes ([`record`]).
+//! 2. Each log item with writes of the call also stores the replies up to these writes ([`record`]). If the leader
+//!    is the gateway node, long replies stay in its memory instead ([`local`]).
 //! 3. If the outcome is lost, the gateway node *closes* the call at the current leader of the shard to which it was
 //!    addressed. That leader keeps the rest of the call from running ([`closed`]), waits for its pending items, and
 //!    returns the stored replies.
@@ -14,6 +15,7 @@
 
 pub(crate) mod closed;
 pub(super) mod gateway;
+pub(crate) mod local;
 #[cfg(test)]
 mod model_tests;
 pub(crate) mod record;

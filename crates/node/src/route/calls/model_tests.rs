@@ -3,12 +3,13 @@
 
 use super::Call;
 use super::closed::ClosedCalls;
-use super::record::{CallPosition, CallRecorder, RecordSettings, recorded_outcomes};
+use super::local::LocalRecords;
+use super::record::{CallPosition, CallRecorder, RecordSettings, SHORT_BYTES_MAX, recorded_outcomes};
 use super::slots::CallSlots;
 use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::Bytes;
 use kvorum_catalog::{ShardId, ShardRange};
-use kvorum_execute::{DecodeError, Evaluated, Item};
+use kvorum_execute::{DecodeError, Evaluated, IdempotencyRecord, Item};
 use kvorum_model::Reply;
 use kvorum_sync::Epoch;
 use kvorum_testkit::seeds;
@@ -24,6 +25,7 @@ enum Bug {
     EarlierEpochsClose,
     PendingItemsAreIgnored,
     AnyShardIsAsked,
+    LocalRecordsAreIgnored,
 }
 
 /// A log item: the commands that it executes, and its records.
@@ -43,6 +45,8 @@ struct Sent {
     commands: std::ops::Range<usize>,
     done: usize,
     recorder: CallRecorder,
+    /// Set for a call to node 0, which is the gateway node.
+    local: Option<LocalRecords>,
     /// The epoch of the call's last round. Its items are chained, so it cannot continue in another.
     ran_in: Option<u32>,
 }
@@ -62,10 +66,19 @@ struct World {
     /// The gateway node's call, and the number of commands that have their replies.
     open: Option<Call>,
     answered: usize,
+    local: Option<LocalRecords>,
 }
 
 fn shard(index: u16) -> ShardId {
     ShardId { namespace: 0, index }
+}
+
+/// Returns a reply that identifies its command. Every third one makes its record long.
+fn reply_to(command: usize) -> Reply {
+    match command % 3 {
+        0 => Reply::Bulk(vec![command as u8; SHORT_BYTES_MAX].into()),
+        _ => Reply::Integer(command as i64),
+    }
 }
 
 impl World {
@@ -82,12 +95,14 @@ impl World {
         let epoch = (self.groups[group].epoch + self.random.u32(..3)).saturating_sub(1);
         let call = self.slots.begin(shard(home), Epoch::new(epoch).unwrap());
         let (to, commands) = (self.random.usize(..2), self.answered..self.answered + count);
+        self.local = (to == 0).then(LocalRecords::default);
         self.network.push(Sent {
             call,
             to,
             commands,
             done: 0,
             recorder: CallRecorder::default(),
+            local: self.local.clone(),
             ran_in: None,
         });
         self.open = Some(call);
@@ -118,10 +133,7 @@ impl World {
                 entries.push(Entry::default());
             }
             entries.last_mut().filter(|_| has_effect).into_iter().for_each(|entry| entry.0.push(command));
-            done.push(Evaluated {
-                reply: Reply::Integer(command as i64),
-                item: has_effect.then(|| entries.len() - 1),
-            });
+            done.push(Evaluated { reply: reply_to(command), item: has_effect.then(|| entries.len() - 1) });
         }
         let mut items: Vec<Item<'_>> = entries.iter().map(|_| Item::default()).collect();
         let settings = RecordSettings {
@@ -131,10 +143,17 @@ impl World {
             error_format: kvorum_execute::ErrorFormat::Typed,
         };
         let position = |at: usize| {
-            (at < left).then(|| CallPosition { call: &sent.call, index: (sent.done + at) as u32 })
+            (at < left).then(|| CallPosition {
+                call: &sent.call,
+                index: (sent.done + at) as u32,
+                local: sent.local.as_ref(),
+            })
         };
         sent.recorder.record(settings, |_| false, position, &done, &mut items);
         for (entry, item) in entries.iter_mut().zip(items) {
+            let is_short =
+                |(_, record): &(ShardId, IdempotencyRecord)| record.value.len() <= 8 + SHORT_BYTES_MAX;
+            assert!(sent.local.is_none() || item.records.iter().all(is_short));
             entry.1.extend(
                 item.records.into_iter().map(|(shard, record)| (shard, record.key, record.value.into())),
             );
@@ -182,8 +201,11 @@ impl World {
             self.commit(group, self.groups[group].pending.len());
         }
         let get = |key: &[u8]| Ok::<_, DecodeError>(self.records.get(&(shard(home), key.to_vec())).cloned());
-        let outcomes = recorded_outcomes(&call, get).unwrap();
-        let expected = (self.answered..).map(|command| CommandOutcome::Reply(Reply::Integer(command as i64)));
+        let mut outcomes = recorded_outcomes(&call, get).unwrap();
+        if let Some(local) = self.local.take().filter(|_| self.bug != Some(Bug::LocalRecordsAreIgnored)) {
+            local.complete(&mut outcomes);
+        }
+        let expected = (self.answered..).map(|command| CommandOutcome::Reply(reply_to(command)));
         let is_right = expected.take(outcomes.len()).eq(outcomes.iter().cloned());
         self.answered += outcomes.len();
         self.slots.finish(call);
@@ -214,6 +236,7 @@ fn is_correct(seed: u64, bug: Option<Bug>) -> bool {
         records,
         open: None,
         answered: 0,
+        local: None,
     };
     for _ in 0..100_000 {
         match (world.random.u8(..12), world.open) {
@@ -239,8 +262,18 @@ fn each_write_runs_exactly_once_and_in_order() {
 
 #[test]
 fn each_rule_is_needed() {
-    use Bug::{AnyShardIsAsked, ClosedCallsRun, EarlierEpochsClose, LaterEpochsRun, PendingItemsAreIgnored};
-    for bug in [ClosedCallsRun, LaterEpochsRun, EarlierEpochsClose, PendingItemsAreIgnored, AnyShardIsAsked] {
+    use Bug::{
+        AnyShardIsAsked, ClosedCallsRun, EarlierEpochsClose, LaterEpochsRun, LocalRecordsAreIgnored,
+        PendingItemsAreIgnored,
+    };
+    for bug in [
+        ClosedCallsRun,
+        LaterEpochsRun,
+        EarlierEpochsClose,
+        PendingItemsAreIgnored,
+        AnyShardIsAsked,
+        LocalRecordsAreIgnored,
+    ] {
         assert!(seeds(1_000).any(|seed| !is_correct(seed, Some(bug))), "{bug:?} goes unnoticed");
     }
 }

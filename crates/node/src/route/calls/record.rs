@@ -10,6 +10,7 @@
 //! depend on each other, so those that are committed are the first ones.
 
 use super::Call;
+use super::local::LocalRecords;
 use crate::route::wire::forward_codec::CommandOutcome;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
@@ -19,10 +20,14 @@ use kvorum_execute::{
     reply_bytes,
 };
 use kvorum_model::{ErrorReply, Reply};
+use smallvec::SmallVec;
 
 /// The size up to which a record also stores the replies to reads. More would be replicated only for the
 /// rare case that they are lost, and a read that cannot be repeated fails without harm.
 const READ_BYTES_MAX: u64 = 16 << 10;
+
+/// The size up to which a record is replicated even if the gateway node could keep it, which would save less than it costs.
+pub(super) const SHORT_BYTES_MAX: usize = 128;
 
 const NO_EFFECT: u8 = 0;
 const EXECUTED: u8 = 1;
@@ -36,6 +41,8 @@ const REPLY_LOST: &str =
 pub(crate) struct CallPosition<'c> {
     pub(crate) call: &'c Call,
     pub(crate) index: u32,
+    /// Set if this node is the call's gateway node.
+    pub(crate) local: Option<&'c LocalRecords>,
 }
 
 /// Where and for how long records are stored.
@@ -51,10 +58,12 @@ pub(crate) struct RecordSettings {
 /// Builds the records of consecutive commands. Between two rounds it keeps the replies that no item has stored yet.
 #[derive(Default)]
 pub(crate) struct CallRecorder {
-    /// The index of the first command in `value`.
+    /// The index of the first command in `entries`.
     first: u32,
-    value: BytesMut,
-    /// The size of the replies to reads in `value`.
+    entries: BytesMut,
+    /// The same entries without their replies.
+    bare_entries: SmallVec<[u8; 32]>,
+    /// The size of the replies to reads in `entries`.
     read_bytes: u64,
 }
 
@@ -78,7 +87,7 @@ impl CallRecorder {
             from + (from..).take_while(is_without_write).count()
         };
         for (at, evaluated) in done.iter().enumerate() {
-            let Some(CallPosition { call, index }) = position(at) else { continue };
+            let Some(CallPosition { call, index, local }) = position(at) else { continue };
             if index == 0 {
                 self.begin(0);
             }
@@ -93,15 +102,11 @@ impl CallRecorder {
             // With a history, an item stores each key three times.
             let used = item.as_ref().map_or(0, |item| 3 * item.bytes as u64);
             let room = settings.batch_bytes_max.min(ITEM_BYTES_MAX).saturating_sub(used);
-            self.add(
-                call,
-                evaluated,
-                settings.error_format,
-                (!is_read(at)).then_some(room.max(READ_BYTES_MAX)),
-            );
+            self.add(evaluated, settings.error_format, (!is_read(at)).then_some(room.max(READ_BYTES_MAX)));
             let next_item = done.get(next_write).filter(|_| !is_last).and_then(|next| next.item);
             if let Some(item) = item.filter(|_| next_item != evaluated.item) {
-                let (key, value) = (record_key(call, self.first), self.value.to_vec());
+                let key = record_key(call, self.first);
+                let value = self.finish(call, local);
                 item.bytes += key.len() + value.len();
                 item.records.push((
                     settings.shard,
@@ -113,25 +118,44 @@ impl CallRecorder {
     }
 
     fn begin(&mut self, first: u32) {
-        (self.first, self.read_bytes) = (first, 0);
-        self.value.clear();
+        self.first = first;
+        self.read_bytes = 0;
+        self.entries.clear();
+        self.bare_entries.clear();
     }
 
     /// Adds an entry, with the reply if it fits. For a write, `bytes_max` is the size that the record may reach.
-    fn add(&mut self, call: &Call, evaluated: &Evaluated, format: ErrorFormat, bytes_max: Option<u64>) {
-        if self.value.is_empty() {
-            self.value.put_u64_le(call.number);
-        }
+    fn add(&mut self, evaluated: &Evaluated, format: ErrorFormat, bytes_max: Option<u64>) {
+        let bare_entry = if evaluated.item.is_some() { EXECUTED } else { NO_EFFECT };
+        self.bare_entries.push(bare_entry);
+
         let bytes = reply_bytes(&evaluated.reply);
-        let fits = |bytes_max| self.value.len() as u64 - self.read_bytes + bytes <= bytes_max;
-        if bytes_max.map_or(self.read_bytes + bytes <= READ_BYTES_MAX, fits) {
-            let before = self.value.len();
-            self.value.put_u8(REPLY);
-            reply::put(&evaluated.reply, format, &mut self.value);
-            self.read_bytes += if bytes_max.is_none() { (self.value.len() - before) as u64 } else { 0 };
-        } else {
-            self.value.put_u8(if evaluated.item.is_some() { EXECUTED } else { NO_EFFECT });
+        let before = self.entries.len();
+        let fits = match bytes_max {
+            Some(bytes_max) => (size_of::<u64>() + before) as u64 - self.read_bytes + bytes <= bytes_max,
+            None => self.read_bytes + bytes <= READ_BYTES_MAX,
+        };
+        if !fits {
+            return self.entries.put_u8(bare_entry);
         }
+
+        self.entries.put_u8(REPLY);
+        reply::put(&evaluated.reply, format, &mut self.entries);
+        if bytes_max.is_none() {
+            self.read_bytes += (self.entries.len() - before) as u64;
+        }
+    }
+
+    /// Returns the value of the record that is replicated.
+    fn finish(&mut self, call: &Call, local: Option<&LocalRecords>) -> Vec<u8> {
+        let entries = match local {
+            Some(local) if self.entries.len() > SHORT_BYTES_MAX => {
+                local.keep(self.first, Bytes::copy_from_slice(&self.entries));
+                &self.bare_entries[..]
+            }
+            _ => &self.entries[..],
+        };
+        [&call.number.to_le_bytes(), entries].concat()
     }
 }
 
@@ -151,14 +175,20 @@ pub(crate) fn recorded_outcomes<E: From<DecodeError>>(
         if from.number()? != call.number || from.is_done() {
             break;
         }
-        while !from.is_done() {
-            outcomes.push(match from.byte()? {
-                NO_EFFECT => CommandOutcome::Again,
-                EXECUTED => CommandOutcome::Reply(Reply::Error(ErrorReply::new(REPLY_LOST))),
-                REPLY => CommandOutcome::Reply(reply::get(&mut from)?),
-                _ => return Err(DecodeError("an entry of a call").into()),
-            });
-        }
+        read_entries(&mut from, &mut outcomes)?;
     }
     Ok(outcomes)
+}
+
+/// Appends the outcome for each of a record's entries.
+pub(super) fn read_entries(from: &mut Reader, outcomes: &mut Vec<CommandOutcome>) -> Result<(), DecodeError> {
+    while !from.is_done() {
+        outcomes.push(match from.byte()? {
+            NO_EFFECT => CommandOutcome::Again,
+            EXECUTED => CommandOutcome::Reply(Reply::Error(ErrorReply::new(REPLY_LOST))),
+            REPLY => CommandOutcome::Reply(reply::get(from)?),
+            _ => return Err(DecodeError("an entry of a call")),
+        });
+    }
+    Ok(())
 }

@@ -81,10 +81,11 @@ impl Router<'_> {
                 self.node.inner.batcher.messages.join(self.node, to, shared, send_shared),
             );
         }
-        let open = self.begin_call_to(to, count);
+        let mut open = self.begin_call_to(to, count);
         let call = open.as_ref().map(|open| open.call);
         if is_local {
-            let batch = forward_batch::for_own_group(TIMEOUT_MS as u32, shard, commands, None, call);
+            let mut batch = forward_batch::for_own_group(TIMEOUT_MS as u32, shard, commands, None, call);
+            batch.local_records = open.as_mut().map(OpenCall::local_records);
             return BegunAttempt::Local(open, Box::new(batch));
         }
         let has_reads = commands.clone().any(|(spec, _)| !spec.is_write());

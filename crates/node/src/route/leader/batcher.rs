@@ -393,7 +393,15 @@ fn batches_of<'w>(
             batch.until = batch.until.min(*until);
             batch.confirmation = batch.confirmation.filter(|word| Some(*word) == confirmation);
             let start = batch.commands.len();
-            add_marks(&mut batch.marks, start, &commands, part.record_key.as_deref(), part.call.as_ref());
+            let record_key = part.record_key.as_deref();
+            add_marks(
+                &mut batch.marks,
+                start,
+                &commands,
+                record_key,
+                part.call.as_ref(),
+                asks.local_records.as_ref(),
+            );
             batch.commands.extend_from_slice(&commands);
             batch.parts.push(part_of);
         }

@@ -1,6 +1,7 @@
 //! What a leader must store with each command of a list, so that a retry does not execute it again.
 
 use crate::route::calls::Call;
+use crate::route::calls::local::LocalRecords;
 use crate::route::calls::record::CallPosition;
 use kvorum_execute::Command;
 
@@ -15,7 +16,7 @@ pub(crate) struct Mark<'k> {
 impl<'k> Mark<'k> {
     /// Returns the mark of a request that is all of its call.
     pub(super) fn of_whole(call: Option<&'k Call>) -> Mark<'k> {
-        Mark { record_key: None, position: call.map(|call| CallPosition { call, index: 0 }) }
+        Mark { record_key: None, position: call.map(|call| CallPosition { call, index: 0, local: None }) }
     }
 }
 
@@ -27,6 +28,7 @@ pub(super) fn add_marks<'k>(
     list: &[Command<'_>],
     record_key: Option<&'k [u8]>,
     call: Option<&'k Call>,
+    local: Option<&'k LocalRecords>,
 ) {
     if record_key.is_none() && call.is_none() {
         return;
@@ -35,6 +37,6 @@ pub(super) fn add_marks<'k>(
     marks.resize(start, Mark::default());
     marks.extend((0..list.len()).map(|at| Mark {
         record_key: record_key.filter(|_| first_write == Some(at)),
-        position: call.map(|call| CallPosition { call, index: at as u32 }),
+        position: call.map(|call| CallPosition { call, index: at as u32, local }),
     }));
 }

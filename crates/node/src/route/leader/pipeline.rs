@@ -57,7 +57,7 @@ impl LeaderExecutor<'_> {
     pub(crate) async fn commands(&self, list: &[Command<'_>], id: Option<&[u8]>) -> ForwardReply {
         let key = id.map(idempotency_record_key);
         let mut marks = Vec::new();
-        add_marks(&mut marks, 0, list, key.as_deref(), self.call);
+        add_marks(&mut marks, 0, list, key.as_deref(), self.call, None);
         let done = self.with_outbound_batching(async {
             let begun = self.begin(list, &marks, &|_| list.len())?;
             let executed_at = now();

@@ -13,6 +13,7 @@
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
 use crate::route::calls::Call;
+use crate::route::calls::local::LocalRecords;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
 use kvorum_execute::{Command, DecodeError, ErrorFormat, Field, Reader, put_bytes, put_count};
@@ -53,6 +54,8 @@ pub(crate) struct ForwardBatch {
     /// How long the caller will wait, in milliseconds.
     pub(crate) timeout_ms: u32,
     pub(crate) parts: SmallVec<[BatchPart; 1]>,
+    /// Where the call keeps its long records, if the batch was built on this node and has one part.
+    pub(crate) local_records: Option<LocalRecords>,
     /// The exclusive end index in `words` of each command.
     ends: SmallVec<[usize; 2]>,
     /// The byte range of each word in the body.
@@ -101,7 +104,16 @@ pub(crate) fn for_own_group<'c>(
         specs.push(spec);
     }
     let parts = SmallVec::from_buf([part]);
-    ForwardBatch { body: body.into(), timeout_ms, parts, ends, words, specs, scripts: Vec::new() }
+    ForwardBatch {
+        body: body.into(),
+        timeout_ms,
+        parts,
+        local_records: None,
+        ends,
+        words,
+        specs,
+        scripts: Vec::new(),
+    }
 }
 
 /// The commands of one connection, and their call.
@@ -211,7 +223,16 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
         let epoch = Some(epoch).filter(|epoch| *epoch != Epoch::ZERO);
         parts.push(BatchPart { shard, epoch, record_key: None, call, commands: first..ends.len() });
     }
-    Ok(ForwardBatch { body, timeout_ms, parts, ends, words, specs: SmallVec::new(), scripts: Vec::new() })
+    Ok(ForwardBatch {
+        body,
+        timeout_ms,
+        parts,
+        local_records: None,
+        ends,
+        words,
+        specs: SmallVec::new(),
+        scripts: Vec::new(),
+    })
 }
 
 impl ForwardBatch {

@@ -38,6 +38,31 @@ fn the_next_leader_resolves_a_request_after_the_leaders_log_fails() {
     });
 }
 
+/// The records of a leader's own calls lack long replies, which it must then take from its memory.
+#[test]
+fn a_leader_whose_log_fails_still_has_the_long_replies_for_its_own_clients() {
+    run(async {
+        let disks: BTreeMap<usize, SimFs> =
+            (0..3).map(|number| (number, SimFs::new(number as u64 + 1))).collect();
+        let world = World::with_disks(3, disks.clone());
+        world.wait_for_leaders().await;
+        let faulty = world.leader(b"key").unwrap();
+        let node = world.node(faulty);
+        let mut session = Session::new();
+
+        let value = vec![b'v'; 1_000];
+        let set = [vec![&b"SET"[..], b"key", &value]];
+        within("the first write", node, node.serve(&mut session, &super::requests(NamespaceId::ZERO, &set)))
+            .await;
+
+        disks[&faulty].inject(Fault { times: u64::MAX, ..Fault::once(Operation::Sync, "wal") });
+        let commands = words(["GET key", "GETSET key 1", "INCR key"]);
+        let requests = super::requests(NamespaceId::ZERO, &commands);
+        let replies = within("the pipeline", node, node.serve(&mut session, &requests)).await;
+        assert_eq!(replies, [Reply::bulk(&value), Reply::bulk(&value), Reply::Integer(2)]);
+    });
+}
+
 /// Regression: a flush that could not keep all records left no trace of that, so a command whose record it had dropped
 /// counted as not executed, and ran a second time.
 #[test]
