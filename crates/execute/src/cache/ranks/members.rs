@@ -1,29 +1,18 @@
 //! Members of a sorted set in memory, in order. They can be found by their key and by their rank.
 //!
 //! A member is its key in the score index without the set's prefix: the encoded score, followed by the name. Members
-//! are kept in chunks. The scores, which decide most comparisons, and the sizes of the chunks, which are summed for a
+//! are kept in [chunks](super::chunk). Their last scores, which decide most comparisons, and their sizes, which are summed for a
 //! rank, are also in arrays of their own, so that a lookup reads few cache lines.
 
-use smallvec::SmallVec;
+use super::chunk::{CAPACITY_STEP, Chunk, SLOT_BYTES, allocated_bytes, count_before, score_of};
 use std::ops::Range;
 
 /// A chunk with more members is split in half.
 const CHUNK_MEMBERS_MAX: usize = 128;
 /// A chunk with fewer members is merged with a neighbour, which bounds the memory of a set that has shrunk.
 const CHUNK_MEMBERS_MIN: usize = CHUNK_MEMBERS_MAX / 8;
-/// The capacity of a chunk changes in steps of this many members.
-const CAPACITY_STEP: usize = 16;
-
-/// A longer member is allocated separately.
-const INLINE_BYTES: usize = 24;
-/// The allocator's overhead for such a member.
-const ALLOCATION_BYTES: usize = 8;
-/// The memory of a member in a chunk.
-const SLOT_BYTES: usize = size_of::<Member>() + size_of::<u64>();
 /// The memory of a chunk in addition to its members.
 const CHUNK_BYTES: usize = size_of::<Chunk>() + size_of::<u64>() + size_of::<u32>();
-
-type Member = SmallVec<[u8; INLINE_BYTES]>;
 
 /// An ordered set of members.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -38,47 +27,11 @@ pub(crate) struct Members {
     bytes: usize,
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Chunk {
-    scores: Vec<u64>,
-    members: Vec<Member>,
-}
-
 /// The position of a member, or the end of the set. It is valid until the set changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     chunk: usize,
     index: usize,
-}
-
-/// Returns the first eight bytes of a member as a number. Members sort in the order of these numbers.
-fn score_of(member: &[u8]) -> u64 {
-    let padded = || std::array::from_fn(|at| member.get(at).copied().unwrap_or(0));
-    u64::from_be_bytes(member.first_chunk().copied().unwrap_or_else(padded))
-}
-
-fn allocated_bytes(member: &[u8]) -> usize {
-    if member.len() > INLINE_BYTES { member.len() + ALLOCATION_BYTES } else { 0 }
-}
-
-/// Returns the number of entries before `member`. `scores` has the score of each entry, and `entry` returns one, which
-/// is necessary only if it has the same score.
-fn count_before<'m>(scores: &[u64], member: &[u8], entry: impl Fn(usize) -> &'m [u8]) -> usize {
-    let score = score_of(member);
-    let mut low = scores.partition_point(|other| *other < score);
-    if scores.get(low) != Some(&score) {
-        return low;
-    }
-    let mut high = low + scores[low..].partition_point(|other| *other == score);
-    while low < high {
-        let middle = low.midpoint(high);
-        if entry(middle) < member {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    low
 }
 
 impl Members {
@@ -104,9 +57,10 @@ impl Members {
 
     /// Returns the position of the first member that is not less than `member`.
     pub(super) fn seek(&self, member: &[u8]) -> Position {
-        let chunk = count_before(&self.last_scores, member, |chunk| self.chunks[chunk].last());
-        let in_chunk = |chunk: &Chunk| count_before(&chunk.scores, member, |index| &chunk.members[index]);
-        Position { chunk, index: self.chunks.get(chunk).map_or(0, in_chunk) }
+        let score = score_of(member);
+        let lower = self.last_scores.partition_point(|other| *other < score);
+        let chunk = count_before(&self.last_scores, lower, member, |chunk| self.chunks[chunk].last());
+        Position { chunk, index: self.chunks.get(chunk).map_or(0, |chunk| chunk.seek(member)) }
     }
 
     /// Returns the number of members before `position`.
@@ -121,7 +75,7 @@ impl Members {
         for (chunk, count) in self.counts.iter().enumerate() {
             match rank.checked_sub(*count as usize) {
                 Some(rest) => rank = rest,
-                None => return Some(&self.chunks[chunk].members[rank]),
+                None => return Some(self.chunks[chunk].get(rank)),
             }
         }
         None
@@ -134,10 +88,10 @@ impl Members {
     ) -> impl DoubleEndedIterator<Item = &[u8]> + Clone {
         let end = end.max(start);
         (start.chunk..self.chunks.len().min(end.chunk + 1)).flat_map(move |chunk| {
-            let members = &self.chunks[chunk].members;
+            let members = &self.chunks[chunk];
             let from = if chunk == start.chunk { start.index } else { 0 };
             let to = if chunk == end.chunk { end.index } else { members.len() };
-            members[from..to].iter().map(|member| &member[..])
+            members.range(from..to)
         })
     }
 
@@ -146,7 +100,7 @@ impl Members {
     }
 
     fn is_at(&self, position: Position, member: &[u8]) -> bool {
-        self.chunks.get(position.chunk).is_some_and(|chunk| *chunk.members[position.index] == *member)
+        self.chunks.get(position.chunk).is_some_and(|chunk| chunk.get(position.index) == member)
     }
 
     /// Adds a member that is greater than all others.
@@ -156,7 +110,7 @@ impl Members {
             self.add_chunk(self.chunks.len(), Chunk::default());
         }
         let chunk = self.chunks.len() - 1;
-        self.insert_at(Position { chunk, index: self.chunks[chunk].members.len() }, member);
+        self.insert_at(Position { chunk, index: self.chunks[chunk].len() }, member);
     }
 
     /// Adds a member, unless it is present.
@@ -171,14 +125,7 @@ impl Members {
     fn insert_at(&mut self, Position { chunk, index }: Position, member: &[u8]) {
         self.count += 1;
         self.bytes += allocated_bytes(member);
-        self.change_chunk(chunk, |Chunk { scores, members }| {
-            if members.len() == members.capacity() {
-                scores.reserve_exact(CAPACITY_STEP);
-                members.reserve_exact(CAPACITY_STEP);
-            }
-            scores.insert(index, score_of(member));
-            members.insert(index, Member::from_slice(member));
-        });
+        self.change_chunk(chunk, |chunk| chunk.insert(index, member));
         self.split_if_large(chunk);
     }
 
@@ -190,10 +137,7 @@ impl Members {
         }
         self.count -= 1;
         self.bytes -= allocated_bytes(member);
-        self.change_chunk(chunk, |Chunk { scores, members }| {
-            scores.remove(index);
-            members.remove(index);
-        });
+        self.change_chunk(chunk, |chunk| chunk.remove(index));
         match self.counts[chunk] as usize {
             0 => _ = self.take_chunk(chunk),
             ..CHUNK_MEMBERS_MIN if self.chunks.len() > 1 => {
@@ -204,45 +148,34 @@ impl Members {
     }
 
     fn merge_with_next(&mut self, chunk: usize) {
-        let mut next = self.take_chunk(chunk + 1);
-        self.change_chunk(chunk, |Chunk { scores, members }| {
-            scores.append(&mut next.scores);
-            members.append(&mut next.members);
-        });
+        let next = self.take_chunk(chunk + 1);
+        self.change_chunk(chunk, |chunk| chunk.append(next));
         self.split_if_large(chunk);
     }
 
     fn split_if_large(&mut self, chunk: usize) {
-        let count = self.counts[chunk] as usize;
-        if count > CHUNK_MEMBERS_MAX {
-            let split = |all: &mut Chunk| Chunk {
-                scores: all.scores.split_off(count / 2),
-                members: all.members.split_off(count / 2),
-            };
-            let upper = self.change_chunk(chunk, split);
+        if self.chunks[chunk].len() > CHUNK_MEMBERS_MAX {
+            let upper = self.change_chunk(chunk, Chunk::split_off_half);
             self.add_chunk(chunk + 1, upper);
         }
     }
 
-    /// Changes a chunk, frees its unused capacity, and updates its summary.
+    /// Changes a chunk, and updates its summary.
     fn change_chunk<T>(&mut self, at: usize, change: impl FnOnce(&mut Chunk) -> T) -> T {
         let chunk = &mut self.chunks[at];
         self.bytes -= chunk.bytes();
         let result = change(chunk);
-        let count = chunk.members.len();
-        if chunk.members.capacity() > count + 2 * CAPACITY_STEP {
-            chunk.scores.shrink_to(count + CAPACITY_STEP);
-            chunk.members.shrink_to(count + CAPACITY_STEP);
-        }
+
         self.bytes += chunk.bytes();
-        (self.last_scores[at], self.counts[at]) = (chunk.scores.last().copied().unwrap_or(0), count as u32);
+        self.last_scores[at] = chunk.last_score();
+        self.counts[at] = chunk.len() as u32;
         result
     }
 
     fn add_chunk(&mut self, at: usize, chunk: Chunk) {
         self.bytes += chunk.bytes();
-        self.last_scores.insert(at, chunk.scores.last().copied().unwrap_or(0));
-        self.counts.insert(at, chunk.members.len() as u32);
+        self.last_scores.insert(at, chunk.last_score());
+        self.counts.insert(at, chunk.len() as u32);
         self.chunks.insert(at, chunk);
     }
 
@@ -251,16 +184,6 @@ impl Members {
         self.last_scores.remove(at);
         self.counts.remove(at);
         self.chunks.remove(at)
-    }
-}
-
-impl Chunk {
-    fn last(&self) -> &[u8] {
-        &self.members[self.members.len() - 1]
-    }
-
-    fn bytes(&self) -> usize {
-        self.members.capacity() * SLOT_BYTES
     }
 }
 

@@ -16,6 +16,7 @@
 mod buckets;
 mod cached_set;
 mod changes;
+mod chunk;
 mod empty_ranges;
 mod front;
 mod members;
