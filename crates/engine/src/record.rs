@@ -108,6 +108,7 @@ impl<'a> Operations<'a> {
         Operations { rest: record, last: Last::default() }
     }
 
+    #[inline]
     fn read(&mut self) -> Result<Operation<'a>, &'static str> {
         let head = self.take(1, "an operation")?.first().copied().unwrap_or_default();
         let (space, kind) = decode_code(head & 0x0f).ok_or("a known operation code")?;
@@ -135,18 +136,21 @@ impl<'a> Operations<'a> {
         Ok(Operation { tree, space, kind, version, expires_at, tag, key, payload })
     }
 
+    #[inline]
     fn take(&mut self, len: usize, what: &'static str) -> Result<&'a [u8], &'static str> {
         let (taken, rest) = self.rest.split_at_checked(len).ok_or(what)?;
         self.rest = rest;
         Ok(taken)
     }
 
+    #[inline]
     fn varint(&mut self, what: &'static str) -> Result<u64, &'static str> {
         let (value, rest) = get_varint(self.rest).ok_or(what)?;
         self.rest = rest;
         Ok(value)
     }
 
+    #[inline]
     fn bytes(&mut self, limit: u64, what: &'static str) -> Result<&'a [u8], &'static str> {
         let len = self.varint(what)?;
         if len > limit {
@@ -159,6 +163,7 @@ impl<'a> Operations<'a> {
 impl<'a> Iterator for Operations<'a> {
     type Item = Result<Operation<'a>, &'static str>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
             return None;
@@ -171,7 +176,17 @@ impl<'a> Iterator for Operations<'a> {
     }
 }
 
+#[inline]
 pub(crate) fn get_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    match *bytes {
+        [low @ ..0x80, ref rest @ ..] => Some((low.into(), rest)),
+        [low, high @ ..0x80, ref rest @ ..] => Some((u64::from(low & 0x7f) | u64::from(high) << 7, rest)),
+        _ => get_long_varint(bytes),
+    }
+}
+
+#[inline(never)]
+fn get_long_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0_u64;
     for (index, &byte) in bytes.iter().enumerate().take(10) {
         let bits = u64::from(byte & 0x7f);

@@ -235,11 +235,16 @@ impl<'r> Effects<'r> {
     /// Removes all changes; keeps the memory for the next command.
     #[inline]
     pub fn clear(&mut self) {
-        self.list.clear();
-        self.places.clear();
+        // Most commands follow one that has left nothing to free.
+        if !self.list.is_empty() {
+            self.list.clear();
+            self.places.clear();
+        }
+        if !self.events.is_empty() {
+            self.events.clear();
+        }
         self.clears = false;
         self.elements.clear();
-        self.events.clear();
         self.requested = 0;
         self.growth_bytes = 0;
         self.space_use = SpaceUse::Removes;

@@ -108,6 +108,7 @@ impl Reply {
     pub fn value_bytes(&self) -> u64 {
         match self {
             Reply::Bulk(value) => value.len() as u64,
+            Reply::Ok | Reply::Nil | Reply::Integer(_) | Reply::Double(_) => 0,
             _ => self.nested_bytes(),
         }
     }
@@ -130,15 +131,18 @@ impl Reply {
     }
 
     /// The error, if the command failed.
+    #[inline]
     pub fn error(&self) -> Option<&ErrorReply> {
-        match self {
-            Reply::Error(error) => Some(error),
-            Reply::Publishing(publishing) => publishing.reply.error(),
-            _ => None,
+        // A recursive function would not be inlined.
+        let mut reply = self;
+        while let Reply::Publishing(publishing) = reply {
+            reply = &publishing.reply;
         }
+        if let Reply::Error(error) = reply { Some(error) } else { None }
     }
 
     /// Whether the command failed.
+    #[inline]
     pub fn is_error(&self) -> bool {
         self.error().is_some()
     }

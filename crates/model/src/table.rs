@@ -89,15 +89,44 @@ const EMPTY: u16 = u16::MAX;
 /// A hash table from command names to indexes in `TABLE`, with linear probing. Built at compile time.
 static INDEX: [u16; INDEX_SLOTS] = index();
 
-const fn hash(name: &[u8]) -> usize {
-    // FNV-1a over the name without the bit by which the cases of a letter differ.
-    let mut hash: u32 = 0x811c_9dc5;
+/// The [`ending`] of each name in `TABLE`.
+static ENDINGS: [u64; count()] = endings();
+
+/// Returns the last eight bytes of a name in lower case. They are the whole name of most commands.
+#[inline]
+const fn ending(name: &[u8]) -> u64 {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    const HIGH_BITS: u64 = ONES << 7;
+
+    let mut word = 0;
     let mut at = 0;
     while at < name.len() {
-        hash = (hash ^ (name[at] | 0x20) as u32).wrapping_mul(0x0100_0193);
+        word = word << 8 | name[at] as u64;
         at += 1;
     }
-    (hash ^ (hash >> 15)) as usize % INDEX_SLOTS
+
+    // These additions set the high bit of each byte from `A` on, and of each byte after `Z`.
+    let low_bits = word & !HIGH_BITS;
+    let from_first = low_bits + ONES * (0x80 - b'A' as u64);
+    let after_last = low_bits + ONES * (0x7f - b'Z' as u64);
+    let capitals = from_first & !after_last & !word & HIGH_BITS;
+    word | capitals >> 2
+}
+
+const fn endings() -> [u64; count()] {
+    let table = flatten();
+    let mut endings = [0; count()];
+    let mut at = 0;
+    while at < table.len() {
+        endings[at] = ending(table[at].name.as_bytes());
+        at += 1;
+    }
+    endings
+}
+
+/// Returns the slot at which the search for a name begins, by Fibonacci hashing.
+const fn first_slot(ending: u64) -> usize {
+    (ending.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - INDEX_SLOTS.ilog2())) as usize
 }
 
 const fn index() -> [u16; INDEX_SLOTS] {
@@ -105,7 +134,7 @@ const fn index() -> [u16; INDEX_SLOTS] {
     let mut index = [EMPTY; INDEX_SLOTS];
     let mut at = 0;
     while at < table.len() {
-        let mut slot = hash(table[at].name.as_bytes());
+        let mut slot = first_slot(ending(table[at].name.as_bytes()));
         while index[slot] != EMPTY {
             slot = (slot + 1) % INDEX_SLOTS;
         }
@@ -133,15 +162,17 @@ pub fn place(name: &[u8]) -> Option<usize> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
-    let mut slot = hash(name);
+
+    let ending = ending(name);
+    let mut slot = first_slot(ending);
     loop {
         let place = usize::from(*INDEX.get(slot)?);
-        let own = TABLE.get(place)?.name.as_bytes();
-        // The names in the table are in lower case.
-        if own.len() == name.len()
-            && own.iter().zip(name).all(|(own, other)| *own == other.to_ascii_lowercase())
-        {
-            return Some(place);
+        if *ENDINGS.get(place)? == ending {
+            let own = TABLE[place].name.as_bytes();
+            let start = ..name.len().saturating_sub(size_of::<u64>());
+            if own.len() == name.len() && own[start].eq_ignore_ascii_case(&name[start]) {
+                return Some(place);
+            }
         }
         slot = (slot + 1) % INDEX_SLOTS;
     }

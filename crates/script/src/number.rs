@@ -49,14 +49,14 @@ pub(crate) fn shortest(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() <= WHOLE_MAX {
         return (number as i64).to_string();
     }
-    let exact = format!("{number:e}");
-    let (mantissa, exponent) = exact.split_once('e').unwrap_or((&exact, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or_default();
-    if (-7..21).contains(&exponent) {
-        return format!("{number}");
+
+    let mut text = String::with_capacity(32);
+    match number.abs() {
+        ..1e-7 => _ = write!(text, "{number:e}"),
+        ..1e21 => _ = write!(text, "{number}"),
+        _ => text = format!("{number:e}").replace('e', "e+"),
     }
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{mantissa}e{sign}{}", exponent.abs())
+    text
 }
 
 /// Casts a double to `i64` as C does on common processors: values that do not fit become `i64::MIN`.
@@ -192,6 +192,11 @@ mod tests {
         {
             assert_eq!(shortest(number), text);
         }
+
+        assert_eq!(shortest(1e-7), "0.0000001");
+        assert_eq!(shortest(-9.9e-8), "-9.9e-8");
+        assert_eq!(shortest(9.9e20), "990000000000000000000");
+        assert_eq!(shortest(-1e21), "-1e+21");
     }
 
     #[test]

@@ -29,7 +29,9 @@ impl Digest {
     pub fn parse(text: &[u8]) -> Option<Digest> {
         let mut hex: [u8; DIGEST_BYTES] = text.try_into().ok()?;
         hex.make_ascii_lowercase();
-        hex.iter().all(u8::is_ascii_hexdigit).then_some(Digest(hex))
+        // Without an early exit, the compiler checks many digits at once.
+        let is_valid = hex.iter().fold(true, |is_valid, digit| is_valid & digit.is_ascii_hexdigit());
+        is_valid.then_some(Digest(hex))
     }
 
     /// Returns the hexadecimal digits.

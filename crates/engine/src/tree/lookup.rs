@@ -38,9 +38,9 @@ enum Begun<'k, T> {
 }
 
 impl Tree {
-    pub(super) fn get_by(&self, key: &[u8], view: &View<'_>, access: Access) -> Result<Cached> {
+    pub(super) fn get_by(&self, key: &[u8], view: &View<'_>, access: Access, admit: Admit) -> Result<Cached> {
         let copy = |object: Object<'_>| found(&object.head(), Bytes::copy_from_slice(object.value()));
-        match self.begin_lookup(key, view, Admit::IfNewest, copy)? {
+        match self.begin_lookup(key, view, admit, copy)? {
             Begun::Answered(found) => Ok(Cached::Ready(Some(found))),
             Begun::Request(request) => self.get_from_sources(&request, view, access),
         }

@@ -151,7 +151,7 @@ impl Tree {
     /// `HistoryGone` if the view reads at a version below the tree's GC watermark (see `set_floor`); `Io` and
     /// `Damaged` from reading files.
     pub fn get(&self, key: &[u8], view: &View<'_>) -> Result<Option<Found>> {
-        match self.get_by(key, view, Access::Wait)? {
+        match self.get_by(key, view, Access::Wait, Admit::IfNewest)? {
             Cached::Ready(found) => Ok(found),
             Cached::WouldRead => unreachable!("a blocking lookup never returns WouldRead"),
         }
@@ -162,7 +162,7 @@ impl Tree {
     /// # Errors
     /// As [`Tree::get`].
     pub fn get_cached(&self, key: &[u8], view: &View<'_>) -> Result<Cached> {
-        self.get_by(key, view, Access::Cached)
+        self.get_by(key, view, Access::Cached, Admit::IfNewest)
     }
 
     /// Like [`Tree::get_cached`] on the newest state, for a caller that is about to write the key.
@@ -170,7 +170,16 @@ impl Tree {
     /// # Errors
     /// As [`Tree::get`].
     pub fn get_to_write(&self, key: &[u8]) -> Result<Cached> {
-        self.get_by(key, &View::newest(), Access::Cached)
+        self.get_by(key, &View::newest(), Access::Cached, Admit::IfNewest)
+    }
+
+    /// Like [`Tree::get_cached`] on the newest state, for a caller that is about to delete the key. Spends nothing on making
+    /// the next read of it faster.
+    ///
+    /// # Errors
+    /// As [`Tree::get`].
+    pub fn get_to_delete(&self, key: &[u8]) -> Result<Cached> {
+        self.get_by(key, &View::newest(), Access::Cached, Admit::Never)
     }
 
     /// Prefetches the memory that [`Tree::get_to_write`] and a write of the key access first. Does not block.

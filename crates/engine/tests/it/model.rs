@@ -329,8 +329,10 @@ impl Run {
             let answer = self.model.get(index, key, view.at, upto, view.hidden);
             let lives = |found: &Found| self.lives(found);
             let is_newest = view.at == u64::MAX && view.hidden.is_empty() && view.snapshot.is_none();
-            if is_newest && let Cached::Ready(found) = tree.get_to_write(&[key]).expect("readable") {
-                assert_eq!(found.filter(lives).map(|f| (f.version, f.value.to_vec())), answer);
+            for get in [Tree::get_to_delete, Tree::get_to_write] {
+                if is_newest && let Cached::Ready(found) = get(tree, &[key]).expect("readable") {
+                    assert_eq!(found.filter(lives).map(|f| (f.version, f.value.to_vec())), answer);
+                }
             }
             let found = tree.get(&[key], view).expect("readable").filter(lives);
             assert_eq!(

@@ -387,6 +387,7 @@ impl<'n> Latches<'n> {
         self.held.get(self.index(shard)?).map(|(_, writer)| &**writer)
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, shard: ShardId) -> Option<&mut Writer> {
         let index = self.index(shard)?;
         self.held.get_mut(index).map(|(_, writer)| &mut **writer)
@@ -406,6 +407,7 @@ impl<'n> Latches<'n> {
         if shards.contains(shard) { Some(likely) } else { self.search(shard) }
     }
 
+    #[inline(never)]
     fn search(&self, shard: ShardId) -> Option<usize> {
         let index = self.held.partition_point(|(shards, _)| shards.first <= shard).checked_sub(1)?;
         self.held.get(index).is_some_and(|(shards, _)| shards.contains(shard)).then_some(index)

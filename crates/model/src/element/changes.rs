@@ -4,17 +4,16 @@ use super::change_totals::{BUCKET_CHANGES, ChangeTotals, Totals};
 use super::empty_ranges::EmptyRanges;
 use super::expanded::varint;
 use super::{
-    ELEMENT_KIND, ElementRange, INCARNATION_BYTES, Incarnation, PURGE_KIND, Space, TreeKey, first_key,
-    incarnation_of,
+    ELEMENT_KIND, ElementRange, INCARNATION_BYTES, Incarnation, PURGE_KIND, REST, Space, TreeKey,
+    incarnation_of, prefix,
 };
 use crate::effects::Value;
 use crate::error::Stop;
 use crate::hints::Anchor;
 use crate::invariant::Invariant;
 use crate::write_limits::WRITE_OVERHEAD_BYTES;
-use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::btree_map::{self, Entry};
 use std::ops::Bound;
 
 /// The maximum number of element changes that are kept in a sorted array instead of a `BTreeMap`. Most
@@ -192,7 +191,11 @@ impl<'r> ElementChanges<'r> {
     ) -> impl DoubleEndedIterator<Item = (&TreeKey, &ElementChange<'r>)> + Clone + use<'_, 'r> {
         let place = |key: &[u8]| self.place(key).unwrap_or_else(|place| place);
         let few = self.few.get(place(low)..place(high)).unwrap_or_default();
-        few.iter().map(|(key, change)| (key, change)).chain(self.many.range::<[u8], _>(between(low, high)))
+        let many = match self.many.is_empty() {
+            true => btree_map::Range::default(),
+            false => self.many.range::<[u8], _>(between(low, high)),
+        };
+        few.iter().map(|(key, change)| (key, change)).chain(many)
     }
 
     /// Returns the changes of the by-score entries of a sorted set, with their tree keys.
@@ -220,10 +223,9 @@ impl<'r> ElementChanges<'r> {
         first: Space,
         last: Space,
     ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
-        let key = |space| in_shard(shard, &first_key(incarnation, space));
-        let (low, high) = (key(first), key(Space(last.0 + 1)));
-        let found: SmallVec<[_; 4]> = self.range(&low, &high).collect();
-        found.into_iter().map(|(key, change)| (tree_key(key), change))
+        let low = first_in_shard(shard, incarnation, first);
+        let high = first_in_shard(shard, incarnation, Space(last.0 + 1));
+        self.range(&low, &high).map(|(key, change)| (tree_key(key), change))
     }
 
     /// Returns the number of sorted set members in the score range `range` after these changes, given that
@@ -317,14 +319,20 @@ impl<'r> ElementChanges<'r> {
     /// Removes all changes.
     #[inline]
     pub fn clear(&mut self) {
+        self.empty_ranges.clear();
+        // Clearing even empty collections takes as long as a simple command's own work.
+        if !self.is_empty() {
+            self.clear_changes();
+        }
+    }
+
+    fn clear_changes(&mut self) {
         self.few.clear();
-        // Clearing even an empty map takes as long as a simple command's own work.
+        self.batch_bytes = 0;
+        self.totals.clear();
         if !self.many.is_empty() {
             self.many.clear();
         }
-        self.batch_bytes = 0;
-        self.empty_ranges.clear();
-        self.totals.clear();
     }
 
     fn take(&mut self) -> impl Iterator<Item = (TreeKey, ElementChange<'r>)> + use<'r> {
@@ -338,7 +346,7 @@ impl<'r> ElementChanges<'r> {
         shard: u16,
         incarnation: Incarnation,
     ) -> impl Iterator<Item = (&[u8], &ElementChange<'r>)> {
-        let key = |space| in_shard(shard, &first_key(incarnation, Space(space)));
+        let key = |space| first_in_shard(shard, incarnation, Space(space));
         self.range(&key(u8::MIN), &key(u8::MAX)).map(|(key, change)| (tree_key(key), change))
     }
 
@@ -433,6 +441,16 @@ pub(super) fn in_shard(shard: u16, tree_key: &[u8]) -> TreeKey {
     TreeKey::joined(&shard.to_be_bytes(), &[tree_key])
 }
 
+/// Returns [`in_shard`] of the start that the keys of a collection's entries of one kind have in common.
+#[inline]
+fn first_in_shard(shard: u16, incarnation: Incarnation, space: Space) -> [u8; SHARD_BYTES + REST] {
+    let mut key = [0; SHARD_BYTES + REST];
+    key[..SHARD_BYTES].copy_from_slice(&shard.to_be_bytes());
+    key[SHARD_BYTES..].copy_from_slice(&prefix(incarnation, space));
+    key
+}
+
+#[inline]
 pub(super) fn tree_key(key: &[u8]) -> &[u8] {
     key.get(SHARD_BYTES..).expect_or_default()
 }

@@ -197,6 +197,12 @@ impl<'k> ElementKey<'k> {
         incarnation_of(&self.tree_key).is_some_and(Incarnation::is_requested)
     }
 
+    /// Returns whether this is the key of an element of a list.
+    #[inline]
+    pub fn is_in_list(&self) -> bool {
+        self.tree_key.get(REST - 1) == Some(&Space::LIST.0)
+    }
+
     /// The whole key in the shard's tree.
     pub fn tree_key(&self) -> &[u8] {
         &self.tree_key

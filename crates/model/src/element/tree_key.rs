@@ -26,14 +26,12 @@ impl TreeKey {
     }
 
     /// Concatenates `start` and the parts of `rest`, with at most one allocation.
-    #[inline]
+    // Most parts have a constant length, and inlining lets them be copied without a call.
+    #[inline(always)]
     pub(super) fn joined(start: &[u8], rest: &[&[u8]]) -> TreeKey {
         let length = start.len() + rest.iter().map(|part| part.len()).sum::<usize>();
         if length > TreeKey::INLINE_BYTES {
-            let mut key = Vec::with_capacity(length);
-            key.extend_from_slice(start);
-            rest.iter().for_each(|part| key.extend_from_slice(part));
-            return key.into();
+            return TreeKey::joined_on_heap(start, rest, length);
         }
 
         // Filling an array takes fewer checks than extending a `SmallVec`.
@@ -45,6 +43,14 @@ impl TreeKey {
             end += part.len();
         }
         TreeKey::from_start(buffer, length)
+    }
+
+    #[inline(never)]
+    fn joined_on_heap(start: &[u8], rest: &[&[u8]], length: usize) -> TreeKey {
+        let mut key = Vec::with_capacity(length);
+        key.extend_from_slice(start);
+        rest.iter().for_each(|part| key.extend_from_slice(part));
+        key.into()
     }
 
     /// Returns the bytes of the key.

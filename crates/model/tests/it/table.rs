@@ -18,6 +18,22 @@ fn answer(words: &[&[u8]]) -> Reply {
 }
 
 #[test]
+fn a_name_with_another_byte_is_not_found() {
+    for spec in table() {
+        let is_found = |name: &[u8]| lookup(name).is_some_and(|found| found.name == spec.name);
+        assert!(!is_found(&[b"\0", spec.name.as_bytes()].concat()), "{}", spec.name);
+
+        for at in 0..spec.name.len() {
+            let mut name = spec.name.as_bytes().to_vec();
+            for byte in 0..=u8::MAX {
+                name[at] = byte;
+                assert_eq!(is_found(&name), name.eq_ignore_ascii_case(spec.name.as_bytes()), "{name:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn every_command_is_found_by_its_name_in_any_case() {
     for spec in table() {
         let found = |name: &str| lookup(name.as_bytes()).map(|found| found.name);

@@ -291,12 +291,15 @@ impl Output {
         }
     }
 
-    /// Like [`Output::write`], with a fast path for short strings, which most items are.
+    /// Like [`Output::write`], with a fast path for short strings and numbers, which most items are.
     #[inline]
     fn write_item(&mut self, item: Reply, protocol: Protocol) {
         match &item {
             Reply::Bulk(value) if self.buffer.len() + value.len() < PIECE_BYTES && !self.is_muted => {
                 writer::bulk(&mut self.buffer, value);
+            }
+            Reply::Double(_) | Reply::Integer(_) if self.buffer.len() < PIECE_BYTES && !self.is_muted => {
+                writer::write(&mut self.buffer, &item, protocol);
             }
             _ => self.write(item, protocol),
         }

@@ -87,7 +87,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         self.check_latched(key.owner())?;
         let Some(tree) = self.site.tree(self.namespace, key.owner()) else { return Ok(None) };
-        match tree.get_cached(key.tree_key(), &TreeView::newest()).map_err(stop)? {
+
+        // A write that reads an element of a list nearly always pops it.
+        let found = match self.is_write && key.is_in_list() {
+            true => tree.get_to_delete(key.tree_key()),
+            false => tree.get_cached(key.tree_key(), &TreeView::newest()),
+        };
+        match found.map_err(stop)? {
             Cached::Ready(found) => Ok(found.filter(Found::is_value).map(|found| found.value)),
             Cached::WouldRead => {
                 let wanted = WantedElements::one(self.namespace, key);

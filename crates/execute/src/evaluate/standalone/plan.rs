@@ -36,19 +36,30 @@ pub(crate) struct Plan {
 /// Caches the shard of one key of the current request. It is needed several times, and hashing costs as much
 /// as a lookup.
 #[derive(Default)]
-pub(crate) struct KnownShard(Option<(NamespaceId, *const [u8], ShardId)>);
+pub(crate) struct KnownShard {
+    known: Option<(NamespaceId, *const [u8], ShardId)>,
+    /// The key, if the request runs a script. Its commands get their own copies of the key from Lua.
+    script_key: Option<Box<[u8]>>,
+}
 
 impl KnownShard {
     /// Caches `shard` as the shard of the request's first key. Caches nothing if `shard` is `None`.
+    #[inline]
     pub(crate) fn of(request: &Request<'_>, shard: Option<ShardId>) -> KnownShard {
-        let key = request.spec.keys_of(request.args).next();
-        KnownShard(shard.zip(key).map(|(shard, key)| (request.namespace, std::ptr::from_ref(key), shard)))
+        let Some(shard) = shard else { return KnownShard::default() };
+        let Some(key) = request.spec.keys_of(request.args).next() else { return KnownShard::default() };
+        KnownShard {
+            known: Some((request.namespace, std::ptr::from_ref(key), shard)),
+            script_key: request.spec.runs_scripts().then(|| key.into()),
+        }
     }
 
     /// Returns the shard of a key. The cached key outlives `self`, so comparing addresses identifies it.
+    #[inline]
     pub(crate) fn shard_of(&self, namespace: NamespaceId, key: &[u8]) -> ShardId {
-        match self.0 {
-            Some((of, known, shard)) if of == namespace && std::ptr::eq(known, key) => shard,
+        let is_known = |known| std::ptr::eq(known, key) || self.script_key.as_deref() == Some(key);
+        match self.known {
+            Some((of, known, shard)) if of == namespace && is_known(known) => shard,
             _ => shard_of(namespace, key),
         }
     }
