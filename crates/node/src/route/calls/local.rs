@@ -1,7 +1,7 @@
 //! The replies of a call whose gateway node is the leader itself.
 //!
-//! Such a node can lose the outcome of the call, when it loses its leadership, but it cannot lose the replies. So it
-//! keeps long [records](super::record) in memory, and replicates only which commands have run.
+//! Such a node can lose the outcome of the call, when it loses its leadership, but not its memory. So it keeps
+//! [records](super::record) of medium size there, and replicates only which commands have run.
 
 use super::record::read_entries;
 use crate::route::wire::forward_codec::CommandOutcome;

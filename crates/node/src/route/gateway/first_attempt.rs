@@ -72,7 +72,7 @@ impl Router<'_> {
         let is_shared = are_short
             && bytes <= SHARED_BYTES_MAX
             && (!is_local || is_joined && writes)
-            && commands.clone().all(|(spec, _)| may_share_message(spec));
+            && may_share_message(commands.clone().map(|(spec, _)| spec));
         if is_shared {
             let shared =
                 SharedCommands { encoded: forward_batch::encode_commands(commands), count, is_joined };
@@ -178,13 +178,22 @@ impl Router<'_> {
     }
 }
 
-/// Returns whether a command may share a message with those of other connections. The leader refuses a command that needs
-/// much work, which is then sent alone. That leaves two kinds: scripts, for which it may refuse a whole message, and writes
-/// that return stored data, whose replies would be lost if together they exceeded the size of a message.
-fn may_share_message(spec: &CommandSpec) -> bool {
-    let may_return_data = || spec.key_flags.contains(&"access") || !spec.key_specs.is_empty();
-    let travels_alone = || spec.runs_scripts() || spec.is_block() || spec.is_write() && may_return_data();
-    spec.reads_string || spec.writes_string.is_some() || !travels_alone()
+/// Returns whether a connection's commands may share a message with those of others. The leader refuses a command that needs
+/// much work, which is then sent alone. That leaves two kinds: scripts, for which it may refuse a whole message, and lists that
+/// both write and return stored data, whose replies would be lost if together they exceeded the size of a message.
+fn may_share_message<'s>(mut specs: impl Iterator<Item = &'s CommandSpec> + Clone) -> bool {
+    if specs.clone().all(|spec| spec.reads_string || spec.writes_string.is_some()) {
+        return true;
+    }
+    if specs.clone().any(|spec| spec.runs_scripts() || spec.is_block()) {
+        return false;
+    }
+
+    let may_return_data = |spec: &CommandSpec| {
+        let accesses_value = spec.key_flags.contains(&"access") || !spec.key_specs.is_empty();
+        !spec.is_write() || accesses_value && spec.writes_string.is_none()
+    };
+    !specs.clone().any(CommandSpec::is_write) || !specs.any(may_return_data)
 }
 
 /// Sends the commands of several connections, and returns the outcome for each connection.
@@ -274,5 +283,20 @@ async fn call_leader(
         // The other node refused the call without executing anything, so the commands can safely be
         // retried.
         Err(CallError::Refused(_)) => Err(RetryReason::NotHere(None)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: each command was judged alone, so the long reply to a read could be lost with a write of its list.
+    #[test]
+    fn a_list_that_writes_and_reads_a_collection_travels_alone() {
+        let is_shared = |names: &[&str]| {
+            may_share_message(names.iter().map(|name| kvorum_model::lookup(name.as_bytes()).unwrap()))
+        };
+        assert!(is_shared(&["hget", "get"]) && is_shared(&["sadd", "set"]) && is_shared(&["get", "set"]));
+        assert!(!is_shared(&["hget", "sadd"]) && !is_shared(&["get", "sadd"]) && !is_shared(&["lpop"]));
     }
 }

@@ -124,9 +124,21 @@ fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
         if bytes <= capacity {
             capacity -= bytes;
         } else if let ForwardReply::CommandOutcome { all, .. } = answer {
-            let lost = || CommandOutcome::Reply(Reply::Error(ErrorReply::new(REPLY_LOST)));
-            all.fill_with(|| if is_write { lost() } else { CommandOutcome::Again });
+            if is_write {
+                all.iter_mut().for_each(drop_long_reply);
+            } else {
+                all.fill(CommandOutcome::Again);
+            }
         }
+    }
+}
+
+/// Replaces a reply with an error, if that is shorter. A command that has not run keeps its outcome.
+fn drop_long_reply(outcome: &mut CommandOutcome) {
+    if let CommandOutcome::Reply(reply) = outcome
+        && kvorum_execute::reply_bytes(reply) > REPLY_LOST.len() as u64
+    {
+        *reply = Reply::Error(ErrorReply::new(REPLY_LOST));
     }
 }
 
@@ -157,6 +169,20 @@ async fn answered(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression test: all commands of such a list were reported as executed, including those that had not run.
+    #[test]
+    fn a_list_with_writes_loses_only_its_long_replies() {
+        let answer = |first: Reply| ForwardReply::CommandOutcome {
+            last: 0,
+            all: vec![CommandOutcome::Reply(first), CommandOutcome::Reply(Reply::Ok), CommandOutcome::Again],
+        };
+        let long = Reply::Bulk(vec![0; 40 << 20].into());
+
+        let mut answers = [answer(long.clone()), answer(long.clone())];
+        fit(&mut answers, &[true, true]);
+        assert!(answers == [answer(long), answer(Reply::Error(ErrorReply::new(REPLY_LOST)))]);
+    }
 
     #[test]
     fn reads_without_reply_capacity_are_retried_and_writes_keep_their_replies() {
