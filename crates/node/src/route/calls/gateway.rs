@@ -1,7 +1,7 @@
 //! Begins calls on the gateway node, and finds out what they have executed if their outcome is lost.
 
 use super::Call;
-use super::local::LocalRecords;
+use super::local::{KeptBytes, LocalRecords};
 use crate::node::Node;
 use crate::route::gateway::retry::{RetryReason, RetrySafety, TIMEOUT_MS, is_long_timeout};
 use crate::route::gateway::router::{Router, ShardResponse};
@@ -33,8 +33,8 @@ pub(crate) struct OpenCall {
 
 impl OpenCall {
     /// Returns the place for the call's long records, for a call that this node executes itself.
-    pub(crate) fn local_records(&mut self) -> LocalRecords {
-        self.local.get_or_insert_default().clone()
+    pub(crate) fn local_records(&mut self, total: &KeptBytes) -> LocalRecords {
+        self.local.insert(LocalRecords::new(total)).clone()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::Call;
 use super::closed::ClosedCalls;
-use super::local::LocalRecords;
+use super::local::{KeptBytes, LocalRecords};
 use super::record::{CallPosition, CallRecorder, RecordSettings, SHORT_BYTES_MAX, recorded_outcomes};
 use super::slots::CallSlots;
 use crate::route::wire::forward_codec::CommandOutcome;
@@ -95,7 +95,7 @@ impl World {
         let epoch = (self.groups[group].epoch + self.random.u32(..3)).saturating_sub(1);
         let call = self.slots.begin(shard(home), Epoch::new(epoch).unwrap());
         let (to, commands) = (self.random.usize(..2), self.answered..self.answered + count);
-        self.local = (to == 0).then(LocalRecords::default);
+        self.local = (to == 0).then(|| LocalRecords::new(&KeptBytes::default()));
         self.network.push(Sent {
             call,
             to,

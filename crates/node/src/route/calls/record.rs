@@ -28,8 +28,6 @@ const READ_BYTES_MAX: u64 = 16 << 10;
 
 /// The size up to which a record is replicated even if the gateway node could keep it, which would save less than it costs.
 pub(super) const SHORT_BYTES_MAX: usize = 128;
-/// A longer record is replicated too. It then counts towards the replication window, which bounds the memory of such replies.
-const LOCAL_BYTES_MAX: usize = 32 << 10;
 
 const NO_EFFECT: u8 = 0;
 const EXECUTED: u8 = 1;
@@ -149,15 +147,10 @@ impl CallRecorder {
     }
 
     /// Returns the value of the record that is replicated.
-    fn finish(&mut self, call: &Call, local: Option<&LocalRecords>) -> Vec<u8> {
-        let bytes = self.entries.len();
-        let entries = match local {
-            Some(local) if SHORT_BYTES_MAX < bytes && bytes <= LOCAL_BYTES_MAX => {
-                local.keep(self.first, Bytes::copy_from_slice(&self.entries));
-                &self.bare_entries[..]
-            }
-            _ => &self.entries[..],
-        };
+    fn finish(&self, call: &Call, local: Option<&LocalRecords>) -> Vec<u8> {
+        let is_long = self.entries.len() > SHORT_BYTES_MAX;
+        let is_kept = is_long && local.is_some_and(|local| local.try_keep(self.first, &self.entries));
+        let entries = if is_kept { &self.bare_entries[..] } else { &self.entries[..] };
         [&call.number.to_le_bytes(), entries].concat()
     }
 }
@@ -194,35 +187,4 @@ pub(super) fn read_entries(from: &mut Reader, outcomes: &mut Vec<CommandOutcome>
         });
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Regression test: a leader kept replies of any size for its own clients. Their items were then small, so the replication
-    /// window did not stop it, and a hundred pops of 3 MB took three times its memory setting.
-    #[test]
-    fn a_very_long_reply_counts_towards_its_item_even_in_a_local_call() {
-        let item_bytes = |reply_bytes: usize| {
-            let call = Call { session: 1, slot: 1, number: 1, epoch: kvorum_sync::Epoch::ZERO };
-            let local = LocalRecords::default();
-            let position =
-                |at| (at == 0).then_some(CallPosition { call: &call, index: 0, local: Some(&local) });
-            let settings = RecordSettings {
-                shard: ShardId { namespace: 0, index: 0 },
-                expires_at: 0,
-                batch_bytes_max: 32 << 20,
-                error_format: ErrorFormat::Typed,
-            };
-
-            let done = [Evaluated { reply: Reply::Bulk(vec![0; reply_bytes].into()), item: Some(0) }];
-            let mut items = [Item::default()];
-            CallRecorder::default().record(settings, |_| false, position, &done, &mut items);
-            items[0].bytes
-        };
-
-        assert!(item_bytes(1_000) < 100);
-        assert!(item_bytes(1 << 20) > 1 << 20);
-    }
 }

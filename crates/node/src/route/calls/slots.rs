@@ -1,6 +1,7 @@
 //! Gives the calls of a gateway node their identities.
 
 use super::Call;
+use super::local::KeptBytes;
 use kvorum_catalog::ShardId;
 use kvorum_sync::Epoch;
 use parking_lot::Mutex;
@@ -11,6 +12,8 @@ use std::hash::{BuildHasher as _, RandomState};
 pub(crate) struct CallSlots {
     session: u64,
     state: Mutex<State>,
+    /// The memory of the records that the calls keep on this node.
+    pub(crate) kept_bytes: KeptBytes,
 }
 
 #[derive(Default)]
@@ -25,7 +28,11 @@ struct State {
 impl Default for CallSlots {
     fn default() -> CallSlots {
         // The session must differ after each restart. The standard library seeds `RandomState` from the system.
-        CallSlots { session: RandomState::new().hash_one(0), state: Mutex::default() }
+        CallSlots {
+            session: RandomState::new().hash_one(0),
+            state: Mutex::default(),
+            kept_bytes: KeptBytes::default(),
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
 use kvorum_execute::{Command, FORWARD_BYTES_MAX, Waits};
-use kvorum_model::{Args, CommandSpec};
+use kvorum_model::Args;
 use kvorum_sync::{Epoch, Moment, StoreId};
 use kvorum_transport::CallError;
 use std::sync::atomic::Ordering::Relaxed;
@@ -72,7 +72,7 @@ impl Router<'_> {
         let is_shared = are_short
             && bytes <= SHARED_BYTES_MAX
             && (!is_local || is_joined && writes)
-            && may_share_message(commands.clone().map(|(spec, _)| spec));
+            && may_share_message(commands.clone(), writes);
         if is_shared {
             let shared =
                 SharedCommands { encoded: forward_batch::encode_commands(commands), count, is_joined };
@@ -85,7 +85,8 @@ impl Router<'_> {
         let call = open.as_ref().map(|open| open.call);
         if is_local {
             let mut batch = forward_batch::for_own_group(TIMEOUT_MS as u32, shard, commands, None, call);
-            batch.local_records = open.as_mut().map(OpenCall::local_records);
+            let kept_bytes = &self.node.inner.batcher.slots.kept_bytes;
+            batch.local_records = open.as_mut().map(|open| open.local_records(kept_bytes));
             return BegunAttempt::Local(open, Box::new(batch));
         }
         let has_reads = commands.clone().any(|(spec, _)| !spec.is_write());
@@ -181,19 +182,14 @@ impl Router<'_> {
 /// Returns whether a connection's commands may share a message with those of others. The leader refuses a command that needs
 /// much work, which is then sent alone. That leaves two kinds: scripts, for which it may refuse a whole message, and lists that
 /// both write and return stored data, whose replies would be lost if together they exceeded the size of a message.
-fn may_share_message<'s>(mut specs: impl Iterator<Item = &'s CommandSpec> + Clone) -> bool {
-    if specs.clone().all(|spec| spec.reads_string || spec.writes_string.is_some()) {
-        return true;
-    }
-    if specs.clone().any(|spec| spec.runs_scripts() || spec.is_block()) {
-        return false;
-    }
-
-    let may_return_data = |spec: &CommandSpec| {
-        let accesses_value = spec.key_flags.contains(&"access") || !spec.key_specs.is_empty();
-        !spec.is_write() || accesses_value && spec.writes_string.is_none()
+fn may_share_message<'c>(mut commands: impl Iterator<Item = Command<'c>>, writes: bool) -> bool {
+    let may_return_data = |(spec, args): Command<'_>| match spec.writes_string {
+        Some(blind_write) if blind_write(args, 0).is_some() => false,
+        _ => !spec.is_write() || spec.key_flags.contains(&"access") || !spec.key_specs.is_empty(),
     };
-    !specs.clone().any(CommandSpec::is_write) || !specs.any(may_return_data)
+    !commands.any(|command @ (spec, _)| {
+        spec.runs_scripts() || spec.is_block() || writes && may_return_data(command)
+    })
 }
 
 /// Sends the commands of several connections, and returns the outcome for each connection.
@@ -287,16 +283,57 @@ async fn call_leader(
 }
 
 #[cfg(test)]
+impl Node {
+    /// Executes commands as the leader of database 0, drops their outcome, and returns the replies that closing the call finds.
+    pub(crate) async fn replies_of_lost_local_call(
+        &self,
+        commands: &[Command<'_>],
+    ) -> Vec<kvorum_model::Reply> {
+        use crate::route::wire::forward_codec::CommandOutcome;
+
+        let detached = DetachedRouting::default();
+        let cluster = self.inner.cluster.get().unwrap();
+        let router = detached.router(self, cluster);
+        let attempt = router.begin_attempt(
+            cluster.me,
+            ShardId { namespace: 0, index: 0 },
+            commands.iter().copied(),
+            true,
+        );
+        let BegunAttempt::Local(open, batch) = attempt else { panic!("the call is not local") };
+
+        execute_here(self, cluster.me, *batch, router.waits).await.unwrap();
+        let closed = router.end_call(open, Err(RetryReason::Lost)).await;
+
+        let Ok(ForwardReply::CommandOutcome { all, .. }) = closed else { panic!("{closed:?}") };
+        let reply = |outcome| match outcome {
+            CommandOutcome::Reply(reply) => reply,
+            other => panic!("{other:?}"),
+        };
+        all.into_iter().map(reply).collect()
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
+    fn is_shared(lines: &[&str]) -> bool {
+        let words: Vec<Vec<&[u8]>> =
+            lines.iter().map(|line| line.split(' ').map(str::as_bytes).collect()).collect();
+        let commands = words.iter().map(|words| (kvorum_model::lookup(words[0]).unwrap(), Args::new(words)));
+        may_share_message(commands.clone(), commands.clone().any(|(spec, _)| spec.is_write()))
+    }
+
     /// Regression test: each command was judged alone, so the long reply to a read could be lost with a write of its list.
     #[test]
-    fn a_list_that_writes_and_reads_a_collection_travels_alone() {
-        let is_shared = |names: &[&str]| {
-            may_share_message(names.iter().map(|name| kvorum_model::lookup(name.as_bytes()).unwrap()))
-        };
-        assert!(is_shared(&["hget", "get"]) && is_shared(&["sadd", "set"]) && is_shared(&["get", "set"]));
-        assert!(!is_shared(&["hget", "sadd"]) && !is_shared(&["get", "sadd"]) && !is_shared(&["lpop"]));
+    fn a_list_that_writes_and_returns_data_travels_alone() {
+        assert!(is_shared(&["HGET h f", "GET k"]));
+        assert!(is_shared(&["SADD s m", "SET k v"]));
+
+        assert!(!is_shared(&["HGET h f", "SADD s m"]));
+        assert!(!is_shared(&["GET k", "SET k v"]));
+        assert!(!is_shared(&["SET k v GET"]));
+        assert!(!is_shared(&["LPOP l"]));
     }
 }

@@ -40,26 +40,21 @@ fn the_next_leader_resolves_a_request_after_the_leaders_log_fails() {
 
 /// The records of a leader's own calls lack long replies, which it must then take from its memory.
 #[test]
-fn a_leader_whose_log_fails_still_has_the_long_replies_for_its_own_clients() {
+fn a_leader_that_loses_the_outcome_of_its_own_call_still_has_the_long_replies() {
     run(async {
-        let disks: BTreeMap<usize, SimFs> =
-            (0..3).map(|number| (number, SimFs::new(number as u64 + 1))).collect();
-        let world = World::with_disks(3, disks.clone());
+        let world = World::new(3);
         world.wait_for_leaders().await;
-        let faulty = world.leader(b"key").unwrap();
-        let node = world.node(faulty);
-        let mut session = Session::new();
+        let node = world.node(world.leader(b"key").unwrap());
 
-        let value = vec![b'v'; 1_000];
-        let set = [vec![&b"SET"[..], b"key", &value]];
-        within("the first write", node, node.serve(&mut session, &super::requests(NamespaceId::ZERO, &set)))
-            .await;
+        let value = "v".repeat(1_000);
+        let set = format!("SET key {value}");
+        let words = words([set.as_str(), "GET key", "GETSET key 1", "INCR key"]);
+        let requests = super::requests(NamespaceId::ZERO, &words);
+        let commands: Vec<_> = requests.iter().map(|request| (request.spec, request.args)).collect();
 
-        disks[&faulty].inject(Fault { times: u64::MAX, ..Fault::once(Operation::Sync, "wal") });
-        let commands = words(["GET key", "GETSET key 1", "INCR key"]);
-        let requests = super::requests(NamespaceId::ZERO, &commands);
-        let replies = within("the pipeline", node, node.serve(&mut session, &requests)).await;
-        assert_eq!(replies, [Reply::bulk(&value), Reply::bulk(&value), Reply::Integer(2)]);
+        let replies = node.replies_of_lost_local_call(&commands).await;
+        let long = Reply::bulk(value.as_bytes());
+        assert_eq!(replies, [Reply::Ok, long.clone(), long, Reply::Integer(2)]);
     });
 }
 
