@@ -14,12 +14,19 @@ pub struct Commit {
     store: Store,
     sequence: Sequence,
     durability: Durability,
+    /// How long the writer must wait afterwards, because flushes or compactions are behind.
+    pause: Duration,
 }
 
 impl Commit {
     /// Creates a handle that waits until all writes up to `sequence` have reached `durability`.
     pub fn new(store: &Store, sequence: Sequence, durability: Durability) -> Commit {
-        Commit { store: store.clone(), sequence, durability }
+        Commit { store: store.clone(), sequence, durability, pause: Duration::ZERO }
+    }
+
+    /// Makes [`durable`](Commit::durable) resolve later by this time. See [`Store::pause_after`].
+    pub fn with_pause(self, pause: Duration) -> Commit {
+        Commit { pause, ..self }
     }
 
     /// Resolves when the writes are durable. Yields first, so that the writes of other ready tasks join the
@@ -28,6 +35,15 @@ impl Commit {
     ///
     /// Fails with [`Error::Unknown`], because the writes may still have taken effect.
     pub async fn durable(self) -> Result<()> {
+        self.make_durable().await?;
+        if !self.pause.is_zero() {
+            // The timer is boxed, because this future is part of every connection.
+            Box::pin(tokio::time::sleep(self.pause)).await;
+        }
+        Ok(())
+    }
+
+    async fn make_durable(&self) -> Result<()> {
         if self.is_done() {
             return Ok(());
         }
@@ -41,7 +57,7 @@ impl Commit {
         store.commit_at(self.sequence, self.durability).await.map_err(unknown)
     }
 
-    /// Like [`durable`](Commit::durable), but blocks the thread.
+    /// Like [`durable`](Commit::durable), but blocks the thread, and does not pause.
     pub fn wait(self) -> Result<()> {
         self.store.commit_at(self.sequence, self.durability).wait().map_err(unknown)
     }
@@ -49,8 +65,9 @@ impl Commit {
     /// Merges two commits into one that resolves only when both have resolved.
     pub fn later(self, other: Commit) -> Commit {
         let durability = self.durability.max(other.durability);
+        let pause = self.pause.max(other.pause);
         let later = if self.sequence >= other.sequence { self } else { other };
-        Commit { durability, ..later }
+        Commit { durability, pause, ..later }
     }
 
     /// Returns whether the writes are already durable.

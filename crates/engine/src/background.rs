@@ -1,4 +1,5 @@
-//! The background threads of a store: one syncs the log, one flushes memtables, and one compacts tables.
+//! The background threads of a store: one syncs the log, one flushes memtables, and one compacts tables. Further
+//! threads compact other trees while there is a backlog.
 
 use crate::error::{Error, Result};
 use crate::store::Shared;
@@ -27,7 +28,9 @@ impl Workers {
         let mut workers = Workers { threads: Vec::new() };
         let work =
             [("kvorum-log", keep_log as fn(&Shared)), ("kvorum-flush", flush), ("kvorum-compact", compact)];
-        for (name, work) in work {
+        let helpers =
+            std::iter::repeat_n(("kvorum-compact", help_compacting as fn(&Shared)), shared.jobs - 1);
+        for (name, work) in work.into_iter().chain(helpers) {
             let shared = Arc::clone(shared);
             let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || work(&shared));
             workers
@@ -100,23 +103,33 @@ fn flush(shared: &Shared) {
 pub(crate) fn turn(shared: &Shared) -> Result<bool> {
     let flushed = shared.flush_some()?;
     if flushed {
-        shared.open_level_0();
         shared.signals.compaction_wanted();
+        // The first compaction thread may be busy for a long time.
+        shared.signals.help_wanted();
     }
     shared.files.graveyard.sweep(&*shared.parts.fs);
     Ok(flushed)
 }
 
 fn compact(shared: &Shared) {
+    run_compactions(shared, || shared.signals.await_compaction(COMPACTION_TURN), Shared::compact_some);
+}
+
+fn help_compacting(shared: &Shared) {
+    run_compactions(shared, || shared.signals.await_help(), Shared::help_compacting);
+}
+
+/// Calls `compact_one` whenever `await_work` returns `true`, until the store closes.
+fn run_compactions(shared: &Shared, await_work: impl Fn() -> bool, compact_one: fn(&Shared) -> Result<bool>) {
     let mut back_off = BACK_OFF_MIN;
-    while shared.signals.await_compaction(COMPACTION_TURN) {
-        match shared.compact_some() {
+    while await_work() {
+        match compact_one(shared) {
             Ok(more) => {
                 back_off = BACK_OFF_MIN;
-                shared.note_debt();
                 shared.files.graveyard.sweep(&*shared.parts.fs);
                 if more {
                     shared.signals.compaction_wanted();
+                    shared.signals.help_wanted();
                     // A flush may have waited for level 0 to become smaller.
                     shared.signals.flush_wanted();
                 }

@@ -5,6 +5,7 @@
 //! freed.
 
 use crate::compaction::{Rewritten, sync_dirs};
+use crate::disk::Loan;
 use crate::error::{Error, Result};
 use crate::memtable::Memtable;
 use crate::mutations::{Mutation, is_mutated};
@@ -13,9 +14,15 @@ use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
 use crate::types::{Durability, Sequence, Version};
 use crate::version::{Change, FloorKind, Levels};
-use std::collections::BTreeSet;
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+
+/// A flush of many trees is divided into steps of at most this many, and of about this size or an eighth of the write
+/// buffers. Each step frees its memory, so writes need not wait for the last tree.
+const STEP_TREES_MAX: usize = 256;
+const STEP_BYTES_MIN: u64 = 64 << 20;
 
 /// One tree's share of a flush.
 struct Part<'a> {
@@ -29,14 +36,6 @@ struct Part<'a> {
 }
 
 impl Shared {
-    /// Reports the compaction debt, the size of the largest level 0, to admission control.
-    pub(crate) fn note_debt(&self) {
-        let level_0 = |tree: Arc<TreeState>| {
-            tree.sources.load().levels.level(0).iter().map(|table| table.meta.file_bytes).sum::<u64>()
-        };
-        self.stall.set_debt(self.tree_states().into_iter().map(level_0).max().unwrap_or(0));
-    }
-
     /// Flushes all current memtables.
     pub(crate) fn flush_all(&self) -> Result<()> {
         self.flush_trees(&self.tree_states())
@@ -51,10 +50,35 @@ impl Shared {
         if chosen.is_empty() {
             return Ok(false);
         }
-        let flushed = self.flush_trees(&chosen);
-        self.disk.note_flush(flushed.as_ref().is_err_and(Error::is_full));
-        flushed.inspect_err(|error| self.ballast.want_after(error))?;
+
+        let mut rest = &chosen[..];
+        while !rest.is_empty() {
+            let step = rest.split_off(..self.step_length(rest)).expect("a step is part of the trees");
+            let flushed = self.flush_trees(step);
+            self.disk.note_flush(flushed.as_ref().is_err_and(Error::is_full));
+            flushed.inspect_err(|error| self.ballast.want_after(error))?;
+            step.iter().for_each(|tree| open_level_0(tree));
+        }
         Ok(true)
+    }
+
+    /// Returns how many of the leading trees are flushed together.
+    fn step_length(&self, trees: &[Arc<TreeState>]) -> usize {
+        let step_bytes = (self.settings.write_budget_bytes() / 8).max(STEP_BYTES_MIN);
+        let mut bytes = 0;
+        let mut length = 0;
+        for tree in trees.iter().take(STEP_TREES_MAX) {
+            if bytes >= step_bytes && length >= self.flush_threads() {
+                break;
+            }
+            bytes += tree.memtables_summary().bytes;
+            length += 1;
+        }
+        length
+    }
+
+    fn flush_threads(&self) -> usize {
+        (self.jobs / 2).max(1)
     }
 
     fn choose(&self) -> Vec<Arc<TreeState>> {
@@ -124,6 +148,7 @@ impl Shared {
         let begun = self.parts.clock.monotonic();
         let (sealed, mut parts) = self.seal(trees, at_seal);
         let Some(last) = parts.iter().map(|part| part.upto).max() else { return Ok(sealed) };
+        self.stall.flush_begins(begun);
         if !is_mutated(Mutation::TableBeforeLog) {
             self.log.commit(last, Durability::Synced).wait()?;
         }
@@ -132,10 +157,7 @@ impl Shared {
             self.floors_rose();
         }
 
-        let mut loan = self.disk.lend_to_flush();
-        for part in &mut parts {
-            part.written = Some(self.write_memtables(&part.tree, &part.memtables, part.upto, &mut loan)?);
-        }
+        let _loans = self.write_parts(&mut parts)?;
         if !is_mutated(Mutation::TableFolderNotSynced) {
             sync_dirs(&self.files, parts.iter().flat_map(|part| &part.written).flat_map(Rewritten::files))?;
         }
@@ -152,10 +174,43 @@ impl Shared {
         self.counters.flushed_bytes.fetch_add(flushed_bytes, Relaxed);
         self.rate_limiter.charge(flushed_bytes, self.parts.clock.monotonic());
         self.counters.flushes.fetch_add(1, Relaxed);
-        self.note_debt();
+        parts.iter().for_each(|part| self.note_backlog(&part.tree));
         self.stall.flushed(bytes, self.parts.clock.monotonic().saturating_sub(begun));
         self.log.release_below(needed_from)?;
         Ok(sealed)
+    }
+
+    /// Writes the tables of all parts, on several threads if there are several parts. The loans must be kept until the
+    /// flush has ended.
+    fn write_parts<'f>(&'f self, parts: &mut [Part<'f>]) -> Result<Vec<Loan<'f>>> {
+        let helpers = self.flush_threads().min(parts.len()) - 1;
+        let waiting = Mutex::new(parts.iter_mut());
+        let next_part = || waiting.lock().next();
+        let write_some = || {
+            let mut loan = self.disk.lend_to_flush();
+            while let Some(part) = next_part() {
+                part.written =
+                    Some(self.write_memtables(&part.tree, &part.memtables, part.upto, &mut loan)?);
+            }
+            Ok(loan)
+        };
+        if helpers == 0 {
+            return Ok(vec![write_some()?]);
+        }
+
+        std::thread::scope(|scope| {
+            // If a thread cannot be started, the others do its work.
+            let spawn = |_| {
+                std::thread::Builder::new().name("kvorum-flush".into()).spawn_scoped(scope, write_some).ok()
+            };
+            let threads: Vec<_> = (0..helpers).filter_map(spawn).collect();
+
+            let mut loans = vec![write_some()];
+            for thread in threads {
+                loans.push(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+            }
+            loans.into_iter().collect()
+        })
     }
 
     /// Seals the trees' memtables and collects what is to be flushed.
@@ -192,9 +247,10 @@ impl Shared {
         if is_mutated(Mutation::OtherTreesForgotten) {
             return next;
         }
+        let flushed: HashMap<_, _> = flushed.iter().map(|part| (part.tree.id, part)).collect();
         let unflushed = self.tree_states().into_iter().filter_map(|tree| {
             let sources = tree.sources.load();
-            let part = flushed.iter().find(|part| part.tree.id == tree.id);
+            let part = flushed.get(&tree.id);
             let kept = |m: &&Arc<dyn Memtable>| {
                 part.is_none_or(|part| !part.memtables.iter().any(|f| Arc::ptr_eq(f, m)))
             };
@@ -229,6 +285,15 @@ impl Shared {
             }
             next
         });
+    }
+}
+
+/// Opens new tables before readers need them, because some readers must not block.
+fn open_level_0(tree: &TreeState) {
+    for file in tree.sources.load().levels.level(0) {
+        if let Err(error) = file.table().map(drop) {
+            tracing::warn!(%error, "cannot open a new table; reads that need it will fail");
+        }
     }
 }
 

@@ -57,6 +57,10 @@
 //! # }
 //! ```
 //!
+//! When writes arrive faster than flushes and compactions can absorb them, the store limits their rate.
+//! [`Store::write_waiting`] then pauses after each write, and [`Store::write`] returns `Busy` if it is too far ahead.
+//! Asynchronous callers use [`Store::pause_after`].
+//!
 //! A write can be **late**: its version may be lower than existing versions of its key. It can be
 //! **retracted** ([`Batch::retract`]), which undoes exactly that key and version. A whole tree can be
 //! **cleared** up to a version in constant time ([`Batch::clear`]). [`Batch::note`] stores opaque bytes under
@@ -165,6 +169,7 @@ mod mutations;
 mod objects;
 mod options;
 mod output;
+mod pacer;
 mod panics;
 mod prefetch;
 mod rate_limiter;

@@ -20,6 +20,16 @@ const PROCESS_BYTES: u64 = 104 << 20;
 /// setting. A small setting is exceeded instead, because a store without a cache would be useless.
 const PROCESS_EIGHTHS_MAX: u64 = 3;
 
+/// The maximum target size of level 0, regardless of the write buffers, because every lookup searches that
+/// level.
+const LEVEL_0_BYTES_MAX: u64 = 128 << 20;
+/// By default, there is one background job for this much of the memory budget, and at most `JOBS_MAX`.
+const MEMORY_BYTES_PER_JOB: u64 = 128 << 20;
+const JOBS_MAX: usize = 32;
+/// The number of background jobs whose working memory `PROCESS_BYTES` includes, and the allowance for each further one.
+const JOBS_INCLUDED: usize = 2;
+const JOB_BYTES: u64 = 16 << 20;
+
 /// The configuration of a store. Sizes are in bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -29,9 +39,11 @@ pub struct Settings {
     /// - A quarter for the write buffers ([`Settings::write_buffer_bytes`]).
     /// - A sixteenth for the log's two buffers.
     /// - 104 MiB, but at most three eighths, for the program itself: threads, connections, flushes,
-    ///   compactions, and memory that the allocator retains.
+    ///   compactions, and memory that the allocator retains. Each [background job](Settings::background_jobs) beyond
+    ///   the second adds 16 MiB.
     /// - The rest, 80 MiB by default, for the caches. Up to seven tenths of this hold hot objects: keys that
-    ///   have been read, with their newest values, up to 4 KiB each. The remainder holds blocks, indexes and filters.
+    ///   have been read, with their newest values, up to 4 KiB each. Up to three quarters hold the indexes and
+    ///   filters of tables. The remainder holds blocks.
     ///
     /// A budget below about 128 MiB is exceeded, because the program needs about 50 MiB even with few
     /// connections.
@@ -71,6 +83,9 @@ pub struct Settings {
     /// unlimited. Flushes count towards the limit but never wait. Compactions wait, unless the backlog is so
     /// large that writes would soon be throttled.
     pub background_bytes_per_second: u64,
+    /// The number of trees that are compacted at once when there is a backlog. Half as many are flushed at once. `None`:
+    /// three for every four cores and at least two, but only one for each 128 MiB of [`Settings::memory_bytes`].
+    pub background_jobs: Option<usize>,
     /// The number of table and blob files that are kept open for reading. Default 512.
     pub open_files_max: usize,
     /// Identifies the keys that are purge markers. Default `None`: there are no markers, and the data that
@@ -149,6 +164,7 @@ impl Default for Settings {
             filter_bits_per_key: 10,
             compression: true,
             background_bytes_per_second: 0,
+            background_jobs: None,
             open_files_max: 512,
             purge: None,
             sections: None,
@@ -194,6 +210,27 @@ impl Settings {
         self.wal_bytes_max.max(self.write_budget_bytes()) / 2
     }
 
+    /// Returns the size at which level 0 is compacted. Each such compaction rewrites most of the level below, so a larger
+    /// level 0 reduces write amplification.
+    pub(crate) fn level_0_bytes(&self) -> u64 {
+        (self.write_budget_bytes() * 2).min(LEVEL_0_BYTES_MAX)
+    }
+
+    /// Returns the number of compactions that may run at once. Asks the operating system for the number of cores.
+    pub(crate) fn jobs(&self) -> usize {
+        if let Some(jobs) = self.background_jobs {
+            return jobs.clamp(1, JOBS_MAX);
+        }
+        // A simulation must not depend on the machine.
+        if !self.background_threads {
+            return 1;
+        }
+
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let by_memory = usize::try_from(self.memory_bytes / MEMORY_BYTES_PER_JOB).unwrap_or(usize::MAX);
+        (cores * 3 / 4).max(2).min(by_memory).clamp(1, JOBS_MAX)
+    }
+
     /// Returns the size at which a single memtable is sealed.
     pub(crate) fn memtable_limit_bytes(&self) -> u64 {
         let half = self.write_budget_bytes() / 2;
@@ -205,7 +242,8 @@ impl Settings {
     pub(crate) fn cache_bytes(&self) -> u64 {
         let others = self.write_budget_bytes()
             + self.memory_bytes / LOG_PART
-            + PROCESS_BYTES.min(self.memory_bytes / 8 * PROCESS_EIGHTHS_MAX);
+            + PROCESS_BYTES.min(self.memory_bytes / 8 * PROCESS_EIGHTHS_MAX)
+            + self.jobs().saturating_sub(JOBS_INCLUDED) as u64 * JOB_BYTES;
         self.memory_bytes.saturating_sub(others).max(1 << 16)
     }
 

@@ -10,6 +10,8 @@ pub(crate) struct Signals {
     changed: Condvar,
     /// Wakes only the thread that maintains the log, which is needed much more often than the others.
     log_changed: Condvar,
+    /// Wakes one of the threads that help with compactions.
+    help_changed: Condvar,
 }
 
 #[derive(Default)]
@@ -17,6 +19,7 @@ struct Wanted {
     log: bool,
     flush: bool,
     compact: bool,
+    help: bool,
     stop: bool,
 }
 
@@ -42,10 +45,16 @@ impl Signals {
         }
     }
 
+    pub(crate) fn help_wanted(&self) {
+        self.wanted.lock().help = true;
+        self.help_changed.notify_one();
+    }
+
     pub(crate) fn stop(&self) {
         self.wanted.lock().stop = true;
         self.changed.notify_all();
         self.log_changed.notify_all();
+        self.help_changed.notify_all();
     }
 
     /// Sleeps for `time`. Returns `false` early if the store closes.
@@ -76,6 +85,14 @@ impl Signals {
         let mut wanted = self.wanted.lock();
         let _ = self.changed.wait_while_for(&mut wanted, |wanted| !wanted.stop && !wanted.compact, time);
         wanted.compact = false;
+        !wanted.stop
+    }
+
+    /// Waits until a further compaction is requested. Returns `false` if the store closes.
+    pub(crate) fn await_help(&self) -> bool {
+        let mut wanted = self.wanted.lock();
+        self.help_changed.wait_while(&mut wanted, |wanted| !wanted.stop && !wanted.help);
+        wanted.help = false;
         !wanted.stop
     }
 }

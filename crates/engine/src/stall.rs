@@ -1,7 +1,12 @@
-//! Throttles and then rejects writes as the memtables fill up, or as compaction falls behind.
+//! Limits the rate of writes to what flushes and compactions sustain, and rejects writes while the write buffers are
+//! full.
+//!
+//! Both limits fall gradually, as the write buffers fill up and as the backlog of compaction grows. The rate therefore
+//! settles where the background work keeps up, before anything is full.
 
 use crate::error::{Error, Result};
 use crate::options::{Clock, Settings};
+use crate::pacer::{Limit, Pacer};
 use parking_lot::{Condvar, Mutex};
 use std::sync::atomic::{
     AtomicU64,
@@ -16,16 +21,12 @@ const FLUSH_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// The longest time that a rejected writer is asked to wait.
 const RETRY_MAX: Duration = Duration::from_millis(50);
 const RETRY_MIN: Duration = Duration::from_micros(200);
-/// Writes are throttled once the compaction debt, the size of a tree's level 0, reaches this multiple of the
-/// total memory budget for memtables.
-const DEBT_SLOW: u64 = 4;
-/// Compaction ignores its rate limit once the compaction debt, the size of a tree's level 0, reaches this
-/// multiple of the total memory budget for memtables. This is above the size that triggers a compaction.
-const DEBT_URGENT: u64 = 3;
-/// Throttling is strongest once a tree's level 0 reaches this multiple of the memory budget for memtables.
-const DEBT_MOST: u64 = 16;
-/// The minimum write rate under throttling, as a percentage of the flush throughput.
-const ROOM_PERCENT_MIN: u64 = 5;
+/// Writes may be ahead of their rate by this part of the write buffers.
+const TOLERANCE_PART: u64 = 16;
+/// The lowest rate that a shortage of memory causes, as a fraction of the flush throughput.
+const ROOM_MIN: f64 = 1.0 / 64.0;
+/// The value of [`Stall::backlog_bytes_per_second`] while the backlog does not limit writes.
+const UNLIMITED: u64 = u64::MAX;
 
 pub(crate) struct Stall {
     /// Bytes in memtables, sealed ones included.
@@ -37,13 +38,14 @@ pub(crate) struct Stall {
     /// The memory usage at which writes are rejected.
     limit: u64,
     flush_bytes_per_second: AtomicU64,
-    /// The time at which the next throttled write is allowed, in nanoseconds of the store's clock.
-    next_due: AtomicU64,
+    /// The time at which the last flush began, in nanoseconds, or `u64::MAX` if it has succeeded.
+    flush_begun: AtomicU64,
+    /// The rate of writes that the backlog of compaction allows.
+    backlog_bytes_per_second: AtomicU64,
+    pacer: Pacer,
     refused: AtomicU64,
-    /// The time of the first refusal for full memtables since memory was last freed, in nanoseconds, or 0.
+    /// The time of the first refusal for full memtables since the last progress, in nanoseconds, or 0.
     blocked_since: AtomicU64,
-    /// The size of the largest level 0, in bytes.
-    debt: AtomicU64,
     longest_pause_micros: AtomicU64,
     turn: Mutex<()>,
     freed: Condvar,
@@ -62,10 +64,11 @@ impl Stall {
             slow_from: budget - budget / 4,
             limit: budget,
             flush_bytes_per_second: AtomicU64::new(FLUSH_BYTES_PER_SECOND),
-            next_due: AtomicU64::new(0),
+            flush_begun: AtomicU64::new(u64::MAX),
+            backlog_bytes_per_second: AtomicU64::new(UNLIMITED),
+            pacer: Pacer::new(budget / TOLERANCE_PART),
             refused: AtomicU64::new(0),
             blocked_since: AtomicU64::new(0),
-            debt: AtomicU64::new(0),
             longest_pause_micros: AtomicU64::new(0),
             turn: Mutex::default(),
             freed: Condvar::new(),
@@ -74,69 +77,64 @@ impl Stall {
         }
     }
 
-    /// Admits or rejects a write of this size.
-    pub(crate) fn admit(&self, bytes: u64, clock: &dyn Clock) -> Result<()> {
-        let (used, debt) = (self.used.load(Relaxed), self.debt.load(Relaxed));
-        if self.is_slow(used, debt) { self.rate_limiter(used, debt, bytes, clock) } else { Ok(()) }
+    /// Checks whether a write of this size would be admitted now, without reserving anything.
+    #[inline]
+    pub(crate) fn check(&self, bytes: u64, clock: &dyn Clock) -> Result<()> {
+        self.limit_now(clock).map_or(Ok(()), |limit| self.check_within(bytes, limit))
     }
 
-    /// Checks whether a write would be admitted now, without reserving anything.
-    pub(crate) fn admission(&self, clock: &dyn Clock) -> Result<()> {
-        let used = self.used.load(Relaxed);
-        if !self.is_slow(used, self.debt.load(Relaxed)) {
-            return Ok(());
+    fn check_within(&self, bytes: u64, limit: Limit) -> Result<()> {
+        if self.used() >= self.limit {
+            _ = self.blocked_since.compare_exchange(0, nanos(limit.now), Relaxed, Relaxed);
+            return Err(busy(RETRY_MAX / 4));
         }
-        self.due(used, 0, now_nanos(clock)).map(drop)
+        self.pacer.wait_before(bytes, limit).map_or(Ok(()), |wait| Err(busy(wait)))
     }
 
-    /// Accounts for a write that cannot be retried. Other writes are delayed correspondingly longer.
-    pub(crate) fn admitted(&self, bytes: u64, clock: &dyn Clock) {
-        let (used, debt) = (self.used.load(Relaxed), self.debt.load(Relaxed));
-        if self.is_slow(used, debt) {
-            let from = self.next_due.load(Relaxed).max(now_nanos(clock));
-            self.next_due.store(from.saturating_add(self.cost_nanos(used, debt, bytes)), Relaxed);
+    /// Counts a write that was accepted.
+    #[inline]
+    pub(crate) fn charge(&self, bytes: u64, clock: &dyn Clock) {
+        if let Some(limit) = self.limit_now(clock) {
+            self.pacer.charge(bytes, limit);
         }
     }
 
-    /// Returns whether writes would soon be throttled because of the compaction backlog.
-    pub(crate) fn is_backlog_urgent(&self) -> bool {
-        self.used.load(Relaxed) >= self.slow_from || self.debt.load(Relaxed) >= self.limit * DEBT_URGENT
+    /// Returns how long a writer should pause after it has written `bytes`.
+    #[inline]
+    pub(crate) fn pause_after(&self, bytes: u64, clock: &dyn Clock) -> Duration {
+        self.limit_now(clock).map_or(Duration::ZERO, |limit| self.pacer.pause_after(bytes, limit))
     }
 
-    fn is_slow(&self, used: u64, debt: u64) -> bool {
-        used >= self.slow_from || debt >= self.limit * DEBT_SLOW
-    }
-
-    /// Throttles writes to the flush throughput, and further as memory fills up or compaction falls behind.
-    fn rate_limiter(&self, used: u64, debt: u64, bytes: u64, clock: &dyn Clock) -> Result<()> {
-        let now = self.due(used, bytes, now_nanos(clock))?;
-        self.next_due.store(now.saturating_add(self.cost_nanos(used, debt, bytes)), Relaxed);
-        Ok(())
-    }
-
-    /// Returns `now` if the next throttled write is due, and `Busy` otherwise.
-    fn due(&self, used: u64, bytes: u64, now: u64) -> Result<u64> {
-        if used >= self.limit {
-            _ = self.blocked_since.compare_exchange(0, now, Relaxed, Relaxed);
-            return Err(busy(self.flush_nanos(used - self.limit + bytes)));
+    /// Returns the rate to which writes are limited, if any.
+    #[inline]
+    pub(crate) fn limit_now(&self, clock: &dyn Clock) -> Option<Limit> {
+        let backlog_rate = self.backlog_bytes_per_second.load(Relaxed);
+        let used = self.used();
+        if backlog_rate == UNLIMITED && used < self.slow_from {
+            return None;
         }
-        let due = self.next_due.load(Relaxed);
-        if due > now { Err(busy(due - now)) } else { Ok(now) }
+
+        let now = clock.monotonic();
+        let memory_rate = if used < self.slow_from { f64::MAX } else { self.rate_for_memory(used, now) };
+        Some(Limit { bytes_per_second: memory_rate.min(backlog_rate as f64), now })
     }
 
-    /// Returns the time by which a write of this size delays subsequent writes.
-    fn cost_nanos(&self, used: u64, debt: u64, bytes: u64) -> u64 {
-        let percent = |left: u64, of: u64| (left * 100 / of.max(1)).clamp(ROOM_PERCENT_MIN, 100);
-        let memory = percent(self.limit.saturating_sub(used), self.limit - self.slow_from);
-        let (slow, most) = (self.limit * DEBT_SLOW, self.limit * DEBT_MOST);
-        let disk = percent(most.saturating_sub(debt), most - slow);
-        self.flush_nanos(bytes).saturating_mul(100) / memory.min(disk)
+    /// Returns the flush throughput, and less as the memory fills up. The rate is lowest while there is still room for
+    /// writes that are ahead of it.
+    fn rate_for_memory(&self, used: u64, now: Duration) -> f64 {
+        let full = self.limit - 2 * self.limit / TOLERANCE_PART;
+        let room = full.saturating_sub(used) as f64 / (full - self.slow_from) as f64;
+
+        // A flush that takes longer than expected shows that the estimate is too high.
+        let running = now.saturating_sub(Duration::from_nanos(self.flush_begun.load(Relaxed)));
+        let rate_so_far = self.flush_from as f64 / running.as_secs_f64();
+        let flush_rate = rate_so_far.min(self.flush_bytes_per_second.load(Relaxed) as f64);
+        flush_rate * room.max(ROOM_MIN)
     }
 
-    /// Returns the estimated time to flush `bytes`.
-    fn flush_nanos(&self, bytes: u64) -> u64 {
-        let rate = self.flush_bytes_per_second.load(Relaxed);
-        u64::try_from(u128::from(bytes) * 1_000_000_000 / u128::from(rate)).unwrap_or(u64::MAX)
+    /// Returns whether writes are slowed down because the write buffers are nearly full.
+    pub(crate) fn is_short_of_memory(&self) -> bool {
+        self.used() >= self.slow_from
     }
 
     /// Adds to the memory usage. Returns whether a flush is needed.
@@ -191,7 +189,7 @@ impl Stall {
         }
         match self.blocked_since.load(Relaxed) {
             0 => Duration::ZERO,
-            since => Duration::from_nanos(now_nanos(clock).saturating_sub(since)),
+            since => clock.monotonic().saturating_sub(Duration::from_nanos(since)),
         }
     }
 
@@ -199,9 +197,16 @@ impl Stall {
         Duration::from_micros(self.longest_pause_micros.load(Relaxed))
     }
 
-    /// Records the size of the largest level 0.
-    pub(crate) fn set_debt(&self, bytes: u64) {
-        if bytes < self.debt.swap(bytes, Relaxed) {
+    /// Records that the work for which the flushes are waiting has advanced, so the device has not stalled.
+    pub(crate) fn note_progress(&self) {
+        self.blocked_since.store(0, Relaxed);
+    }
+
+    /// Sets the rate of writes that the backlog of compaction allows.
+    pub(crate) fn set_backlog_limit(&self, bytes_per_second: Option<u64>) {
+        let rate = bytes_per_second.map_or(UNLIMITED, |rate| rate.max(1));
+        let former = self.backlog_bytes_per_second.swap(rate, Relaxed);
+        if rate / 2 > former {
             self.eased();
         }
     }
@@ -226,21 +231,31 @@ impl Stall {
         self.refused.load(Relaxed)
     }
 
-    /// Updates the estimate of the flush throughput.
+    pub(crate) fn flush_begins(&self, now: Duration) {
+        self.flush_begun.store(nanos(now), Relaxed);
+    }
+
+    /// Updates the estimate of the flush throughput. A small flush counts little, because its time is mostly that of its
+    /// syncs.
     pub(crate) fn flushed(&self, bytes: u64, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
-        let rate = (bytes.saturating_mul(1_000_000) / micros).max(FLUSH_BYTES_PER_SECOND_MIN);
-        let before = self.flush_bytes_per_second.load(Relaxed);
-        self.flush_bytes_per_second.store((before * 3 + rate) / 4, Relaxed);
+        let former = self.flush_bytes_per_second.load(Relaxed) as f64;
+        let former_bytes = self.flush_from as f64 / 2.0;
+        self.flush_begun.store(u64::MAX, Relaxed);
+
+        let seconds = former_bytes / former + took.as_secs_f64();
+        let rate = ((former_bytes + bytes as f64) / seconds).min(2.0 * former);
+        // The upper bound keeps the rate finite on a simulated device, which takes no time.
+        let rate = (rate as u64).clamp(FLUSH_BYTES_PER_SECOND_MIN, 1 << 40);
+        self.flush_bytes_per_second.store(rate, Relaxed);
     }
 }
 
-fn now_nanos(clock: &dyn Clock) -> u64 {
-    u64::try_from(clock.monotonic().as_nanos()).unwrap_or(u64::MAX)
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn busy(nanos: u64) -> Error {
-    Error::Busy { retry_after: Duration::from_nanos(nanos).clamp(RETRY_MIN, RETRY_MAX) }
+fn busy(wait: Duration) -> Error {
+    Error::Busy { retry_after: wait.clamp(RETRY_MIN, RETRY_MAX) }
 }
 
 #[cfg(test)]
@@ -259,43 +274,40 @@ mod tests {
         }
     }
 
+    fn small_stall() -> Stall {
+        Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::of_server() })
+    }
+
     #[test]
     fn writes_are_slowed_before_they_are_refused() {
-        let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::of_server() });
+        let stall = small_stall();
         let clock = ManualClock(AtomicU64::new(1));
         assert!(!stall.add(stall.flush_from - 1));
-        assert!(stall.add(1), "from half on something is flushed");
+        assert!(stall.add(1), "flushing begins at half of the write buffers");
+        let rate = || stall.limit_now(&clock).map(|limit| limit.bytes_per_second as u64);
+        assert_eq!(rate(), None);
+
         stall.add(stall.slow_from - stall.flush_from);
-        assert!(stall.rate_limiter(stall.used(), 0, 1000, &clock).is_ok());
-        let Err(Error::Busy { retry_after }) = stall.rate_limiter(stall.used(), 0, 1000, &clock) else {
-            panic!("the second comes too soon")
-        };
-        clock.0.fetch_add(u64::try_from(retry_after.as_nanos()).unwrap(), Relaxed);
-        assert!(
-            stall.rate_limiter(stall.used(), 0, 1000, &clock).is_ok(),
-            "a write that waited as told is taken"
-        );
+        assert_eq!(rate(), Some(FLUSH_BYTES_PER_SECOND));
+        stall.add(stall.limit / 8);
+        assert!(rate() < Some(FLUSH_BYTES_PER_SECOND / 2));
+        assert!(stall.check(10_000, &clock).is_ok());
+
+        stall.add(stall.limit / 8);
         clock.0.fetch_add(1 << 40, Relaxed);
-        assert!(matches!(stall.rate_limiter(stall.limit, 0, 1000, &clock), Err(Error::Busy { .. })));
+        assert!(matches!(stall.check(1, &clock), Err(Error::Busy { .. })));
     }
 
     #[test]
     fn a_writer_that_cannot_retry_delays_the_others() {
-        let stall = Stall::new(&Settings { memory_bytes: 4 << 20, ..Settings::of_server() });
+        let stall = small_stall();
         let clock = ManualClock(AtomicU64::new(1));
         stall.add(stall.slow_from);
-        assert!(stall.admission(&clock).is_ok());
-        assert!(stall.admission(&clock).is_ok(), "asking takes nothing");
-        let wait = |writes: u64| {
-            (0..writes).for_each(|_| stall.admitted(10_000, &clock));
-            stall.next_due.load(Relaxed)
-        };
-        let (one, three) = (wait(1), wait(2));
-        assert!(one > 1 && three - 1 == (one - 1) * 3, "each one counts: {one}, {three}");
-        assert!(matches!(stall.admission(&clock), Err(Error::Busy { .. })));
-        clock.0.store(three, Relaxed);
-        assert!(stall.admission(&clock).is_ok());
-        stall.add(stall.limit);
-        assert!(matches!(stall.admission(&clock), Err(Error::Busy { .. })));
+        assert!((0..100).all(|_| stall.check(10_000, &clock).is_ok()), "a check reserves nothing");
+
+        (0..100).for_each(|_| stall.charge(10_000, &clock));
+        let Err(Error::Busy { retry_after }) = stall.check(10_000, &clock) else { panic!("it is too early") };
+        clock.0.fetch_add(nanos(retry_after) + 1, Relaxed);
+        assert!(stall.check(10_000, &clock).is_ok(), "a write that has waited as told is accepted");
     }
 }

@@ -90,6 +90,8 @@ pub struct StoreStats {
     pub wal_pinned_by: Option<(Arc<str>, Sequence)>,
     /// The number of writes that were rejected as `Busy`.
     pub refused_writes: u64,
+    /// The rate to which writes are limited because flushes or compactions are behind, if they are.
+    pub write_limit_bytes_per_second: Option<u64>,
     /// The longest delay of a write in [`Store::write_waiting`].
     pub longest_pause: Duration,
     /// The number of distinct sequences that snapshots hold.
@@ -148,6 +150,7 @@ fn figures(shared: &Shared) -> StoreStats {
     let cache = shared.files.cache.stats();
     let object_bytes = shared.files.cache.object_bytes();
     let counters = &shared.counters;
+    let limit = shared.stall.limit_now(&*shared.parts.clock);
     StoreStats {
         visible: shared.visible(),
         synced: shared.log.synced(),
@@ -169,6 +172,7 @@ fn figures(shared: &Shared) -> StoreStats {
         wal_next_bytes: usage.next_segment_bytes,
         obsolete_bytes: shared.files.graveyard.obsolete_bytes(),
         refused_writes: shared.stall.refused(),
+        write_limit_bytes_per_second: limit.map(|limit| limit.bytes_per_second as u64),
         longest_pause: shared.stall.longest_pause(),
         snapshots: shared.snapshots.sequences().len() as u64,
         oldest_snapshot_age: shared.snapshots.oldest().map(|taken| now.saturating_sub(taken)),

@@ -15,6 +15,7 @@ const SIZES: Sizes = Sizes {
     level_0_bytes: 1000,
     table_bytes: 400,
     idle: false,
+    aim: super::strategy::Aim::Any,
     garbage_min: GARBAGE_MIN,
     step_bytes: u64::MAX,
 };

@@ -39,6 +39,7 @@ impl ChoiceInputs {
                 .map(|file| file.skipped.load(Relaxed) / SKIPPED_ENTRIES_MIN)
                 .sum(),
             idle: sizes.idle,
+            aim: sizes.aim,
             garbage_min: sizes.garbage_min,
         }
     }
@@ -118,8 +119,7 @@ impl CompactionContext {
     }
 
     pub(super) fn shape(&self) -> Shape<'_> {
-        let level = |level: usize| self.sources.levels.level(level).iter().map(|file| &file.meta).collect();
-        Shape { levels: std::array::from_fn(level) }
+        Shape::of(&self.sources.levels)
     }
 
     pub(super) fn choose(

@@ -1,11 +1,12 @@
-//! Finds the tree that needs a compaction, and runs the one that the strategy has chosen.
+//! Runs the compaction that the strategy has chosen for a tree.
 
 use super::context::{CompactionContext, rules_for};
+use super::estimate::relief;
 use super::garbage::GARBAGE_MIN;
 use super::replace::Removed;
 use super::rewrite::{Layout, Rewritten, Sink};
-use super::state::{ChoiceInputs, State};
-use super::strategy::{Choice, Shape, Sizes, debt};
+use super::state::{ChoiceInputs, TreeCompactions};
+use super::strategy::{Aim, Choice, Sizes};
 use super::throttle::Throttle;
 use crate::disk::EASE_MAX;
 use crate::error::{Error, Result};
@@ -15,6 +16,7 @@ use crate::store::Shared;
 use crate::tree::{Sources, TreeState};
 use crate::types::{Space, Version};
 use crate::version::{Change, FloorKind, LEVELS, Levels, TableFile};
+use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
@@ -23,74 +25,58 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 /// of the disk's reserve without freeing anything, and the other half must have space to merge into one such table.
 const FILE_BYTES: u64 = 16 << 20;
 const FILE_PART: u64 = 32;
-/// The maximum target size of level 0, regardless of the write buffers, because every lookup searches that
-/// level.
-const LEVEL_0_BYTES_MAX: u64 = 128 << 20;
-/// The number of tables in level 0 at which a tree's flushes wait. Writes then slow down to the rate that
-/// compaction sustains.
-const LEVEL_0_TABLES_STOP: usize = 32;
-/// The size of level 0 at which flushes wait, as a multiple of its target size.
-const LEVEL_0_TARGETS_STOP: u64 = 12;
 
-/// The maximum number of tables for which a garbage baseline is remembered: the estimated garbage that the
-/// compaction which wrote the table could not drop. Forgetting a baseline costs a compaction that drops
-/// nothing.
-const BASELINES_MAX: usize = 4096;
+/// The circumstances of a compaction.
+#[derive(Clone, Copy)]
+pub(super) struct Job {
+    /// See [`Sizes::idle`].
+    pub(super) idle: bool,
+    pub(super) aim: Aim,
+    /// Whether to wait for the compactions of other threads, instead of postponing this one.
+    pub(super) waits: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    NotNeeded,
+    /// Another compaction has the tree, or the disk space. Its thread looks for more work when it ends.
+    Postponed,
+    Compacted,
+}
+
+/// The right to use the free disk space, together with other compactions or alone.
+pub(super) enum SpaceGuard<'s> {
+    Shared { _guard: RwLockReadGuard<'s, ()> },
+    Exclusive { _guard: RwLockWriteGuard<'s, ()> },
+}
 
 impl Shared {
-    /// Runs one compaction if a tree needs it. Returns whether there may be more to do.
-    pub(crate) fn compact_some(&self) -> Result<bool> {
-        self.compact_next(false)
-    }
-
-    /// Like [`Shared::compact_some`], but also runs compactions that are not urgent.
-    pub(crate) fn settle_some(&self) -> Result<bool> {
-        let _hurry = self.compactions.hurry.register_waiter();
-        self.compact_next(true)
-    }
-
-    fn compact_next(&self, settle: bool) -> Result<bool> {
-        if !self.may_compact_now()? {
-            return Ok(false);
-        }
-        let mut state = self.compactions.state.lock();
-        let idle = settle || state.is_quiet(self.published.load(Acquire), self.parts.clock.monotonic());
-        let trees = self.tree_states();
-        if state.in_order.len() > trees.len() * 2 + 64 {
-            state.in_order.clear();
-        }
-        let mut full = None;
-        for step in 0..trees.len() {
-            let index = (state.turn + step) % trees.len();
-            match self.compact_tree(&mut state, &trees[index], idle) {
-                Ok(false) => {}
-                Ok(true) => {
-                    state.turn = index + 1;
-                    return Ok(true);
-                }
-                // The disk is too full to compact this tree. Try the others, whose compactions may need less
-                // space and free some.
-                Err(error) if error.is_full() => {
-                    self.ballast.want_after(&error);
-                    full = Some(error);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        full.map_or(Ok(false), Err)
-    }
-
-    fn sizes(&self) -> Sizes {
-        // Each compaction of level 0 rewrites most of the level below, so a larger level 0 reduces write
-        // amplification.
-        let level_0_bytes = (self.settings.write_budget_bytes() * 2).min(LEVEL_0_BYTES_MAX);
+    fn sizes(&self, job: Job) -> Sizes {
+        let level_0_bytes = self.settings.level_0_bytes();
         let unflushed = self.stall.used();
         Sizes {
             level_0_bytes,
             table_bytes: self.file_bytes_max().min(level_0_bytes),
-            idle: false,
+            idle: job.idle,
+            aim: job.aim,
             garbage_min: GARBAGE_MIN * self.disk.ease(unflushed) / EASE_MAX,
             step_bytes: self.disk.step_bytes(unflushed),
+        }
+    }
+
+    /// Takes the disk space for rewriting `inputs`. Compactions run together only if each needs a small part of it, so
+    /// that they cannot fill the disk and then all give up.
+    pub(super) fn take_space(&self, inputs: &[Arc<TableFile>], job: Job) -> Option<SpaceGuard<'_>> {
+        let bytes: u64 = inputs.iter().map(|file| file.meta.file_bytes).sum();
+        let share_bytes = self.disk.spare_bytes(self.stall.used()) / 2 / (self.jobs as u64 + 1);
+
+        let lock = &self.compactions.disk_space;
+        if bytes < share_bytes {
+            let guard = if job.waits { lock.read() } else { lock.try_read()? };
+            Some(SpaceGuard::Shared { _guard: guard })
+        } else {
+            let guard = if job.waits { lock.write() } else { lock.try_write()? };
+            Some(SpaceGuard::Exclusive { _guard: guard })
         }
     }
 
@@ -99,49 +85,35 @@ impl Shared {
         FILE_BYTES.min(self.disk.total_bytes / FILE_PART)
     }
 
-    /// Returns the number of bytes of a tree that await compaction.
-    pub(crate) fn compaction_debt(&self, tree: &TreeState) -> u64 {
-        let sources = tree.sources.load();
-        let level = |level: usize| sources.levels.level(level).iter().map(|file| &file.meta).collect();
-        debt(&Shape { levels: std::array::from_fn(level) }, &self.sizes())
-    }
-
-    /// Returns whether the tree's level 0 is so large that flushes should wait until some of it is compacted.
-    pub(crate) fn compaction_is_behind(&self, tree: &TreeState) -> bool {
-        let sources = tree.sources.load();
-        let tables = sources.levels.level(0);
-        let bytes: u64 = tables.iter().map(|file| file.meta.file_bytes).sum();
-        tables.len() >= LEVEL_0_TABLES_STOP || bytes >= self.sizes().level_0_bytes * LEVEL_0_TARGETS_STOP
-    }
-
-    /// Opens new tables before readers need them, because some readers must not block.
-    pub(crate) fn open_level_0(&self) {
-        for tree in self.tree_states() {
-            for file in tree.sources.load().levels.level(0) {
-                if let Err(error) = file.table().map(drop) {
-                    tracing::warn!(%error, "cannot open a new table; reads that need it will fail");
-                }
-            }
-        }
-    }
-
-    fn compact_tree(&self, state: &mut State, tree: &Arc<TreeState>, idle: bool) -> Result<bool> {
-        let sizes = Sizes { idle, ..self.sizes() };
+    /// Runs one compaction in a tree, if it needs one.
+    pub(super) fn compact_tree(
+        &self,
+        state: &mut TreeCompactions,
+        tree: &TreeState,
+        job: Job,
+    ) -> Result<Outcome> {
+        let sizes = self.sizes(job);
         let stand = ChoiceInputs::of(self, tree, &sizes);
         let is_empty = stand.tables + stand.runs == 0;
-        if is_empty || tree.dropped.load(Acquire) || state.in_order.get(&tree.id) == Some(&stand) {
-            return Ok(false);
+        if is_empty || tree.dropped.load(Acquire) || state.in_order.as_deref() == Some(&stand) {
+            return Ok(Outcome::NotNeeded);
         }
-        if self.compact_past(tree)? {
-            return Ok(true);
+        let of_past = self.compact_past(tree, job)?;
+        if of_past != Outcome::NotNeeded {
+            return Ok(of_past);
         }
 
         let mut context = CompactionContext::of(self, tree, &[])?;
         let Some(choice) = context.choose(&sizes, context.tombstone_floor, &state.baseline) else {
-            state.in_order.insert(tree.id, stand);
-            return Ok(false);
+            state.in_order = Some(Box::new(stand));
+            return Ok(Outcome::NotNeeded);
         };
         check_order(&context.sources.levels, &choice)?;
+        let space = self.take_space(&files(&context.sources.levels, choice.rewritten()), job);
+        let Some(_space) = space else { return Ok(Outcome::Postponed) };
+        // Each compaction wakes one more thread, until they run out of urgent trees.
+        self.signals.help_wanted();
+
         self.raise_gc_floor(tree, context.collects(&choice, &state.baseline))?;
         if tree.settings.newest_only {
             // Read the tree's memtables, tables and limits again, now that writes older than the deletions to be
@@ -172,7 +144,7 @@ impl Shared {
                 self.merge(state, tree, &context, inputs, layout)?;
             }
         }
-        Ok(true)
+        Ok(Outcome::Compacted)
     }
 
     /// Durably raises the watermark of dropped tombstones (the GC floor) to the highest version of a deletion that a
@@ -186,23 +158,23 @@ impl Shared {
         self.edit(vec![Change::Floor { tree: tree.id, floor: FloorKind::Gc, value }], || ())
     }
 
-    /// Drops the tables that contain only garbage by the limits of `context`. Returns whether there were any.
+    /// Drops the tables that contain only garbage by the limits of `context`.
     fn drop_unread(
         &self,
-        state: &mut State,
+        state: &mut TreeCompactions,
         tree: &TreeState,
         context: &CompactionContext,
         sizes: &Sizes,
-    ) -> Result<bool> {
+    ) -> Result<Outcome> {
         let choice = context.choose(sizes, context.rules.drop_upto, &state.baseline);
-        let Some(Choice::Drop { tables, .. }) = choice else { return Ok(false) };
+        let Some(Choice::Drop { tables, .. }) = choice else { return Ok(Outcome::NotNeeded) };
 
         state.baseline.retain(|table, _| !tables.contains(table));
         let inputs = files(&context.sources.levels, &tables);
         self.report_expired_tables(tree, &inputs, context.rules.expiry_floor)?;
         self.replace(tree, Removed::Tables(&inputs), Rewritten::nothing(&self.files), 0)?;
         self.compactions.counters.moves.fetch_add(inputs.len() as u64, Relaxed);
-        Ok(true)
+        Ok(Outcome::Compacted)
     }
 
     fn shift(&self, tree: &TreeState, table: u64, to: usize) -> Result<()> {
@@ -223,7 +195,7 @@ impl Shared {
     /// Rewrites the tables `inputs`, and returns the new tables of the present.
     fn merge(
         &self,
-        state: &mut State,
+        state: &mut TreeCompactions,
         tree: &TreeState,
         context: &CompactionContext,
         inputs: &[u64],
@@ -236,7 +208,8 @@ impl Shared {
         layout.largest_sequence = sequences.max().unwrap_or(0);
 
         let mut loan = self.disk.lend_to_compaction();
-        let mut throttle = Throttle::new(self, &input_files);
+        let relief = relief(&context.shape(), inputs, layout.level, self.settings.level_0_bytes());
+        let mut throttle = Throttle::new(self, tree, &input_files, relief);
         let mut progress = |entries, written| throttle.progress(entries, written);
         let sink = Sink::new(self, layout, &mut loan, &mut progress);
         let merged = |space| Ok(Merge::new(cursors(levels, inputs, space)?, space, false));
@@ -290,10 +263,7 @@ fn cursors(levels: &Levels, inputs: &[u64], space: Space) -> Result<Vec<Box<dyn 
 
 /// Records the estimated garbage in a compaction's output tables as their baseline. The compaction could not
 /// drop this garbage, so it must not trigger another compaction.
-fn remember(state: &mut State, context: &CompactionContext, tables: &[TableMeta], level: usize) {
-    if state.baseline.len() > BASELINES_MAX {
-        state.baseline.clear();
-    }
+fn remember(state: &mut TreeCompactions, context: &CompactionContext, tables: &[TableMeta], level: usize) {
     let none = HashMap::new();
     let gc_limits = context.rules.gc_limits(context.tombstone_floor, &none);
     for table in tables {

@@ -1,6 +1,8 @@
 //! The compactions of the past: the oldest runs are dropped whole, and small runs are merged so that a read has few
 //! to search. No entry is examined for whether it is still needed.
 
+use super::backlog::Relief;
+use super::job::{Job, Outcome};
 use super::replace::Removed;
 use super::rewrite::{Layout, PAST_LEVEL, Rewritten, Sink, current_entry};
 use super::stream::{DropSummary, KeptEntry};
@@ -25,8 +27,8 @@ const MERGED_PART: u64 = 5;
 const GROWTH_MIN: u64 = 4;
 
 impl Shared {
-    /// Runs one compaction of a tree's past, if one is due. Returns whether one was.
-    pub(super) fn compact_past(&self, tree: &TreeState) -> Result<bool> {
+    /// Runs one compaction of a tree's past, if one is due.
+    pub(super) fn compact_past(&self, tree: &TreeState, job: Job) -> Result<Outcome> {
         let sources = tree.sources.load_full();
         let runs = sources.past.runs();
 
@@ -36,15 +38,19 @@ impl Shared {
         let passed = sources.past.count_passed(|until| until.version <= floor && until.time <= horizon);
         if passed > 0 {
             self.drop_runs(tree, &runs[..passed])?;
-            return Ok(true);
+            return Ok(Outcome::Compacted);
         }
 
         // A merge frees nothing, so it must not use the reserve.
         let bytes_max = self.disk.spare_bytes(self.stall.used()) / 2;
         let sizes: Vec<u64> = runs.iter().map(|run| run.file_bytes).collect();
-        let Some(merged) = choose_merge(&sizes, bytes_max) else { return Ok(false) };
-        self.merge_runs(tree, &sources, &runs[merged])?;
-        Ok(true)
+        let Some(merged) = choose_merge(&sizes, bytes_max) else { return Ok(Outcome::NotNeeded) };
+        let merged = &runs[merged];
+
+        let space = self.take_space(&Removed::Runs(merged).files(), job);
+        let Some(_space) = space else { return Ok(Outcome::Postponed) };
+        self.merge_runs(tree, &sources, merged)?;
+        Ok(Outcome::Compacted)
     }
 
     fn drop_runs(&self, tree: &TreeState, runs: &[Arc<Run>]) -> Result<()> {
@@ -71,7 +77,7 @@ impl Shared {
         };
 
         let mut loan = self.disk.lend_to_compaction();
-        let mut throttle = Throttle::new(self, &inputs);
+        let mut throttle = Throttle::new(self, tree, &inputs, Relief::default());
         let mut progress = |entries, written| throttle.progress(entries, written);
         let mut sink = Sink::new(self, layout, &mut loan, &mut progress);
         let mut merge = merged(runs)?;

@@ -1,10 +1,13 @@
 //! The state that persists between compactions, and their statistics.
 
+use super::backlog::Backlog;
 use super::garbage::Baseline;
 use super::rules::MemorySpan;
+use super::strategy::Aim;
+use crate::options::Settings;
 use crate::types::{Sequence, TreeId};
 use crate::version::FloorKind;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::AcqRel, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,29 +15,28 @@ use std::time::Duration;
 /// After this time without writes, compactions that are not urgent are run.
 const QUIET_AFTER: Duration = Duration::from_secs(5);
 
-/// The state that persists between compactions. Only one compaction runs at a time.
-#[derive(Default)]
+/// The state that all compactions of a store share.
 pub(crate) struct Compactions {
-    pub(super) state: Mutex<State>,
+    pub(super) rotation: Mutex<Rotation>,
+    pub(super) backlog: Backlog,
+    /// Running compactions share this lock. One that needs much of the free disk space holds it alone.
+    pub(super) disk_space: RwLock<()>,
     pub(super) counters: Counters,
     pub(super) hurry: WaitingCallers,
 }
 
+/// The position of the search through all trees.
 #[derive(Default)]
-pub(super) struct State {
-    /// The index of the tree that is checked first for the next compaction.
-    pub(super) turn: usize,
-    /// The estimated number of garbage entries in each table right after it was written, by table id. That
-    /// garbage does not justify another rewrite.
-    pub(super) baseline: HashMap<u64, Baseline>,
-    /// The trees that needed no compaction at their last check, each with its state at that check. A tree is
-    /// not checked again until its state changes.
-    pub(super) in_order: HashMap<TreeId, ChoiceInputs>,
+pub(super) struct Rotation {
+    /// The tree that was compacted last in this search.
+    pub(super) last_tree: TreeId,
+    /// The number of compactions that were chosen for their urgency since this search last had its turn.
+    pub(super) urgent_turns: u32,
     /// The last observed sequence, and the time when it was first observed.
-    pub(super) last_write: (Sequence, Duration),
+    last_write: (Sequence, Duration),
 }
 
-impl State {
+impl Rotation {
     /// Returns whether there have been no writes for a while.
     pub(super) fn is_quiet(&mut self, published: Sequence, now: Duration) -> bool {
         if self.last_write.0 != published {
@@ -42,6 +44,16 @@ impl State {
         }
         now.saturating_sub(self.last_write.1) >= QUIET_AFTER
     }
+}
+
+/// The state that persists between the compactions of one tree.
+#[derive(Default)]
+pub(crate) struct TreeCompactions {
+    /// The estimated number of garbage entries in each table right after it was written, by table id. That
+    /// garbage does not justify another rewrite.
+    pub(super) baseline: HashMap<u64, Baseline>,
+    /// The state of the tree when it last needed no compaction. It is not checked again until that changes.
+    pub(super) in_order: Option<Box<ChoiceInputs>>,
 }
 
 #[derive(Default)]
@@ -70,6 +82,16 @@ pub struct CompactionStats {
 }
 
 impl Compactions {
+    pub(crate) fn new(settings: &Settings) -> Compactions {
+        Compactions {
+            rotation: Mutex::default(),
+            backlog: Backlog::new(settings),
+            disk_space: RwLock::default(),
+            counters: Counters::default(),
+            hurry: WaitingCallers::default(),
+        }
+    }
+
     pub(crate) fn stats(&self) -> CompactionStats {
         let Counters { jobs, moves, read_bytes, written_bytes, dropped_entries } = &self.counters;
         CompactionStats {
@@ -99,6 +121,7 @@ pub(super) struct ChoiceInputs {
     /// A number that rises when scans have skipped many more entries of a table.
     pub(super) skipped: u64,
     pub(super) idle: bool,
+    pub(super) aim: Aim,
     pub(super) garbage_min: u64,
 }
 

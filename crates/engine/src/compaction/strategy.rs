@@ -4,10 +4,12 @@
 //! disjoint tables as in LevelDB. Level targets are derived from the largest level, so that space usage stays
 //! close to the size of the live data at any tree size.
 
+use super::backlog::{DEPTH_DUE, TABLE};
 use super::cleaning::clean;
 use super::garbage::{DroppableTables, GARBAGE_MIN, GcLimits};
 use super::steps::within_step;
 use crate::sst::TableMeta;
+use crate::version::Levels;
 use bytes::Bytes;
 use std::collections::HashMap;
 
@@ -16,17 +18,29 @@ pub(crate) const LEVELS: usize = crate::version::LEVELS;
 
 /// A level is this many times larger than the one above.
 const LEVEL_FACTOR: u64 = 10;
-/// The number of tables in level 0 that triggers a merge however small they are, because each one costs every
-/// lookup a filter probe.
-const LEVEL_0_TABLES_MAX: usize = 8;
+/// The number of tables in level 0 that triggers a merge however small they are.
+const LEVEL_0_TABLES_MAX: usize = (DEPTH_DUE / TABLE) as usize;
 /// Level 0 is compacted into the base level, rather than within itself, if the overlapping data there is at
 /// most this multiple of its size.
 pub(super) const MEETS_FACTOR_MAX: u64 = 8;
-/// When the store is idle, level 0 is compacted unless the overlapping data in the base level exceeds this
-/// multiple of its size.
-const SETTLED_PART: u64 = 16;
+/// When the store is idle or has a backlog, level 0 is compacted unless the overlapping data in the base level
+/// exceeds this multiple of its size.
+pub(super) const SETTLED_PART: u64 = 16;
 /// The maximum input that one compaction takes from level 0, as a multiple of that level's target size.
 const LEVEL_0_TARGETS_MAX: u64 = 4;
+
+/// What a compaction is for. Under a backlog, the scheduler decides that, because it can compare the trees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Aim {
+    /// Whatever the tree needs most.
+    Any,
+    /// Making level 0 less deep at the lowest cost.
+    Depth,
+    /// Moving data down, even from a level 0 that is within its target.
+    Bytes,
+    /// Only removing garbage.
+    Garbage,
+}
 
 /// The target sizes of a tree's levels and tables.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +52,7 @@ pub(crate) struct Sizes {
     /// Whether to run compactions that are not urgent, because there have been no writes for a while or a
     /// caller requested it.
     pub(crate) idle: bool,
+    pub(crate) aim: Aim,
     /// The share of garbage that justifies a rewrite, in thousandths. It falls to 0 as the disk fills up.
     pub(crate) garbage_min: u64,
     /// The size of the inputs for which the disk has space.
@@ -67,6 +82,15 @@ pub(crate) struct Shape<'a> {
 }
 
 impl<'a> Shape<'a> {
+    pub(super) fn of(levels: &'a Levels) -> Shape<'a> {
+        let tables_of = |level: usize| levels.level(level).iter().map(|file| &file.meta).collect();
+        Shape { levels: std::array::from_fn(tables_of) }
+    }
+
+    pub(super) fn level_bytes(&self) -> [u64; LEVELS] {
+        std::array::from_fn(|level| bytes_of(&self.levels[level]))
+    }
+
     /// Iterates over all tables with their levels, the newest first.
     pub(super) fn tables(&self) -> impl Iterator<Item = (usize, &'a TableMeta)> {
         self.levels
@@ -95,6 +119,16 @@ pub(crate) enum Choice {
     Split { inputs: Vec<u64>, level: usize, cuts: Vec<Bytes>, table_bytes: u64 },
 }
 
+impl Choice {
+    /// Returns the tables that the compaction reads and writes again.
+    pub(super) fn rewritten(&self) -> &[u64] {
+        match self {
+            Choice::Drop { .. } | Choice::Move { .. } => &[],
+            Choice::Merge { inputs, .. } | Choice::Split { inputs, .. } => inputs,
+        }
+    }
+}
+
 /// Returns the next compaction for a tree, or `None` if none is needed.
 pub(crate) fn choose(
     shape: &Shape<'_>,
@@ -106,10 +140,17 @@ pub(crate) fn choose(
         return Some(Choice::Drop { tables, collects });
     }
 
-    let targets = Targets::of(shape, sizes);
-    let choice = match targets.most_oversized(shape) {
+    let targets = Targets::of(&shape.level_bytes(), sizes.level_0_bytes);
+    let oversized = targets.most_oversized(shape).filter(|_| sizes.aim != Aim::Garbage);
+    let choice = match oversized {
+        Some(_) if sizes.aim == Aim::Depth && shape.levels[0].len() >= LEVEL_0_TABLES_MAX => {
+            from_level_0(shape, sizes, targets.base)
+        }
         Some(0) => from_level_0(shape, sizes, targets.base),
         Some(level) => down(shape, level, cheapest(shape, level)?),
+        None if sizes.aim == Aim::Bytes && worth_settling(shape, targets.base) => {
+            all_of_level_0(shape, targets.base)
+        }
         None => clean(shape, sizes, gc_limits, demands, targets.base).or_else(|| {
             (sizes.idle && worth_settling(shape, targets.base)).then(|| all_of_level_0(shape, targets.base))
         })?,
@@ -117,34 +158,27 @@ pub(crate) fn choose(
     Some(within_step(shape, choice, sizes.step_bytes, targets.base))
 }
 
-/// Returns the bytes that await compaction: all of level 0, and the excess of other levels over their
-/// targets.
-pub(crate) fn debt(shape: &Shape<'_>, sizes: &Sizes) -> u64 {
-    let targets = Targets::of(shape, sizes);
-    let beyond = |level: usize| bytes_of(&shape.levels[level]).saturating_sub(targets.bytes[level]);
-    bytes_of(&shape.levels[0]) + (1..LEVELS - 1).map(beyond).sum::<u64>()
-}
-
 /// The target size of each level.
-struct Targets {
-    bytes: [u64; LEVELS],
+pub(super) struct Targets {
+    pub(super) bytes: [u64; LEVELS],
     /// The base level, into which level 0 is compacted.
-    base: usize,
+    pub(super) base: usize,
 }
 
 impl Targets {
-    fn of(shape: &Shape<'_>, sizes: &Sizes) -> Targets {
-        let largest = (1..LEVELS).map(|level| bytes_of(&shape.levels[level])).max().unwrap_or(0);
+    /// Returns the targets of a tree whose levels have the sizes `actual`.
+    pub(super) fn of(actual: &[u64; LEVELS], level_0_bytes: u64) -> Targets {
+        let largest = actual[1..].iter().copied().max().unwrap_or(0);
         let mut bytes = [0; LEVELS];
         let mut base = LEVELS - 1;
-        bytes[base] = largest.max(sizes.level_0_bytes);
-        while base > 1 && bytes[base] / LEVEL_FACTOR >= sizes.level_0_bytes {
+        bytes[base] = largest.max(level_0_bytes);
+        while base > 1 && bytes[base] / LEVEL_FACTOR >= level_0_bytes {
             bytes[base - 1] = bytes[base] / LEVEL_FACTOR;
             base -= 1;
         }
         // If the tree has shrunk, levels above the base may still hold data. Level 0 must not skip them.
-        let filled = (1..LEVELS).find(|&level| !shape.levels[level].is_empty()).unwrap_or(base);
-        bytes[0] = sizes.level_0_bytes;
+        let filled = (1..LEVELS).find(|&level| actual[level] > 0).unwrap_or(base);
+        bytes[0] = level_0_bytes;
         Targets { bytes, base: base.min(filled) }
     }
 
@@ -188,12 +222,16 @@ fn from_level_0(shape: &Shape<'_>, sizes: &Sizes, base: usize) -> Choice {
     let oldest_meets = overlapping(&shape.levels[base], &inputs[..inputs.len().min(1)]).len();
     let has_pieces = level_0 + bytes_of(&met) > sizes.step_bytes && oldest_meets < met.len();
 
-    if bytes_of(&met) > level_0 * MEETS_FACTOR_MAX
-        && !has_pieces
-        && bytes_of(tables) < sizes.level_0_bytes
-        && let Some(run) = youngest_run(tables)
-    {
-        return Choice::Merge { inputs: run, to: 0 };
+    let youngest = youngest_runs(tables, sizes.table_bytes);
+    let is_cheaper_within = match sizes.aim {
+        Aim::Any | Aim::Garbage => {
+            bytes_of(&met) > level_0 * MEETS_FACTOR_MAX && bytes_of(tables) < sizes.level_0_bytes
+        }
+        Aim::Depth => 2 * bytes_of(youngest) < level_0 + bytes_of(&met),
+        Aim::Bytes => false,
+    };
+    if is_cheaper_within && !has_pieces && !youngest.is_empty() {
+        return Choice::Merge { inputs: ids(youngest.iter().copied()), to: 0 };
     }
     Choice::Merge { inputs: ids(inputs.iter().rev().copied().chain(met)), to: base }
 }
@@ -215,17 +253,24 @@ fn all_of_level_0(shape: &Shape<'_>, base: usize) -> Choice {
     }
 }
 
-/// Returns the newest tables of level 0, stopping at one that is larger than all newer ones together. Each
-/// entry is thus merged a logarithmic number of times.
-fn youngest_run(tables: &[&TableMeta]) -> Option<Vec<u64>> {
-    let mut run: Vec<&TableMeta> = Vec::new();
-    for table in tables {
-        if run.len() >= 2 && table.file_bytes > bytes_of(&run) {
+/// Returns the tables of at least two of the newest runs of level 0, stopping at a run that is larger than all newer ones
+/// together. Each entry is thus merged a logarithmic number of times. A run is the output of one job, in which all tables but
+/// the newest are full.
+fn youngest_runs<'t, 'a>(tables: &'t [&'a TableMeta], table_bytes: u64) -> &'t [&'a TableMeta] {
+    let is_same_run = |newer: &&TableMeta, older: &&TableMeta| {
+        older.file_bytes >= table_bytes / 2 && !overlap(newer, older)
+    };
+
+    let mut runs = 0;
+    let mut length = 0;
+    for run in tables.chunk_by(is_same_run) {
+        if runs >= 2 && bytes_of(run) > bytes_of(&tables[..length]) {
             break;
         }
-        run.push(table);
+        runs += 1;
+        length += run.len();
     }
-    (run.len() >= 2).then(|| ids(run.into_iter()))
+    if runs >= 2 { &tables[..length] } else { &[] }
 }
 
 /// Returns the table of a level with the least overlap in the next level, relative to its size.

@@ -201,7 +201,10 @@ fn flushes_wait_for_a_level_0_that_has_grown_too_large() {
     let mut version = 0;
     while !store.shared.compaction_is_behind(tree.state()) {
         version += 1;
-        write(&store, |batch| batch.put(&tree, &key(version), version, b"v", Attributes::default()));
+        write(&store, |batch| {
+            batch.put(&tree, &key(0), version, b"v", Attributes::default());
+            batch.put(&tree, &key(version), version, b"v", Attributes::default());
+        });
         store.flush().unwrap();
     }
     assert!(version > 20, "it takes more than a few");
@@ -214,7 +217,7 @@ fn flushes_wait_for_a_level_0_that_has_grown_too_large() {
     assert!(store.shared.compact_some().unwrap());
     assert!(store.shared.flush_some().unwrap());
     store.compact().unwrap();
-    assert_eq!(rows(&tree).len() as u64, version + 2);
+    assert_eq!(rows(&tree).len() as u64, version + 3);
 }
 
 /// Writes one table with 200 entries that expire at `at`.

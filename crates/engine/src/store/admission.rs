@@ -8,6 +8,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// The size that is assumed for a write whose size is unknown.
+const ANY_BYTES: u64 = u64::MAX;
 
 /// Whether a batch may still be rejected as `Busy`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,7 +36,7 @@ impl Future for Room {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let shared = &*self.shared;
-        if !matches!(shared.admission(shared.disk.is_full()), Err(Error::Busy { .. })) {
+        if !matches!(shared.admission(ANY_BYTES, shared.disk.is_full()), Err(Error::Busy { .. })) {
             return Poll::Ready(());
         }
         if shared.stall.register_capacity_waker(self.seen, context.waker()) {
@@ -62,7 +66,23 @@ impl Store {
     /// The errors of [`Store::write`] that depend on the store's state: `Busy` with the retry delay,
     /// `DiskFull`, `Poisoned`, `Closed`.
     pub fn admission(&self) -> Result<()> {
-        self.shared.admission(false)
+        self.shared.admission(ANY_BYTES, false)
+    }
+
+    /// Like [`Store::admission`], for a write of about this size. Small writes are still accepted while large ones must
+    /// wait.
+    ///
+    /// # Errors
+    /// As [`Store::admission`].
+    pub fn admission_of(&self, bytes: u64) -> Result<()> {
+        self.shared.admission(bytes, false)
+    }
+
+    /// Returns how long a writer should pause after it has written `bytes`, which is zero unless flushes or compactions
+    /// are behind. Writers that pause share the possible rate fairly, and rarely get `Busy`.
+    #[inline]
+    pub fn pause_after(&self, bytes: u64) -> Duration {
+        self.shared.stall.pause_after(bytes, &*self.shared.parts.clock)
     }
 
     /// Like [`Store::admission`], for a write that removes data and may therefore use the reserve of a full disk. The
@@ -71,7 +91,7 @@ impl Store {
     /// # Errors
     /// As [`Store::admission`]; `DiskFull` only when nearly all of the reserve is used up.
     pub fn admission_to_reserve(&self) -> Result<()> {
-        self.shared.admission(true)
+        self.shared.admission(ANY_BYTES, true)
     }
 
     /// Returns the error for writes that add data, if the free disk space is below the reserve. Such writes
@@ -109,26 +129,27 @@ impl Store {
     }
 
     /// Returns how long all writes have been refused because the write buffers are full and no flush has ended.
-    pub fn blocked_for(&self) -> std::time::Duration {
+    /// Time in which flushes wait for a compaction that advances does not count.
+    pub fn blocked_for(&self) -> Duration {
         self.shared.stall.blocked_for(self.shared.disk.is_full(), &*self.shared.parts.clock)
     }
 
     /// Reports how long a writer that got `Busy` has been delayed so far. The maximum appears in
     /// [`StoreStats::longest_pause`](crate::StoreStats::longest_pause). [`Store::write_waiting`] reports its
     /// own delays.
-    pub fn held_back(&self, time: std::time::Duration) {
+    pub fn held_back(&self, time: Duration) {
         self.shared.stall.paused(time);
     }
 }
 
 impl Shared {
-    /// Checks whether a write would be accepted now, without reserving anything.
-    fn admission(&self, frees: bool) -> Result<()> {
+    /// Checks whether a write of `bytes` would be accepted now, without reserving anything.
+    fn admission(&self, bytes: u64, frees: bool) -> Result<()> {
         self.check_open()?;
         self.check_space(0, frees)?;
         self.disk.check_pace(self.stall.used())?;
         if !self.ignores_memory(frees) {
-            self.stall.admission(&*self.parts.clock)?;
+            self.stall.check(bytes, &*self.parts.clock)?;
         }
         self.log.admission()
     }
@@ -141,19 +162,17 @@ impl Shared {
 
         if admission == Admission::Asked {
             let admitted = space.and_then(|()| self.disk.check_pace(self.stall.used())).and_then(|()| {
-                if self.ignores_memory(frees) { Ok(()) } else { self.stall.admit(bytes, clock) }
+                if self.ignores_memory(frees) { Ok(()) } else { self.stall.check(bytes, clock) }
             });
             if matches!(admitted, Err(Error::Busy { .. })) {
                 self.stall.note_refusal();
             }
             admitted?;
-        } else {
-            if admission == Admission::Granted && space.as_ref().is_err_and(Error::is_full) {
-                return space;
-            }
-            self.stall.admitted(bytes, clock);
+        } else if admission == Admission::Granted && space.as_ref().is_err_and(Error::is_full) {
+            return space;
         }
 
+        self.stall.charge(bytes, clock);
         self.disk.charge(bytes, self.stall.used());
         Ok(())
     }

@@ -147,14 +147,13 @@ impl Store {
         while self.shared.settle_some()? {
             self.shared.check_open()?;
         }
-        self.shared.note_debt();
         self.shared.files.graveyard.sweep(&*self.shared.parts.fs);
         Ok(())
     }
 
     /// Runs one step of background work, for stores without background threads. Syncs the log and, if needed,
     /// runs one flush or compaction, subject to [`Settings::background_bytes_per_second`].
-    /// Returns whether there may be more to do.
+    /// Returns whether there may be more to do. Several threads may call this at once.
     ///
     /// # Errors
     /// `Io` and `DiskFull` from writing files; `Poisoned`, `Closed`.
@@ -166,9 +165,7 @@ impl Store {
         if background::turn(&self.shared)? {
             return Ok(true);
         }
-        let more = self.shared.compact_some()?;
-        self.shared.note_debt();
-        Ok(more)
+        self.shared.compact_some()
     }
 
     /// Closes the store: rejects further writes, makes all earlier writes durable, and records the clean

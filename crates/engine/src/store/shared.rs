@@ -32,6 +32,8 @@ use std::sync::atomic::{
 pub(crate) struct Shared {
     pub(crate) path: PathBuf,
     pub(crate) settings: Settings,
+    /// The number of compactions that may run at once.
+    pub(crate) jobs: usize,
     pub(crate) parts: Parts,
     pub(crate) files: Arc<Files>,
     pub(crate) log: Arc<Log>,
@@ -107,9 +109,12 @@ impl Shared {
         let disk = Disk::new(&files, &parts.clock, &path, settings.disk_reserve_bytes);
         let rate_limiter = RateLimiter::new(settings.background_bytes_per_second);
         let signals = Arc::default();
+        let compactions = Compactions::new(&settings);
         log.report_to(&signals);
-        Shared {
+
+        let shared = Shared {
             path,
+            jobs: settings.jobs(),
             settings,
             parts,
             files,
@@ -130,13 +135,15 @@ impl Shared {
             naming: Mutex::default(),
             closed: AtomicBool::new(false),
             replaying: AtomicBool::new(false),
-            compactions: Compactions::default(),
+            compactions,
             resting: IdleTracker::default(),
             ballast: Ballast::default(),
             floors_dirty: AtomicBool::new(false),
             format: AtomicU32::new(format),
             lock: Mutex::new(Some(lock)),
-        }
+        };
+        shared.tree_states().iter().for_each(|tree| shared.note_backlog(tree));
+        shared
     }
 
     /// Returns the last sequence that readers see. In a poisoned store this is the last acknowledged

@@ -157,6 +157,7 @@ impl Shared {
         self.stall.sub(state.memtables_summary().bytes);
         let sources = state.sources.swap(Arc::new(Sources::default()));
         drop(locked);
+        self.note_backlog(state);
 
         sources.tables().for_each(|table| table.remove_when_unused());
         sources.blobs.iter().for_each(|blob| blob.remove_when_unused());

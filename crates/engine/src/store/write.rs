@@ -98,8 +98,9 @@ impl Store {
         Ok(self.commit_at(last, durability))
     }
 
-    /// Like [`Store::write`], but blocks while the store is busy instead of failing. The longest wait appears
-    /// in [`StoreStats::longest_pause`](crate::StoreStats::longest_pause).
+    /// Like [`Store::write`], but blocks while the store is busy instead of failing, and then for
+    /// [`Store::pause_after`]. The longest wait appears in
+    /// [`StoreStats::longest_pause`](crate::StoreStats::longest_pause).
     ///
     /// # Errors
     /// As [`Store::write`], without `Busy`.
@@ -115,6 +116,11 @@ impl Store {
                     }
                 }
                 done => {
+                    let pause = self.pause_after(batch.record.len() as u64);
+                    if done.is_ok() && !pause.is_zero() && self.shared.settings.background_threads {
+                        begun.get_or_insert_with(|| self.shared.parts.clock.monotonic());
+                        self.shared.stall.wait(pause);
+                    }
                     if let Some(begun) = begun {
                         self.shared.stall.paused(self.shared.parts.clock.monotonic().saturating_sub(begun));
                     }

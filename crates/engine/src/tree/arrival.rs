@@ -8,7 +8,9 @@ use crate::mutations::{Mutation, is_mutated};
 use crate::sst::TableMeta;
 use crate::store::Shared;
 use crate::types::{Sequence, Version};
-use crate::version::{Change, IngestedMeta, Levels, Run, RunRecord, TableFile};
+use crate::version::{Change, IngestedMeta, LEVELS, Levels, Run, RunRecord, TableFile};
+use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
@@ -64,6 +66,7 @@ impl Shared {
         self.publish_foreign(tree, foreign, sealed)?;
 
         tree.unlogged_changes.fetch_add(1, Release);
+        self.note_backlog(tree);
         self.signals.compaction_wanted();
         Ok(())
     }
@@ -85,9 +88,12 @@ impl Shared {
             TableFile::new(&self.files, meta.arrived(sealed), Some(foreign))
         };
         let tables: Vec<_> = tables.into_iter().map(arrive).collect();
-        changes.extend(tables.iter().map(|file| {
+        let is_empty = tree.sources.load().levels.tables().next().is_none();
+        let placed =
+            if is_empty { levels_for(&tables, self.settings.level_0_bytes()) } else { vec![0; tables.len()] };
+        changes.extend(tables.iter().zip(&placed).map(|(file, level)| {
             let meta = Box::new(file.meta.clone());
-            Change::TableAdded { tree: tree.id, level: 0, meta, foreign: file.foreign }
+            Change::TableAdded { tree: tree.id, level: *level as u8, meta, foreign: file.foreign }
         }));
 
         let mut runs = Vec::new();
@@ -106,7 +112,9 @@ impl Shared {
             tree.sources.rcu(|sources| {
                 let mut next = Sources::clone(sources);
                 let mut levels = Levels::clone(&next.levels);
-                tables.iter().for_each(|table| levels.add(0, Arc::clone(table)));
+                for (table, level) in tables.iter().zip(&placed) {
+                    levels.add(*level, Arc::clone(table));
+                }
                 next.levels = Arc::new(levels);
                 next.past = Arc::new(next.past.changed(&[], &runs));
                 next.blobs = Arc::new(next.blobs.changed(&blobs, &[]));
@@ -117,4 +125,46 @@ impl Shared {
             });
         })
     }
+}
+
+/// Returns the level of each table, oldest first, in a tree that has no others. The deep levels of the source keep their
+/// places. In level 0 they would be rewritten, and as a backlog they would slow down all writes of the store.
+fn levels_for(tables: &[Arc<TableFile>], level_0_bytes: u64) -> Vec<usize> {
+    let mut levels = Vec::with_capacity(tables.len());
+    for level in (1..LEVELS).rev() {
+        let disjoint = leading_disjoint(&tables[levels.len()..]);
+        let bytes: u64 = disjoint.iter().map(|file| file.meta.file_bytes).sum();
+        // A small level would be merged into the next one at once, which costs more than merging all of level 0.
+        if level < LEVELS - 1 && bytes < level_0_bytes {
+            break;
+        }
+        levels.resize(levels.len() + disjoint.len(), level);
+    }
+    levels.resize(tables.len(), 0);
+    levels
+}
+
+/// Returns the leading tables whose order does not matter, because neither their keys nor their notes overlap, and they
+/// have no clears.
+fn leading_disjoint(tables: &[Arc<TableFile>]) -> &[Arc<TableFile>] {
+    // The smallest key of each accepted table, by its largest key.
+    let mut ranges = BTreeMap::<Bytes, Bytes>::new();
+    let mut notes = Vec::<(Version, Version)>::new();
+    for (index, file) in tables.iter().enumerate() {
+        let properties = &file.meta.properties;
+        let following = ranges.range(properties.smallest_key.clone()..).next();
+        let overlaps = following.is_some_and(|(_, smallest)| *smallest <= properties.largest_key);
+        let notes_overlap = properties
+            .note_versions
+            .is_some_and(|(first, last)| notes.iter().any(|other| other.0 <= last && first <= other.1));
+        if overlaps || notes_overlap || properties.clears > 0 {
+            return &tables[..index];
+        }
+
+        notes.extend(properties.note_versions);
+        if properties.entries > 0 {
+            ranges.insert(properties.largest_key.clone(), properties.smallest_key.clone());
+        }
+    }
+    tables
 }

@@ -2,6 +2,7 @@
 //! (floors).
 
 use crate::blob::BlobSet;
+use crate::compaction::TreeCompactions;
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, TableCursor};
 use crate::memtable::{HashMemtable, Memtable, Summary};
@@ -49,6 +50,8 @@ pub(crate) struct TreeState {
     pub(crate) fails_when_dropped: AtomicBool,
     /// Taken with [`Shared::lock`](crate::store::Shared::lock).
     pub(crate) memory: Mutex<TreeMemory>,
+    /// Locked during a compaction of the tree, so that only one runs at a time.
+    pub(crate) compactions: Mutex<TreeCompactions>,
     /// Entries that are shadowed at this version may have been dropped before they reached a memtable. It acts as a history
     /// floor, and becomes one when the writes that shadow them are durable.
     superseded: AtomicU64,
@@ -207,6 +210,7 @@ impl TreeState {
             dropped: AtomicBool::new(false),
             fails_when_dropped: AtomicBool::new(false),
             memory: Mutex::default(),
+            compactions: Mutex::default(),
             superseded: AtomicU64::new(0),
             unlogged_changes: AtomicU64::new(0),
         })

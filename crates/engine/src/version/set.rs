@@ -28,6 +28,8 @@ pub(crate) struct VersionSet {
     dir: PathBuf,
     inner: Mutex<Inner>,
     next_file: AtomicU64,
+    /// The ids below this are durably reserved. Jobs take them without the lock, which is held during syncs.
+    reserved_files: AtomicU64,
     failed: AtomicBool,
 }
 
@@ -56,6 +58,7 @@ impl VersionSet {
             dir: dir.to_owned(),
             inner: Mutex::new(Inner { manifest, begun_bytes, state }),
             next_file: AtomicU64::new(next_file),
+            reserved_files: AtomicU64::new(next_file + FILE_IDS_AHEAD),
             failed: AtomicBool::new(false),
         })
     }
@@ -63,10 +66,15 @@ impl VersionSet {
     /// Allocates an id for a new file.
     pub(crate) fn new_file_id(&self) -> Result<u64> {
         let id = self.next_file.fetch_add(1, Relaxed);
+        if id < self.reserved_files.load(Acquire) {
+            return Ok(id);
+        }
+
         let mut inner = self.inner.lock();
         if id >= inner.state.next_file {
             let ahead = Change::NextIds { file: id + FILE_IDS_AHEAD, tree: inner.state.next_tree };
             self.write(&mut inner, &[ahead])?;
+            self.reserved_files.store(inner.state.next_file, Release);
         }
         Ok(id)
     }

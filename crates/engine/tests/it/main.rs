@@ -9,6 +9,7 @@ mod damage;
 mod edits;
 mod found;
 mod ingest_model;
+mod jobs;
 mod limits;
 mod model;
 mod mutations;

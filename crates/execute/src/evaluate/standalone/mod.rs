@@ -132,7 +132,8 @@ pub(crate) fn execute_by(
     }
     let (sequence, durability) = depends_on;
     session.written.sequence = session.written.sequence.max(sequence);
-    progress.commit = commit(local, sequence, durability);
+    let executed = requests.get(..progress.executed).expect_or_default();
+    progress.commit = paced_commit(local, sequence, durability, executed);
     progress
 }
 
@@ -268,6 +269,32 @@ pub fn commit(local: &LocalStore, sequence: Sequence, durability: Durability) ->
     (sequence > local.store.acknowledged(durability)).then(|| Commit::new(&local.store, sequence, durability))
 }
 
+/// Like [`commit`], but also delays the replies to `executed` if they wrote while flushes or compactions are behind. That
+/// slows down each client in proportion to what it writes, without refusing or queueing anything.
+#[inline]
+fn paced_commit(
+    local: &LocalStore,
+    sequence: Sequence,
+    durability: Durability,
+    executed: &[Request<'_>],
+) -> Option<Commit> {
+    if local.store.pause_after(u64::MAX).is_zero() {
+        return commit(local, sequence, durability);
+    }
+
+    // The size of the arguments is only an estimate. If it is too low, the store's pauses become longer.
+    let writes = executed.iter().filter(|request| request.spec.is_write());
+    let bytes: usize = writes.flat_map(|request| request.args.words()).map(|word| word.len()).sum();
+    let pause = local.store.pause_after(bytes as u64);
+    if pause.is_zero() {
+        return commit(local, sequence, durability);
+    }
+
+    local.store.held_back(pause);
+    local.timings.stalls.note(local.clock.monotonic(), pause);
+    Some(Commit::new(&local.store, sequence, durability).with_pause(pause))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -309,6 +336,26 @@ mod tests {
         let mut store = store.restart();
         assert_eq!(run(&mut store, "a", &["INCR n", "INCR n"]), [number(1), number(3)]);
         assert_eq!(run(&mut store, "b", &["INCR n"]), [number(4)]);
+    }
+
+    #[test]
+    fn the_reply_to_a_write_is_delayed_while_flushes_are_behind() {
+        let node = TestStore::with_memory(16 << 20);
+        let value = vec![b'v'; 20_000];
+        let longest_pause = || node.local.store.stats().longest_pause;
+
+        for key in (0..1000).map(|key| key.to_string()) {
+            if !longest_pause().is_zero() {
+                break;
+            }
+            let mut session = Session::new();
+            while let Err(prefetch) = node.begin(&mut session, &[b"SET", key.as_bytes(), &value]) {
+                assert_eq!(node.local.store.stats().refused_writes, 0, "the pause comes before any refusal");
+                session.resume(prefetch.run());
+            }
+            node.local.store.lead();
+        }
+        assert!(!longest_pause().is_zero());
     }
 
     #[test]

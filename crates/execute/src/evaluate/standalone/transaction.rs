@@ -1,10 +1,11 @@
 //! `MULTI`/`EXEC` and `WATCH`: atomic execution of several requests.
 
+use super::paced_commit;
 use crate::base::paths::ExecutionPath;
 use crate::evaluate::disk::fetched::Fetched;
 use crate::evaluate::disk::prefetch::Prefetch;
 use crate::evaluate::{
-    Isolation, LocalEvaluation, Plan, Proposed, Seeds, TransactionResult, commit, idempotency_record_key,
+    Isolation, LocalEvaluation, Plan, Proposed, Seeds, TransactionResult, idempotency_record_key,
 };
 use crate::local_store::LocalStore;
 use crate::namespaces::standalone::StandaloneGuard;
@@ -110,7 +111,9 @@ fn execute(
         session.written.sequence = session.written.sequence.max(sequence);
     }
     match outcome {
-        Ok(outcome) => Step::Done(Transaction { outcome, commit: commit(local, sequence, durability) }),
+        Ok(outcome) => {
+            Step::Done(Transaction { outcome, commit: paced_commit(local, sequence, durability, requests) })
+        }
         Err(prefetch) => Step::Blocked(prefetch),
     }
 }
