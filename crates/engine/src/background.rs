@@ -107,6 +107,7 @@ pub(crate) fn turn(shared: &Shared) -> Result<bool> {
         // The first compaction thread may be busy for a long time.
         shared.signals.help_wanted();
     }
+    shared.files.cache.balance_metadata(shared.parts.clock.monotonic());
     shared.files.graveyard.sweep(&*shared.parts.fs);
     Ok(flushed)
 }

@@ -283,8 +283,8 @@ fn each_block(
     visit: &mut dyn FnMut(Space, &TableIter) -> Result<()>,
 ) -> Result<()> {
     for space in SPACES {
-        for block in 0..TableIter::new(Arc::clone(table), space).blocks() {
-            let mut iter = TableIter::new(Arc::clone(table), space);
+        let Some(mut iter) = checked.note(TableIter::new(Arc::clone(table), space))? else { continue };
+        for block in 0..iter.blocks() {
             if checked.note(iter.seek_block(block))?.is_none() {
                 continue;
             }

@@ -39,7 +39,7 @@ impl Shared {
             }
             // Start the sample with the table's smallest key, which is known from its properties.
             let mut keys = vec![p.smallest_key.clone()];
-            file.table()?.sample(REPORTED_KEYS_PER_TABLE, &mut keys);
+            file.table()?.sample(REPORTED_KEYS_PER_TABLE, &mut keys)?;
             let some: Vec<_> = keys.into_iter().map(|key| (key, p.largest_version)).collect();
             listener.expired(&name, p.entries.saturating_sub(p.shadowed), &some);
         }

@@ -37,7 +37,7 @@ impl TableCursor {
             (Reading::Memory, None) => return Err(Error::WouldRead),
             (Reading::Cache | Reading::Bulk, None) => file.table()?,
         };
-        let iter = TableIter::reading(Arc::clone(table), space, reading);
+        let iter = TableIter::reading(Arc::clone(table), space, reading)?;
         let ceiling = file.foreign.map(|foreign| foreign.ceiling);
         let (bounds, all_late) = (bounds.clone(), file.is_all_late());
         let mut cursor = TableCursor { iter, bounds, backward, ceiling, all_late, head: None };

@@ -7,6 +7,8 @@ use super::Space;
 use super::block::{Block, BlockCursor, Malformed};
 use super::block_builder::Head;
 use super::format::BlockHandle;
+use super::index::Index;
+use super::parts::{Indexes, of_space};
 use super::payload::BorrowedPayload;
 use super::table::{Access, Table};
 use crate::error::{Error, Result};
@@ -35,6 +37,8 @@ pub(crate) enum Reading {
 /// A cursor over a table. It is either at an entry ([`TableIter::head`] is `Some`) or beyond one of the ends.
 pub(crate) struct TableIter {
     table: Arc<Table>,
+    /// The cursor keeps these even if the table's are evicted.
+    indexes: Arc<Indexes>,
     space: Space,
     /// The block that `cursor` is in.
     block: usize,
@@ -48,17 +52,39 @@ pub(crate) struct TableIter {
 }
 
 impl TableIter {
-    pub(crate) fn new(table: Arc<Table>, space: Space) -> TableIter {
+    pub(crate) fn new(table: Arc<Table>, space: Space) -> Result<TableIter> {
         TableIter::reading(table, space, Reading::Cache)
     }
 
-    pub(crate) fn reading(table: Arc<Table>, space: Space, reading: Reading) -> TableIter {
+    pub(crate) fn reading(table: Arc<Table>, space: Space, reading: Reading) -> Result<TableIter> {
+        let indexes =
+            table.indexes(if reading == Reading::Memory { Access::Cached } else { Access::Wait })?;
         let missed = (usize::MAX, 0);
-        TableIter { table, space, block: 0, cursor: None, missed, reading, ahead: Vec::new(), ahead_at: 0 }
+        Ok(TableIter {
+            table,
+            indexes,
+            space,
+            block: 0,
+            cursor: None,
+            missed,
+            reading,
+            ahead: Vec::new(),
+            ahead_at: 0,
+        })
+    }
+
+    #[inline]
+    fn index(&self) -> &Index {
+        of_space(&self.indexes, self.space)
+    }
+
+    /// Returns the error for invalid data in the current block.
+    fn malformed(&self, what: Malformed) -> Error {
+        self.table.malformed(self.index().handle(self.block).map_or(0, |handle| handle.offset), what)
     }
 
     /// Creates a cursor for reading the whole table.
-    pub(crate) fn bulk(table: Arc<Table>, space: Space) -> TableIter {
+    pub(crate) fn bulk(table: Arc<Table>, space: Space) -> Result<TableIter> {
         TableIter::reading(table, space, Reading::Bulk)
     }
 
@@ -77,7 +103,7 @@ impl TableIter {
 
     /// Moves to the first entry that is not before `(key, version)` in the internal order.
     pub(crate) fn seek(&mut self, key: &[u8], version: Version) -> Result<()> {
-        let block = self.table.index(self.space).find(key, version);
+        let block = self.index().find(key, version);
         self.enter(block, |cursor| cursor.seek(key, version))?;
         // A block's separator key in the index may be above all of its entries. The sought entry is then the
         // first of the next block.
@@ -94,16 +120,18 @@ impl TableIter {
     #[inline]
     pub(crate) fn next(&mut self) -> Result<()> {
         let Some(cursor) = &mut self.cursor else { return Ok(()) };
-        let offset = self.block;
-        cursor.advance().map_err(|e| self.table.malformed(offset_of(&self.table, self.space, offset), e))?;
+        if let Err(what) = cursor.advance() {
+            return Err(self.malformed(what));
+        }
         if cursor.current().is_some() { Ok(()) } else { self.skip_forward() }
     }
 
     /// Moves to the previous entry, or beyond the start. Does nothing beyond either end.
     pub(crate) fn prev(&mut self) -> Result<()> {
         let Some(cursor) = &mut self.cursor else { return Ok(()) };
-        let offset = self.block;
-        cursor.retreat().map_err(|e| self.table.malformed(offset_of(&self.table, self.space, offset), e))?;
+        if let Err(what) = cursor.retreat() {
+            return Err(self.malformed(what));
+        }
         if cursor.current().is_some() {
             return Ok(());
         }
@@ -162,7 +190,7 @@ impl TableIter {
 
     /// Returns the number of blocks.
     pub(crate) fn blocks(&self) -> usize {
-        self.table.index(self.space).len()
+        self.index().len()
     }
 
     fn leave(&mut self) -> Result<()> {
@@ -185,7 +213,7 @@ impl TableIter {
         at: usize,
         position: impl FnOnce(&mut BlockCursor) -> Result<(), Malformed>,
     ) -> Result<()> {
-        let Some(handle) = self.table.index(self.space).handle(at) else { return self.leave() };
+        let Some(handle) = self.index().handle(at) else { return self.leave() };
         if self.cursor.is_none() || self.block != at {
             let block = self.load(at, handle)?;
             match &mut self.cursor {
@@ -229,7 +257,7 @@ impl TableIter {
 
     /// Reads a range of the file that starts with the block, or ends with it when moving backward.
     fn read_ahead(&mut self, handle: BlockHandle, backward: bool) -> Result<()> {
-        let index = self.table.index(self.space);
+        let index = self.index();
         let block_end = handle.offset + handle.stored_bytes;
         let (start, end) = if backward {
             let first = index.handle(0).map_or(0, |first| first.offset);
@@ -252,8 +280,4 @@ impl TableIter {
         let end = start.checked_add(usize::try_from(handle.stored_bytes).ok()?)?;
         self.ahead.get(start..end).map(<[u8]>::to_vec)
     }
-}
-
-fn offset_of(table: &Table, space: Space, block: usize) -> u64 {
-    table.index(space).handle(block).map_or(0, |handle| handle.offset)
 }

@@ -9,6 +9,7 @@ mod format;
 mod index;
 mod iter;
 mod meta;
+mod parts;
 mod payload;
 mod properties;
 mod sample;

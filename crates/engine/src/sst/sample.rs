@@ -5,6 +5,7 @@
 
 use super::block::BlockCursor;
 use super::block_builder::GROUP_ENTRIES;
+use super::parts::of_space;
 use super::{Access, Space, Table};
 use crate::error::{Error, Result};
 use crate::types::Version;
@@ -25,7 +26,8 @@ impl Table {
         access: Access,
         random_below: RandomBelow<'_>,
     ) -> Result<Option<(Bytes, Version)>> {
-        let index = self.index(Space::Data);
+        let indexes = self.indexes(access)?;
+        let index = of_space(&indexes, Space::Data);
         let first_block = index.find(&[first], Version::MAX);
         let last_block = first.checked_add(1).map_or(index.len(), |next| index.find(&[next], Version::MAX));
         let blocks = index.len().min(last_block + 1).saturating_sub(first_block) as u64;

@@ -2,15 +2,15 @@
 
 #![warn(clippy::indexing_slicing)]
 
+use super::Space;
 use super::block::{Block, Malformed};
 use super::block_builder::Head;
 use super::filter::Filter;
-use super::format::{BlockHandle, FOOTER_BYTES, Footer, open_block};
+use super::format::{BlockHandle, open_block};
 use super::index::Index;
 use super::meta::{BlobPointer, TableMeta};
-use super::properties::{Layout, Properties};
-use super::{ALL_SPACES, SPACES, Space};
-use crate::cache::{Cache, FileKey, Pinned};
+use super::parts::{Indexes, Parts, of_space, read_exact};
+use crate::cache::{Cache, FileKey, Owner, PartKind, Pinned, Slot, Usage};
 use crate::checksum::{FileHasher, key_hash};
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// The size of each read when a whole file is read.
 const FILE_READ_BYTES: usize = 1 << 20;
@@ -85,13 +85,13 @@ pub(crate) struct Table {
     meta: TableMeta,
     cache: Arc<Cache>,
     key: FileKey,
-    filter: Option<Filter>,
-    indexes: [Index; SPACES],
+    filter: Option<Slot<Filter>>,
+    indexes: Slot<Indexes>,
     _pinned: Pinned,
 }
 
 impl Table {
-    /// Opens the table that `meta` describes; index and filter are read and stay in memory.
+    /// Opens the table that `meta` describes; its indexes and filter are read, and stay in memory while there is room.
     ///
     /// # Errors
     /// `Io`, `Damaged`, `UnknownFormat`.
@@ -113,36 +113,66 @@ impl Table {
             ));
         }
         let parts = Parts::read(&*file, path, len)?;
-        if parts.properties.id != meta.properties.id {
-            let (expected, found) = (meta.properties.id.to_string(), parts.properties.id.to_string());
-            return Err(Error::damaged(path, len, format!("the table with id {expected}"), found));
-        }
-        let memory = parts.filter.as_ref().map_or(0, Filter::memory_bytes)
-            + parts.indexes.iter().map(Index::memory_bytes).sum::<usize>()
-            + size_of::<Table>();
-        Ok(Arc::new(Table {
+        parts.check_id(path, meta.properties.id)?;
+
+        let indexes = parts.read_indexes(&*file, path)?;
+        let filter = parts.read_filter(&*file, path)?;
+        let index_bytes = indexes.iter().map(Index::memory_bytes).sum::<usize>() + size_of::<Indexes>();
+        let table = Arc::new(Table {
             fs,
             path: path.to_owned(),
             meta,
             key,
-            filter: parts.filter,
-            indexes: parts.indexes,
-            _pinned: cache.pin(memory as u64),
+            filter: filter.as_ref().map(|filter| Slot::new(filter.memory_bytes(), &cache.metadata)),
+            indexes: Slot::new(index_bytes, &cache.metadata),
+            _pinned: cache.pin((size_of::<Table>() + path.as_os_str().len()) as u64),
             cache: Arc::clone(cache),
-        }))
+        });
+
+        if let (Some(slot), Some(filter)) = (&table.filter, filter) {
+            cache.keep_metadata(slot, Arc::new(filter));
+        }
+        cache.keep_metadata(&table.indexes, Arc::new(indexes));
+        cache.add_table(key, Arc::downgrade(&table) as Weak<dyn Owner>);
+        Ok(table)
     }
 
-    /// Returns whether the key may be in the table, according to its key range and filter. There are no false
-    /// negatives.
-    #[inline]
-    pub(crate) fn may_contain(&self, lookup: &Lookup<'_>) -> bool {
-        self.meta.properties.covers(lookup.key) && self.filter_admits(lookup.hash)
-    }
-
-    /// Returns whether the filter allows the table to have the key with this hash.
+    /// Returns whether the table may have the key with this hash. That is always so while its filter is evicted.
     #[inline]
     pub(crate) fn filter_admits(&self, hash: u64) -> bool {
-        self.filter.as_ref().is_none_or(|filter| filter.may_contain(hash))
+        let Some(slot) = &self.filter else { return true };
+        let admits = slot.get().as_ref().is_none_or(|filter| filter.may_contain(hash));
+        if !admits {
+            slot.note_use();
+        }
+        admits
+    }
+
+    /// Returns the indexes, reading them again if they have been evicted.
+    ///
+    /// # Errors
+    /// `WouldRead` if that is necessary and `access` forbids it; `Io` and `Damaged`.
+    pub(super) fn indexes(&self, access: Access) -> Result<Arc<Indexes>> {
+        self.indexes.note_use();
+        if let Some(indexes) = &*self.indexes.get() {
+            return Ok(Arc::clone(indexes));
+        }
+        if access == Access::Cached {
+            return Err(Error::WouldRead);
+        }
+
+        let indexes = Arc::new(self.read_again(Parts::read_indexes)?);
+        self.cache.keep_metadata(&self.indexes, Arc::clone(&indexes));
+        Ok(indexes)
+    }
+
+    fn read_again<T>(&self, read: fn(&Parts, &dyn File, &Path) -> Result<T>) -> Result<T> {
+        let read_part = |file: Arc<dyn File>| {
+            let parts = Parts::read(&*file, &self.path, self.meta.file_bytes)?;
+            parts.check_id(&self.path, self.meta.properties.id)?;
+            read(&parts, &*file, &self.path)
+        };
+        self.cache.damaged.watch(self.file().and_then(read_part))
     }
 
     /// Passes the entries of the key to `visit`, by descending version and then sequence, until it breaks.
@@ -152,10 +182,34 @@ impl Table {
         access: Access,
         visit: &mut dyn FnMut(&Candidate<'_>) -> ControlFlow<()>,
     ) -> Result<LookupOutcome> {
-        if !self.may_contain(lookup) {
+        if !self.meta.properties.covers(lookup.key) || !self.filter_admits(lookup.hash) {
             return Ok(LookupOutcome::Done);
         }
-        let [index, ..] = &self.indexes;
+        let indexes = match self.indexes(access) {
+            Err(Error::WouldRead) => return Ok(LookupOutcome::WouldRead),
+            indexes => indexes?,
+        };
+
+        let mut has_entry = false;
+        let outcome = self.search(of_space(&indexes, Space::Data), lookup, access, &mut |candidate| {
+            has_entry = true;
+            visit(candidate)
+        })?;
+        if let Some(filter) = self.filter.as_ref().filter(|_| !has_entry) {
+            // The filter would have saved this search, if it had been in memory.
+            filter.note_use();
+        }
+        Ok(outcome)
+    }
+
+    #[inline]
+    fn search(
+        &self,
+        index: &Index,
+        lookup: &Lookup<'_>,
+        access: Access,
+        visit: &mut impl FnMut(&Candidate<'_>) -> ControlFlow<()>,
+    ) -> Result<LookupOutcome> {
         let mut at = index.find(lookup.key, lookup.at);
         loop {
             let Some(handle) = index.handle(at) else { return Ok(LookupOutcome::Done) };
@@ -175,20 +229,13 @@ impl Table {
     }
 
     /// Appends about `count` evenly spaced data keys to `keys`.
-    pub(crate) fn sample(&self, count: u64, keys: &mut Vec<Bytes>) {
-        let index = self.index(Space::Data);
+    pub(crate) fn sample(&self, count: u64, keys: &mut Vec<Bytes>) -> Result<()> {
+        let indexes = self.indexes(Access::Wait)?;
+        let index = of_space(&indexes, Space::Data);
         let count = usize::try_from(count).unwrap_or(usize::MAX).clamp(1, index.len().max(1));
         let places = (1..count).map(|position| position * index.len() / count);
         keys.extend(places.map(|position| index.separator(position.saturating_sub(1)).into()));
-    }
-
-    pub(super) fn index(&self, space: Space) -> &Index {
-        let [data, notes, clears] = &self.indexes;
-        match space {
-            Space::Data => data,
-            Space::Notes => notes,
-            Space::Clears => clears,
-        }
+        Ok(())
     }
 
     /// Returns the block from the cache, or reads and caches it. Returns `None` if that would block and
@@ -277,6 +324,29 @@ impl Table {
     }
 }
 
+impl Owner for Table {
+    fn usage(&self, kind: PartKind) -> Option<&Usage> {
+        match kind {
+            PartKind::Indexes => Some(&self.indexes.usage),
+            PartKind::Filter => self.filter.as_ref().map(|slot| &slot.usage),
+        }
+    }
+
+    fn evict(&self, kind: PartKind) {
+        match kind {
+            PartKind::Indexes => self.indexes.set(None),
+            PartKind::Filter => self.filter.iter().for_each(|slot| slot.set(None)),
+        }
+    }
+
+    fn reload_filter(&self) -> Result<()> {
+        if let (Some(slot), Some(filter)) = (&self.filter, self.read_again(Parts::read_filter)?) {
+            self.cache.keep_metadata(slot, Arc::new(filter));
+        }
+        Ok(())
+    }
+}
+
 impl Drop for Table {
     fn drop(&mut self) {
         self.cache.forget(self.key);
@@ -288,80 +358,11 @@ impl TableMeta {
     pub(crate) fn of_file(fs: &dyn Fs, path: &Path, id: u64) -> Result<TableMeta> {
         let file = fs.open(path, false).map_err(|e| Error::io("open", path, e))?;
         let (file_bytes, hash) = hash_file(&*file, path)?;
-        let properties = Parts::read(&*file, path, file_bytes)?.properties;
-        Ok(TableMeta { id, file_bytes, hash, properties })
+        let parts = Parts::read(&*file, path, file_bytes)?;
+        parts.read_filter(&*file, path)?;
+        parts.read_indexes(&*file, path)?;
+        Ok(TableMeta { id, file_bytes, hash, properties: parts.properties })
     }
-}
-
-/// The parts of a table that are read when it is opened.
-struct Parts {
-    properties: Properties,
-    filter: Option<Filter>,
-    indexes: [Index; SPACES],
-}
-
-impl Parts {
-    fn read(file: &dyn File, path: &Path, len: u64) -> Result<Parts> {
-        let short =
-            || Error::damaged(path, 0, format!("a table of at least {FOOTER_BYTES} bytes"), len.to_string());
-        let footer_at = len.checked_sub(FOOTER_BYTES as u64).ok_or_else(short)?;
-        let mut bytes = [0; FOOTER_BYTES];
-        read_exact(file, path, &mut bytes, footer_at)?;
-        let footer = Footer::decode(path, footer_at, &bytes)?;
-        let block = |handle: BlockHandle| {
-            let end = handle.offset.checked_add(handle.stored_bytes).filter(|&end| end <= footer_at);
-            end.ok_or_else(|| {
-                Error::damaged(path, footer_at, "a block within the file", format!("{handle:?}"))
-            })?;
-            let mut stored = vec![0; handle.stored_bytes as usize];
-            read_exact(file, path, &mut stored, handle.offset)?;
-            open_block(path, footer.file_id, handle.offset, stored)
-        };
-        let at = footer.properties.offset;
-        let (properties, layout) =
-            Properties::decode(&block(footer.properties)?).map_err(|(within, expected)| {
-                Error::damaged(path, at + within as u64, expected, "other bytes")
-            })?;
-        if properties.id != footer.file_id {
-            let (expected, found) =
-                (format!("properties of table {}", footer.file_id), properties.id.to_string());
-            return Err(Error::damaged(path, at, expected, found));
-        }
-        let filter = read_filter(path, &properties, &layout, block)?;
-        let mut indexes: [Index; SPACES] = Default::default();
-        for ((index, handle), space) in indexes.iter_mut().zip(layout.indexes).zip(ALL_SPACES) {
-            if let Some(handle) = handle {
-                let decoded = Index::decode(&block(handle)?, footer_at);
-                *index =
-                    decoded.ok_or_else(|| Error::damaged(path, handle.offset, "an index", "other bytes"))?;
-            }
-            if (index.len() == 0) != (properties.entries_of(space) == 0) {
-                let expected = format!("an index for {} entries of {space:?}", properties.entries_of(space));
-                return Err(Error::damaged(path, at, expected, format!("{} blocks", index.len())));
-            }
-        }
-        Ok(Parts { properties, filter, indexes })
-    }
-}
-
-fn read_filter(
-    path: &Path,
-    properties: &Properties,
-    layout: &Layout,
-    block: impl Fn(BlockHandle) -> Result<Bytes>,
-) -> Result<Option<Filter>> {
-    let (Some(handle), Some((_, probes))) = (layout.filter, properties.filter) else { return Ok(None) };
-    let filter = Filter::decode(&block(handle)?, probes);
-    let filter = filter.ok_or_else(|| Error::damaged(path, handle.offset, "a filter", "other bytes"))?;
-    Ok(Some(filter))
-}
-
-fn read_exact(file: &dyn File, path: &Path, buffer: &mut [u8], offset: u64) -> Result<()> {
-    let read = file.read_at(buffer, offset).map_err(|e| Error::io("read", path, e))?;
-    if read == buffer.len() {
-        return Ok(());
-    }
-    Err(Error::damaged(path, offset, format!("{} bytes", buffer.len()), format!("only {read} before EOF")))
 }
 
 /// Returns the length and hash of a whole file.

@@ -135,11 +135,11 @@ proptest! {
         table.verify_hash().unwrap();
         for space in ALL_SPACES {
             let expected = of_space(&rows, space);
-            prop_assert_eq!(&forward(TableIter::new(Arc::clone(&table), space)).unwrap(), &expected);
-            prop_assert_eq!(&forward(TableIter::bulk(Arc::clone(&table), space)).unwrap(), &expected);
-            prop_assert_eq!(&backward(TableIter::new(Arc::clone(&table), space)).unwrap(), &expected);
-            prop_assert_eq!(&backward(TableIter::bulk(Arc::clone(&table), space)).unwrap(), &expected);
-            let mut iter = TableIter::new(Arc::clone(&table), space);
+            prop_assert_eq!(&forward(TableIter::new(Arc::clone(&table), space).unwrap()).unwrap(), &expected);
+            prop_assert_eq!(&forward(TableIter::bulk(Arc::clone(&table), space).unwrap()).unwrap(), &expected);
+            prop_assert_eq!(&backward(TableIter::new(Arc::clone(&table), space).unwrap()).unwrap(), &expected);
+            prop_assert_eq!(&backward(TableIter::bulk(Arc::clone(&table), space).unwrap()).unwrap(), &expected);
+            let mut iter = TableIter::new(Arc::clone(&table), space).unwrap();
             let not_before = expected.partition_point(|e| (&e.key[..], !e.version) < (&key[..], !at));
             iter.seek(&key, at).unwrap();
             prop_assert_eq!(iter.entry().unwrap(), expected.get(not_before).cloned());
@@ -220,7 +220,7 @@ fn read_all(bench: &Bench, meta: &TableMeta, keys: &[Row]) -> Result<Vec<Interna
     let table = bench.open(meta)?;
     let mut all = Vec::new();
     for space in ALL_SPACES {
-        all.extend(forward(TableIter::bulk(Arc::clone(&table), space))?);
+        all.extend(forward(TableIter::bulk(Arc::clone(&table), space).unwrap())?);
     }
     for (_, entry) in keys {
         table.get(&Lookup::new(&entry.key, Version::MAX, Sequence::MAX), Access::Wait, &mut |candidate| {
@@ -306,7 +306,7 @@ fn sequences_are_stored_only_if_requested() {
     let meta = writer.finish().unwrap();
     assert_eq!(meta.properties.largest_sequence, 50);
     let table = bench.open(&meta).unwrap();
-    let sequences = forward(TableIter::new(table, Space::Data)).unwrap();
+    let sequences = forward(TableIter::new(table, Space::Data).unwrap()).unwrap();
     assert_eq!(sequences.iter().map(|entry| entry.sequence).collect::<Vec<_>>(), [40, 0]);
 }
 
@@ -345,7 +345,7 @@ fn pinned_memory_is_counted_while_tables_are_open() {
     let filter = meta.properties.filter.unwrap().0;
     let pinned = bench.cache.stats().pinned_bytes;
     assert!(pinned > filter && pinned < filter * 2, "{pinned} bytes are pinned, {filter} of them the filter");
-    forward(TableIter::new(Arc::clone(&table), Space::Data)).unwrap();
+    forward(TableIter::new(Arc::clone(&table), Space::Data).unwrap()).unwrap();
     let stats = bench.cache.stats();
     assert!(stats.block_bytes + stats.pinned_bytes <= 1 << 20);
     drop(table);
@@ -360,10 +360,10 @@ fn the_table_fixture_of_this_format_is_readable() {
     let meta = TableMeta::of_file(&*fs, &path, 1).unwrap();
     let cache = Arc::new(Cache::new(CacheSettings { bytes_max: 1 << 20, open_files_max: 4 }));
     let table = Table::open(fs, &path, meta, &cache).unwrap();
-    let entries = forward(TableIter::new(Arc::clone(&table), Space::Data)).unwrap();
+    let entries = forward(TableIter::new(Arc::clone(&table), Space::Data).unwrap()).unwrap();
     assert_eq!(entries, of_space(&fixture_rows(), Space::Data));
-    assert_eq!(forward(TableIter::new(Arc::clone(&table), Space::Notes)).unwrap().len(), 1);
-    assert_eq!(forward(TableIter::new(table, Space::Clears)).unwrap().len(), 1);
+    assert_eq!(forward(TableIter::new(Arc::clone(&table), Space::Notes).unwrap()).unwrap().len(), 1);
+    assert_eq!(forward(TableIter::new(table, Space::Clears).unwrap()).unwrap().len(), 1);
 }
 
 /// Returns the rows of the fixture, which cover every kind and every optional field.

@@ -30,7 +30,7 @@ pub(crate) fn walk_block(bytes: &[u8]) -> Result<usize, Malformed> {
 pub(crate) fn walk_table(table: &Arc<Table>) -> Result<usize> {
     let mut entries = 0;
     for space in [Space::Data, Space::Notes, Space::Clears] {
-        let mut iter = TableIter::new(Arc::clone(table), space);
+        let mut iter = TableIter::new(Arc::clone(table), space)?;
         iter.seek_first()?;
         while iter.head().is_some() {
             entries += 1;

@@ -247,7 +247,7 @@ fn foreign_clears(files: &Arc<Files>, tables: &[(TableMeta, IngestedMeta)]) -> R
     let mut operations = Vec::new();
     for (meta, foreign) in tables.iter().filter(|(meta, _)| meta.properties.clears > 0) {
         let file = TableFile::new(files, meta.clone(), None);
-        let mut iter = TableIter::bulk(Arc::clone(file.table()?), Space::Clears);
+        let mut iter = TableIter::bulk(Arc::clone(file.table()?), Space::Clears)?;
         iter.seek_first()?;
         while let Some(head) = iter.head().copied() {
             if head.version <= foreign.ceiling {

@@ -23,7 +23,7 @@ impl Tree {
         }
         for file in sources.levels.tables() {
             let all = file.meta.properties.entries;
-            file.table()?.sample(all.div_ceil(entries.max(1)), &mut keys);
+            file.table()?.sample(all.div_ceil(entries.max(1)), &mut keys)?;
         }
         keys.sort_unstable();
         keys.dedup();

@@ -11,6 +11,7 @@ mod found;
 mod ingest_model;
 mod jobs;
 mod limits;
+mod metadata;
 mod model;
 mod mutations;
 mod objects;

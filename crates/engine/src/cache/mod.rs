@@ -1,25 +1,33 @@
-//! The block cache and the cache of open files. Pinned memory (indexes, filters and hot objects) is counted
+//! The block cache and the cache of open files. The indexes and filters of tables, and hot objects, are counted
 //! against the same budget as blocks.
 //!
 //! The block cache is sharded and scan-resistant: a block that was read once is evicted before blocks that
 //! were read again (S3-FIFO, Yang et al.: *FIFO queues are all you need for cache eviction*, 2023;
 //! implemented by `quick_cache`).
 
+mod metadata;
+
+pub(crate) use metadata::{Owner, PartKind, Slot, Usage};
+
 use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
 use crate::sst::Block;
 use bytes::Bytes;
+use metadata::Registry;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// The overhead of a cached block in bytes: its key, reference counts, and the cache's own tables.
 const BLOCK_OVERHEAD_BYTES: u64 = 120;
 /// The block cache gets at least the cache budget divided by this number, however much memory indexes,
 /// filters and hot objects take, so that read performance does not collapse.
 const BLOCKS_PART_MIN: u64 = 8;
+/// Indexes and filters leave this part of the budget to blocks and hot objects. They may always take as much themselves.
+const METADATA_PART: u64 = 4;
 /// The share of the budget that hot objects may take, in tenths.
 const OBJECTS_TENTHS: u64 = 7;
 /// Writes may enlarge hot objects until they exceed their limit by the limit divided by this number.
@@ -87,6 +95,8 @@ pub(crate) struct Cache {
     blocks: QuickCache<(u64, u64), Cached, ByBytes>,
     handles: QuickCache<u64, Arc<dyn File>>,
     next_file: AtomicU64,
+    pub(crate) metadata: Arc<Registry>,
+    /// The memory that cannot be evicted by the block cache, apart from indexes and filters.
     pinned_bytes: AtomicU64,
     /// The part of `pinned_bytes` that hot objects take.
     object_bytes: AtomicU64,
@@ -125,6 +135,7 @@ impl Cache {
             blocks: QuickCache::with_weighter(items, settings.bytes_max, ByBytes),
             handles: QuickCache::new(settings.open_files_max.max(1)),
             next_file: AtomicU64::new(1),
+            metadata: Arc::default(),
             pinned_bytes: AtomicU64::new(0),
             object_bytes: AtomicU64::new(0),
             has_refused_object: AtomicBool::new(false),
@@ -143,6 +154,38 @@ impl Cache {
     /// Drops the handle of a file. Its blocks are no longer read, so they are eventually evicted.
     pub(crate) fn forget(&self, file: FileKey) {
         self.handles.remove(&file.0);
+        self.metadata.remove(file.0);
+    }
+
+    /// Makes the indexes and the filter of a table evictable, until its file is forgotten.
+    pub(crate) fn add_table(&self, file: FileKey, table: Weak<dyn Owner>) {
+        self.metadata.add(file.0, table);
+    }
+
+    /// Puts an index or a filter into its slot, evicting others if necessary.
+    pub(crate) fn keep_metadata<T>(&self, slot: &Slot<T>, value: Arc<T>) {
+        self.metadata.make_room(slot.usage.bytes(), self.metadata_bytes_max());
+        slot.set(Some(value));
+        self.settle();
+    }
+
+    /// Reloads the evicted filters that have become worth their memory. Blocks.
+    pub(crate) fn balance_metadata(&self, now: Duration) {
+        self.metadata.balance(self.metadata_bytes_max(), now);
+        self.settle();
+    }
+
+    fn metadata_bytes_max(&self) -> u64 {
+        let budget = self.settings.bytes_max;
+        let fixed_bytes = self.pinned_bytes.load(Relaxed).saturating_sub(self.object_bytes());
+        let others = budget / METADATA_PART + fixed_bytes + self.lent_bytes.load(Relaxed);
+        budget.saturating_sub(others).max(budget / METADATA_PART)
+    }
+
+    /// Returns the memory of everything that is counted against the budget, apart from blocks and lent memory.
+    #[inline]
+    fn pinned_bytes(&self) -> u64 {
+        self.pinned_bytes.load(Relaxed) + self.metadata.loaded_bytes()
     }
 
     #[inline]
@@ -198,7 +241,7 @@ impl Cache {
         self.handles.get(&file.0)
     }
 
-    /// Charges `bytes` of memory that cannot be evicted, such as a table's index, to the cache budget until
+    /// Charges `bytes` of memory that cannot be evicted, such as the state of an open table, to the cache budget until
     /// the returned guard is dropped. The block cache shrinks accordingly.
     pub(crate) fn pin(self: &Arc<Self>, bytes: u64) -> Pinned {
         self.pinned_bytes.fetch_add(bytes, Relaxed);
@@ -228,8 +271,7 @@ impl Cache {
     /// Returns the share of hot objects, or less if the block cache would otherwise fall below its minimum.
     pub(crate) fn object_bytes_max(&self) -> u64 {
         let budget = self.settings.bytes_max;
-        let others = self.pinned_bytes.load(Relaxed).saturating_sub(self.object_bytes())
-            + self.lent_bytes.load(Relaxed);
+        let others = self.pinned_bytes().saturating_sub(self.object_bytes()) + self.lent_bytes.load(Relaxed);
         let left = (budget - budget / BLOCKS_PART_MIN).saturating_sub(others);
         left.min(budget / 10 * OBJECTS_TENTHS)
     }
@@ -258,7 +300,7 @@ impl Cache {
     }
 
     fn settle(&self) {
-        let pinned = self.pinned_bytes.load(Relaxed) + self.lent_bytes.load(Relaxed);
+        let pinned = self.pinned_bytes() + self.lent_bytes.load(Relaxed);
         let settled = self.settled_bytes.load(Relaxed);
         let moved = pinned.abs_diff(settled) >= PINNED_STEP_BYTES;
         if moved && self.settled_bytes.compare_exchange(settled, pinned, Relaxed, Relaxed).is_ok() {
@@ -270,7 +312,7 @@ impl Cache {
     pub(crate) fn stats(&self) -> CacheStats {
         CacheStats {
             block_bytes: self.blocks.weight(),
-            pinned_bytes: self.pinned_bytes.load(Relaxed),
+            pinned_bytes: self.pinned_bytes(),
             open_files: self.handles.len() as u64,
             misses: self.misses.load(Relaxed),
             hits: self.hits.iter().map(|hits| hits.0.load(Relaxed)).sum(),
@@ -278,7 +320,7 @@ impl Cache {
     }
 }
 
-/// A guard that charges memory outside the block cache, such as a table's index, to the cache budget until it
+/// A guard that charges memory outside the block cache, such as the state of an open table, to the cache budget until it
 /// is dropped.
 pub(crate) struct Pinned {
     cache: Arc<Cache>,
