@@ -32,6 +32,16 @@ pub(crate) enum Load {
     Strings,
     Get,
     Set,
+    /// `SET` of keys that are all equally likely, for data sets that are too large to draw their keys in advance.
+    Overwrite,
+    /// `GET` of the same keys.
+    Lookup,
+}
+
+impl Load {
+    fn is_uniform(self) -> bool {
+        matches!(self, Load::Overwrite | Load::Lookup)
+    }
 }
 
 /// The properties of the data.
@@ -76,6 +86,15 @@ impl Name {
         }
         Name(name)
     }
+
+    /// Returns the name of a key of the uniform loads. It is hexadecimal, so that every `u32` has its own.
+    fn of_record(number: u32) -> Name {
+        let mut name = *b"records:00000000";
+        for (place, digit) in name[8..].iter_mut().rev().enumerate() {
+            *digit = b"0123456789abcdef"[(number >> (4 * place) & 15) as usize];
+        }
+        Name(name)
+    }
 }
 
 impl Workload {
@@ -85,7 +104,7 @@ impl Workload {
         while text.len() < (256 << 10) + 2 * shape.value_bytes {
             text.extend(format!(r#"{{"permission":"{:016x}"}},"#, random.u64(..)).bytes());
         }
-        let drawn_keys = draw_keys(shape, &mut random);
+        let drawn_keys = if load.is_uniform() { Vec::new() } else { draw_keys(shape, &mut random) };
         Workload { load, shape: shape.clone(), random, drawn_keys, next_key: 0, text, digest: Vec::new() }
     }
 
@@ -111,6 +130,10 @@ impl Workload {
             self.set_session(step, output);
             commands += 1;
         }
+        if is_key && load.is_uniform() {
+            self.command(Load::Overwrite, step, 0, output);
+            commands += 1;
+        }
         if is_key && has(Load::Hashes) {
             let (key, value) = (Name::of(b"profile:", step).0, self.value(16));
             let pairs = FIELDS.iter().flat_map(|field| [*field, value]);
@@ -131,8 +154,7 @@ impl Workload {
 
     /// Appends the next command. If it reads a key that is to be written after a miss, returns that key.
     pub(crate) fn next(&mut self, now_ms: u64, output: &mut Vec<u8>) -> Option<u32> {
-        self.next_key = (self.next_key + 1) % self.drawn_keys.len();
-        let key = self.drawn_keys[self.next_key];
+        let key = self.next_key();
         let load = match (self.load, self.random.u8(..100)) {
             (Load::Mix, 0..40) => Load::Sessions,
             (Load::Mix, 40..65) => Load::Hashes,
@@ -143,6 +165,14 @@ impl Workload {
         };
         self.command(load, key, now_ms, output);
         (load == Load::Cache).then_some(key)
+    }
+
+    fn next_key(&mut self) -> u32 {
+        if self.load.is_uniform() {
+            return self.random.u32(..self.shape.keys);
+        }
+        self.next_key = (self.next_key + 1) % self.drawn_keys.len();
+        self.drawn_keys[self.next_key]
     }
 
     fn command(&mut self, load: Load, key: u32, now_ms: u64, output: &mut Vec<u8>) {
@@ -157,6 +187,10 @@ impl Workload {
             (Load::Sessions, 55..85) => encode(output, &[b"GETEX", &name(b"session:"), b"EX", b"3600"]),
             (Load::Sessions, _) => self.set_session(key, output),
             (Load::Set | Load::Strings, _) => self.set(key, output),
+            (Load::Overwrite, _) => {
+                encode(output, &[b"SET", &Name::of_record(key).0, self.value(self.shape.value_bytes)]);
+            }
+            (Load::Lookup, _) => encode(output, &[b"GET", &Name::of_record(key).0]),
             (Load::Hashes, 0..30) => encode(output, &[b"HGET", &name(b"profile:"), field]),
             (Load::Hashes, 30..55) => encode(output, &[b"HGETALL", &name(b"profile:")]),
             (Load::Hashes, 55..80) => encode(output, &[b"HSET", &name(b"profile:"), field, self.value(16)]),
