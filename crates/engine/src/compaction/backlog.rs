@@ -6,7 +6,7 @@
 //!
 //! A running compaction counts by its progress. Otherwise the rate would sink during a long one and jump at its end.
 
-use super::strategy::Aim;
+use super::strategy::{Aim, LEVEL_0_TABLES_MAX};
 use crate::options::Settings;
 use crate::types::TreeId;
 use parking_lot::Mutex;
@@ -14,9 +14,8 @@ use std::collections::{BTreeSet, HashMap};
 
 /// One table of depth, in the units of [`TreeBacklog::depth`].
 pub(super) const TABLE: u64 = 1000;
-/// The depth of level 0 at which it is compacted however small it is, because each table costs every lookup a filter
-/// probe.
-pub(super) const DEPTH_DUE: u64 = 8 * TABLE;
+/// The depth of level 0 at which it is compacted however small it is.
+const DEPTH_DUE: u64 = LEVEL_0_TABLES_MAX as u64 * TABLE;
 /// The depths at which the pressure is 0 and 1.
 const DEPTH_SLOW: u64 = 12 * TABLE;
 const DEPTH_SLOWEST: u64 = 36 * TABLE;

@@ -70,7 +70,8 @@ impl CompactionContext {
         drop(crate::schedule::lock(&shared.writer));
         let sources = tree.sources.load_full();
         if shared.is_replaying() {
-            let rules = Rules::of_replay(&sources, shared.snapshots.sequences());
+            let rules =
+                Rules::of_replay(sources.clears.clone().unwrap_or_default(), shared.snapshots.sequences());
             return Ok(CompactionContext { rules, sources, tombstone_floor: 0 });
         }
 

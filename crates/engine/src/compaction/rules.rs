@@ -6,7 +6,6 @@ use crate::checksum::key_hash;
 use crate::iter::{ClearMark, Clears};
 use crate::mutations::{Mutation, is_mutated};
 use crate::sst::{Properties, Table};
-use crate::tree::Sources;
 use crate::types::{InternalEntry, Sequence, Version};
 use crate::version::{Run, TableFile};
 use bytes::Bytes;
@@ -148,7 +147,7 @@ impl Rules {
     /// Returns the rules for a flush during log replay, which ignore all garbage collection limits. The
     /// remaining log records were written before the limits reached their current values, so any entry may
     /// still be undone, or followed by a write with a lower version.
-    pub(crate) fn of_replay(sources: &Sources, views: Vec<Sequence>) -> Rules {
+    pub(crate) fn of_replay(clears: Arc<Clears>, views: Vec<Sequence>) -> Rules {
         Rules {
             views,
             floor: Some(0),
@@ -156,7 +155,7 @@ impl Rules {
             drop_upto: 0,
             expiry_floor: 0,
             notes_floor: 0,
-            clears: sources.clears.clone().unwrap_or_default(),
+            clears,
             purges: Arc::default(),
             purged_upto: 0,
             older: Vec::new(),

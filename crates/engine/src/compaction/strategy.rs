@@ -4,7 +4,6 @@
 //! disjoint tables as in LevelDB. Level targets are derived from the largest level, so that space usage stays
 //! close to the size of the live data at any tree size.
 
-use super::backlog::{DEPTH_DUE, TABLE};
 use super::cleaning::clean;
 use super::garbage::{DroppableTables, GARBAGE_MIN, GcLimits};
 use super::steps::within_step;
@@ -18,8 +17,9 @@ pub(crate) const LEVELS: usize = crate::version::LEVELS;
 
 /// A level is this many times larger than the one above.
 const LEVEL_FACTOR: u64 = 10;
-/// The number of tables in level 0 that triggers a merge however small they are.
-const LEVEL_0_TABLES_MAX: usize = (DEPTH_DUE / TABLE) as usize;
+/// The number of tables in level 0 that triggers a merge however small they are, because each one costs every
+/// lookup a filter probe.
+pub(super) const LEVEL_0_TABLES_MAX: usize = 8;
 /// Level 0 is compacted into the base level, rather than within itself, if the overlapping data there is at
 /// most this multiple of its size.
 pub(super) const MEETS_FACTOR_MAX: u64 = 8;
