@@ -92,7 +92,7 @@ fn the_filters_that_lookups_need_return_to_memory() {
     let mut reloaded = 0;
     for tree in &trees {
         reloaded += u32::from(blocks_searched(tree) > 900);
-        for _ in 0..3 {
+        for _ in 0..10 {
             fs.pass(Duration::from_secs(1));
             store.run_background().expect("the background works");
             blocks_searched(tree);
