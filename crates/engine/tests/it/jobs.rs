@@ -146,7 +146,8 @@ fn another_tree_is_compacted_while_one_waits_for_the_device() {
         expected = applied(expected, &writes);
     }
 
-    let (other_store, other_fs) = (store.clone(), fs.clone());
+    let other_store = store.clone();
+    let other_fs = fs.clone();
     fs.slow_sync("tables", std::time::Duration::ZERO, move || {
         while other_store.run_background().expect("the background works") {}
         assert!(other_store.stats().compaction.jobs >= NAMES.len() as u64 - 1);
