@@ -20,9 +20,8 @@ impl Range {
 
     /// Includes the tombstones of individual keys, but not deletions by a clear of the whole tree.
     #[must_use]
-    pub fn with_tombstones(mut self) -> Range {
-        self.scan.tombstones = true;
-        self
+    pub fn with_tombstones(self) -> Range {
+        Range { scan: self.scan.with_tombstones() }
     }
 
     /// Skips reading values from blob files. Such values are returned empty.

@@ -84,7 +84,7 @@ pub enum Visited {
 pub struct Scan {
     parts: ScanParts,
     limit: ScanLimit,
-    pub(super) tombstones: bool,
+    tombstones: bool,
     apart: BlobHandling,
     /// The current key of a forward scan.
     ahead: ForwardState,
@@ -194,6 +194,11 @@ impl Scan {
     /// Marks the scan as unable to start without disk I/O.
     pub(crate) fn that_would_read(self) -> Scan {
         Scan { ended: Some(Visited::WouldRead), ..self }
+    }
+
+    /// See [`Range::with_tombstones`](crate::Range::with_tombstones).
+    pub(crate) fn with_tombstones(self) -> Scan {
+        Scan { tombstones: true, ..self }
     }
 
     /// Skips reading values from blob files. Such values are returned empty.

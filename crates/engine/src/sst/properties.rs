@@ -183,6 +183,11 @@ impl Properties {
         }
     }
 
+    /// Returns whether the table has data, and each entry is the only one of its key and a value that never expires.
+    pub(crate) fn has_only_lasting_keys(&self) -> bool {
+        self.entries > 0 && self.tombstones + self.retracts + self.shadowed + self.expiring == 0
+    }
+
     /// Returns whether the key is within the range of the data keys.
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.entries > 0 && *self.smallest_key <= *key && *key <= *self.largest_key

@@ -6,7 +6,7 @@
 
 use super::edit::IngestedMeta;
 use super::state::{LEVELS, TreeRecord};
-use crate::cache::Cache;
+use crate::cache::{Cache, Pinned};
 use crate::error::Result;
 use crate::fs::Fs;
 use crate::mutations::{Mutation, is_mutated};
@@ -82,6 +82,8 @@ pub(crate) struct TableFile {
     removed: AtomicBool,
     /// The number of dead entries that scans have passed over and that may be in this table.
     pub(crate) skipped: AtomicU64,
+    /// The memory of this value, and of the manifest's copy of `meta`.
+    _pinned: Pinned,
 }
 
 impl TableFile {
@@ -93,6 +95,7 @@ impl TableFile {
             open: OnceLock::new(),
             removed: AtomicBool::new(false),
             skipped: AtomicU64::new(0),
+            _pinned: files.cache.pin((size_of::<TableFile>() + size_of::<TableMeta>()) as u64),
         })
     }
 
@@ -147,7 +150,7 @@ impl Drop for TableFile {
 }
 
 /// Returns the table that may hold the key, among tables with disjoint keys in their order.
-pub(super) fn covering<'t>(tables: &'t [Arc<TableFile>], key: &[u8]) -> Option<&'t Arc<TableFile>> {
+pub(crate) fn covering<'t>(tables: &'t [Arc<TableFile>], key: &[u8]) -> Option<&'t Arc<TableFile>> {
     let index = tables.partition_point(|t| *t.meta.properties.largest_key < *key);
     tables.get(index).filter(|t| t.meta.properties.covers(key))
 }

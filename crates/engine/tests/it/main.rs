@@ -4,6 +4,7 @@ mod admission;
 mod agreement;
 mod atomic;
 mod basics;
+mod count;
 mod crash;
 mod damage;
 mod edits;

@@ -6,10 +6,9 @@
 
 use foldhash::HashMap;
 use kvorum_catalog::Result;
-use kvorum_catalog::keys::{KeyKind, keys_estimate, range_in};
+use kvorum_catalog::keys::{KeyKind, end_of_prefix, keys_estimate, user_key};
 use kvorum_engine::{Baseline, ChangeMark, FoundKind, Snapshot, Tree, TreeId, View};
-use kvorum_model::expired_since;
-use kvorum_model::is_internal_key;
+use kvorum_model::{CLAIM_PREFIX, INTERNAL_PREFIX, expired_since, is_internal_key};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -171,7 +170,7 @@ impl KeyCounts {
 }
 
 impl TreeCount {
-    /// Reads all keys.
+    /// Counts all keys.
     fn read(tree: &Tree, snapshot: &Snapshot, now_ms: u64, expiries_max: usize) -> Result<TreeCount> {
         let mut count = TreeCount {
             baseline: tree.baseline(snapshot),
@@ -183,12 +182,19 @@ impl TreeCount {
             expired: None,
             expiries_max,
         };
-        for entry in range_in(tree, b"", None, &View::newest().of(snapshot))? {
-            let (key, found) = entry?;
+
+        let user_keys = &[KeyKind::User as u8][..]..&[KeyKind::User as u8 + 1][..];
+        let internal_start = user_key(CLAIM_PREFIX.min(INTERNAL_PREFIX));
+        let internal_end = end_of_prefix(&user_key(CLAIM_PREFIX.max(INTERNAL_PREFIX)));
+        let internal_end = internal_end.expect("other kinds of keys follow");
+        let internal_keys = &internal_start[..]..&internal_end[..];
+
+        let unvisited = tree.count_or_visit(user_keys, internal_keys, snapshot, &mut |key, found| {
             if !is_internal_key(&key[1..]) {
                 count.add(found.expires_at);
             }
-        }
+        })?;
+        count.lasting += unvisited;
         Ok(count)
     }
 

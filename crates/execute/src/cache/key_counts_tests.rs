@@ -1,5 +1,5 @@
 use super::*;
-use kvorum_catalog::keys::user_key;
+use kvorum_catalog::keys::range_in;
 use kvorum_engine::{Attributes, Batch, Durability, Parts, Settings, Store, TreeSettings};
 use tempfile::TempDir;
 
@@ -185,4 +185,20 @@ fn a_recent_result_holds_until_a_write_an_expiry_or_the_next_second() {
 
     counts.forget_unused();
     assert_eq!(recent(&fixture, &after, 100), None);
+}
+
+#[test]
+fn a_table_with_an_internal_key_is_not_counted_as_a_whole() {
+    for prefix in [CLAIM_PREFIX, INTERNAL_PREFIX] {
+        let mut fixture = Fixture::new();
+        fixture.put(0..KEYS, || None);
+        let internal = user_key(&[prefix, b"name"].concat());
+        fixture
+            .write(|batch, tree, version| batch.put(tree, &internal, version, b"v", Attributes::default()));
+        fixture.store.flush().unwrap();
+        fixture.store.compact().unwrap();
+
+        let counted = KeyCounts::new(1 << 20).count(&fixture.tree, &fixture.store.snapshot(), 1);
+        assert_eq!(counted.unwrap().keys, KEYS);
+    }
 }

@@ -1,0 +1,171 @@
+//! Counts keys without reading the tables whose properties say how many they have.
+//!
+//! Most entries of a large tree are in its last level, and are the only entry of their key there. Such a table is counted
+//! as a whole. All other sources are scanned, and each of their keys is looked up in the counted tables to correct the sum.
+
+use super::scan::owned;
+use super::{Sources, Tree, Wanted};
+use crate::error::{Error, Result};
+use crate::iter::{Bounds, Merge, Scan, ScanLimit, ScanParts, Scanned, Visibility, Visited, Waste};
+use crate::objects::first_bytes_of;
+use crate::snapshot::Snapshot;
+use crate::sst::{Access, Reading, TableIter};
+use crate::types::{Space, Version};
+use crate::version::{LEVELS, Levels, TableFile, covering};
+use crate::view::{Direction, FoundVersion, View};
+use std::ops::{ControlFlow, RangeBounds};
+use std::sync::Arc;
+
+/// Looking up a key in a counted table costs about as much as scanning this many entries.
+const LOOKUP_COST: u64 = 6;
+
+impl Tree {
+    /// Divides the keys that have a value in `snapshot` into those that are passed to `each`, and those whose number is
+    /// returned. Keys that have an expiry time or lie in `always_visited` are always passed. In a large tree, this is
+    /// much faster than a scan.
+    ///
+    /// # Errors
+    /// As [`Tree::range`].
+    pub fn count_or_visit<'k>(
+        &self,
+        keys: impl RangeBounds<&'k [u8]>,
+        always_visited: impl RangeBounds<&'k [u8]>,
+        snapshot: &Snapshot,
+        each: &mut dyn FnMut(&[u8], FoundVersion),
+    ) -> Result<u64> {
+        let view = View::newest().of(snapshot);
+        if !self.may_wait() {
+            for entry in self.range(keys, &view, Direction::Forward)?.keys_only() {
+                let (key, found) = entry?;
+                each(&key, found.without_value());
+            }
+            return Ok(0);
+        }
+
+        let bounds = owned(&keys);
+        let pinned = self.pin_keys(&first_bytes_of(&bounds), &view, Access::Wait);
+        let (sources, upto) = pinned.ok_or(Error::WouldRead)?;
+        self.state.check_readable(view.at)?;
+        let visibility = Visibility { at: view.at, upto, hidden: Vec::new() };
+
+        let counted = countable_tables(&sources, &bounds, &owned(&always_visited), &visibility);
+        let mut scan = self.scan_without(&counted, &sources, bounds, visibility)?;
+        if !counted.is_empty() {
+            return count_beneath(scan, &counted, each);
+        }
+
+        let visited = scan.visit_versions(u64::MAX, &mut |key, found| {
+            each(key, found);
+            ControlFlow::Continue(())
+        })?;
+        assert_eq!(visited, Visited::End, "the scan has no limit, and may wait");
+        Ok(0)
+    }
+
+    /// Scans the keys of the present as if the tree lacked some tables.
+    fn scan_without(
+        &self,
+        tables: &[Arc<TableFile>],
+        sources: &Sources,
+        bounds: Bounds,
+        view: Visibility,
+    ) -> Result<Scan> {
+        let mut levels = Levels::clone(&sources.levels);
+        for table in tables {
+            levels.remove(table.id());
+        }
+        let pin = Arc::new(Sources { levels: Arc::new(levels), ..sources.clone() });
+
+        let parts = ScanParts {
+            merge: Merge::new(pin.cursors(Space::Data, &bounds, false)?, Space::Data, false),
+            cleared: pin.clears.as_ref().and_then(|clears| clears.seen(&view)),
+            view,
+            backward: false,
+            access: Access::Wait,
+            pin,
+            bounds,
+            wanted: Wanted::All,
+            reading: Reading::Cache,
+            waste: Waste::new(true, self.state.expired_by()),
+        };
+        Ok(Scan::new(parts, ScanLimit::NONE).keys_only())
+    }
+}
+
+/// Returns the tables of the last level in which each entry is a key that counts, unless another source has that key too.
+fn countable_tables(
+    sources: &Sources,
+    bounds: &Bounds,
+    always_visited: &Bounds,
+    view: &Visibility,
+) -> Vec<Arc<TableFile>> {
+    let last_level = sources.levels.level(LEVELS - 1);
+    let last_entries: u64 = last_level.iter().map(|table| table.meta.properties.entries).sum();
+    let table_entries: u64 = sources.levels.tables().map(|table| table.meta.properties.entries).sum();
+    let memory_entries: u64 = sources.memtables().map(|memtable| memtable.data_entries()).sum();
+    let is_cheaper = (memory_entries + table_entries - last_entries) * LOOKUP_COST <= last_entries;
+
+    // A retract could undo an entry of a counted table, and the scan would not report it.
+    let has_retracts = sources.memtables().any(|memtable| memtable.summary().has_retracts)
+        || sources.levels.tables().any(|table| table.meta.properties.retracts > 0);
+    if has_retracts || !is_cheaper {
+        return Vec::new();
+    }
+
+    let cleared = sources.clears.as_ref().and_then(|clears| clears.seen(view));
+    let is_countable = |table: &&Arc<TableFile>| {
+        let properties = &table.meta.properties;
+        let is_within = !bounds.lie_above(&properties.smallest_key)
+            && !bounds.lie_below(&properties.largest_key)
+            && !always_visited.overlaps(&properties.smallest_key, &properties.largest_key);
+        let is_visible = properties.largest_sequence <= view.upto
+            && table.foreign.is_none_or(|foreign| properties.largest_version <= foreign.ceiling)
+            && cleared.is_none_or(|cleared| cleared.version < properties.smallest_version);
+        is_within && is_visible && properties.has_only_lasting_keys()
+    };
+    last_level.iter().filter(is_countable).cloned().collect()
+}
+
+/// Visits the values of `scan` that are newer than the entries of `tables`, and returns how many of the latter remain.
+fn count_beneath(
+    scan: Scan,
+    tables: &[Arc<TableFile>],
+    each: &mut dyn FnMut(&[u8], FoundVersion),
+) -> Result<u64> {
+    let mut count = tables.iter().map(|table| table.meta.properties.entries).sum();
+    let mut lookups = AscendingLookups { tables, current: None };
+
+    let mut scan = scan.with_tombstones();
+    while let Scanned::Entry(key, found) = scan.step()? {
+        match lookups.version_of(&key)? {
+            Some(version) if version > found.version => continue,
+            Some(_) => count -= 1,
+            None => {}
+        }
+        if found.is_value() {
+            each(&key, found.without_value());
+        }
+    }
+    Ok(count)
+}
+
+/// Looks up ascending keys in disjoint tables, and reads each block at most once.
+struct AscendingLookups<'t> {
+    tables: &'t [Arc<TableFile>],
+    /// The id of the last table that was searched, and its cursor.
+    current: Option<(u64, TableIter)>,
+}
+
+impl AscendingLookups<'_> {
+    fn version_of(&mut self, key: &[u8]) -> Result<Option<Version>> {
+        let Some(file) = covering(self.tables, key) else { return Ok(None) };
+        let cursor = match self.current.take() {
+            Some((id, cursor)) if id == file.id() => cursor,
+            _ => TableIter::new(Arc::clone(file.table()?), Space::Data)?,
+        };
+        let (_, cursor) = self.current.insert((file.id(), cursor));
+
+        cursor.seek(key, Version::MAX)?;
+        Ok(cursor.head().filter(|_| cursor.key() == key).map(|head| head.version))
+    }
+}
