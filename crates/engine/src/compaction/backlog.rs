@@ -174,6 +174,11 @@ impl Backlog {
         self.totals.lock().bytes >= self.budget_bytes * BUDGETS_SLOW
     }
 
+    /// Returns whether the last compaction of a tree has failed.
+    pub(super) fn has_failed(&self, tree: TreeId) -> bool {
+        self.totals.lock().trees.get(&tree).is_some_and(|entry| entry.has_failed)
+    }
+
     /// Returns by how much the running compaction of a tree counts as having reduced its depth.
     pub(super) fn depth_done(&self, tree: TreeId) -> u64 {
         self.totals.lock().trees.get(&tree).map_or(0, |entry| entry.done.depth)

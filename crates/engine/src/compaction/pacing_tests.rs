@@ -335,3 +335,35 @@ fn writes_to_1000_trees_settle_at_a_steady_rate() {
         seconds: sized(50, 120),
     });
 }
+
+/// Regression test: under a large backlog, a tree whose compaction had failed was never merged again, until its level 0
+/// stopped all writes.
+#[test]
+fn a_failed_compaction_is_retried_under_a_large_backlog() {
+    let world = filled_world(Scenario {
+        trees: 16,
+        write_buffer_bytes: 512 << 10,
+        keys: 20_000,
+        device_bytes_per_second: 600e3,
+        seconds: 100,
+    });
+    let shared = &world.store.shared;
+    let compact = || {
+        if !shared.compact_some().unwrap() {
+            world.pass(WRITE_TIME);
+        }
+        shared.files.graveyard.sweep(&world.fs);
+        assert!(world.now().as_secs() < world.scenario.seconds && !world.load.lock().has_stopped);
+    };
+    while world.now().as_secs() < 30 {
+        compact();
+    }
+
+    let tree = world.trees[0].state();
+    shared.note_outcome(tree, true);
+    assert!(shared.compactions.backlog.is_large());
+    while shared.compactions.backlog.has_failed(tree.id) {
+        compact();
+        assert!(tree.sources.load().levels.level(0).len() < 20);
+    }
+}

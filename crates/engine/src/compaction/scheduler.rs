@@ -69,7 +69,11 @@ impl Shared {
             |id: TreeId| std::iter::successors(self.tree_after(Bound::Excluded(id)), self.next_tree());
         let from_first = std::iter::successors(self.tree_after(Bound::Unbounded), self.next_tree());
         let trees = after(start).chain(from_first.take_while(|tree| tree.id <= start));
-        let jobs = trees.map(|tree| (tree, job));
+        let jobs = trees.map(|tree| {
+            // A tree whose last compaction has failed is never urgent, so this is its only chance to move data down.
+            let is_retried = job.aim == Aim::Garbage && self.compactions.backlog.has_failed(tree.id);
+            (tree, if is_retried { Job { aim: Aim::Any, ..job } } else { job })
+        });
         self.compact_first_of(jobs, |tree| self.compactions.rotation.lock().last_tree = tree)
     }
 
