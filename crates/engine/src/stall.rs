@@ -25,6 +25,9 @@ const RETRY_MIN: Duration = Duration::from_micros(200);
 const TOLERANCE_PART: u64 = 16;
 /// The lowest rate that a shortage of memory causes, as a fraction of the flush throughput.
 const ROOM_MIN: f64 = 1.0 / 64.0;
+/// Writes are refused only at this multiple of the rate that the backlog allows. A follower must store what its leader has
+/// accepted, and the backlogs of equal stores differ because their compactions are out of step.
+const REFUSAL_FACTOR: f64 = 4.0;
 /// The value of [`Stall::backlog_bytes_per_second`] while the backlog does not limit writes.
 const UNLIMITED: u64 = u64::MAX;
 
@@ -42,7 +45,9 @@ pub(crate) struct Stall {
     flush_begun: AtomicU64,
     /// The rate of writes that the backlog of compaction allows.
     backlog_bytes_per_second: AtomicU64,
-    pacer: Pacer,
+    /// These count the same writes, against the rates at which writers pause and at which they are refused.
+    pauses: Pacer,
+    refusals: Pacer,
     refused: AtomicU64,
     /// The time of the first refusal for full memtables since the last progress, in nanoseconds, or 0.
     blocked_since: AtomicU64,
@@ -66,7 +71,8 @@ impl Stall {
             flush_bytes_per_second: AtomicU64::new(FLUSH_BYTES_PER_SECOND),
             flush_begun: AtomicU64::new(u64::MAX),
             backlog_bytes_per_second: AtomicU64::new(UNLIMITED),
-            pacer: Pacer::new(budget / TOLERANCE_PART),
+            pauses: Pacer::new(budget / TOLERANCE_PART),
+            refusals: Pacer::new(budget / TOLERANCE_PART),
             refused: AtomicU64::new(0),
             blocked_since: AtomicU64::new(0),
             longest_pause_micros: AtomicU64::new(0),
@@ -80,7 +86,7 @@ impl Stall {
     /// Checks whether a write of this size would be admitted now, without reserving anything.
     #[inline]
     pub(crate) fn check(&self, bytes: u64, clock: &dyn Clock) -> Result<()> {
-        self.limit_now(clock).map_or(Ok(()), |limit| self.check_within(bytes, limit))
+        self.limit_with(REFUSAL_FACTOR, clock).map_or(Ok(()), |limit| self.check_within(bytes, limit))
     }
 
     fn check_within(&self, bytes: u64, limit: Limit) -> Result<()> {
@@ -88,26 +94,34 @@ impl Stall {
             _ = self.blocked_since.compare_exchange(0, nanos(limit.now), Relaxed, Relaxed);
             return Err(busy(RETRY_MAX / 4));
         }
-        self.pacer.wait_before(bytes, limit).map_or(Ok(()), |wait| Err(busy(wait)))
+        self.refusals.wait_before(bytes, limit).map_or(Ok(()), |wait| Err(busy(wait)))
     }
 
     /// Counts a write that was accepted.
     #[inline]
     pub(crate) fn charge(&self, bytes: u64, clock: &dyn Clock) {
-        if let Some(limit) = self.limit_now(clock) {
-            self.pacer.charge(bytes, limit);
+        let Some(limit) = self.limit_now(clock) else { return };
+        self.pauses.charge(bytes, limit);
+
+        if let Some(limit) = self.limit_with(REFUSAL_FACTOR, clock) {
+            self.refusals.charge(bytes, limit);
         }
     }
 
     /// Returns how long a writer should pause after it has written `bytes`.
     #[inline]
     pub(crate) fn pause_after(&self, bytes: u64, clock: &dyn Clock) -> Duration {
-        self.limit_now(clock).map_or(Duration::ZERO, |limit| self.pacer.pause_after(bytes, limit))
+        self.limit_now(clock).map_or(Duration::ZERO, |limit| self.pauses.pause_after(bytes, limit))
     }
 
     /// Returns the rate to which writes are limited, if any.
     #[inline]
     pub(crate) fn limit_now(&self, clock: &dyn Clock) -> Option<Limit> {
+        self.limit_with(1.0, clock)
+    }
+
+    #[inline]
+    fn limit_with(&self, backlog_factor: f64, clock: &dyn Clock) -> Option<Limit> {
         let backlog_rate = self.backlog_bytes_per_second.load(Relaxed);
         let used = self.used();
         if backlog_rate == UNLIMITED && used < self.slow_from {
@@ -116,7 +130,7 @@ impl Stall {
 
         let now = clock.monotonic();
         let memory_rate = if used < self.slow_from { f64::MAX } else { self.rate_for_memory(used, now) };
-        Some(Limit { bytes_per_second: memory_rate.min(backlog_rate as f64), now })
+        Some(Limit { bytes_per_second: memory_rate.min(backlog_rate as f64 * backlog_factor), now })
     }
 
     /// Returns the flush throughput, and less as the memory fills up. The rate is lowest while there is still room for
@@ -296,6 +310,26 @@ mod tests {
         stall.add(stall.limit / 8);
         clock.0.fetch_add(1 << 40, Relaxed);
         assert!(matches!(stall.check(1, &clock), Err(Error::Busy { .. })));
+    }
+
+    #[test]
+    fn a_follower_accepts_somewhat_more_than_its_backlog_allows() {
+        let stall = small_stall();
+        let clock = ManualClock(AtomicU64::new(1));
+        stall.set_backlog_limit(Some(1_000_000));
+        let write_for_a_second = |bytes_per_ms| {
+            for _ in 0..1000 {
+                clock.0.fetch_add(1_000_000, Relaxed);
+                stall.charge(bytes_per_ms, &clock);
+            }
+        };
+
+        write_for_a_second(3000);
+        assert!(!stall.pause_after(10_000, &clock).is_zero());
+        assert!(stall.check(10_000, &clock).is_ok());
+
+        write_for_a_second(5000);
+        assert!(matches!(stall.check(10_000, &clock), Err(Error::Busy { .. })));
     }
 
     #[test]

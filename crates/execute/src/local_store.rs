@@ -33,6 +33,7 @@ use kvorum_catalog::version::{self, Feature};
 use kvorum_catalog::{CAPACITY_WAIT_MAX, Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::fs::Fs;
 use kvorum_engine::{Batch, Clock, Sequence, Settings, Store, Tree, WalRetention};
+use kvorum_model::{Args, CommandSpec};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64, Ordering::Relaxed};
@@ -336,6 +337,29 @@ impl LocalStore {
         let mut batch = Batch::new();
         self.system.put_stamp_bound(&mut batch, bound);
         Ok(self.write_with_retry(&batch, Durability::Synced)?.wait()?)
+    }
+
+    /// Returns how long the replies to a client's commands are to be delayed because flushes or compactions are behind, and
+    /// counts that time. This slows down each client in proportion to what it writes, without refusing or queueing anything.
+    #[inline]
+    pub fn pause_after<'c>(
+        &self,
+        commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>,
+    ) -> Duration {
+        if self.store.pause_after(u64::MAX).is_zero() {
+            return Duration::ZERO;
+        }
+
+        // The size of the arguments is only an estimate. If it is too low, the store's pauses become longer.
+        let writes = commands.filter(|(spec, _)| spec.is_write());
+        let bytes: usize = writes.flat_map(|(_, args)| args.words()).map(|word| word.len()).sum();
+        let pause = self.store.pause_after(bytes as u64);
+
+        if !pause.is_zero() {
+            self.store.held_back(pause);
+            self.timings.stalls.note(self.clock.monotonic(), pause);
+        }
+        pause
     }
 
     /// Writes a batch of the node's own state, waiting for capacity if necessary. On a full disk it uses

@@ -4,6 +4,7 @@
 
 use super::leader_executor::LeaderExecutor;
 use super::marks::{Mark, add_marks};
+use super::pacing::delay_reply;
 use super::pipeline::{BatchProgress, BatchResult, Rounds};
 use super::waiting::{BatchReplies, QueuedBatch};
 use crate::node::Node;
@@ -19,6 +20,7 @@ use kvorum_sync::{Confirmation, Epoch, Moment, StoreId};
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The maximum size of commands with an idempotency key that are copied into a batch.
@@ -64,7 +66,12 @@ pub(crate) async fn execute_list(
 pub(crate) async fn execute(node: &Node, from: StoreId, asks: ForwardBatch) -> Option<BatchReplies> {
     let until = now().after_micros(u64::from(asks.timeout_ms).saturating_mul(1000));
     let queued = QueuedBatch { from, asks, until };
-    node.inner.batcher.commands.join_with_senders(node, (), queued, execute_all).await.ok()
+    let replies = node.inner.batcher.commands.join_with_senders(node, (), queued, execute_all).await.ok()?;
+
+    if replies.all.iter().any(|reply| matches!(reply, ForwardReply::CommandOutcome { .. })) {
+        delay_reply(replies.pause, until).await;
+    }
+    Some(replies)
 }
 
 async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot::Sender<BatchReplies>>) {
@@ -246,6 +253,7 @@ struct Replies {
     to: Option<oneshot::Sender<BatchReplies>>,
     executed_at: Option<Moment>,
     read_micros: u64,
+    pause: Duration,
 }
 
 impl Replies {
@@ -256,6 +264,7 @@ impl Replies {
             to: Some(to),
             executed_at: None,
             read_micros: 0,
+            pause: Duration::ZERO,
         }
     }
 
@@ -267,8 +276,12 @@ impl Replies {
             && let Some(to) = self.to.take()
         {
             let all = self.answers.drain(..).flatten().collect();
-            let _ =
-                to.send(BatchReplies { all, executed_at: self.executed_at, read_micros: self.read_micros });
+            let _ = to.send(BatchReplies {
+                all,
+                executed_at: self.executed_at,
+                read_micros: self.read_micros,
+                pause: self.pause,
+            });
         }
     }
 }
@@ -362,6 +375,8 @@ fn batches_of<'w>(
                     continue;
                 }
             };
+            replies.pause = replies.pause.max(node.inner.pause_after(commands.iter().copied()));
+
             let writes = commands.iter().any(|(spec, _)| spec.is_write());
             let part_of = BatchPart { asks: at, part: number, commands: commands.len() };
             let confirmation = part.epoch.map(|epoch| Confirmation { by: *from, epoch });

@@ -4,6 +4,7 @@
 use super::containment::{contain_change, contain_evaluation};
 use super::in_flight::InFlight;
 use super::marks::Mark;
+use super::pacing::delay_reply;
 use super::pipeline::BatchProgress;
 use super::prefetched::{CacheMiss, Prefetched};
 use crate::node::Node;
@@ -179,6 +180,7 @@ impl<'n> LeaderExecutor<'n> {
         let item = (in_flight.items() > 0).then_some(0);
         let executed_at = now();
         let fates = self.settle(in_flight).await;
+        delay_reply(self.node.inner.pause_after(list.iter().copied()), self.until).await;
         self.note_commit(executed_at, 0);
         let reply = match transacted {
             TransactionResult::Done(replies) => Reply::Array(replies),

@@ -13,6 +13,7 @@ pub(super) mod leader_executor;
 mod lock_waits;
 pub(super) mod locked_reads;
 mod marks;
+mod pacing;
 pub(super) mod pages;
 mod participant;
 mod pieces;

@@ -4,6 +4,7 @@
 use super::in_flight::InFlight;
 use super::leader_executor::{LeaderExecutor, NotExecuted};
 use super::marks::{Mark, add_marks};
+use super::pacing::delay_reply;
 use super::prefetched::{CacheMiss, Prefetched};
 use crate::route::calls::record::CallRecorder;
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply};
@@ -62,6 +63,7 @@ impl LeaderExecutor<'_> {
             let begun = self.begin(list, &marks, &|_| list.len())?;
             let executed_at = now();
             let finished = self.finish(list, &marks, begun).await?;
+            delay_reply(self.node.inner.pause_after(list.iter().copied()), self.until).await;
             self.note_commit(executed_at, finished.read_micros);
             Ok::<_, NotExecuted>(finished)
         });

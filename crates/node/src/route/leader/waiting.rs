@@ -13,6 +13,7 @@ use kvorum_execute::Ops;
 use kvorum_replica::Group;
 use kvorum_sync::{Epoch, KeyHash, KeyState, Moment, OpId, ShortList, StoreId};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The queued commands of each thread.
 #[derive(Default)]
@@ -84,4 +85,6 @@ pub(crate) struct BatchReplies {
     pub(crate) executed_at: Option<Moment>,
     /// The time that the batch's commands spent waiting for disk reads, in microseconds.
     pub(crate) read_micros: u64,
+    /// The longest pause that the store asks of any of the batch's writers.
+    pub(super) pause: Duration,
 }

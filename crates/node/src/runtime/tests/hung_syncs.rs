@@ -135,3 +135,30 @@ fn a_pipelined_read_is_answered_if_the_next_epoch_keeps_the_writes_around_it() {
         assert_eq!(replies, [Reply::Ok, Reply::bulk("1"), Reply::Ok]);
     });
 }
+
+/// Regression test: a leader accepted writes at full speed until it had to refuse those of all clients.
+#[test]
+fn a_leader_delays_its_replies_while_its_flushes_are_behind() {
+    run(async {
+        let (world, leader) = world().await;
+        let (release, released) = mpsc::channel::<()>();
+        world.disks[&leader].slow_sync(".sst", Duration::ZERO, move || _ = released.recv());
+
+        let gateway = world.node((leader + 1) % 3);
+        let store = &world.node(leader).inner.store;
+        let value = "v".repeat(20_000);
+        for key in 0..1000 {
+            let line = format!("SET {key} {value}");
+            let replies =
+                gateway.serve(&mut Session::new(), &requests(NamespaceId::ZERO, &words([&*line]))).await;
+            assert_eq!(replies, [Reply::Ok]);
+
+            if !store.stats().longest_pause.is_zero() || store.admission().is_err() {
+                break;
+            }
+        }
+
+        assert!(!store.stats().longest_pause.is_zero(), "the pause comes before any refusal");
+        drop(release);
+    });
+}
