@@ -14,6 +14,8 @@ const FLUSH_TURN: Duration = Duration::from_secs(1);
 /// How often the compaction thread checks for work when it is not woken. Work can arise without a write,
 /// because garbage collection limits can rise and entries can expire.
 const COMPACTION_TURN: Duration = Duration::from_secs(2);
+/// That search visits every tree, so a store with thousands of them waits this long for each.
+const COMPACTION_TURN_PER_TREE: Duration = Duration::from_millis(1);
 /// The initial delay after a failed flush or compaction. It doubles with each failure.
 const BACK_OFF_MIN: Duration = Duration::from_millis(50);
 const BACK_OFF_MAX: Duration = Duration::from_secs(10);
@@ -113,7 +115,11 @@ pub(crate) fn turn(shared: &Shared) -> Result<bool> {
 }
 
 fn compact(shared: &Shared) {
-    run_compactions(shared, || shared.signals.await_compaction(COMPACTION_TURN), Shared::compact_some);
+    let await_work = || {
+        let trees = shared.trees.read().by_id.len() as u32;
+        shared.signals.await_compaction(COMPACTION_TURN.max(COMPACTION_TURN_PER_TREE * trees))
+    };
+    run_compactions(shared, await_work, Shared::compact_some);
 }
 
 fn help_compacting(shared: &Shared) {
@@ -131,7 +137,10 @@ fn run_compactions(shared: &Shared, await_work: impl Fn() -> bool, compact_one: 
                 if more {
                     shared.signals.compaction_wanted();
                     shared.signals.help_wanted();
-                    // A flush may have waited for level 0 to become smaller.
+                }
+                // A flush may have waited for level 0 to become smaller. Looking for one visits every tree, so one that
+                // is not urgent waits for its regular turn.
+                if more && shared.stall.excess() > 0 {
                     shared.signals.flush_wanted();
                 }
             }

@@ -84,12 +84,11 @@ fn save(source: &Source, into: &Path, settings: &Settings, parts: &Parts) -> Res
     saver.log(source, &trees)?;
     for (id, record) in source.trees() {
         if let Some(tree) = trees.get(&id) {
-            FloorKind::ALL
-                .into_iter()
-                .for_each(|floor| tree.state().raise_floor(floor, record.lasting_floor(floor)));
+            for floor in FloorKind::ALL {
+                store.shared.raise_floor(tree.state(), floor, record.lasting_floor(floor));
+            }
         }
     }
-    store.shared.floors_rose();
     let salvaged = saver.salvaged;
     store.flush()?;
     store.close()?;

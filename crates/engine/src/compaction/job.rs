@@ -26,6 +26,12 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 const FILE_BYTES: u64 = 16 << 20;
 const FILE_PART: u64 = 32;
 
+/// A tree is not compacted merely because the store is idle, if it has at most this many tables and bytes and the store has
+/// more than this many trees. The jobs would mostly create and sync files, thousands of times over.
+const TINY_TABLES_MAX: usize = 3;
+const TINY_BYTES_MAX: u64 = 64 << 10;
+const SETTLED_TREES_MAX: usize = 256;
+
 /// The circumstances of a compaction.
 #[derive(Clone, Copy)]
 pub(super) struct Job {
@@ -51,17 +57,28 @@ pub(super) enum SpaceGuard<'s> {
 }
 
 impl Shared {
-    fn sizes(&self, job: Job) -> Sizes {
+    fn sizes(&self, tree: &TreeState, job: Job) -> Sizes {
         let level_0_bytes = self.settings.level_0_bytes();
         let unflushed = self.stall.used();
         Sizes {
             level_0_bytes,
             table_bytes: self.file_bytes_max().min(level_0_bytes),
-            idle: job.idle,
+            idle: job.idle && (job.waits || !self.is_one_of_many_tiny(tree)),
             aim: job.aim,
             garbage_min: GARBAGE_MIN * self.disk.ease(unflushed) / EASE_MAX,
             step_bytes: self.disk.step_bytes(unflushed),
         }
+    }
+
+    fn is_one_of_many_tiny(&self, tree: &TreeState) -> bool {
+        let sources = tree.sources.load();
+        let level_0 = sources.levels.level(0);
+        let bytes: u64 = sources.levels.tables().map(|file| file.meta.file_bytes).sum();
+
+        let is_tiny = level_0.len() <= TINY_TABLES_MAX
+            && bytes <= TINY_BYTES_MAX
+            && sources.blobs.iter().next().is_none();
+        is_tiny && self.trees.read().by_id.len() > SETTLED_TREES_MAX
     }
 
     /// Takes the disk space for rewriting `inputs`. Compactions run together only if each needs a small part of it, so
@@ -92,7 +109,7 @@ impl Shared {
         tree: &TreeState,
         job: Job,
     ) -> Result<Outcome> {
-        let sizes = self.sizes(job);
+        let sizes = self.sizes(tree, job);
         let stand = ChoiceInputs::of(self, tree, &sizes);
         let is_empty = stand.tables + stand.runs == 0;
         if is_empty || tree.dropped.load(Acquire) || state.in_order.as_deref() == Some(&stand) {
@@ -154,7 +171,7 @@ impl Shared {
         if value <= tree.floor(FloorKind::Gc) {
             return Ok(());
         }
-        tree.raise_floor(FloorKind::Gc, value);
+        self.raise_floor(tree, FloorKind::Gc, value);
         self.edit(vec![Change::Floor { tree: tree.id, floor: FloorKind::Gc, value }], || ())
     }
 

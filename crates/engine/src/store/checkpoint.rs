@@ -7,6 +7,7 @@ use crate::recovery::write_format;
 use crate::tree::{create_empty_directory, link};
 use crate::types::{Sequence, TreeId};
 use crate::version::Manifest;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 /// A description of a checkpoint.
@@ -36,6 +37,7 @@ impl Store {
     /// # Errors
     /// As [`Store::checkpoint`].
     pub fn checkpoint_of(&self, dir: impl AsRef<Path>, trees: &[TreeId]) -> Result<Checkpoint> {
+        let trees: HashSet<_> = trees.iter().copied().collect();
         self.checkpoint_where(dir.as_ref(), &|tree| trees.contains(&tree))
     }
 
@@ -44,8 +46,8 @@ impl Store {
         shared.check_open()?;
         let fs = &*shared.parts.fs;
         create_empty_directory(fs, dir)?;
-        // Flush all trees to the same sequence, and pin them before another flush advances any of them.
-        let (sequence, mut state, _pins) = shared.flush_all_then(|sequence| {
+        // Flush the trees to the same sequence, and pin them before another flush advances any of them.
+        let (sequence, mut state, _pins) = shared.flush_then(is_wanted, |sequence| {
             let sources =
                 || shared.tree_states().iter().map(|tree| tree.sources.load_full()).collect::<Vec<_>>();
             shared.versions.read(|state| (sequence, state.clone(), sources()))

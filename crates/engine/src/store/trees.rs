@@ -6,6 +6,7 @@ use crate::options::TreeSettings;
 use crate::tree::{Sources, Tree, TreeState};
 use crate::version::{Change, TreeRecord};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Release;
 
@@ -81,6 +82,13 @@ impl Store {
         self.shared.trees.read().by_name.keys().cloned().collect()
     }
 
+    /// Returns the names of the trees that begin with `prefix`, sorted.
+    pub fn tree_names_with(&self, prefix: &str) -> Vec<Arc<str>> {
+        let trees = self.shared.trees.read();
+        let following = trees.by_name.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        following.map(|(name, _)| name).take_while(|name| name.starts_with(prefix)).cloned().collect()
+    }
+
     /// Drops a tree and all its data. Existing handles then see an empty tree, while open ranges continue on
     /// the old state. Returns `false` if there is no such tree.
     ///
@@ -121,22 +129,39 @@ impl Store {
     /// # Errors
     /// `Invalid` if either does not exist; `Poisoned` and `Io` if the change cannot be made durable.
     pub fn swap_trees(&self, one: &str, other: &str) -> Result<()> {
+        self.swap_tree_pairs(&[(one, other)])
+    }
+
+    /// Swaps the names within each pair of trees, in order and by one durable edit.
+    ///
+    /// # Errors
+    /// As [`Store::swap_trees`].
+    pub fn swap_tree_pairs(&self, pairs: &[(&str, &str)]) -> Result<()> {
         let shared = &self.shared;
         let _naming = shared.naming.lock();
         shared.check_open()?;
-        let find = |name: &str| {
-            let state = shared.trees.read().by_name.get(name).cloned();
-            state.ok_or_else(|| Error::Invalid(format!("there is no tree {name} to swap")))
-        };
-        let (a, b) = (find(one)?, find(other)?);
-        let named =
-            |state: &TreeState, name: &str| Change::TreeNamed { tree: state.id, name: name.to_owned() };
-        shared.edit(vec![named(&a, other), named(&b, one)], || ())?;
+
+        let mut renamed: BTreeMap<&str, Arc<TreeState>> = BTreeMap::new();
+        for &(one, other) in pairs {
+            let find = |name: &str| {
+                let state =
+                    renamed.get(name).cloned().or_else(|| shared.trees.read().by_name.get(name).cloned());
+                state.ok_or_else(|| Error::Invalid(format!("there is no tree {name} to swap")))
+            };
+            let swapped = [(other, find(one)?), (one, find(other)?)];
+            renamed.extend(swapped);
+        }
+
+        let changes = renamed
+            .iter()
+            .map(|(name, state)| Change::TreeNamed { tree: state.id, name: (*name).to_owned() });
+        shared.edit(changes.collect(), || ())?;
+
         let mut trees = shared.trees.write();
-        *a.name.write() = other.into();
-        *b.name.write() = one.into();
-        trees.by_name.insert(other.into(), Arc::clone(&a));
-        trees.by_name.insert(one.into(), Arc::clone(&b));
+        for (name, state) in renamed {
+            *state.name.write() = name.into();
+            trees.by_name.insert(name.into(), state);
+        }
         Ok(())
     }
 

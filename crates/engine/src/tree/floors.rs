@@ -10,8 +10,7 @@ impl Tree {
     /// Allows compaction to drop the notes (opaque records stored with `Batch::note`) below a version. A
     /// crash soon after may bring some back.
     pub fn retain_notes_from(&self, version: Version) {
-        self.state.raise_floor(FloorKind::Notes, version);
-        self.shared.floors_rose();
+        self.shared.raise_floor(&self.state, FloorKind::Notes, version);
     }
 
     /// Raises the history floor. Reads below it fail with `HistoryGone`, writes at or below it fail with
@@ -114,8 +113,7 @@ impl Tree {
             return Ok(());
         }
         self.state.check_exists()?;
-        self.state.raise_floor(floor, value);
-        self.shared.floors_rose();
+        self.shared.raise_floor(&self.state, floor, value);
         Ok(())
     }
 }

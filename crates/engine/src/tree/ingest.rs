@@ -136,7 +136,9 @@ impl Tree {
             self.take_run(path, taken)?;
         }
         for dir in [&shared.files.tables_dir, &shared.files.blobs_dir] {
-            shared.parts.fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
+            if taken.paths.iter().any(|path| path.starts_with(dir)) {
+                shared.parts.fs.sync_dir(dir).map_err(|e| Error::io("sync", dir, e))?;
+            }
         }
         shared.install_foreign(&self.state, self.arrived(taken)?)
     }

@@ -2,6 +2,7 @@
 //! (floors).
 
 use crate::blob::BlobSet;
+use crate::cache::Pinned;
 use crate::compaction::TreeCompactions;
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cleared, Clears, Cursor, LevelCursor, MemoryCursor, TableCursor};
@@ -25,6 +26,10 @@ use std::sync::atomic::{
 /// Once level 0 has this many tables, memtables are no longer flushed early to remove garbage that slows down
 /// scans.
 const GARBAGE_FLUSH_TABLES_MAX: usize = 8;
+
+/// The memory of a tree without its data, which the caches give up. That includes the fixed part of a memtable.
+const TREE_BYTES: usize =
+    size_of::<TreeState>() + size_of::<TreeRecord>() + size_of::<Sources>() + size_of::<HashMemtable>();
 
 pub(crate) struct TreeState {
     pub(crate) id: TreeId,
@@ -57,6 +62,7 @@ pub(crate) struct TreeState {
     superseded: AtomicU64,
     /// Counts the events that can change what an existing snapshot sees: ingestions, and lowerings of the expiry floor.
     pub(crate) unlogged_changes: AtomicU64,
+    _pinned: Pinned,
 }
 
 /// The entries that a reader needs, so that sources without any can be skipped.
@@ -213,6 +219,7 @@ impl TreeState {
             compactions: Mutex::default(),
             superseded: AtomicU64::new(0),
             unlogged_changes: AtomicU64::new(0),
+            _pinned: files.cache.pin(TREE_BYTES as u64),
         })
     }
 
