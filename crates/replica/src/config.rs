@@ -1,5 +1,6 @@
 //! The limits and timeouts of a replica.
 
+use crate::entry_cache::CachedBytes;
 use crate::mutations::ReplicaRule;
 use kvorum_sync::Config;
 
@@ -14,7 +15,7 @@ const RECENT_BYTES_MAX: usize = 128 << 20;
 /// know to be committed.
 pub const STAGED_BYTES_MAX: usize = 512 << 20;
 
-/// The settings of a replica. Each is a plain number with its unit in its name. The settings in `core` should
+/// The settings of a replica. Each number has its unit in its name. The settings in `core` should
 /// be the same on all members.
 #[derive(Debug, Clone)]
 pub struct ReplicaConfig {
@@ -26,6 +27,8 @@ pub struct ReplicaConfig {
     /// The limit on the item values cached for resending to members that lack them, including the items in
     /// flight.
     pub recent_bytes: usize,
+    /// The part of `recent_bytes` that is in use. All replicas with a clone of these settings share that limit.
+    pub cached_bytes: CachedBytes,
     /// The size of each piece (chunk) of a transfer between replicas, unless a single entry is larger.
     pub piece_bytes: usize,
     /// The limit on the values that are buffered in memory during the adoption of a new epoch. It is
@@ -52,6 +55,7 @@ impl ReplicaConfig {
             core: Config::default(),
             window_bytes: share(64, 1 << 20, WINDOW_BYTES_MAX),
             recent_bytes: share(32, 2 << 20, RECENT_BYTES_MAX),
+            cached_bytes: CachedBytes::default(),
             piece_bytes: 256 << 10,
             staged_bytes_max: STAGED_BYTES_MAX,
             tombstone_micros: 600_000_000,

@@ -51,6 +51,7 @@ mod write_set;
 pub use config::{ReplicaConfig, STAGED_BYTES_MAX, WINDOW_BYTES_MAX};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use corpus::{corpus, is_read};
+pub use entry_cache::CachedBytes;
 pub use group::{Group, Trees};
 pub use hard_state::HardStates;
 pub use hard_state::promised_epoch;

@@ -81,6 +81,7 @@ impl ShardReplica {
         let (floor, gc_floor) = (row.floor.max(row.applied.op), row.gc_floor);
         let mut floors = GcWatermarks::of_tree(floor);
         floors.applied_durable(row.applied.op, row.applied.time);
+        let recent = EntryCache::new(config.cached_bytes.clone());
         let mut shard_replica = ShardReplica {
             store,
             fs,
@@ -93,7 +94,7 @@ impl ShardReplica {
             records: Records::default(),
             waiting: VecDeque::new(),
             tail,
-            recent: EntryCache::default(),
+            recent,
             large_items: LargeItems::default(),
             clears: BTreeSet::new(),
             last_write: 0,
@@ -169,13 +170,16 @@ pub(super) fn own_trees(parts: &ReplicaParts, row: Option<&HardState>) -> Result
     let (store, shards) = (&parts.store, parts.group.shards);
     let names: Vec<String> = shards.iter().map(tree_name).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let is_other =
-        |name: &Arc<str>| name.split_once(BUILD_SEPARATOR).is_some_and(|(base, _)| names.contains(&base));
-    let others: Vec<Arc<str>> = store.tree_names().into_iter().filter(is_other).collect();
+    let others_of = |name: &&str| store.tree_names_with(&format!("{name}{BUILD_SEPARATOR}"));
+    let others: Vec<Arc<str>> = names.iter().flat_map(others_of).collect();
     for (shard, own) in shards.iter().zip(row.iter().flat_map(|row| &row.trees)) {
         name_tree(store, shard, *own, &others)?;
     }
-    store.drop_trees(&others.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+
+    // Dropping trees waits for a running flush.
+    if !others.is_empty() {
+        store.drop_trees(&others.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+    }
     Ok(Trees::new(store.trees(&names, TreeSettings::with_history())?)?)
 }
 

@@ -40,6 +40,9 @@ impl ShardReplica {
         }
         self.floors.longest_micros = history_micros.max(self.config.tombstone_micros);
         let history = self.raise_history(now, history_micros, OpId::from_version(u64::MAX))?;
+        // An idle group must leave the room for cached items to the busy ones.
+        self.recent.forget_upto(history);
+
         let retention = self.retention();
         let tombstones = self.tombstone_gc_limit(now).min(history).min(OpId::from_version(retention.version));
         if tombstones > self.floors.tombstones {
@@ -77,12 +80,21 @@ impl ShardReplica {
         if !is_steady || !self.waiting.is_empty() || self.seal.is_on || now < self.floors.trimmed_next {
             return Ok(());
         }
+        if self.has_released_history() {
+            return Ok(());
+        }
+
         self.floors.trimmed_next = now.after_micros(TRIM_EVERY_MICROS);
         self.floors.longest_micros = self.floors.longest_micros.max(history_micros);
         let slowest = self.replica.slowest_applied().unwrap_or(self.replica.applied().op);
         self.raise_history(now, history_micros, slowest)?;
         self.announce_watermarks(now, out);
         Ok(())
+    }
+
+    /// Returns whether the history watermark has reached the applied index, so that only a write can raise it again.
+    pub fn has_released_history(&self) -> bool {
+        self.floors.history >= self.replica.applied().op
     }
 
     /// Suspends [`ShardReplica::trim_history`] for a reader that is about to use older versions.

@@ -109,10 +109,12 @@ impl IncomingFiles {
             return Err(Error::Invalid(format!("{} is incomplete", file.path.display())).into());
         }
         for (shard, tree) in self.trees.iter() {
-            let dir = folder_of_tree(&self.dir, shard);
-            self.fs.sync_dir(&dir).map_err(|error| disk::failed("sync", &dir, error))?;
+            // The directory of the transfer needs no sync: the store links the files into its own, and syncs those.
             let files = self.files.iter().filter(|file| file.shard == shard);
-            tree.ingest(&files.map(|file| file.path.as_path()).collect::<Vec<_>>(), self.ceiling.version())?;
+            let paths: Vec<_> = files.map(|file| file.path.as_path()).collect();
+            if !paths.is_empty() {
+                tree.ingest(&paths, self.ceiling.version())?;
+            }
         }
         let snapshot = store.snapshot();
         let mut batch = Batch::new();

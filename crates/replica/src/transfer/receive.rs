@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::keys::tree_name;
 use kvorum_engine::fs::Fs;
-use kvorum_engine::{Batch, Durability, Error, Store};
+use kvorum_engine::{Batch, Durability, Error, Store, Tree};
 use kvorum_sync::{OpId, TransferId, TransferKind};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -242,12 +242,9 @@ fn data_batch(
 
 /// Renames each tree in `new` to the regular name of its shard, and drops the replaced trees `old`.
 fn retire(store: &Store, shards: ShardRange, old: &Trees, new: &Trees) -> kvorum_engine::Result<()> {
-    for (shard, tree) in shards.iter().zip(new.as_slice()) {
-        let (base, name) = (tree_name(shard), tree.name());
-        if *name != *base {
-            store.swap_trees(&base, &name)?;
-        }
-    }
+    let names: Vec<_> = shards.iter().map(tree_name).zip(new.as_slice().iter().map(Tree::name)).collect();
+    let pairs: Vec<_> = names.iter().map(|(regular, present)| (&**regular, &**present)).collect();
+    store.swap_tree_pairs(&pairs)?;
     old.remove(store)
 }
 

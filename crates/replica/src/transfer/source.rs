@@ -49,6 +49,7 @@ impl SourceFailed {
 pub(crate) struct Source {
     pub(super) abandoned: Arc<AtomicBool>,
     fs: Arc<dyn Fs>,
+    store: Store,
     trees: Trees,
     snapshot: Snapshot,
     transfer_kind: TransferKind,
@@ -82,6 +83,7 @@ impl Source {
         Source {
             abandoned: Arc::default(),
             fs: Arc::clone(fs),
+            store: store.clone(),
             trees: trees.clone(),
             snapshot: store.snapshot(),
             transfer_kind,
@@ -155,6 +157,10 @@ impl Source {
             // A file transfer always starts from the beginning. The receiver's cursor may refer to the files
             // of another replica, and files from two replicas must not be mixed.
             (Want::Final { .. }, TransferKind::Files) => {
+                // Otherwise the export of each tree would run a flush of its own.
+                let trees: Vec<_> = self.trees.as_slice().iter().collect();
+                self.store.flush_trees(&trees).map_err(SourceFailed::of)?;
+
                 let out =
                     OutgoingFiles::export(&self.fs, &self.trees, &self.dir).map_err(SourceFailed::of)?;
                 State::Files(Box::new(out))
