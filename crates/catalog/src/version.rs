@@ -66,6 +66,8 @@ pub enum Feature {
     SpaceUses,
     /// Forwarded scripts without their text. The leader refuses the whole message if it lacks one of them.
     ScriptDigests,
+    /// The planner's advice to raise the number of shards.
+    ShardAdvice,
 }
 
 impl Feature {
@@ -97,6 +99,7 @@ impl Feature {
             Feature::SeparatePast => (6, "storing the history apart from the present"),
             Feature::SpaceUses => (6, "draining a full disk across replica groups"),
             Feature::ScriptDigests => (6, "forwarding a script by its digest"),
+            Feature::ShardAdvice => (6, "advice about the number of shards"),
         }
     }
 

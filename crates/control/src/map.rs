@@ -275,6 +275,11 @@ impl GroupRow {
         [self.acting().as_slice(), self.learners.as_slice()].concat()
     }
 
+    /// Returns whether `store` is among [`GroupRow::all_replicas`].
+    pub fn has_replica_on(&self, store: StoreId) -> bool {
+        self.members().contains(store) || self.acting().contains(store) || self.learners.contains(store)
+    }
+
     /// Returns, sorted, every store that holds data of the group: current, joining and departing members, and
     /// learners.
     pub fn all_replicas(&self) -> Vec<StoreId> {

@@ -13,6 +13,7 @@ pub enum Obstacle {
     Held,
     NoRoom,
     Forwarding,
+    FewShards,
 }
 
 impl Obstacle {
@@ -40,6 +41,10 @@ impl Obstacle {
             Obstacle::NoRoom => (
                 "no_room",
                 "no other node that may lead it has room for a part: add nodes, and check `leader-zone`",
+            ),
+            Obstacle::FewShards => (
+                "few_shards",
+                "it is a single shard, and its namespace has too few for this load: run `kvorum namespace create NEW shards=N` with at least four for each node, and move the data there with `kvorum standby add`, `follow` and `switch`",
             ),
             Obstacle::Forwarding => (
                 "forwarding",

@@ -1,7 +1,7 @@
 //! Balances the numbers of leaders, and then of replicas, when no other change is pending.
 
 use super::super::map::{GroupRow, LeaderChange, NodeState, ShardId};
-use super::policy::Policy;
+use super::policy::{Headroom, Policy};
 use super::{Change, Round, SETTLED_MICROS, ShardProgress};
 use kvorum_sync::{Epoch, Members, StoreId};
 use std::collections::BTreeMap;
@@ -44,7 +44,9 @@ impl Round<'_> {
                 return leaders;
             }
         }
-        self.move_members(&settled)
+
+        let members = self.move_members(&settled);
+        if members.is_empty() { self.move_leader_chain(&settled, policy) } else { members }
     }
 
     pub(super) fn is_up(&self, store: StoreId) -> bool {
@@ -55,6 +57,32 @@ impl Round<'_> {
     /// unavailable until then.
     pub(super) fn can_take_over(&self, shard: ShardId, store: StoreId) -> bool {
         self.is_up(store) && !self.view.behind.contains(&store) && self.view.is_sound(shard, store)
+    }
+
+    /// Returns the members to which balancing may move the leader of a group.
+    pub(super) fn other_leaders(
+        &self,
+        shard: ShardId,
+        row: &GroupRow,
+        policy: &Policy,
+        headroom: &Headroom,
+    ) -> Vec<StoreId> {
+        let Some((_, manager)) = row.manager() else { return Vec::new() };
+        // Sentinel clients reconnect, and repeat commands, when the leader of a namespace's first group
+        // changes. The namespace's other groups are enough to balance it.
+        let is_first_of_several =
+            shard.index == 0 && self.map.groups.contains_key(&ShardId { index: row.shards, ..shard });
+        if is_first_of_several || policy.is_gateway(shard, manager) {
+            return Vec::new();
+        }
+
+        let is_ready = |store: &StoreId| {
+            *store != manager
+                && self.can_take_over(shard, *store)
+                && headroom.accepts(shard, *store)
+                && self.places.allows(shard.namespace, manager, *store)
+        };
+        row.members().as_slice().iter().copied().filter(is_ready).collect()
     }
 
     /// Moves leaders to nodes that lead fewer groups of their namespace. With `evens_totals`, a tie is
@@ -77,25 +105,12 @@ impl Round<'_> {
         settled.sort_by_key(|(shard, _)| std::cmp::Reverse(shard.namespace));
         for (&shard, row) in settled {
             let Some((_, manager)) = row.manager() else { continue };
-            if policy.is_gateway(shard, manager) {
-                continue;
-            }
-            // Sentinel clients reconnect, and repeat commands, when the leader of a namespace's first group
-            // changes. The namespace's other groups are enough to balance it.
-            if shard.index == 0 && self.map.groups.contains_key(&ShardId { index: row.shards, ..shard }) {
-                continue;
-            }
             let load = |store: StoreId| {
                 let here = of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default();
                 (here, self.managed.get(&store).copied().unwrap_or_default())
             };
-            let is_ready = |store: &StoreId| {
-                self.can_take_over(shard, *store)
-                    && headroom.accepts(shard, *store)
-                    && self.places.allows(shard.namespace, manager, *store)
-            };
-            let members = row.members().as_slice().iter().copied();
-            let Some(least) = members.filter(is_ready).min_by_key(|store| load(*store)) else { continue };
+            let others = self.other_leaders(shard, row, policy, &headroom);
+            let Some(least) = others.into_iter().min_by_key(|store| load(*store)) else { continue };
             let (here, in_all) = load(least);
             if (here + 1, if evens_totals { in_all + 1 } else { usize::MAX }) >= load(manager) {
                 continue;
@@ -124,11 +139,11 @@ impl Round<'_> {
         let up: Vec<StoreId> = self.map.nodes.keys().copied().filter(|store| self.is_up(*store)).collect();
         let (mut changes, mut lowest) = (Vec::new(), BTreeMap::new());
         for &(&shard, row) in settled {
-            let free = || up.iter().copied().filter(|store| self.can_learn(*store));
+            let free = || up.iter().copied().filter(|store| self.can_learn(shard, *store));
             let Some(best) =
                 *lowest.entry(shard.namespace).or_insert_with(|| self.spread.lowest(shard, free()))
             else {
-                break;
+                continue;
             };
             let (best, members) = (self.spread.with_replica(shard, best), row.members().as_slice());
             let mut followers =

@@ -10,6 +10,13 @@ use kvorum_sync::{Epoch, Members, StoreId};
 /// The maximum number of learners on one node at a time.
 const LEARNING_PER_NODE_MAX: usize = 4;
 
+/// A group up to this size takes less time to copy than its changes of the map take.
+const SMALL_GROUP_BYTES: u64 = 4 << 20;
+
+/// A node may receive this part of its small groups at once, so that the number of changes of the map does not grow
+/// with the number of namespaces.
+const SMALL_GROUPS_PART: usize = 8;
+
 /// The maximum number of learners in the whole cluster.
 const LEARNING_MAX: usize = 32;
 
@@ -174,6 +181,9 @@ impl Round<'_> {
     /// The best node for a new replica. One that is draining or short of space is chosen only if there is no other, and one
     /// that cannot hold the replica never.
     fn spare(&mut self, shard: ShardId, row: &GroupRow) -> Option<StoreId> {
+        // While a node is being replaced, most groups end here in each round.
+        self.free_nodes(shard, row).next()?;
+
         let staying: Vec<StoreId> = row
             .members()
             .as_slice()
@@ -199,10 +209,9 @@ impl Round<'_> {
 
     /// The nodes that can begin to receive a replica of the group now.
     pub(super) fn free_nodes(&self, shard: ShardId, row: &GroupRow) -> impl Iterator<Item = StoreId> {
-        let all_replicas = row.all_replicas();
         self.map.nodes.keys().copied().filter(move |store| {
-            self.can_learn(*store)
-                && !all_replicas.contains(store)
+            !row.has_replica_on(*store)
+                && self.can_learn(shard, *store)
                 && self.view.is_alive(*store)
                 && self.can_take(*store)
                 && !self.view.is_full(*store)
@@ -212,10 +221,16 @@ impl Round<'_> {
         })
     }
 
-    /// Returns whether the limits on learners allow another one on `store`.
-    pub(super) fn can_learn(&self, store: StoreId) -> bool {
-        self.learner_count < LEARNING_MAX
-            && self.learning.get(&store).is_none_or(|count| *count < LEARNING_PER_NODE_MAX)
+    /// Returns whether the limits on learners allow one for the group of `shard` on `store`.
+    pub(super) fn can_learn(&self, shard: ShardId, store: StoreId) -> bool {
+        if self.learner_count >= LEARNING_MAX {
+            return false;
+        }
+
+        let count = self.learning.get(&store).copied().unwrap_or(0);
+        let small_count_max = self.map.groups.len() / self.view.alive.len().max(1) / SMALL_GROUPS_PART;
+        count < LEARNING_PER_NODE_MAX
+            || count < small_count_max && self.spread.bytes_of(shard) <= SMALL_GROUP_BYTES
     }
 
     pub(super) fn add_learner(&mut self, shard: ShardId, store: StoreId) {

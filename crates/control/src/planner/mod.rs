@@ -8,6 +8,7 @@ mod balance_tests;
 mod config;
 mod congestion;
 mod full_disks;
+mod leader_chains;
 mod leaders;
 #[cfg(test)]
 mod load_tests;

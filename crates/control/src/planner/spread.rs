@@ -10,6 +10,7 @@ use super::super::map::{Map, ShardId};
 use super::super::placement;
 use super::super::replica_report::ReplicaReport;
 use kvorum_sync::StoreId;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 /// The cost of a replica on a node; less is better. Costs are compared field by field.
@@ -33,8 +34,21 @@ pub(super) struct Spread<'a> {
     shard_bytes: BTreeMap<u16, u64>,
     /// The largest size in MiB that a node has reported for each shard.
     shard_mib: BTreeMap<ShardId, u64>,
+    /// Computed on demand, because most rounds of the planner place no replica.
+    totals: OnceCell<Totals>,
+}
+
+#[derive(Default)]
+struct Totals {
     of_namespace: BTreeMap<(u16, StoreId), u64>,
     weights: BTreeMap<StoreId, u64>,
+}
+
+impl Totals {
+    fn add(&mut self, namespace: u16, store: StoreId, weight: u64) {
+        *self.of_namespace.entry((namespace, store)).or_default() += 1;
+        *self.weights.entry(store).or_default() += weight;
+    }
 }
 
 impl<'a> Spread<'a> {
@@ -51,18 +65,25 @@ impl<'a> Spread<'a> {
             *known = mib.max(*known);
         }
 
-        let mut spread = Spread {
-            map,
-            view,
-            shard_bytes,
-            shard_mib,
-            of_namespace: BTreeMap::new(),
-            weights: BTreeMap::new(),
-        };
-        for (shard, row) in &map.groups {
-            row.planned().into_iter().for_each(|store| spread.add(*shard, store));
-        }
-        spread
+        Spread { map, view, shard_bytes, shard_mib, totals: OnceCell::new() }
+    }
+
+    fn totals(&self) -> &Totals {
+        self.totals.get_or_init(|| {
+            let mut totals = Totals::default();
+            for (shard, row) in &self.map.groups {
+                let weight = self.weight_of(*shard);
+                for store in row.planned() {
+                    totals.add(shard.namespace, store, weight);
+                }
+            }
+            totals
+        })
+    }
+
+    fn totals_mut(&mut self) -> &mut Totals {
+        self.totals();
+        self.totals.get_mut().expect("the totals have just been computed")
     }
 
     fn weight_of(&self, shard: ShardId) -> u64 {
@@ -82,24 +103,31 @@ impl<'a> Spread<'a> {
     }
 
     pub(super) fn add(&mut self, shard: ShardId, store: StoreId) {
-        *self.of_namespace.entry((shard.namespace, store)).or_default() += 1;
-        *self.weights.entry(store).or_default() += self.weight_of(shard);
+        let weight = self.weight_of(shard);
+        self.totals_mut().add(shard.namespace, store, weight);
     }
 
     pub(super) fn remove(&mut self, shard: ShardId, store: StoreId) {
         let weight = self.weight_of(shard);
-        self.of_namespace
+        let totals = self.totals_mut();
+        totals
+            .of_namespace
             .entry((shard.namespace, store))
             .and_modify(|count| *count = count.saturating_sub(1));
-        self.weights.entry(store).and_modify(|total| *total = total.saturating_sub(weight));
+        totals.weights.entry(store).and_modify(|total| *total = total.saturating_sub(weight));
     }
 
     /// Returns the placement cost of the group's replica on `store`, given that `members` store the group.
     pub(super) fn cost(&self, shard: ShardId, store: StoreId, members: &[StoreId]) -> Cost {
         Cost {
             same_zone: self.view.in_same_zone(store, members),
-            of_namespace: self.of_namespace.get(&(shard.namespace, store)).copied().unwrap_or_default(),
-            weight: self.weights.get(&store).copied().unwrap_or_default(),
+            of_namespace: self
+                .totals()
+                .of_namespace
+                .get(&(shard.namespace, store))
+                .copied()
+                .unwrap_or_default(),
+            weight: self.totals().weights.get(&store).copied().unwrap_or_default(),
         }
     }
 

@@ -397,3 +397,35 @@ fn a_replica_without_space_for_a_second_copy_is_replaced_on_its_node() {
     assert_eq!(members_with(&followers[..1], 1100), 3, "a new replica would not fit either");
     assert_eq!(members_with(&followers[..1], 600), 2);
 }
+
+/// Regression test: leaders moved only directly, so some nodes kept two of them while others had none.
+#[test]
+fn each_node_of_a_large_cluster_gets_one_of_as_many_leaders() {
+    for nodes in [6, 9, 12, 16, 24] {
+        let mut case = Case::with_shards(&stores(3), nodes);
+        grow(&mut case, nodes.into());
+        run(&mut case, 400);
+
+        let led: Vec<usize> = case.map.managed().into_values().collect();
+        assert_eq!(led, vec![1; nodes.into()]);
+        assert_eq!(run(&mut case, 60), 0, "nothing moves once the cluster is even");
+    }
+}
+
+/// Regression test: a node received four groups at a time however small they were, and each step changed the map.
+#[test]
+fn a_new_node_receives_many_small_groups_at_once_but_few_large_ones() {
+    for (bytes, learners) in [(0, 16), (1 << 30, 4)] {
+        let mut case = Case::with_shards(&[A, B], 384);
+        let report = ReplicaReport { shard_bytes: vec![(0, bytes)], ..ReplicaReport::default() };
+        case.view.replicas.insert(A, report);
+        run(&mut case, 30);
+
+        grow(&mut case, 3);
+        let changes = case.plan();
+        assert_eq!(
+            changes.iter().filter(|change| matches!(change, Change::Learners { .. })).count(),
+            learners
+        );
+    }
+}

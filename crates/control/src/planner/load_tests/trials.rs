@@ -48,7 +48,7 @@ fn cause(world: &mut World, obstacle: Obstacle) {
             world.distant = world.map.nodes.keys().copied().filter(|store| *store != leader).collect();
         }
         Obstacle::Forwarding => world.demand.values_mut().for_each(|demand| demand.gateway = Some(leader)),
-        Obstacle::Held => unreachable!(),
+        Obstacle::Held | Obstacle::FewShards => unreachable!(),
     }
 }
 
@@ -64,5 +64,21 @@ fn the_obstacle_to_a_split_is_listed_while_the_overload_lasts() {
         world.set_load(0, 0.1, 0.0);
         world.run(15);
         assert_eq!(world.map.decisions.obstacles, []);
+    }
+}
+
+#[test]
+fn an_even_load_on_single_shards_needs_more_shards_and_an_uneven_one_does_not() {
+    for (other_rate, expected) in [(0.9, Obstacle::FewShards), (0.1, Obstacle::HotShard)] {
+        let mut world = World::new(6);
+        world.map.finalized = 6;
+        world.map.finalizing = 6;
+        let namespace = world.add_namespace(3, Some(3));
+        world.run(60);
+
+        world.set_load(namespace, 3.0 * other_rate, 0.0);
+        world.demand.values_mut().next().unwrap().rate = 0.9;
+        world.run(200);
+        assert_eq!(world.map.decisions.obstacles[0].1, expected);
     }
 }

@@ -17,7 +17,7 @@ mod trials;
 mod zones;
 
 use super::places::Places;
-use headroom::Headroom;
+pub(super) use headroom::Headroom;
 pub(crate) use limits::Limits;
 pub(super) use pass::Ready;
 

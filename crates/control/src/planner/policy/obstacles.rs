@@ -6,6 +6,10 @@ use super::splits::Cut;
 use super::streaks::Condition;
 use crate::decisions::{Hold, Step};
 use crate::obstacle::Obstacle;
+use kvorum_catalog::version::Feature;
+
+/// A shard is hot if it has more than this multiple of the mean rate of the other shards of its namespace.
+const HOT_FACTOR: f64 = 2.0;
 
 impl Pass<'_> {
     /// Lists the groups that cause most of an overload and cannot be split.
@@ -29,12 +33,34 @@ impl Pass<'_> {
         }
     }
 
+    /// Tells a hot shard from one that has no more than its share of an even load.
+    fn obstacle_without_cuts(&self, group: &Group<'_>) -> Obstacle {
+        let mut other_shards = 0;
+        let mut other_rate = 0.0;
+        for (shards, _) in self.map.groups_of(group.shards.first.namespace) {
+            if shards != group.shards {
+                other_shards += shards.count;
+                other_rate += self.usages.sum(shards).rate;
+            }
+        }
+
+        let is_hot = group.usage.rate * f64::from(other_shards) > HOT_FACTOR * other_rate;
+        if is_hot || group.shards.count > 1 || !Feature::ShardAdvice.is_in(self.map.cluster_version()) {
+            return Obstacle::HotShard;
+        }
+
+        // A node that leads further groups could give them to new nodes.
+        let is_overloaded_alone = group.usage.load.max(group.usage.latch) > OVERLOADED;
+        let has_room = self.ready.nodes.iter().any(|store| self.headroom.load(*store) < OVERLOADED);
+        if is_overloaded_alone || has_room { Obstacle::FewShards } else { Obstacle::NoRoom }
+    }
+
     /// Applies the conditions of a split one after the other, and returns the one that leaves no boundary.
     fn obstacle(&self, group: &Group<'_>) -> Option<Obstacle> {
         let (usage, mut cuts) = (group.usage, self.cuts(group));
         cuts.retain(|cut| cut.smaller(|usage| usage.load.max(usage.latch)) >= SPLIT_OFF_MIN);
         let Some(fewest) = cuts.iter().map(Cut::crossing).min_by(f64::total_cmp) else {
-            return Some(Obstacle::HotShard);
+            return Some(self.obstacle_without_cuts(group));
         };
         let crossing = if usage.pipelined > fewest / 2.0 { Obstacle::Pipelines } else { Obstacle::Crossing };
         cuts.retain(|cut| cut.crossing() < CROSSING_LOW * usage.rate);

@@ -1,0 +1,83 @@
+//! Evens out the leaders of a namespace where no single move can.
+//!
+//! A leader can only move to a member of its group. In a large cluster, a node with two leaders often shares no group with
+//! one that has none, and then limits the rate of the whole namespace. A *chain* passes one leadership on through nodes in
+//! between, each of which gains one and loses one.
+
+use super::super::map::{GroupRow, LeaderChange, ShardId};
+use super::policy::Policy;
+use super::{Change, Round};
+use kvorum_sync::{Epoch, StoreId};
+use std::collections::{BTreeMap, VecDeque};
+
+/// A possible move of a group's leader.
+#[derive(Clone, Copy)]
+struct Move {
+    group: ShardId,
+    from: StoreId,
+    to: StoreId,
+}
+
+impl Round<'_> {
+    /// Returns the nominations for one chain, in the first namespace that needs one.
+    pub(super) fn move_leader_chain(
+        &mut self,
+        settled: &[(&ShardId, &GroupRow)],
+        policy: &Policy,
+    ) -> Vec<Change> {
+        let map = self.map;
+        let mut changes = Vec::new();
+        for Move { group, to, .. } in self.find_chain(settled, policy).unwrap_or_default() {
+            let row = &map.groups[&group];
+            let members = row.members().clone();
+            changes.push(self.nominate(group, row, Epoch::ZERO, to, members, LeaderChange::Transfer));
+        }
+        changes
+    }
+
+    fn find_chain(&self, settled: &[(&ShardId, &GroupRow)], policy: &Policy) -> Option<Vec<Move>> {
+        let headroom = std::cell::LazyCell::new(|| policy.headroom(self.map));
+        let namespaces = settled.chunk_by(|one, other| one.0.namespace == other.0.namespace);
+
+        namespaces.filter(|groups| groups.len() > 1).find_map(|groups| {
+            let mut moves: BTreeMap<StoreId, Vec<Move>> = BTreeMap::new();
+            for &(&group, row) in groups {
+                let Some((_, from)) = row.manager() else { continue };
+                for to in self.other_leaders(group, row, policy, &headroom) {
+                    moves.entry(from).or_default().push(Move { group, from, to });
+                }
+            }
+
+            let mut counts = BTreeMap::new();
+            for (_, row) in self.map.groups_of(groups[0].0.namespace) {
+                *counts.entry(row.manager()?.1).or_default() += 1;
+            }
+            shortest_chain(&counts, &moves)
+        })
+    }
+}
+
+/// Returns the fewest moves that take a leader from a node with the highest count to one that has at least two fewer.
+fn shortest_chain(
+    counts: &BTreeMap<StoreId, usize>,
+    moves: &BTreeMap<StoreId, Vec<Move>>,
+) -> Option<Vec<Move>> {
+    let count_of = |store: StoreId| counts.get(&store).copied().unwrap_or(0);
+    let highest = counts.values().copied().max()?;
+
+    let mut queue: VecDeque<_> = counts.keys().copied().filter(|store| count_of(*store) == highest).collect();
+    let mut reached_by = BTreeMap::new();
+    while let Some(store) = queue.pop_front() {
+        for &step in moves.get(&store).into_iter().flatten() {
+            if count_of(step.to) + 2 <= highest {
+                let chain = std::iter::successors(Some(step), |step| reached_by.get(&step.from).copied());
+                return Some(chain.collect());
+            }
+            if count_of(step.to) < highest && !reached_by.contains_key(&step.to) {
+                reached_by.insert(step.to, step);
+                queue.push_back(step.to);
+            }
+        }
+    }
+    None
+}
