@@ -36,6 +36,10 @@ use tokio::time::Instant;
 /// The time that replicas have to respond to a request.
 pub(super) const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The additional time for a request of a verification that reads a whole shard. If its node fails, it ends with the
+/// connection.
+const SHARD_READ_TIME_MAX: Duration = Duration::from_secs(3600);
+
 /// The delay before retrying a node that uses a different set of nodes or is being rebuilt.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(20);
 
@@ -254,7 +258,14 @@ impl LeaderlessService {
             _ => 0,
         });
         let body = encode_request(&context.head(), ask);
-        let left = until.saturating_duration_since(Instant::now());
+        let mut left = until.saturating_duration_since(Instant::now());
+        if matches!(
+            ask,
+            ReplicaRequest::StrongDigest { at: Some(_), .. } | ReplicaRequest::DigestsWith { .. }
+        ) {
+            left += SHARD_READ_TIME_MAX;
+        }
+
         let answer = self.transport.call(to, lane, Channel::Entity, body, left).await;
         let answer = decode_response(answer.map_err(|error| error.to_string())?);
         answer.ok_or_else(|| "malformed response".into())

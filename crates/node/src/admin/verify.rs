@@ -21,6 +21,10 @@ const ROUNDS: usize = 20;
 /// The pause before the replicas of undecided shards are compared again.
 const PAUSE: Duration = Duration::from_millis(150);
 
+/// How often, and after which pause, a replica is asked whether it has reached the version that will be compared.
+const CATCH_UP_CHECKS: usize = 10;
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
+
 /// Entries that expire within this time count as expired on all replicas, because some may already have
 /// dropped them.
 const EXPIRES_SOON_MS: u64 = 3_600_000;
@@ -98,10 +102,7 @@ impl Node {
                     if !check.is_over {
                         operation.show(done, total);
                         verifying.pace(check.shard, &operation).await?;
-                        check.latest = Some(match check.mode {
-                            Mode::Strong => verifying.strong(check).await,
-                            Mode::Available => verifying.available(check).await,
-                        });
+                        check.latest = Some(verifying.compare(check, &operation).await?);
                         done += u64::from(check.is_over);
                     }
                 }
@@ -160,6 +161,20 @@ impl Verifier<'_> {
                 return Ok(());
             }
             tokio::time::sleep(left.min(PAUSE)).await;
+        }
+    }
+
+    /// Compares the replicas of a shard, unless the operation is cancelled first.
+    async fn compare(&self, check: &mut ShardCheck, operation: &Operation) -> Result<VerifiedShard> {
+        let mut comparison: Boxed<'_, _> = match check.mode {
+            Mode::Strong => Box::pin(self.strong(check)),
+            Mode::Available => Box::pin(self.available(check)),
+        };
+        loop {
+            match tokio::time::timeout(PAUSE, &mut comparison).await {
+                Ok(verified) => return Ok(verified),
+                Err(_) => operation.pause(Duration::ZERO)?,
+            }
         }
     }
 
@@ -222,17 +237,15 @@ impl Verifier<'_> {
         let (away, here) = self.apart(&members);
         let (mut newest, mut silent) = (0, BTreeSet::new());
         for replica in &here {
-            match self.replica(shard, *replica, None).await {
-                Some((checkpoint, _)) => newest = newest.max(checkpoint),
+            match self.applied_at(shard, *replica).await {
+                Some(checkpoint) => newest = newest.max(checkpoint),
                 None => drop(silent.insert(*replica)),
             }
         }
-        let mut digests = BTreeMap::new();
-        for replica in here.iter().filter(|replica| !silent.contains(replica)) {
-            if let Some((_, Some(digest))) = self.replica(shard, *replica, Some(newest)).await {
-                digests.insert(*replica, digest);
-            }
-        }
+
+        // Reading a shard takes long, so it begins only if all replicas can take part.
+        let is_readable = silent.is_empty() && self.await_version(shard, &here, newest).await;
+        let digests = if is_readable { self.digests_at(shard, &here, newest).await } else { BTreeMap::new() };
         if digests.len() < here.len() {
             check.is_over = false;
             let detail = match silent.is_empty() {
@@ -252,10 +265,47 @@ impl Verifier<'_> {
         self.verified(shard, &members, Some(false), format!("at {newest}: {}", all.join(", ")))
     }
 
-    /// A replica's applied index, and the digest of its data at a version, if that is available.
-    async fn replica(&self, shard: ShardId, of: StoreId, at: Option<u64>) -> Option<(u64, Option<u64>)> {
-        let context = RequestContext::internal(shard.namespace, &self.service().placement());
+    async fn applied_at(&self, shard: ShardId, store: StoreId) -> Option<u64> {
+        Some(self.replica(shard, store, None, 0).await?.0)
+    }
+
+    /// Waits briefly for all of `stores` to apply a version, and returns whether they have.
+    async fn await_version(&self, shard: ShardId, stores: &[StoreId], version: u64) -> bool {
+        let mut checks = 0;
+        for store in stores {
+            while self.applied_at(shard, *store).await.is_some_and(|applied| applied < version) {
+                checks += 1;
+                if checks == CATCH_UP_CHECKS {
+                    return false;
+                }
+                tokio::time::sleep(CATCH_UP_PAUSE).await;
+            }
+        }
+        true
+    }
+
+    /// Returns the digests of the replicas that can be read at a version. They all begin at once, because a replica that
+    /// is being written to keeps that version only for a few seconds.
+    async fn digests_at(&self, shard: ShardId, stores: &[StoreId], version: u64) -> BTreeMap<StoreId, u64> {
         let expired_ms = self.node.now_ms().saturating_add(EXPIRES_SOON_MS);
+        let ask = |&store| -> Boxed<'_, _> {
+            Box::pin(async move {
+                let (_, digest) = self.replica(shard, store, Some(version), expired_ms).await?;
+                Some((store, digest?))
+            })
+        };
+        join(stores.iter().map(ask).collect()).await.into_iter().flatten().collect()
+    }
+
+    /// A replica's applied index, and the digest of its data at a version, if that is available.
+    async fn replica(
+        &self,
+        shard: ShardId,
+        of: StoreId,
+        at: Option<u64>,
+        expired_ms: u64,
+    ) -> Option<(u64, Option<u64>)> {
+        let context = RequestContext::internal(shard.namespace, &self.service().placement());
         let ask = ReplicaRequest::StrongDigest { index: shard.index, at, expired_ms };
         match self.service().ask(&context, of, ask).await? {
             ReplicaResponse::StrongDigest { checkpoint, digest } => Some((checkpoint, digest)),
