@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -67,6 +68,8 @@ pub(super) struct ClusterBackup {
     contributors: Vec<StoreId>,
     told: Instant,
     heartbeats: Option<Heartbeats>,
+    /// The runtime of all reads. A new one for each would cost more than reading a small file.
+    reading: Option<Runtime>,
 }
 
 /// The reason why an attempt at a backup failed.
@@ -114,6 +117,7 @@ async fn gather_with_retries(
             contributors: Vec::new(),
             told: Instant::now(),
             heartbeats: None,
+            reading: None,
         };
         // A shard that is only electing a leader should not be left out, so the first attempts need all data.
         let is_partial = allow_partial && begun.elapsed() >= tried_for / 4;
@@ -135,9 +139,12 @@ async fn gather_with_retries(
 
 /// Runs a future to completion on this thread, which must be allowed to block.
 fn wait<T>(future: impl Future<Output = T>) -> Result<T> {
+    Ok(new_runtime()?.block_on(future))
+}
+
+fn new_runtime() -> Result<Runtime> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.map_err(|error| Error::Storage(format!("no runtime for the backup: {error}")))?;
-    Ok(runtime.block_on(future))
+    runtime.map_err(|error| Error::Storage(format!("no runtime for the backup: {error}")))
 }
 
 impl ClusterBackup {
@@ -430,7 +437,8 @@ impl ClusterBackup {
     /// Reads a piece of one of the backup's files from the node that holds it. Blocks.
     pub(super) fn read(&mut self, name: &str, offset: u64) -> Result<Bytes> {
         let (store, inside) = self.locate(name)?;
-        wait(async {
+        let runtime = self.reading.take().map_or_else(new_runtime, Ok)?;
+        let piece = runtime.block_on(async {
             if self.told.elapsed() >= KEEP_ALIVE_EVERY {
                 self.told = Instant::now();
                 let asked = self.stores.iter().map(|store| (*store, BackupRequest::Stay)).collect();
@@ -447,12 +455,20 @@ impl ClusterBackup {
                     Err(Error::Storage(format!("{} became unreachable while its files were read", node())))
                 }
             }
-        })?
+        });
+
+        self.reading = Some(runtime);
+        piece
     }
 }
 
 impl Drop for ClusterBackup {
     fn drop(&mut self) {
+        if let Some(runtime) = self.reading.take() {
+            // Dropping it would block, which the current thread may not be allowed to do.
+            runtime.shutdown_background();
+        }
+
         self.node.inner.end_part(self.backup);
         // Send the requests now, before another backup begins. A node that misses its request releases its
         // checkpoint after a timeout.

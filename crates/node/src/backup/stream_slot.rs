@@ -54,7 +54,9 @@ impl StreamSlot {
         }
         let path = join(&self.dir, name);
         let file = self.saves.fs.open(&path, false).map_err(|error| failed("open", &path, error))?;
-        let mut piece = vec![0; PIECE_BYTES];
+        // The files of small namespaces are much shorter than a piece.
+        let length = file.len().map_err(|error| failed("read", &path, error))?;
+        let mut piece = vec![0; length.saturating_sub(offset).min(PIECE_BYTES as u64) as usize];
         let read = file.read_at(&mut piece, offset).map_err(|error| failed("read", &path, error))?;
         piece.truncate(read);
         Ok(piece.into())
