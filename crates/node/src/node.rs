@@ -3,7 +3,7 @@
 use crate::admin::census::Censuses;
 use crate::admin::other_files::OtherFilesMeter;
 use crate::admin::problems::CredentialsStatus;
-use crate::admin::problems::ProblemTracker;
+use crate::admin::problems::{FirstElections, ProblemTracker, WriteOverload};
 use crate::admin::problems::{ScriptAborts, Timeouts, Watchdog};
 use crate::admin::servers::ServerAnswers;
 use crate::available::host::LocalHost;
@@ -25,7 +25,7 @@ use kvorum_model::Reply;
 use kvorum_transport::CertificateStatus;
 use parking_lot::Mutex;
 use std::ops::Deref;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -64,6 +64,9 @@ pub(crate) struct Inner {
     pub(crate) other_files: OtherFilesMeter,
     pub(crate) ledger: ProblemTracker,
     pub(crate) timeouts: Timeouts,
+    pub(crate) first_elections: FirstElections,
+    pub(crate) write_overload: WriteOverload,
+    pub(crate) upkeep_rounds: AtomicUsize,
     pub(crate) watchdog: Watchdog,
     pub(crate) script_aborts: ScriptAborts,
     /// Whether any shard has had a leader since this node started.
@@ -160,6 +163,9 @@ impl Node {
             other_files: OtherFilesMeter::default(),
             ledger: ProblemTracker::default(),
             timeouts: Timeouts::default(),
+            first_elections: FirstElections::default(),
+            write_overload: WriteOverload::default(),
+            upkeep_rounds: AtomicUsize::new(0),
             watchdog: Watchdog::default(),
             script_aborts: ScriptAborts::default(),
             has_served: AtomicBool::default(),
@@ -194,7 +200,12 @@ impl Node {
 
     /// Returns this node's view of the cluster, or `None` for a node without a cluster.
     pub fn cluster_status(&self) -> Option<ClusterStatus> {
-        self.inner.cluster.get().map(|cluster| cluster.status())
+        self.cluster_summary().map(ClusterStatus::with_shards)
+    }
+
+    /// Like [`Node::cluster_status`], but leaves [`ClusterStatus::shards`] empty, which would be most of its cost.
+    pub fn cluster_summary(&self) -> Option<ClusterStatus> {
+        self.inner.cluster.get().map(|cluster| cluster.summary())
     }
 
     /// Waits until the cluster's status satisfies `condition`, which is checked periodically and whenever the
@@ -202,7 +213,7 @@ impl Node {
     pub async fn cluster_until(&self, mut condition: impl FnMut(&ClusterStatus) -> bool) {
         let Some(cluster) = self.inner.cluster.get() else { return };
         let mut changes = cluster.control.changes();
-        while !condition(&cluster.status()) {
+        while !condition(&cluster.summary().with_shards()) {
             // Poll as well, because the reachability of nodes changes without a change of the cluster map.
             if let Ok(Err(_)) = tokio::time::timeout(CHECK_EVERY, changes.changed()).await {
                 return;

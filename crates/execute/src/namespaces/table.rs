@@ -139,6 +139,12 @@ impl Namespace {
         self.described.read().1.clone()
     }
 
+    /// Returns whether the namespace has this name and these settings, without copying its own.
+    pub fn is_described_by(&self, name: &str, settings: &NamespaceSettings) -> bool {
+        let (own_name, own_settings) = &*self.described.read();
+        own_name == name && own_settings == settings
+    }
+
     pub fn is_dropped(&self) -> bool {
         self.dropped.load(Acquire)
     }

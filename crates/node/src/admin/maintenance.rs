@@ -10,11 +10,14 @@ use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Sequence, Tree, Version};
 use kvorum_execute::{Namespace, Shard, adjust_windows};
 use kvorum_history::Retention;
-use kvorum_replica::Draft;
+use kvorum_replica::{Draft, ShardReplica};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The time for which replicas keep overwritten versions for a member that is behind, and tombstones in any case.
 const MEMBER_HISTORY_MS: u64 = 5_000;
+
+/// The number of resting namespaces that one round of upkeep visits. Further ones take turns.
+const RESTING_PER_ROUND: usize = 128;
 
 impl Node {
     /// Sweeps all large collections that this node is responsible for and marks those that no key refers to
@@ -115,13 +118,43 @@ impl Inner {
         let synced = self.store.synced();
         // A snapshot does not keep expired data, and a long unit reads at the time of its start.
         let passed = self.time.trusted().at_most(self.long_commands.holds.earliest_time_ms());
-        for namespace in self.namespaces.all() {
+        for namespace in self.due_namespaces() {
             self.upkeep_of(namespace, synced, passed)?;
         }
         self.measure_namespaces()?;
         self.persist_clock_history()?;
         self.namespaces.drop_retired(&self.store)?;
         self.system.forget_history()
+    }
+
+    /// Returns the namespaces that get their upkeep in this round.
+    fn due_namespaces(&self) -> Vec<&Namespace> {
+        let turns = self.namespaces.all().count().div_ceil(RESTING_PER_ROUND);
+        let round = self.upkeep_rounds.fetch_add(1, Relaxed);
+
+        let mut due = Vec::new();
+        for (place, namespace) in self.namespaces.all().enumerate() {
+            if place % turns == round % turns || !self.is_resting(namespace) {
+                due.push(namespace);
+            }
+        }
+        due
+    }
+
+    /// Returns whether a namespace is replicated, has no history, and keeps no overwritten versions. What is left
+    /// to do, such as freeing expired keys, can then wait a few seconds.
+    fn is_resting(&self, namespace: &Namespace) -> bool {
+        let Some(cluster) = self.cluster.get() else { return false };
+        let map = cluster.control.map();
+        let mut groups = map.groups_of(namespace.id().id());
+
+        namespace.id().mode() == Mode::Strong
+            && namespace.settings().history_ms == 0
+            && groups.all(|(shards, row)| {
+                let has_released =
+                    self.namespaces.read_replica(shards.first, ShardReplica::has_released_history);
+                has_released.unwrap_or(!row.has_replica_on(cluster.me))
+            })
     }
 
     /// Runs in every round, because the job of a transfer can still create files after its replica was closed.
@@ -163,7 +196,7 @@ impl Inner {
                 }
             } else if by_itself {
                 self.upkeep_of_standalone(shard, tree, synced, history_ms, passed)?;
-            } else {
+            } else if self.namespaces.first_of_group(id).is_some_and(|(first, _)| first == id) {
                 let kept = self.upkeep_of_group_history(id, trims_by);
                 kept.unwrap_or_else(|error| tracing::debug!(?id, "cannot read the history: {error}"));
                 self.upkeep_of_replica(id, history_ms, passed);

@@ -26,8 +26,8 @@ impl Node {
         all.extend(me.and_then(|me| me.leaving.as_ref()).map(|leaving| OperationStatus {
             kind: OperationKind::Removal,
             subject: "this node".to_owned(),
-            done: cluster.shards.len().saturating_sub(leaving.shards) as u64,
-            total: cluster.shards.len() as u64,
+            done: cluster.count_shards(|_| true).saturating_sub(leaving.shards) as u64,
+            total: cluster.count_shards(|_| true) as u64,
             unit: "shards",
         }));
         all
@@ -35,7 +35,7 @@ impl Node {
 
     /// Cancels this node's operations of one kind other than a removal, and returns their number.
     pub fn cancel_operations(&self, kind: OperationKind) -> usize {
-        let running = self.running_operations(self.cluster_status().as_ref());
+        let running = self.running_operations(self.cluster_summary().as_ref());
         self.operations().cancel(kind);
         running.iter().filter(|operation| operation.kind == kind).count()
     }

@@ -1,6 +1,7 @@
 //! Measures the files in the data directory that the store's statistics leave out.
 
 use crate::backup::CHECKPOINTS;
+use kvorum_catalog::boot_time::thread_cpu_micros;
 use kvorum_catalog::files::list;
 use kvorum_engine::fs::Fs;
 use parking_lot::Mutex;
@@ -9,6 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 const MEASURE_EVERY: Duration = Duration::from_secs(2);
+/// Listing the files of many namespaces takes long, so it may use only this part of the time.
+const MEASURING_PART: u32 = 200;
 /// The directories of the store whose files never change, and are therefore shared with its copies as hard links.
 const LINKED_DIRS: [&str; 2] = ["tables", "blobs"];
 const LOG_DIR: &str = "wal";
@@ -68,18 +71,21 @@ fn bytes_of(fs: &dyn Fs, path: &Path, is_dir: bool, linked: &BTreeSet<String>, d
     own.map(|entry| bytes_of(fs, &path.join(&entry.name), entry.is_dir, linked, depth)).sum()
 }
 
-/// The last measurement, and its time.
+/// The last measurement, and the time of the next one.
 #[derive(Default)]
-pub(crate) struct OtherFilesMeter(Mutex<(OtherFiles, Option<Duration>)>);
+pub(crate) struct OtherFilesMeter(Mutex<(OtherFiles, Duration)>);
 
 impl OtherFilesMeter {
     /// Measures the directory if that is due. Blocks.
     pub(crate) fn update(&self, fs: &dyn Fs, data: &Path, now: Duration) {
-        let measured_at = self.0.lock().1;
-        if measured_at.is_none_or(|at| now >= at + MEASURE_EVERY) {
-            let files = OtherFiles::of(fs, data);
-            *self.0.lock() = (files, Some(now));
+        if now < self.0.lock().1 {
+            return;
         }
+
+        let cpu_micros = thread_cpu_micros();
+        let files = OtherFiles::of(fs, data);
+        let took = Duration::from_micros(thread_cpu_micros().saturating_sub(cpu_micros));
+        *self.0.lock() = (files, now + MEASURE_EVERY.max(took * MEASURING_PART));
     }
 
     pub(crate) fn latest(&self) -> OtherFiles {

@@ -51,7 +51,7 @@ impl Node {
 
     /// Returns whether this node runs the tasks of which a cluster needs one: it is alone, or leads the control plane.
     pub fn runs_cluster_tasks(&self) -> bool {
-        self.cluster_status().is_none_or(|status| {
+        self.cluster_summary().is_none_or(|status| {
             status.nodes.iter().any(|row| row.id == status.me && status.control.as_ref() == Some(&row.name))
         })
     }

@@ -57,13 +57,14 @@ impl Node {
     }
 
     fn led_shards(&self) -> Option<BTreeSet<(String, u16)>> {
-        let shards = self.cluster_status()?.shards;
-        (!shards.is_empty()).then(|| {
-            let led = shards
-                .into_iter()
-                .filter(|shard| shard.here.as_ref().is_some_and(|here| here.role == "leader"));
-            led.map(|shard| (shard.namespace, shard.index)).collect()
-        })
+        let groups = self.cluster_summary()?.groups;
+        let mut led = BTreeSet::new();
+        for group in &groups {
+            if group.local_role() == Some("leader") {
+                led.extend(group.indexes().map(|index| (group.namespace.clone(), index)));
+            }
+        }
+        (!groups.is_empty()).then_some(led)
     }
 
     fn send(&self, publication: &Publication, except: Option<StoreId>) {

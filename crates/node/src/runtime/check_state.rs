@@ -2,17 +2,6 @@
 
 use kvorum_sync::Moment;
 
-/// The mean size of a shard in each namespace with large shards, and when that was measured.
-#[derive(Default)]
-pub(super) struct ShardSizes {
-    pub(super) measured: Moment,
-    /// The number of shards that were measured.
-    pub(super) shards: usize,
-    pub(super) bytes: Vec<(u16, u64)>,
-    /// The size of each shard in MiB, omitting zeros.
-    pub(super) each_mib: Vec<kvorum_control::ShardValue>,
-}
-
 /// The state of the periodic check that invalidates client-side caches when an unreachable node may have
 /// written keys without notifying this one.
 #[derive(Default)]

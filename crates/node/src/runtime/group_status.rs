@@ -1,8 +1,9 @@
 //! The status of replica groups, for operators and their tools.
 
 use super::status::ShardStatus;
-use kvorum_control::Map;
+use kvorum_control::GroupRow;
 use serde::Serialize;
+use std::ops::Range;
 
 /// The status of a replica group: neighbouring shards that share one replicated log and one leader.
 #[derive(Debug, Clone, Serialize)]
@@ -24,29 +25,33 @@ pub struct GroupStatus {
     pub members: Vec<String>,
     /// Whether commands wait because the group is being split or merged.
     pub sealed: bool,
+    /// The status of the first shard, from which that of the others differs only in the index.
+    #[serde(skip)]
+    pub first_shard: ShardStatus,
 }
 
-/// Returns the status of each group and of each of its shards. `firsts` has the status of the
-/// first shard of every group in `map`, in order.
-pub(super) fn list_groups(
-    map: &Map,
-    firsts: impl Iterator<Item = ShardStatus>,
-) -> (Vec<GroupStatus>, Vec<ShardStatus>) {
-    let (mut groups, mut shards) = (Vec::new(), Vec::new());
-    for (row, first) in map.groups.values().zip(firsts) {
-        groups.push(GroupStatus {
-            name: first.group.clone(),
-            namespace: first.namespace.clone(),
-            first: first.index,
+impl GroupStatus {
+    pub(super) fn new(row: &GroupRow, first_shard: ShardStatus) -> GroupStatus {
+        GroupStatus {
+            name: first_shard.group.clone(),
+            namespace: first_shard.namespace.clone(),
+            first: first_shard.index,
             shards: row.shards,
-            leader: first.leader.clone(),
-            led: first.led,
-            members: first.members.clone(),
+            leader: first_shard.leader.clone(),
+            led: first_shard.led,
+            members: first_shard.members.clone(),
             sealed: row.sealed_in.is_some(),
-        });
-        shards.extend(
-            (0..row.shards).map(|offset| ShardStatus { index: first.index + offset, ..first.clone() }),
-        );
+            first_shard,
+        }
     }
-    (groups, shards)
+
+    /// Returns the [role](super::ReplicaStatus::role) of the reporting node's replica, if it has one.
+    pub fn local_role(&self) -> Option<&'static str> {
+        self.first_shard.here.as_ref().map(|replica| replica.role)
+    }
+
+    /// Returns the indexes of the group's shards.
+    pub(crate) fn indexes(&self) -> Range<u16> {
+        self.first..self.first + self.shards
+    }
 }

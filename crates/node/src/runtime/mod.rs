@@ -42,6 +42,7 @@ mod refused_copies;
 mod relay;
 mod replica_report;
 mod replicas;
+mod shard_sizes;
 mod start;
 mod status;
 #[cfg(test)]
@@ -195,7 +196,7 @@ struct CheckState {
     /// The nodes that this one reaches only through another, each with that other node.
     relays: Mutex<BTreeMap<StoreId, StoreId>>,
     load_meter: Mutex<check_state::LoadMeter>,
-    shard_sizes: Mutex<check_state::ShardSizes>,
+    shard_sizes: Mutex<shard_sizes::ShardSizes>,
     /// The addresses in the file of known peers.
     known_peers: Mutex<Option<Vec<String>>>,
     unreached_writers: Mutex<check_state::UnreachedWriters>,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 impl Cluster {
     /// Opens and closes replicas. Tries all groups and then returns the first error. Blocks.
     pub(super) fn open_and_close(self: &Arc<Self>, map: &Map) -> Result<()> {
-        let is_wanted = |row: &GroupRow| row.all_replicas().contains(&self.me);
+        let is_wanted = |row: &GroupRow| row.has_replica_on(self.me);
         let open: Vec<Group> = self.replicas.open.lock().values().copied().collect();
         for group in open {
             let first = group.shards.first;
@@ -62,7 +62,7 @@ impl Cluster {
             self.rows.regroup(&self.store, namespace, &groups().map(mapped).collect::<Vec<_>>())?;
         let mut outcome = Ok(());
         for (group, row) in groups().filter(|(group, _)| !outdated.contains(group) && !is_busy(*group)) {
-            let done = match (row.all_replicas().contains(&self.me), self.has_replica(group)) {
+            let done = match (row.has_replica_on(self.me), self.has_replica(group)) {
                 (true, true) => Ok(()),
                 (true, false) if self.paused_replicas().contains(&group.shards.first) => Ok(()),
                 // Ignore the error if the replica is too damaged to be opened: it is then reported and

@@ -82,7 +82,7 @@ impl Cluster {
         for (shard, row) in &map.groups {
             let group = group_of(*shard, row);
             let is_here = self.has_replica(group);
-            let wanted = row.all_replicas().contains(&self.me);
+            let wanted = row.has_replica_on(self.me);
             if is_here && wanted {
                 self.deliver_changes(*shard, row);
             }
@@ -164,7 +164,7 @@ impl Cluster {
     fn namespace_differs(&self, id: u16, row: &NamespaceRow) -> bool {
         let known = self.table.get(id).filter(|known| !known.is_dropped());
         match known {
-            Some(here) if !row.dropped => row.settings != here.settings() || row.name != here.name(),
+            Some(here) if !row.dropped => !here.is_described_by(&row.name, &row.settings),
             Some(_) => true,
             None => !row.dropped,
         }

@@ -2,17 +2,13 @@
 
 use super::Cluster;
 use super::Halt;
-use super::check_state::ShardSizes;
 use kvorum_catalog::boot_time;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_control::{GroupRow, Map, ReplicaReport, Report, Transfer};
 use kvorum_replica::ShardReplica;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
-
-/// The interval for measuring shard sizes. They change slowly, and measuring them visits every table.
-const MEASURE_EVERY_MICROS: u64 = 10_000_000;
 
 impl Cluster {
     pub(super) fn report_replicas(&self, map: &Map) {
@@ -72,29 +68,15 @@ impl Cluster {
     }
 
     fn shard_sizes(&self) -> Vec<(u16, u64)> {
-        let (mut sizes, now) = (self.checks.shard_sizes.lock(), boot_time::now());
-        let shards: Vec<ShardId> =
-            self.replicas.open.lock().values().flat_map(|group| group.shards.iter()).collect();
-        // Replicas that have just been opened are measured at once: their size decides whether they are merged.
-        if now.micros_since(sizes.measured) >= MEASURE_EVERY_MICROS || sizes.shards != shards.len() {
-            let mut sums: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
-            let mut each_mib = Vec::new();
-            for shard in shards.iter().copied() {
-                let Some(stats) =
-                    self.table.shard(shard).and_then(|local_shard| Some(local_shard.tree.get()?.stats()))
-                else {
-                    continue;
-                };
-                let mib = (stats.table_bytes + stats.blob_bytes) >> 20;
-                each_mib.extend((mib > 0).then_some((shard.namespace, shard.index, mib)));
-                let (shards, bytes) = sums.entry(shard.namespace).or_default();
-                (*shards, *bytes) = (*shards + 1, *bytes + stats.table_bytes + stats.blob_bytes);
-            }
-            let means = sums.into_iter().map(|(namespace, (shards, bytes))| (namespace, bytes / shards));
-            let bytes = means.filter(|(_, bytes)| *bytes > ReplicaReport::SMALL_SHARD_BYTES).collect();
-            *sizes = ShardSizes { measured: now, shards: shards.len(), bytes, each_mib };
-        }
-        sizes.bytes.clone()
+        let groups: Vec<_> = self.replicas.open.lock().values().map(|group| group.shards).collect();
+        let bytes_of = |shard| {
+            let stats = self.table.shard(shard)?.tree.get()?.stats();
+            Some(stats.table_bytes + stats.blob_bytes)
+        };
+
+        let mut sizes = self.checks.shard_sizes.lock();
+        sizes.update(&groups, boot_time::now(), bytes_of);
+        sizes.large_means()
     }
 }
 

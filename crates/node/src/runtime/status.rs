@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use super::available_status::FetchingStatus;
-use super::group_status::{GroupStatus, list_groups};
+use super::group_status::GroupStatus;
 use super::planner_status::PlannerStatus;
 use kvorum_catalog::ShardId;
 use kvorum_catalog::problem::Problem;
@@ -63,6 +63,22 @@ pub struct ClusterStatus {
     pub planner: PlannerStatus,
     /// The cluster version and the releases of the nodes.
     pub upgrade: Upgrade,
+}
+
+impl ClusterStatus {
+    /// Fills in [`ClusterStatus::shards`] from the groups.
+    pub(crate) fn with_shards(mut self) -> ClusterStatus {
+        for group in &self.groups {
+            self.shards
+                .extend(group.indexes().map(|index| ShardStatus { index, ..group.first_shard.clone() }));
+        }
+        self
+    }
+
+    /// Returns the number of shards in the groups that `is_counted` accepts.
+    pub fn count_shards(&self, is_counted: impl Fn(&GroupStatus) -> bool) -> usize {
+        self.groups.iter().filter(|group| is_counted(group)).map(|group| usize::from(group.shards)).sum()
+    }
 }
 
 /// A replica that is being sent to another node.
@@ -226,8 +242,8 @@ impl ReplicaStatus {
 }
 
 impl Cluster {
-    /// Returns the status of the cluster as this node sees it.
-    pub(crate) fn status(&self) -> ClusterStatus {
+    /// Returns the status of the cluster as this node sees it, without the list of shards.
+    pub(crate) fn summary(&self) -> ClusterStatus {
         let map = self.control.map();
         let control = self.control.status();
         let name = |store: StoreId| name_of(&map, store);
@@ -239,9 +255,9 @@ impl Cluster {
         let mut nodes = self.nodes_of(&map, &control, &health);
         nodes.retain(|node| node.state != state_word(NodeState::Left));
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let of_group =
-            |(first, row): (&ShardId, &GroupRow)| self.shard_status(&map, &serving, &health, *first, row);
-        let (groups, shards) = list_groups(&map, map.groups.iter().map(of_group));
+        let of_group = |(first, row): (&ShardId, &GroupRow)| {
+            GroupStatus::new(row, self.shard_status(&map, &serving, &health, *first, row))
+        };
         ClusterStatus {
             cluster: map.cluster.to_string(),
             version: map.version,
@@ -274,8 +290,8 @@ impl Cluster {
             clocks_differ: self.control.clocks().is_undecided(),
             halted: self.halt.lock().as_ref().map(|halt| halt.reason().to_owned()),
             nodes,
-            shards,
-            groups,
+            shards: Vec::new(),
+            groups: map.groups.iter().map(of_group).collect(),
             planner: PlannerStatus::of(&map, self.checks.load_meter.lock().busy_permille),
             upgrade: self.control.upgrade(),
         }

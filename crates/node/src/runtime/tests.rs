@@ -19,10 +19,12 @@ mod interrupted_commits;
 mod lagging_role;
 mod long_replies;
 mod lost_outcome;
+mod many_namespaces;
 mod one_group;
 mod round_trips;
 mod two_nodes;
 mod unreached_writers;
+mod verification;
 
 use crate::node::{Node, NodeParts};
 use crate::runtime::ClusterStatus;

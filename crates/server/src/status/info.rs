@@ -254,13 +254,14 @@ fn cpu(_: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
 fn cluster(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let figures = &about.figures;
     let enabled = u8::from(about.endpoint == Endpoint::RespCluster);
-    if let Some(status) = about.shared.node.cluster_status() {
+    if let Some(status) = about.shared.node.cluster_summary() {
         let up = status.nodes.iter().filter(|node| node.state == "up" && node.reachable).count();
         write!(out, "cluster_id:{}\r\ncluster_map_version:{}\r\n", status.cluster, status.version)?;
         write!(out, "cluster_control_leader:{}\r\n", status.control.as_deref().unwrap_or_default())?;
         write!(out, "cluster_nodes:{}\r\ncluster_nodes_up:{up}\r\n", status.nodes.len())?;
-        let led = status.shards.iter().filter(|shard| shard.led).count();
-        write!(out, "cluster_shards:{}\r\ncluster_shards_led:{led}\r\n", status.shards.len())?;
+        let shards = status.count_shards(|_| true);
+        let led = status.count_shards(|group| group.led);
+        write!(out, "cluster_shards:{shards}\r\ncluster_shards_led:{led}\r\n")?;
         write!(
             out,
             "cluster_groups:{}\r\ncluster_version:{}\r\n",

@@ -85,7 +85,7 @@ const OUTAGE: &[&str] = &[
     "link_broken",
     "commands_time_out",
 ];
-const STALL: &[&str] = &["disk_stalled"];
+const STALL: &[&str] = &["disk_stalled", "write_overload"];
 const SECOND_CLUSTER: &[&str] = &["second_cluster"];
 const ASSERTION: &[&str] = &["assertion_failed"];
 const ROLES: &[&str] = &["primary_superseded", "switch_unfinished"];

@@ -39,7 +39,7 @@ OUTAGE = frozenset({
 })
 # A node that is unresponsive, or that is just returning, can look like a broken link to the others.
 UNREACHABLE = OUTAGE | {"link_broken"}
-STALL = UNREACHABLE | {"disk_stalled"}
+STALL = UNREACHABLE | {"disk_stalled", "write_overload"}
 DAMAGE = UNREACHABLE | {"file_damaged", "store_damaged"}
 # A node that is restarted after its removal refuses to start. Other exits are detected separately.
 REMOVAL = frozenset({"catching_up", "failed"})

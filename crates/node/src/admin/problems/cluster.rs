@@ -2,11 +2,12 @@
 
 use super::{Finding, available};
 use crate::node::Inner;
-use crate::runtime::{ClusterStatus, NodeStatus, ShardStatus};
+use crate::runtime::{ClusterStatus, GroupStatus, NodeStatus, ShardStatus};
 use kvorum_catalog::problem::Severity;
 use kvorum_catalog::version::NEWEST;
 use kvorum_control::Upgrade;
 use kvorum_execute::ClusterSettings;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a problem that a failover can cause must last before it is logged. A cluster fails over within
@@ -19,8 +20,8 @@ pub(super) const FOUND_WITHIN: Duration = Duration::from_secs(30);
 /// The time after which an upgrade that has not been finalized is reported as a problem.
 const FINALIZED_WITHIN: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// `has_served` tells a failover from a start.
-pub(super) fn look(status: &ClusterStatus, has_served: bool) -> Vec<Finding> {
+/// `has_served` tells a failover from a start. `electing` has the namespaces that are electing their first leaders.
+pub(super) fn look(status: &ClusterStatus, has_served: bool, electing: &BTreeSet<&str>) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(no_cluster(status));
     if status.version > 0 && !status.displaced {
@@ -31,7 +32,7 @@ pub(super) fn look(status: &ClusterStatus, has_served: bool) -> Vec<Finding> {
         found.extend(zones_at_risk(status));
         found.extend(no_control(status));
         let is_expected_to_pass = has_served && can_elect(status);
-        found.extend(unserved(status).map(|finding| Finding { is_expected_to_pass, ..finding }));
+        found.extend(unserved(status, electing).map(|finding| Finding { is_expected_to_pass, ..finding }));
         found.extend(under_replicated(status));
         found.extend(available::fetching(status));
         found.extend(available::without_quorum(status));
@@ -162,16 +163,19 @@ fn names_of_down(status: &ClusterStatus, separator: &str) -> String {
 fn has_majorities(status: &ClusterStatus) -> bool {
     let voters = status.nodes.iter().filter(|node| node.votes);
     voters.clone().filter(|node| node.reachable).count() > voters.count() / 2
-        && status
-            .shards
-            .iter()
+        && first_shards(status)
             .all(|shard| shard.members.len() == 1 || shard.replicas > shard.members.len() / 2)
 }
 
 /// Returns whether a leader can be expected without help from an operator.
 fn can_elect(status: &ClusterStatus) -> bool {
     let is_lost = |shard: &ShardStatus| shard.replicas == 0 || !shard.led && shard.is_damaged;
-    has_majorities(status) && !status.shards.iter().any(is_lost)
+    has_majorities(status) && !first_shards(status).any(is_lost)
+}
+
+/// Iterates over one shard of each group.
+fn first_shards(status: &ClusterStatus) -> impl Iterator<Item = &ShardStatus> {
+    status.groups.iter().map(|group| &group.first_shard)
 }
 
 /// Returns the remedy for a lost majority.
@@ -254,9 +258,10 @@ fn no_control(status: &ClusterStatus) -> Option<Finding> {
 }
 
 /// Reports shards without a leader that has a majority. This is critical if no shard has one.
-fn unserved(status: &ClusterStatus) -> Option<Finding> {
-    let all = status.shards.len();
-    let unserved = status.shards.iter().filter(|shard| !shard.led).count();
+fn unserved(status: &ClusterStatus, electing: &BTreeSet<&str>) -> Option<Finding> {
+    let is_established = |group: &GroupStatus| !electing.contains(group.namespace.as_str());
+    let all = status.count_shards(is_established);
+    let unserved = status.count_shards(|group| !group.led && is_established(group));
     let (severity, text) = match all - unserved {
         _ if unserved == 0 && all > 0 => return None,
         0 => (
@@ -275,9 +280,9 @@ fn unserved(status: &ClusterStatus) -> Option<Finding> {
 }
 
 fn under_replicated(status: &ClusterStatus) -> Option<Finding> {
-    let lacks = |shard: &&ShardStatus| shard.replicas < shard.wanted;
-    let count = status.shards.iter().filter(lacks).count();
-    let worst = status.shards.iter().filter(lacks).min_by_key(|shard| shard.replicas)?;
+    let lacks = |shard: &ShardStatus| shard.replicas < shard.wanted;
+    let count = status.count_shards(|group| lacks(&group.first_shard));
+    let worst = first_shards(status).filter(|shard| lacks(shard)).min_by_key(|shard| shard.replicas)?;
     let text = format!(
         "{count} shards have fewer replicas than they should: down to {} of {}",
         worst.replicas, worst.wanted

@@ -10,6 +10,7 @@ mod certificates;
 mod cluster;
 mod credentials;
 mod finding;
+mod first_elections;
 mod ledger;
 mod script_aborts;
 mod standbys;
@@ -17,15 +18,18 @@ mod store;
 mod timeouts;
 mod transactions;
 mod watchdog;
+mod write_overload;
 
 pub(crate) use credentials::CredentialsStatus;
 pub(crate) use finding::Finding;
+pub(crate) use first_elections::FirstElections;
 pub(crate) use ledger::ProblemTracker;
 pub(crate) use script_aborts::ScriptAborts;
 pub use script_aborts::ScriptLimit;
 pub(crate) use timeouts::Timeouts;
 pub(crate) use watchdog::Watchdog;
 pub use watchdog::{Activity, Sample, WatchedStep};
+pub(crate) use write_overload::WriteOverload;
 
 use crate::admin::link_status::LinkStatus;
 use crate::node::{Inner, Node};
@@ -47,6 +51,7 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     found.extend(store::full_groups(node));
     found.extend(store::copy_too_large(node));
     found.extend(store::stalled(node));
+    found.extend(node.write_overload.look(node.store.pause_after(u64::MAX), node.clock.monotonic()));
     found.extend(node.timeouts.look(node.clock.monotonic()));
     found.extend(
         node.watchdog.look(node.clock.monotonic(), Duration::from_millis(node.settings.stalled_after_ms)),
@@ -96,7 +101,8 @@ impl Node {
 
     /// Returns [`Node::problems`] and the [`Node::cluster_status`] from which they were derived.
     pub fn problems_and_cluster(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
-        self.inner.problems()
+        let (problems, summary) = self.inner.problems();
+        (problems, summary.map(ClusterStatus::with_shards))
     }
 
     /// Returns the last known state of the namespaces that have a standby or are one.
@@ -164,18 +170,19 @@ impl Node {
 }
 
 impl Inner {
-    /// Implements [`Node::problems_and_cluster`]. Also logs the problems that began or ended, and reports
+    /// Returns the problems and the [`Node::cluster_summary`]. Also logs the problems that began or ended, and reports
     /// this node's own problems to the others.
     pub(crate) fn problems(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
         let mut found = of_node(self);
-        let cluster = self.cluster.get().map(|cluster| (cluster, cluster.status()));
+        let cluster = self.cluster.get().map(|cluster| (cluster, cluster.summary()));
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::diverged(status)));
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::second_cluster(status)));
         let own = found.len();
         found.extend(standbys::look(&self.links.lock()));
         if let Some((_, status)) = &cluster {
-            let has_served = self.has_served.fetch_or(status.shards.iter().any(|shard| shard.led), Relaxed);
-            found.extend(cluster::look(status, has_served));
+            let has_served = self.has_served.fetch_or(status.groups.iter().any(|group| group.led), Relaxed);
+            let electing = self.first_elections.look(&status.groups, has_served, self.clock.monotonic());
+            found.extend(cluster::look(status, has_served, &electing));
             found.extend(cluster::empty_leader_zone(self, status));
         }
         let now = self.clock.monotonic();

@@ -50,7 +50,7 @@ pub(crate) async fn cancel(
 async fn cancel_removals(shared: &Shared, only: Option<&str>) -> Result<usize, ShortResponse> {
     // The removal may just have been requested through another node.
     shared.node.namespaces().refresh().await.map_err(|error| ShortResponse::of(&error))?;
-    let mut nodes = shared.node.cluster_status().map(|status| status.nodes).unwrap_or_default();
+    let mut nodes = shared.node.cluster_summary().map(|status| status.nodes).unwrap_or_default();
     if let Some(name) =
         only.filter(|name| nodes.iter().all(|node| node.name != *name || node.state == "left"))
     {

@@ -118,11 +118,10 @@ pub(super) const METRICS: &[Metric] = &[
         |cluster| cluster.nodes.iter().filter(|node| node.reachable).count()
     ),
     of_cluster!("cluster_members", "Shards that have a replica on this node", |cluster| {
-        cluster.shards.iter().filter(|shard| shard.here.is_some()).count()
+        cluster.count_shards(|group| group.local_role().is_some())
     }),
     of_cluster!("cluster_leads", "Shards that this node leads", |cluster| {
-        let here = cluster.shards.iter().filter_map(|shard| shard.here.as_ref());
-        here.filter(|member| member.role == "leader").count()
+        cluster.count_shards(|group| group.local_role() == Some("leader"))
     }),
     of_cluster!("cluster_clocks_wrong", "Nodes whose clocks differ from those of most nodes", |cluster| {
         cluster.nodes.iter().filter(|node| node.clock_wrong).count()
@@ -194,12 +193,12 @@ fn groups(from: &Sources<'_>, to: &mut Samples) {
 /// rebuilding. A shard can be in several of these states.
 fn shards(from: &Sources<'_>, to: &mut Samples) {
     let mut counts: BTreeMap<&str, [u64; 4]> = BTreeMap::new();
-    for shard in from.cluster.iter().flat_map(|cluster| &cluster.shards) {
-        let ShardStatus { led, replicas, wanted, learners, here, .. } = shard;
+    for group in from.cluster.iter().flat_map(|cluster| &cluster.groups) {
+        let ShardStatus { led, replicas, wanted, learners, here, .. } = &group.first_shard;
         let is_rebuilding = !learners.is_empty() || here.as_ref().is_some_and(|here| !here.readable);
         let states = [*led, !led, replicas < wanted, is_rebuilding].map(u64::from);
-        let counts = counts.entry(&shard.namespace).or_default();
-        counts.iter_mut().zip(states).for_each(|(count, state)| *count += state);
+        let counts = counts.entry(&group.namespace).or_default();
+        counts.iter_mut().zip(states).for_each(|(count, state)| *count += state * u64::from(group.shards));
     }
     for (namespace, [led, no_leader, under_replicated, rebuilding]) in counts {
         to.with([namespace, "led"], led);

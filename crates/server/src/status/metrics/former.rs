@@ -127,10 +127,10 @@ fn gauges(from: &Sources<'_>) -> Vec<(&'static str, u64)> {
     if let Some(cluster) = &from.cluster {
         let own = cluster.nodes.iter().find(|node| node.id == cluster.me);
         let differs_ms = own.and_then(|node| node.clock_ahead_ms).map_or(0, i64::unsigned_abs);
-        let led = cluster.shards.iter().filter(|shard| shard.led).count();
+        let led = cluster.count_shards(|group| group.led);
         all.extend([
             ("clock_difference_milliseconds", differs_ms),
-            ("cluster_shards", cluster.shards.len() as u64),
+            ("cluster_shards", cluster.count_shards(|_| true) as u64),
             ("cluster_shards_led", led as u64),
         ]);
     }

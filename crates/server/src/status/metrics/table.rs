@@ -76,7 +76,7 @@ impl Sources<'_> {
             shared,
             node: node.stats(),
             measures: node.measures(),
-            cluster: node.cluster_status(),
+            cluster: node.cluster_summary(),
             problems: node.problems(),
             pubsub: node.pubsub().stats(),
         }
