@@ -4,6 +4,7 @@ use crate::resp::reply_length;
 use mio::net::TcpStream;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
+use std::net::SocketAddr;
 use std::time::Instant;
 
 /// A command that has not been answered yet.
@@ -43,11 +44,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what has arrived, and passes each complete reply to `on_reply`. An error reply ends the benchmark.
+    /// Reads what has arrived, and passes each complete reply to `on_reply`. A command that was redirected is dropped,
+    /// and its slot and server are passed to `on_moved`. Any other error reply ends the benchmark.
     pub(crate) fn receive(
         &mut self,
         buffer: &mut [u8],
         mut on_reply: impl FnMut(&Awaited),
+        mut on_moved: impl FnMut(usize, SocketAddr) -> io::Result<()>,
     ) -> io::Result<()> {
         loop {
             let count = match self.socket.read(buffer) {
@@ -63,14 +66,18 @@ impl Connection {
                 rest = &input;
             }
             while let Some((reply, after)) = reply_length(rest).map(|length| rest.split_at(length)) {
+                rest = after;
                 if reply.starts_with(b"-") {
-                    return Err(io::Error::other(reply.trim_ascii().escape_ascii().to_string()));
+                    let failure = || io::Error::other(reply.trim_ascii().escape_ascii().to_string());
+                    let (slot, server) = parse_moved(reply).ok_or_else(failure)?;
+                    on_moved(slot, server)?;
+                    self.awaited.pop_front();
+                    continue;
                 }
                 let awaited =
                     self.awaited.pop_front().ok_or_else(|| io::Error::other("an unexpected reply"))?;
                 self.missing_keys.extend(awaited.cached_key.filter(|_| reply.starts_with(b"$-")));
                 on_reply(&awaited);
-                rest = after;
             }
             self.input.extend_from_slice(rest);
             // A short read has emptied the socket, so new data will cause a new event.
@@ -79,4 +86,9 @@ impl Connection {
             }
         }
     }
+}
+
+fn parse_moved(reply: &[u8]) -> Option<(usize, SocketAddr)> {
+    let (slot, server) = str::from_utf8(reply).ok()?.trim().strip_prefix("-MOVED ")?.split_once(' ')?;
+    Some((slot.parse().ok()?, server.parse().ok()?))
 }

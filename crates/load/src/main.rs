@@ -34,6 +34,9 @@ struct Options {
     /// same in every run with the same seed.
     #[arg(long, conflicts_with = "fill")]
     print: Option<u32>,
+    /// Prints a line when the load begins.
+    #[arg(long)]
+    announce: bool,
     #[arg(long, default_value_t = 50)]
     clients: usize,
     /// The number of commands that a client sends before it reads their replies.
@@ -55,6 +58,11 @@ fn run(options: &Options) -> io::Result<()> {
     let run = Run::connect(&options.addresses, options.clients, slots, workload)?;
     if let Some(count) = options.print {
         return run.print(count);
+    }
+
+    // Opening thousands of connections takes a while, which a caller may want to leave out of its own measurements.
+    if options.announce {
+        println!("connected");
     }
 
     let pace = options.rate.map_or(Pace::Pipeline(options.pipeline), Pace::Rate);

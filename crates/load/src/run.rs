@@ -8,6 +8,7 @@ use hdrhistogram::Histogram;
 use mio::{Events, Interest, Poll, Token, Waker};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 const TIMER: Token = Token(usize::MAX);
@@ -54,7 +55,7 @@ pub(crate) struct Run {
     connections: Vec<Connection>,
     /// The number of consecutive connections that belong to one client.
     width: usize,
-    slots: Option<Slots>,
+    slots: Option<Rc<Slots>>,
     buffer: Vec<u8>,
     workload: Workload,
     tally: Tally,
@@ -90,7 +91,7 @@ impl Run {
             events: Events::with_capacity(1024),
             connections,
             width,
-            slots,
+            slots: slots.map(Rc::new),
             buffer: vec![0; 256 << 10],
             workload,
             tally,
@@ -127,7 +128,7 @@ impl Run {
     pub(crate) fn measure(mut self, pace: Pace, duration: Duration) -> io::Result<Tally> {
         let (begun, mut misses) = (self.tally.begun, 0);
         let begun_ms = SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis() as u64;
-        let (slots, mut command) = (self.slots.take(), Vec::new());
+        let (slots, mut command) = (self.slots.clone(), Vec::new());
         let mut add_command = |workload: &mut Workload, client: &mut [Connection], due: Instant| {
             let missing = client.iter_mut().find_map(|connection| connection.missing_keys.pop());
             let output = if slots.is_some() { &mut command } else { &mut client[0].output };
@@ -230,9 +231,12 @@ impl Run {
             if event.is_readable() {
                 let now = Instant::now();
                 let latencies_us = &mut self.tally.latencies_us;
-                client[index % self.width].receive(&mut self.buffer, |awaited| {
-                    *latencies_us += (now - awaited.due).as_micros() as u64;
-                })?;
+                let on_reply = |awaited: &Awaited| *latencies_us += (now - awaited.due).as_micros() as u64;
+                let on_moved = |slot, server| {
+                    let moved = self.slots.as_ref().and_then(|slots| slots.move_slot(slot, server));
+                    moved.ok_or_else(|| io::Error::other(format!("cannot follow slot {slot} to {server}")))
+                };
+                client[index % self.width].receive(&mut self.buffer, on_reply, on_moved)?;
                 after_replies(&mut self.workload, client, now);
             }
             client.iter_mut().try_for_each(Connection::send)?;

@@ -1,21 +1,26 @@
-"""Measures how the capacity of a namespace grows with the number of nodes.
+"""Measures how the rate of a namespace grows with the number of nodes.
 
-    scripts/bench/capacity [ROW…] [--layouts 3x1,3x3,6x8,12x16] [--clients 480] [--also BINARY]
+    scripts/bench/capacity [ROW…] [--layouts 3x3,12x12] [--shards 48] [--share 0.12] [--also BINARY]
 
-All nodes share this machine, so their rate says little. Capacity is the inverse of the CPU time that the busiest node spends
-for each command, which bounds the rate on separate machines. It is shown relative to the first layout.
+All nodes share this machine, so each is limited to the same share of a core, and has enough clients to use it up. That
+matters because a node that is not saturated forms smaller batches, and so spends more on each command.
 
 A layout is NODESxGROUPS. A row is LOAD:DEPTH, optionally followed by `:unordered` for `pipelines unordered`, or by `:cluster`
-for a Redis Cluster client. The layouts take turns, and each figure is the median of the rounds.
+for a Redis Cluster client. The layouts take turns, and each figure is the median of the rounds. There are 100 clients for each
+node, unless --clients gives their total.
 """
 
 import json
 import os
+import resource
 import subprocess
+import time
+from collections import Counter
 from contextlib import ExitStack
 from dataclasses import dataclass
 from statistics import median
 
+from kvtools.bench.cpu_share import limited
 from kvtools.bench.mix import build_generator
 from kvtools.bench.tables import heading
 from kvtools.harness.cluster import Cluster
@@ -23,10 +28,12 @@ from kvtools.harness.cross_group import total
 from kvtools.harness.groups import set_groups, wait_steady
 from kvtools.harness.node import Node
 from kvtools.harness.options import Options, argument_parser
+from kvtools.harness.processes import run
 from kvtools.harness.usage import own_cpu_us
 
 ROWS = ["strings:1", "mix:1", "strings:16:unordered", "strings:16", "strings:1:cluster", "mix:1:cluster", "strings:16:cluster"]
 SHAPES = {"strings": ["--keys", "20000", "--skew", "0", "--value-bytes", "100"], "mix": ["--keys", "20000", "--value-bytes", "100"]}
+CLIENTS_PER_NODE = 100
 
 
 @dataclass
@@ -45,43 +52,65 @@ class Layout:
     def syncs(self) -> float:
         return sum(total(node.get("/metrics"), "kvorum_wal_sync_duration_seconds_count") for node in self.nodes)
 
-    def measure(self, row: str, *flags: object) -> dict[str, float]:
-        command, syncs = self.command(row, *flags), self.syncs()
-        before = [own_cpu_us(node) for node in self.nodes]
-        result = json.loads(subprocess.check_output(command))
-        count = result["commands"]
-        used = [(own_cpu_us(node) - earlier) / count for node, earlier in zip(self.nodes, before, strict=True)]
-        return {"rate": count / result["seconds"], "busiest": max(used), "all": sum(used), "syncs": (self.syncs() - syncs) / count}
+    def measure(self, row: str, seed: int, options: Options) -> dict[str, float]:
+        clients = options.clients or CLIENTS_PER_NODE * len(self.nodes)
+        command = self.command(row, "--announce", "--clients", clients, "--seconds", options.seconds, "--seed", seed)
+        syncs = self.syncs()
+
+        with subprocess.Popen(command, stdout=subprocess.PIPE) as load:
+            assert load.stdout
+            load.stdout.readline()
+            with limited(self.nodes, options.share):
+                before = [own_cpu_us(node) for node in self.nodes]
+                time.sleep(options.seconds)
+                used = [own_cpu_us(node) - earlier for node, earlier in zip(self.nodes, before, strict=True)]
+            count = json.loads(load.stdout.readline())["commands"]
+
+        # Each client had commands in flight when the limit was lifted.
+        count -= clients * int(row.split(":")[1])
+        return {
+            "rate": count / options.seconds,
+            "cpu": sum(used) / count,
+            "least": min(used) / 1e6 / options.seconds / options.share,
+            "syncs": (self.syncs() - syncs) / count,
+            "leaders": max(Counter(self.nodes[0].leaders()).values()),
+        }
 
 
-def start(stack: ExitStack, name: str, program: str | None, generator: str) -> Layout:
+def start(stack: ExitStack, name: str, program: str | None, generator: str, options: Options) -> Layout:
     count, groups = map(int, name.split("x"))
-    nodes = stack.enter_context(Cluster(program)).start(count, "--resp-cluster", "127.0.0.1:0")
+    flags = ["--resp-cluster", "127.0.0.1:0", "--database-shards", str(options.shards), "--memory", "512MiB", "--threads", "1"]
+    nodes = stack.enter_context(Cluster(program)).start(count, *flags)
+
     layout = Layout(f"{name} {program or ''}".strip(), nodes, generator)
-    layout.measure("mix:1", "--fill")
+    run(*layout.command("mix:1", "--fill"))
     set_groups(nodes, [0], groups)
     return layout
 
 
 def compare(row: str, layouts: list[Layout], options: Options) -> None:
-    flags = ["--clients", options.clients, "--seconds", options.seconds]
-    rounds = [[layout.measure(row, *flags, "--seed", seed) for layout in layouts] for seed in range(options.rounds)]
+    rounds = [[layout.measure(row, seed, options) for layout in layouts] for seed in range(options.rounds)]
     medians = [{name: median(each[name] for each in results) for name in results[0]} for results in zip(*rounds, strict=True)]
     for layout, of in zip(layouts, medians, strict=True):
-        cells = f"{medians[0]['busiest'] / of['busiest']:.2f} | {of['busiest']:.2f} | {of['all']:.1f} | {of['syncs'] * 1e3:.1f} | {of['rate'] / 1e3:.0f}"
-        print(f"| {row} | {layout.name} | {cells} |", flush=True)
+        rates = f"{of['rate'] / 1e3:.1f} | {of['rate'] / medians[0]['rate']:.2f}"
+        print(f"| {row} | {layout.name} | {rates} | {of['cpu']:.1f} | {of['least']:.0%} | {of['syncs'] * 1e3:.1f} | {of['leaders']:.0f} |", flush=True)
 
 
 def main() -> None:
-    parser = argument_parser(__doc__, seconds=3.0, rounds=3, clients=480, layouts="3x1,3x3,6x8,12x16")
+    parser = argument_parser(__doc__, seconds=5.0, rounds=3, clients=0, shards=48, share=0.12, layouts="3x3,12x12")
     parser.add_argument("rows", nargs="*", default=ROWS, metavar="ROW")
     parser.add_argument("--also", action="append", default=[], metavar="BINARY", help="another build of Kvorum to compare")
     options = parser.parse_args()
     generator = os.environ.get("LOAD_GENERATOR") or build_generator()
+
+    # Each cluster client connects to every node.
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+
     with ExitStack() as stack:
-        layouts = [start(stack, name, program, generator) for program in [None, *options.also] for name in options.layouts.split(",")]
+        layouts = [start(stack, name, program, generator, options) for program in [None, *options.also] for name in options.layouts.split(",")]
         wait_steady([layout.nodes[0] for layout in layouts])
-        heading("load", "layout", "capacity", "CPU µs, busiest", "CPU µs, all", "syncs per 1,000", "k/s")
+        heading("load", "layout", "k/s", "÷ the first", "CPU µs", "least used share", "syncs per 1,000", "most leaders on a node")
         for row in options.rows:
             compare(row, layouts, options)
 

@@ -5,6 +5,7 @@
 The loads are those of `scripts/bench/capacity`. With `--gateways`, the clients use only that many nodes, beginning with the leader.
 """
 
+import json
 import os
 import time
 
@@ -13,8 +14,18 @@ from kvtools.bench.mix import build_generator
 from kvtools.bench.tables import heading
 from kvtools.harness.cluster import Cluster, leader_first
 from kvtools.harness.options import argument_parser
+from kvtools.harness.processes import run
+from kvtools.harness.usage import own_cpu_us
 
 INTERVAL_SECONDS = 30
+
+
+def measure(layout: Layout, row: str, clients: int) -> dict[str, float]:
+    before = [own_cpu_us(node) for node in layout.nodes]
+    result = json.loads(run(*layout.command(row, "--clients", clients, "--seconds", INTERVAL_SECONDS)))
+
+    busiest = max(own_cpu_us(node) - earlier for node, earlier in zip(layout.nodes, before, strict=True))
+    return {"rate": result["commands"] / result["seconds"], "busiest": busiest / result["commands"]}
 
 
 def main() -> None:
@@ -24,12 +35,12 @@ def main() -> None:
     with Cluster() as cluster:
         nodes = cluster.start(options.nodes)
         layout = Layout("default", leader_first(nodes)[: options.gateways or None], os.environ.get("LOAD_GENERATOR") or build_generator())
-        layout.measure("mix:1", "--fill")
+        run(*layout.command("mix:1", "--fill"))
         heading("seconds", "k/s", "CPU µs, busiest", "highest load", "leaders", "planner")
         begun = time.monotonic()
         shown: set[str] = set()
         while time.monotonic() < begun + options.minutes * 60:
-            result = layout.measure(options.row, "--clients", options.clients, "--seconds", INTERVAL_SECONDS)
+            result = measure(layout, options.row, options.clients)
             planners = [node.view()["planner"] for node in nodes]
             notes = [f"{one['action']} ({one['reason']}): {one['detail']}" for one in reversed(planners[0]["decisions"])]
             notes = [note for note in notes + [group["advice"] for group in planners[0]["overloaded"]] if note not in shown]
