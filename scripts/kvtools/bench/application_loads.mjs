@@ -1,4 +1,5 @@
-// Runs one application's load, and prints the operations that it has completed and the seconds that it took.
+// Runs one application's load, and prints the operations that it has completed, the seconds that they took, and the
+// operations including those of the warm-up.
 // Usage: node loads.mjs LOAD PORT SECONDS
 import { setTimeout as pause } from "node:timers/promises";
 import BeeQueue from "bee-queue";
@@ -75,5 +76,5 @@ await LOADS[name]();
 await pause(1000);
 const [before, begun] = [completed, performance.now()];
 await pause(Number(seconds) * 1000);
-console.log(completed - before, (performance.now() - begun) / 1000);
+console.log(completed - before, (performance.now() - begun) / 1000, completed);
 process.exit(0);

@@ -11,6 +11,8 @@ from kvtools.harness.server import Server
 
 FLAGS = [
     "--quiet", "--tool=callgrind", "--instr-atstart=no", "--separate-threads=yes", "--collect-bus=yes", "--cache-sim=yes",
+    # Only one thread runs at a time, and that of the heartbeats must get its turn.
+    "--fair-sched=yes",
     # Fixed sizes make the misses the same on every machine.
     "--I1=32768,8,64", "--D1=32768,8,64", "--LL=1048576,16,64",
     # The sampler of hot keys and the search for slow commands follow the clock, so their share would depend on the machine.

@@ -1,11 +1,15 @@
 """Counts the instructions, cache misses, atomic instructions and copied bytes that a server spends on a command.
 
     scripts/bench/with-peers scripts/bench/counts [ROW…] [--peer valkey] [--functions 40] [--check]
+        [--synced] [--three] [--clients 50]
 
 A row is LOAD:DEPTH for a load of `scripts/bench/mix` in pipelines of that depth, or LOAD:DEPTH:COMMAND for one of its
 commands. Unlike times, the counts hardly depend on the machine or on what else it does. They cover the thread that serves
 the clients, without the kernel. Copied bytes are those of all threads. With --check, the run fails if a row has more
 instructions than its budget in budgets.toml. Needs valgrind and a C compiler. KVORUM names the binary.
+
+With --clients 1, commands share no work, as under a light load. With --three, the counts are those of the leader of three nodes,
+over which the clients are spread. They vary by a few percent, because the batches do.
 """
 
 import ctypes
@@ -15,15 +19,15 @@ import signal
 import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
-from itertools import islice
+from itertools import cycle, islice
 from pathlib import Path
 
 from kvtools.bench.callgrind import Callgrind, Profile
 from kvtools.bench.mix import build_generator
 from kvtools.bench.tables import heading, row
-from kvtools.harness.cluster import Cluster
+from kvtools.harness.cluster import Cluster, leader_first, start_together
 from kvtools.harness.options import Options, argument_parser
 from kvtools.harness.peer import Peer
 from kvtools.harness.processes import run
@@ -44,20 +48,24 @@ PRINTED_COMMANDS = 12 * (2 * WARM_UP_COMMANDS + SIMULATED_WARM_UP_COMMANDS + MEA
 class Clients:
     """Sends the commands of a row so that the server always finds the same batches."""
 
-    def __init__(self, stack: ExitStack, server: Server, generator: str, name: str) -> None:
+    def __init__(self, stack: ExitStack, servers: Sequence[Server], generator: str, name: str, count: int) -> None:
         load, depth, *only = name.split(":")
-        self._server, self._depth = server, int(depth)
-        self._connections = [stack.enter_context(server.connect(timeout=300)) for _ in range(CLIENTS)]
+        server = servers[0]
+        self._servers = servers
+        self._depth = int(depth)
+        self._connections = [stack.enter_context(each.connect(timeout=300)) for each in islice(cycle(servers), count)]
         printed = subprocess.check_output([generator, load, *SHAPE, "--print", str(PRINTED_COMMANDS), server.resp])
         self._commands = (command for command in split(printed) if not only or command.split(b"\r\n", 3)[2].decode() == only[0])
 
     def send(self, count: int) -> None:
-        for _ in range(count // (CLIENTS * self._depth)):
-            self._server.signal(signal.SIGSTOP)
-            os.waitid(os.P_PID, self._server.process.pid, os.WSTOPPED)
+        for _ in range(count // (len(self._connections) * self._depth)):
+            for server in self._servers:
+                server.signal(signal.SIGSTOP)
+                os.waitid(os.P_PID, server.process.pid, os.WSTOPPED)
             for connection in self._connections:
                 connection.socket.sendall(b"".join(islice(self._commands, self._depth)))
-            self._server.signal(signal.SIGCONT)
+            for server in self._servers:
+                server.signal(signal.SIGCONT)
 
             for connection in self._connections:
                 if errors := errors_in([connection.read() for _ in range(self._depth)]):
@@ -72,24 +80,38 @@ def split(printed: bytes) -> Iterator[bytes]:
         at = end
 
 
-def add_server(cluster: Cluster, peer: str) -> Server:
-    if not peer:
-        return cluster.add("--threads", "1", "--memory", "256MiB", "--durability", "written", standalone=True)
+def add_servers(cluster: Cluster, options: Options) -> Sequence[Server]:
+    if options.peer:
+        server = Peer(f"{options.peer}-server", cluster.directory, options.peer)
+        server.flags = ["--appendonly", "yes", "--appendfsync", "always" if options.synced else "everysec"]
+        cluster.cleanup.callback(server.kill)
+        return [server]
 
-    server = Peer(f"{peer}-server", cluster.directory, peer)
-    server.flags = ["--appendonly", "yes", "--appendfsync", "everysec"]
-    cluster.cleanup.callback(server.kill)
-    return server
+    flags = ["--threads", "1", "--memory", "256MiB", "--durability", "synced" if options.synced else "written"]
+    return cluster.add_founders(3, *flags) if options.three else [cluster.add(*flags, standalone=True)]
 
 
-def prepare(stack: ExitStack, server: Server, generator: str, name: str) -> Clients:
-    """Starts a server, and fills it with the data of a row."""
-    server.start(seconds=300)
+def start(cluster: Cluster, servers: Sequence[Server]) -> None:
+    """Starts the servers, and makes the first one the leader if there are several."""
+    if len(servers) == 1:
+        servers[0].start(seconds=300)
+        return
+
+    first, *others = cluster.nodes
+    start_together(cluster.nodes)
+    for node in others:
+        run(cluster.program, "cluster", "drain", node.name, "--http", first.http)
+    assert leader_first(cluster.nodes)[0] is first
+
+
+def prepare(stack: ExitStack, servers: Sequence[Server], generator: str, name: str, options: Options) -> Clients:
+    """Fills the servers with the data of a row."""
+    server = servers[0]
     server.call("CONFIG", "SET", "slowlog-log-slower-than", -1)
     load, _, *only = name.split(":")
-    run(generator, load, *SHAPE, "--fill", server.resp, timeout=600)
+    run(generator, load, *SHAPE, "--fill", *(each.resp for each in servers), timeout=600)
 
-    clients = Clients(stack, server, generator, name)
+    clients = Clients(stack, servers, generator, name, options.clients)
     # A queue would be empty before the measurement.
     clients.send(0 if only == ["RPOP"] else WARM_UP_COMMANDS)
     # Otherwise a periodic flush would happen at some point of the measurement.
@@ -100,9 +122,11 @@ def prepare(stack: ExitStack, server: Server, generator: str, name: str) -> Clie
 
 def profile(generator: str, name: str, options: Options) -> Profile:
     with ExitStack() as stack:
-        server = add_server(stack.enter_context(Cluster()), options.peer)
-        callgrind = Callgrind(server)
-        clients = prepare(stack, server, generator, name)
+        cluster = stack.enter_context(Cluster())
+        servers = add_servers(cluster, options)
+        callgrind = Callgrind(servers[0])
+        start(cluster, servers)
+        clients = prepare(stack, servers, generator, name, options)
         with callgrind.instrumented():
             clients.send(SIMULATED_WARM_UP_COMMANDS)
             callgrind.reset()
@@ -123,16 +147,19 @@ def copied_bytes(generator: str, name: str, options: Options) -> int:
         with counter.open("r+b") as file:
             total = ctypes.c_uint64.from_buffer(mmap.mmap(file.fileno(), 0))
 
-        server = add_server(cluster, options.peer)
-        server.environment |= {"LD_PRELOAD": str(library), "COPIED_BYTES": str(counter)}
-        clients = prepare(stack, server, generator, name)
+        servers = add_servers(cluster, options)
+        servers[0].environment |= {"LD_PRELOAD": str(library), "COPIED_BYTES": str(counter)}
+        start(cluster, servers)
+        clients = prepare(stack, servers, generator, name, options)
         before = total.value
         clients.send(MEASURED_COMMANDS)
         return total.value - before
 
 
 def main() -> None:
-    parser = argument_parser(__doc__, peer="", functions=0)
+    parser = argument_parser(__doc__, peer="", functions=0, clients=CLIENTS)
+    parser.add_argument("--synced", action="store_true", help="use `synced`, or `appendfsync always`")
+    parser.add_argument("--three", action="store_true", help="count at the leader of three nodes")
     parser.add_argument("rows", nargs="*", default=list(BUDGETS), metavar="ROW")
     parser.add_argument("--check", action="store_true", help="compare the instructions with their budgets")
     options = parser.parse_args()
@@ -146,7 +173,8 @@ def main() -> None:
         totals = events["Ir"], events["I1mr"], last_level, events["Ge"], copied_bytes(generator, name, options)
         instructions, *others = (total / MEASURED_COMMANDS for total in totals)
 
-        budget = None if options.peer else BUDGETS.get(name)
+        is_varied = options.peer or options.synced or options.three or options.clients != CLIENTS
+        budget = None if is_varied else BUDGETS.get(name)
         row(name, f"{instructions:,.0f}", f"{budget:,}" if budget else "–", *(f"{figure:,.1f}" for figure in others))
         if budget and instructions > budget:
             exceeding.append(name)

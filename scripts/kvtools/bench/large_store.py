@@ -5,7 +5,7 @@
 Eight clients send pipelines of 256 `SET` commands with values of about 40 bytes. Meanwhile a light writer sets one key 50
 times a second, and a thread syncs a small file on the same device, to show how long the device itself makes a writer wait.
 When the background work has ended, the first `DBSIZE` is timed, and 50 clients read random keys. The servers run one after
-the other.
+the other. Of three nodes, the replicas are then verified, and one node is replaced.
 """
 
 import json
@@ -23,8 +23,11 @@ from pathlib import Path
 from kvtools.bench.comparison import start_server
 from kvtools.bench.mix import build_generator
 from kvtools.bench.tables import heading
+from kvtools.bench.tenants import replace
 from kvtools.harness.cluster import Cluster
+from kvtools.harness.cross_group import total
 from kvtools.harness.options import Options, argument_parser
+from kvtools.harness.processes import run
 from kvtools.harness.resp import errors_in
 from kvtools.harness.server import Server
 from kvtools.harness.usage import cpu_us, disk_mb, peak_mib, settle
@@ -97,6 +100,22 @@ def overwrite(generator: str, servers: Sequence[Server], directory: Path, keys: 
     return [f"{median / 1e3:.0f}", f"{cost:.1f}", f"{min(rates) / median:.2f}", f"{longest:.2f}", f"{syncs.result():.2f}", str(errors)]
 
 
+def maintain(cluster: Cluster) -> None:
+    """Reports the changes of leaders so far, and times a verification and the replacement of a node."""
+    first, _, last = cluster.nodes
+    print(f"{total(first.get('/metrics'), 'kvorum_leader_changes_total'):.0f} changes of leaders", file=sys.stderr)
+
+    start = time.perf_counter()
+    run(cluster.program, "cluster", "verify", "--http", first.http, timeout=3600)
+    print(f"verified in {time.perf_counter() - start:.0f} s", file=sys.stderr)
+
+    last.kill()
+    shutil.rmtree(last.data)
+    start = time.perf_counter()
+    replace(last, first)
+    print(f"replaced a node with {disk_mb(last):.0f} MB in {time.perf_counter() - start:.0f} s", file=sys.stderr)
+
+
 def measure(name: str, generator: str, options: Options) -> None:
     keys = round(options.millions * 1e6)
     with Cluster(name if name in options.also else None) as cluster:
@@ -127,6 +146,8 @@ def measure(name: str, generator: str, options: Options) -> None:
         reads = [generate(generator, servers, keys, "lookup", "--seconds", WINDOW_SECONDS, "--pipeline", depth) for depth in (1, 1, 16)]
         cells += [f"{peak_mib(servers):.0f}", f"{disk:.0f}", counting, *(f"{rate / 1e3:.0f}" for rate in reads[1:])]
         print("|", " | ".join([name, *cells]), "|", flush=True)
+        if len(servers) > 1:
+            maintain(cluster)
 
 
 def main() -> None:

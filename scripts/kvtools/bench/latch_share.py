@@ -1,42 +1,76 @@
-"""Measures the share of a leader's CPU time that is spent under the latch of its replica group. Needs perf.
+"""Measures the shares of a node's CPU time that more cores cannot divide. Needs perf.
 
-    scripts/bench/latch-share
+    scripts/bench/latch-share [ROW…] [--threads 8] [--seconds 4]
 
-A sample counts if its stack has one of the functions that run only under that latch. All clients use the leader.
+These are the time under the writer lock of the store, that under the latch of a replica group, and that of the busiest
+background thread. The inverse of the largest share bounds the number of cores that the load can use. A sample counts for a lock
+if its stack has one of the functions that run only under that lock. Samples that wait for a lock are left out.
+
+A row is LOAD:DEPTH, as in `scripts/bench/mix`. It runs on a standalone node, and then at the leader of three nodes.
 """
-import re
-import subprocess
 
-from kvtools.bench.tables import heading
+import os
+import re
+from collections import Counter
+
+from kvtools.bench.mix import build_generator
+from kvtools.bench.tables import heading, row
 from kvtools.harness.cluster import Cluster, leader_first
 from kvtools.harness.groups import set_groups
 from kvtools.harness.node import Node
+from kvtools.harness.options import Options, argument_parser
 from kvtools.harness.processes import run
 
+ROWS = ["overwrite:256", "mix:16", "mix:1"]
+SHAPES = {"overwrite": ["--keys", "1000000", "--value-bytes", "40", "--clients", "8"]}
 LATCHED = re.compile(r"ShardReplica|LeaderExecutor>?::(at_leader|submit)|leader::commands|BlindWrites::accept|Evaluation")
-EVALUATING = re.compile(r"Evaluation|leader::commands")
-STORING = re.compile(r"write_as")
-COMMANDS = [f"SET key:__rand_int__ {'v' * 100}", "GET key:__rand_int__", "HSET hash:__rand_int__ field __rand_int__"]
+WAITING = re.compile(r"::lock_slow|sched_yield")
 
 
-def stacks(leader: Node, command: str, depth: int) -> list[str]:
-    data, count = f"{leader.data}.perf", 100_000 if depth == 1 else 800_000
-    load = ["redis-benchmark", "-p", str(leader.port), "-c", "63", "-P", str(depth), "-n", str(count), "-r", "20000", *command.split()]
-    record = ["perf", "record", "--quiet", "--freq", "1000", "--call-graph", "dwarf", "--output", data, "--pid", str(leader.process.pid)]
-    subprocess.run([*record, "--", *load], stdout=subprocess.DEVNULL, check=True)
-    return run("perf", "script", "--input", data, "--no-inline", "--fields", "ip,sym", timeout=3600).strip().split("\n\n")
+def is_under_writer_lock(stack: str) -> bool:
+    # The prefetch comes before the lock is taken.
+    return "write_as" in stack and "::prefetch" not in stack
+
+
+def sample(node: Node, generator: str, name: str, options: Options) -> list[str]:
+    """Returns the samples of a row, each with its thread in the first line."""
+    load, depth = name.split(":")
+    command = [generator, load, *SHAPES.get(load, []), node.resp]
+    run(*command, "--fill")
+
+    data = f"{node.data}.perf"
+    record = ["perf", "record", "--quiet", "--freq", 500, "--call-graph", "dwarf", "--output", data, "--pid", node.process.pid]
+    run(*record, "--", *command, "--pipeline", depth, "--seconds", options.seconds)
+    stacks = run("perf", "script", "--input", data, "--no-inline", "--fields", "comm,tid,ip,sym", timeout=3600).strip().split("\n\n")
+    return [stack for stack in stacks if not WAITING.search(stack)]
+
+
+def measure(generator: str, name: str, size: int, options: Options) -> None:
+    with Cluster() as cluster:
+        nodes = cluster.start(size, "--threads", str(options.threads), "--durability", "written")
+        set_groups(nodes, [0], 1)
+        stacks = sample(leader_first(nodes)[0], generator, name, options)
+
+    threads = Counter(stack.partition("\n")[0] for stack in stacks if not stack.startswith("net-"))
+    busiest, of_busiest = threads.most_common(1)[0]
+    writing = sum(map(is_under_writer_lock, stacks))
+    # A standalone node has a latch for each shard.
+    latched = sum(bool(LATCHED.search(stack)) for stack in stacks) if size > 1 else 0
+
+    shares = [f"{count / len(stacks):.0%}" for count in (writing, latched, of_busiest)]
+    row(name, str(size), *shares, busiest.split()[0], f"{len(stacks) / max(writing, latched, of_busiest):.1f}")
 
 
 def main() -> None:
-    with Cluster() as cluster:
-        nodes = cluster.start(3)
-        set_groups(nodes, [0], 1)
-        heading("workload", "under the latch", "evaluation", "the engine's write")
-        for command in COMMANDS:
-            for depth in (1, 16):
-                samples = stacks(leader_first(nodes)[0], command, depth)
-                shares = [sum(bool(part.search(stack)) for stack in samples) / len(samples) for part in (LATCHED, EVALUATING, STORING)]
-                print(f"| {command.split()[0]} P{depth} | " + " | ".join(f"{share * 100:.0f} %" for share in shares) + " |", flush=True)
+    parser = argument_parser(__doc__, threads=8, seconds=4.0)
+    parser.add_argument("rows", nargs="*", default=ROWS, metavar="ROW")
+    options = parser.parse_args()
+    generator = os.environ.get("LOAD_GENERATOR") or build_generator()
+
+    heading("load", "nodes", "writer lock", "latch of the group", "busiest background thread", "its name", "cores at most")
+    for name in options.rows:
+        for size in (1, 3):
+            measure(generator, name, size, options)
 
 
 if __name__ == "__main__":

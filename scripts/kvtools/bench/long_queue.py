@@ -32,7 +32,7 @@ def start(cluster: Cluster, history: str) -> list[Node]:
 def measure(program: Path, nodes: Sequence[Node], duration: int) -> tuple[float, float]:
     """Returns the jobs per second through a follower, and the CPU microseconds for each, with the compactions that follow."""
     before = cpu_us(*nodes)
-    jobs, seconds = run("node", program, "bullmq", leader_first(nodes)[-1].port, duration, timeout=duration + 60).split()
+    jobs, seconds, _ = run("node", program, "bullmq", leader_first(nodes)[-1].port, duration, timeout=duration + 60).split()
     settle(nodes, interval=0.5)
 
     rate = int(jobs) / float(seconds)

@@ -5,6 +5,7 @@
 A row is LOAD:DEPTH for pipelines of that depth, or LOAD:half for half of the rate that the slowest server reaches without
 pipelines. The latency of such a row counts from the time at which a command was due. The servers take turns. Each
 figure is the mean of the rounds, so that flushes and compactions count, and the table says how many flushes there were.
+The last columns are counts for each command, summed over the nodes.
 Flags such as `-- --keys 1000000 --value-bytes 200 --limiter window` vary the data.
 """
 
@@ -19,6 +20,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from kvtools.bench.comparison import start_server
+from kvtools.bench.io_counts import NAMES, io_counts, per_operation
 from kvtools.bench.tables import heading
 from kvtools.harness.cluster import Cluster
 from kvtools.harness.node import Node
@@ -44,10 +46,14 @@ class Contestant:
     def run(self, generator: list[str], *flags: object) -> Result:
         before = [cpu_us(server) for server in self.servers]
         flushes_before = self.flushes()
+        counts_before = io_counts(self.servers)
         result: Result = json.loads(subprocess.check_output([*generator, *map(str, flags), *(server.resp for server in self.servers)]))
         # Background work would otherwise slow down the next server's turn.
         settle(self.servers, idle_cores=0.125 * len(self.servers), interval=0.2)
         busiest = max(cpu_us(server) - earlier for earlier, server in zip(before, self.servers, strict=True))
+
+        counts = io_counts(self.servers) - counts_before
+        result |= {name: counts[name] for name in NAMES}
         return result | {"rate": result["commands"] / result["seconds"], "cpu": busiest, "flushes": self.flushes() - flushes_before}
 
     def flushes(self) -> float:
@@ -97,7 +103,9 @@ def measure(row: str, program: str, options: Options) -> None:
         rate, p50, p99, p999 = (statistics.mean(figures(name, figure)) for figure in ("rate", "p50", "p99", "p999"))
         cpu = sum(figures(name, "cpu")) / max(1, sum(figures(name, "commands")))
         latencies = f"{p50:.2f} | {p99:.2f} | {p999:.1f} | {max(figures(name, 'max')):.1f}"
-        print(f"| {row} | {name} | {rate / 1e3:.1f} | {rate / best:.2f} | {cpu:.2f} | {latencies} | {sum(figures(name, 'flushes')):.0f} |", flush=True)
+        counts = " | ".join(per_operation(sum(figures(name, count)), sum(figures(name, "commands"))) for count in NAMES)
+        flushes = sum(figures(name, "flushes"))
+        print(f"| {row} | {name} | {rate / 1e3:.1f} | {rate / best:.2f} | {cpu:.2f} | {latencies} | {flushes:.0f} | {counts} |", flush=True)
 
 
 def main() -> None:
@@ -112,7 +120,7 @@ def main() -> None:
     options = parser.parse_args(words[:end])
     options.flags = words[end + 1 :]
     program = os.environ.get("LOAD_GENERATOR") or build_generator()
-    heading("load", "server", "k/s", "÷ the better peer", "CPU µs", "p50 ms", "p99 ms", "p99.9 ms", "longest ms", "flushes")
+    heading("load", "server", "k/s", "÷ the better peer", "CPU µs", "p50 ms", "p99 ms", "p99.9 ms", "longest ms", "flushes", *NAMES)
     for row in options.rows:
         measure(row, program, options)
 

@@ -4,6 +4,7 @@ import os
 import re
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from kvtools.harness.server import Server
@@ -46,7 +47,12 @@ def peak_mib(servers: Sequence[Server]) -> float:
 
 
 def disk_mb(server: Server) -> float:
-    return sum(path.stat().st_blocks * 512 for path in server.data.rglob("*") if path.is_file()) / 1e6
+    blocks = 0
+    for path in server.data.rglob("*"):
+        # A compaction may have removed the file since it was listed.
+        with suppress(FileNotFoundError):
+            blocks += path.stat().st_blocks if path.is_file() else 0
+    return blocks * 512 / 1e6
 
 
 def _proc(server: Server, name: str) -> Path:
