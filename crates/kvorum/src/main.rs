@@ -47,7 +47,6 @@ use std::sync::atomic::AtomicBool;
 fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     huge_pages::restrict();
-    allocator::shorten_purge_delay();
     let command = cli::parse();
     if !matches!(
         command,

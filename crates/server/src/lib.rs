@@ -34,3 +34,4 @@ pub use observe::log_level::LogLevel;
 pub use observe::log_lines::{LogLine, LogLines};
 pub use settings::{ConsoleAccess, ServerSettings};
 pub use shared::{LiveSettings, ShutdownHandle};
+pub use status::info::resident_bytes;

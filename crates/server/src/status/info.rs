@@ -292,7 +292,7 @@ fn keyspace(about: &SectionInput<'_>, out: &mut String, numbered: bool) -> std::
 }
 
 /// Resident memory of this process in bytes; 0 if the system does not report it.
-pub(crate) fn resident_bytes() -> u64 {
+pub fn resident_bytes() -> u64 {
     of_proc("/proc/self/status", "VmRSS:")
 }
 
