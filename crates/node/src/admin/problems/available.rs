@@ -1,7 +1,7 @@
 //! Checks for problems of the available namespaces.
 
 use super::Finding;
-use super::cluster::FAILOVER_WITHIN;
+use super::finding::FAILOVER_WITHIN;
 use crate::runtime::{ClusterStatus, FetchingStatus};
 use kvorum_catalog::problem::Severity;
 use std::time::Duration;

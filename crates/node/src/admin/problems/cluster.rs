@@ -1,5 +1,6 @@
 //! Checks for problems of the cluster, as one of its nodes sees it.
 
+use super::finding::FAILOVER_WITHIN;
 use super::{Finding, available};
 use crate::node::Inner;
 use crate::runtime::{ClusterStatus, GroupStatus, NodeStatus, ShardStatus};
@@ -9,10 +10,6 @@ use kvorum_control::Upgrade;
 use kvorum_execute::ClusterSettings;
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// How long a problem that a failover can cause must last before it is logged. A cluster fails over within
-/// three seconds of losing a node.
-pub(super) const FAILOVER_WITHIN: Duration = Duration::from_secs(5);
 
 /// The time within which nodes that are started one after another should find each other.
 pub(super) const FOUND_WITHIN: Duration = Duration::from_secs(30);

@@ -3,6 +3,10 @@
 use kvorum_catalog::problem::Severity;
 use std::time::Duration;
 
+/// How long a problem that a failover can cause must last before it is logged. A cluster fails over within
+/// three seconds of losing a node.
+pub(super) const FAILOVER_WITHIN: Duration = Duration::from_secs(5);
+
 /// A problem as a check finds it, without its start time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {

@@ -1,6 +1,6 @@
 //! Tells the first election of a namespace from the loss of a leader.
 
-use super::cluster::FAILOVER_WITHIN;
+use super::finding::FAILOVER_WITHIN;
 use crate::runtime::GroupStatus;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
