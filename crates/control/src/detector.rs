@@ -273,8 +273,8 @@ impl Detector {
     pub(crate) fn check_clock(&mut self, map: &Map, now: u64) {
         if self.has_stalled(now) {
             let stood = now.saturating_sub(self.looked);
-            let unheard = self.nodes.values_mut().filter(|heard| heard.last <= self.looked);
-            unheard.for_each(|heard| heard.last += stood);
+            // A heartbeat that is newer than the last check may have arrived before the pause or after it.
+            self.nodes.values_mut().for_each(|heard| heard.last = (heard.last + stood).min(now));
             self.awaited.values_mut().for_each(|at| *at += stood);
         }
         self.looked = now;
@@ -525,6 +525,21 @@ mod tests {
         assert!(detector.view(60_000_000).is_alive(A));
         look_until(&mut detector, 60_000_000, 60_900_000);
         assert!(detector.view(60_900_000).is_dead(A), "but nor does it wait for ever");
+    }
+
+    /// Regression test: a heartbeat that was newer than the last check was taken to have arrived after the pause.
+    #[test]
+    fn a_node_that_was_heard_between_the_last_check_and_a_pause_stays_alive() {
+        let mut detector = Detector::default();
+        detector.check_clock(&map(), 1_000_000);
+        detector.heartbeat(A, heartbeat(1, 1), 1_020_000);
+        detector.heartbeat(B, heartbeat(1, 1), 59_990_000);
+
+        detector.check_clock(&map(), 60_000_000);
+        assert_eq!(detector.heard(60_000_000), [A, B]);
+
+        look_until(&mut detector, 60_000_000, 60_900_000);
+        assert_eq!(detector.heard(60_900_000), []);
     }
 
     #[test]
