@@ -128,7 +128,8 @@ impl Run {
     pub(crate) fn measure(mut self, pace: Pace, duration: Duration) -> io::Result<Tally> {
         let (begun, mut misses) = (self.tally.begun, 0);
         let begun_ms = SystemTime::UNIX_EPOCH.elapsed().map_err(io::Error::other)?.as_millis() as u64;
-        let (slots, mut command) = (self.slots.clone(), Vec::new());
+        let slots = self.slots.clone();
+        let mut command = Vec::new();
         let mut add_command = |workload: &mut Workload, client: &mut [Connection], due: Instant| {
             let missing = client.iter_mut().find_map(|connection| connection.missing_keys.pop());
             let output = if slots.is_some() { &mut command } else { &mut client[0].output };

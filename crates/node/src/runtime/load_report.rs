@@ -19,7 +19,8 @@ impl Cluster {
         let busy_permille = busy_permille(&meter.busy_micros, &busy_micros, micros);
         *meter = LoadMeter { measured: now, busy_micros, busy_permille };
         drop(meter);
-        let (totals, shard_mib) = (self.traffic.take(), self.checks.shard_sizes.lock().each_mib());
+        let totals = self.traffic.take();
+        let shard_mib = self.checks.shard_sizes.lock().each_mib();
         self.control.report_load(LoadReport {
             busy_permille,
             free_bytes: self.fs.free_bytes(self.store.path()).ok(),
