@@ -127,10 +127,14 @@ pub struct Output<'p> {
 impl<'p> Output<'p> {
     /// Creates the file, and its directory if that is missing.
     pub fn create(fs: &dyn Fs, path: &'p Path) -> Result<Output<'p>> {
-        if let Some(parent) = path.parent() {
-            fs.create_dir_all(parent).map_err(|error| failed("create", parent, error))?;
+        let mut created = fs.create(path);
+        if created.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            let parent = parent_of(path);
+            fs.create_dir_all(&parent).map_err(|error| failed("create", &parent, error))?;
+            created = fs.create(path);
         }
-        let file = fs.create(path).map_err(|error| failed("create", path, error))?;
+
+        let file = created.map_err(|error| failed("create", path, error))?;
         Ok(Output { file, path, offset: 0 })
     }
 

@@ -343,7 +343,11 @@ impl ClusterBackup {
     async fn page_of(&self, map: &Map, store: StoreId, bytes: u64) -> AttemptResult<Page> {
         let mut text = Vec::new();
         while (text.len() as u64) < bytes {
-            let ask = BackupRequest::Read { name: PAGE.to_owned(), offset: text.len() as u64 };
+            let ask = BackupRequest::Read {
+                name: PAGE.to_owned(),
+                offset: text.len() as u64,
+                following: Vec::new(),
+            };
             match self.ask(store, ask, READ_WITHIN).await {
                 CallResult::Answer(piece) if !piece.is_empty() => text.extend_from_slice(&piece),
                 _ => return Err(silent(&name(map, store))),
@@ -434,9 +438,13 @@ impl ClusterBackup {
         wait(self.ask(self.locate(name)?.0, BackupRequest::Scrub, ENDED_WITHIN)).map(drop)
     }
 
-    /// Reads a piece of one of the backup's files from the node that holds it. Blocks.
-    pub(super) fn read(&mut self, name: &str, offset: u64) -> Result<Bytes> {
+    /// Reads a piece of one of the backup's files from the node that holds it. The piece may continue with the `following`
+    /// files, which must be of the same node. Blocks.
+    pub(super) fn read(&mut self, name: &str, offset: u64, following: &[&str]) -> Result<Bytes> {
         let (store, inside) = self.locate(name)?;
+        let following = following.iter().map(|name| Ok(format!("{FILES}/{}", self.locate(name)?.1)));
+        let following = following.collect::<Result<_>>()?;
+
         let runtime = self.reading.take().map_or_else(new_runtime, Ok)?;
         let piece = runtime.block_on(async {
             if self.told.elapsed() >= KEEP_ALIVE_EVERY {
@@ -444,7 +452,7 @@ impl ClusterBackup {
                 let asked = self.stores.iter().map(|store| (*store, BackupRequest::Stay)).collect();
                 self.ask_all(asked, READ_WITHIN).await;
             }
-            let ask = BackupRequest::Read { name: format!("{FILES}/{inside}"), offset };
+            let ask = BackupRequest::Read { name: format!("{FILES}/{inside}"), offset, following };
             let node = || self::name(&self.cluster.control.map(), store);
             match self.ask_until_answered(store, ask).await {
                 CallResult::Answer(piece) => Ok(piece),

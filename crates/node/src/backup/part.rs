@@ -62,7 +62,13 @@ pub(super) enum BackupRequest {
     Take { shards: Vec<ShardId>, namespaces: Vec<u16> },
     /// Read one piece at `offset` from a file of the node's checkpoint, or from the manifest that lists those
     /// files.
-    Read { name: String, offset: u64 },
+    Read {
+        name: String,
+        offset: u64,
+        /// The files with which the piece may continue. Release 0.4.0 ignores them, and is then asked for each.
+        #[serde(default)]
+        following: Vec<String>,
+    },
     /// Keep the checkpoint, because the backup is making progress.
     Stay,
     /// The coordinator is still running. Release 0.3.0 refuses this request, which does no harm.
@@ -140,9 +146,9 @@ pub(super) async fn handle_request(
             let node = node.clone();
             json(&blocking(move || take(&node, backup, &shards, &namespaces)).await?)
         }
-        BackupRequest::Read { name, offset } => {
+        BackupRequest::Read { name, offset, following } => {
             let index = inner.part(backup, |part| Arc::clone(&part.index))?;
-            blocking(move || index.read(&name, offset)).await
+            blocking(move || index.read(&name, offset, &following)).await
         }
         BackupRequest::Stay | BackupRequest::Alive => Ok(Bytes::new()),
         BackupRequest::Scrub => {

@@ -3,19 +3,19 @@
 
 use super::checkpoint::checkpoint;
 use super::gather::{ClusterBackup, gather};
-use super::page::{FILES, Page};
+use super::page::{BackupFile, FILES, Page};
 use super::saves::CheckpointTracker;
 use super::stream_slot::StreamSlot;
 use crate::node::Inner;
 use crate::node::Node;
 use bytes::Bytes;
-use kvorum_catalog::files::Hasher;
-use kvorum_catalog::files::damaged;
+use kvorum_catalog::files::{Hasher, PIECE_BYTES, damaged};
 use kvorum_catalog::operations::{Operation, OperationKind, pause_after};
 use kvorum_catalog::{Error, Result};
 use kvorum_execute::ReplicationMode;
 use parking_lot::Mutex;
 use std::collections::HashSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,12 +23,15 @@ use std::time::Duration;
 
 const FOR_CLIENT: &str = "for a client";
 
+/// The number of further files that may share a piece with the first.
+const FOLLOWING_FILES_MAX: usize = 255;
+
 /// A backup that is being sent. The nodes keep serving, and later writes are not included.
 pub struct Backup {
     /// The description of the backup's contents.
     pub page: Page,
     head: Option<Bytes>,
-    /// The index of the current file in the manifest; `offset` is the position in that file.
+    /// The index in the manifest after the last complete file; `offset` is the position in the next one that is sent.
     next: usize,
     offset: u64,
     /// Empty once the backup has been cancelled.
@@ -160,37 +163,82 @@ impl Backup {
         if let Some(head) = self.head.take() {
             return Ok(Some(head));
         }
-        while let Some(file) = self.page.files.get(self.next) {
-            if file.held || self.offset >= file.bytes {
-                (self.next, self.offset, self.hasher) = (self.next + 1, 0, Hasher::new());
-                continue;
-            }
-            let mut source = self.source.lock();
-            let Some(source) = source.as_mut() else {
-                return self.operation.pause(Duration::ZERO).map(|()| None);
-            };
-            let mut piece = match source {
-                Source::Own(index) => index.read(&format!("{FILES}/{}", file.name), self.offset)?,
-                Source::Cluster(gathered) => gathered.read(&file.name, self.offset)?,
-            };
-            if piece.is_empty() {
-                let expected = format!("{} bytes", file.bytes);
-                return Err(damaged(file.name.as_ref(), self.offset, expected, "its end"));
-            }
-            piece.truncate(usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX));
-            self.offset += piece.len() as u64;
-            self.hasher.update(&piece);
-            // The receiver refuses such a file. Its node must learn of it, or every further backup would fail too.
-            if self.offset == file.bytes && self.hasher.finish() != file.hash {
-                match source {
-                    Source::Own(_) => {
-                        self.node.upgrade().iter().for_each(|node| node.wants_scrub.store(true, Relaxed));
-                    }
-                    Source::Cluster(gathered) => gathered.request_scrub(&file.name)?,
-                }
-            }
-            return Ok(Some(piece));
+
+        let unsent = self.page.files.iter().enumerate().skip(self.next);
+        let files = files_of_piece(unsent.filter(|(_, file)| !file.held && file.bytes > 0), self.offset);
+        let Some(((_, first), following)) = files.split_first() else { return Ok(None) };
+
+        let mut source = self.source.lock();
+        let Some(source) = source.as_mut() else {
+            return self.operation.pause(Duration::ZERO).map(|()| None);
+        };
+        let following: Vec<_> = following.iter().map(|(_, file)| file.name.as_str()).collect();
+        let piece = source.read(&first.name, self.offset, &following)?;
+        if piece.is_empty() {
+            let expected = format!("{} bytes", first.bytes);
+            return Err(damaged(first.name.as_ref(), self.offset, expected, "its end"));
         }
-        Ok(None)
+
+        let mut rest = piece.clone();
+        for (index, file) in files {
+            let length = (file.bytes - self.offset).min(rest.len() as u64);
+            self.hasher.update(&rest.split_to(length as usize));
+            self.offset += length;
+            if self.offset < file.bytes {
+                break;
+            }
+
+            // The receiver refuses such a file. Its node must learn of it, or every further backup would fail too.
+            if std::mem::take(&mut self.hasher).finish() != file.hash {
+                source.request_scrub(&self.node, &file.name)?;
+            }
+            self.next = index + 1;
+            self.offset = 0;
+        }
+        Ok(Some(piece.slice(..piece.len() - rest.len())))
+    }
+}
+
+/// Returns the leading files that are read together: the first from `offset` on, and those of its directory that fit into
+/// the piece whole. Small namespaces would otherwise cost a round trip for each of their files.
+fn files_of_piece<'p>(
+    mut unsent: impl Iterator<Item = (usize, &'p BackupFile)>,
+    offset: u64,
+) -> Vec<(usize, &'p BackupFile)> {
+    let Some((index, first)) = unsent.next() else { return Vec::new() };
+    let directory = Path::new(&first.name).parent();
+
+    let mut files = vec![(index, first)];
+    let mut bytes = first.bytes - offset;
+    for (index, file) in unsent.take(FOLLOWING_FILES_MAX) {
+        bytes += file.bytes;
+        if bytes > PIECE_BYTES as u64 || Path::new(&file.name).parent() != directory {
+            break;
+        }
+        files.push((index, file));
+    }
+    files
+}
+
+impl Source {
+    /// See [`StreamSlot::read`]. The names are those of the backup's manifest.
+    fn read(&mut self, name: &str, offset: u64, following: &[&str]) -> Result<Bytes> {
+        match self {
+            Source::Own(slot) => {
+                let following: Vec<_> = following.iter().map(|name| format!("{FILES}/{name}")).collect();
+                slot.read(&format!("{FILES}/{name}"), offset, &following)
+            }
+            Source::Cluster(gathered) => gathered.read(name, offset, following),
+        }
+    }
+
+    fn request_scrub(&self, node: &Weak<Inner>, name: &str) -> Result<()> {
+        if let Source::Cluster(gathered) = self {
+            return gathered.request_scrub(name);
+        }
+        if let Some(node) = node.upgrade() {
+            node.wants_scrub.store(true, Relaxed);
+        }
+        Ok(())
     }
 }

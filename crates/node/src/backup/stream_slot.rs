@@ -44,22 +44,35 @@ impl StreamSlot {
         Some(StreamSlot { saves: Arc::clone(saves), dir })
     }
 
-    /// Reads a piece of the checkpoint's manifest or of a file under `files/`. Returns an empty piece at the
-    /// end of the file. Blocks.
-    pub(super) fn read(&self, name: &str, offset: u64) -> Result<Bytes> {
+    /// Reads a piece of the checkpoint's manifest or of a file under `files/`, and continues with the `following` files
+    /// while the piece has room. The piece is empty if nothing is left of these files. Blocks.
+    pub(super) fn read(&self, name: &str, offset: u64, following: &[String]) -> Result<Bytes> {
+        let mut piece = Vec::with_capacity(PIECE_BYTES);
+        self.append(&mut piece, name, offset)?;
+        for name in following {
+            self.append(&mut piece, name, 0)?;
+        }
+        Ok(piece.into())
+    }
+
+    fn append(&self, piece: &mut Vec<u8>, name: &str, offset: u64) -> Result<()> {
         let is_ours =
             name == PAGE || name.split_once('/').is_some_and(|(first, rest)| first == FILES && is_safe(rest));
         if !is_ours {
             return Err(Error::Invalid(format!("{name:?} is not a file of a backup")));
         }
+
         let path = join(&self.dir, name);
         let file = self.saves.fs.open(&path, false).map_err(|error| failed("open", &path, error))?;
-        // The files of small namespaces are much shorter than a piece.
         let length = file.len().map_err(|error| failed("read", &path, error))?;
-        let mut piece = vec![0; length.saturating_sub(offset).min(PIECE_BYTES as u64) as usize];
-        let read = file.read_at(&mut piece, offset).map_err(|error| failed("read", &path, error))?;
-        piece.truncate(read);
-        Ok(piece.into())
+
+        let start = piece.len();
+        let wanted = length.saturating_sub(offset).min((PIECE_BYTES - start) as u64);
+        piece.resize(start + wanted as usize, 0);
+        let (_, room) = piece.split_at_mut(start);
+        let read = file.read_at(room, offset).map_err(|error| failed("read", &path, error))?;
+        piece.truncate(start + read);
+        Ok(())
     }
 }
 

@@ -231,3 +231,38 @@ fn a_mark_retains_no_history_once_its_backup_has_ended() {
         until("the history is released", node, is_released).await;
     });
 }
+
+/// Regression test: each file cost a request and a piece of the stream, and small namespaces have thousands of files.
+#[test]
+fn small_files_share_the_pieces_of_a_backup() {
+    for size in [1, 3] {
+        run(async {
+            let world = World::new(size);
+            world.wait_for_leaders().await;
+            for number in 0..100 {
+                assert_eq!(run_line(world.node(0), &format!("SET key:{number} {number}")).await, Reply::Ok);
+            }
+
+            let node = world.node(0).clone();
+            let read_all = move || {
+                let mut backup = node.backup().unwrap().unwrap();
+                std::iter::from_fn(|| backup.next_piece().unwrap()).collect::<Vec<_>>()
+            };
+            let pieces = tokio::task::spawn_blocking(read_all).await.unwrap();
+
+            let target = world.dir.path().join("backup");
+            let stream = pieces.concat();
+            let page =
+                backup::receive(&StdFs, &mut &stream[..], &target, &Held::default(), &mut |_| ()).unwrap();
+            assert!(
+                2 * pieces.len() < page.files.len(),
+                "{} pieces, {} files",
+                pieces.len(),
+                page.files.len()
+            );
+
+            let node = restored(&world, &target, "restored").await;
+            assert_eq!(run_line(&node, "DBSIZE").await, Reply::Integer(100));
+        });
+    }
+}
