@@ -16,11 +16,12 @@ use std::collections::{BTreeSet, HashMap};
 pub(super) const TABLE: u64 = 1000;
 /// The depth of level 0 at which it is compacted however small it is.
 const DEPTH_DUE: u64 = LEVEL_0_TABLES_MAX as u64 * TABLE;
-/// The depths at which the pressure is 0 and 1.
+/// The depths at which the pressure is 0 and 1. They are far apart, because a tree gains dozens of tables while it is merged
+/// downwards, and that should not decide the rate.
 const DEPTH_SLOW: u64 = 12 * TABLE;
-const DEPTH_SLOWEST: u64 = 36 * TABLE;
+const DEPTH_SLOWEST: u64 = 60 * TABLE;
 /// The depth at which the flushes of a tree wait. Only a tree whose compactions fail should reach it.
-pub(super) const DEPTH_STOP: u64 = 40 * TABLE;
+pub(super) const DEPTH_STOP: u64 = 64 * TABLE;
 
 /// The bytes at which compaction ignores its rate limit, and at which the pressure begins, in multiples of the write
 /// buffers.
@@ -28,11 +29,12 @@ const BUDGETS_URGENT: u64 = 3;
 const BUDGETS_SLOW: u64 = 4;
 /// The further bytes at which the pressure is 1: this multiple of the write buffers, and this part of the base levels.
 /// Their size counts, because a merge into a large level is efficient only for a large level 0.
-const BUDGETS_RANGE: u64 = 12;
-const BASE_PART: u64 = 8;
+const BUDGETS_RANGE: u64 = 24;
+const BASE_PART: u64 = 4;
 
-/// Roughly the seconds in which the rate follows a change of the speed of compaction.
-const RESPONSE_SECONDS: f64 = 16.0;
+/// The time in which writes may fill the write buffers at a pressure of about 0.4, where the rate depends least on the
+/// pressure. Large stores sustain roughly that.
+const FILL_SECONDS: f64 = 8.0;
 /// The lowest rate, relative to that of [`Backlog::scale_bytes_per_second`].
 const RATE_MIN: f64 = 1.0 / 1024.0;
 
@@ -159,7 +161,7 @@ impl Backlog {
     }
 
     fn scale_bytes_per_second(&self) -> f64 {
-        (self.budget_bytes * BUDGETS_RANGE) as f64 / RESPONSE_SECONDS
+        self.budget_bytes as f64 / FILL_SECONDS
     }
 
     /// Returns whether writes are slowed down by the backlog, or soon would be.
@@ -185,13 +187,20 @@ impl Backlog {
     }
 
     /// Returns the trees that should be compacted before others, the most urgent first, and up to `count` for each reason.
-    pub(super) fn most_urgent(&self, count: usize) -> Vec<(TreeId, Aim)> {
+    /// Under a large backlog, the last thread that is free only keeps level 0 shallow. If all were busy with long merges, all
+    /// other trees would grow deep meanwhile, and the rate would fall until they are flat again.
+    pub(super) fn most_urgent(&self, count: usize, is_last_thread: bool) -> Vec<(TreeId, Aim)> {
         let is_large = self.is_large();
         let totals = self.totals.lock();
         let mut urgent = Vec::new();
         let mut add = |trees: &BTreeSet<(u64, TreeId)>, least: u64, aim: Aim| {
             urgent.extend(trees.range((least, 0)..).rev().take(count).map(|(_, tree)| (*tree, aim)));
         };
+
+        if is_large && is_last_thread {
+            add(&totals.by_depth, DEPTH_DUE, Aim::Depth);
+            return urgent;
+        }
 
         add(&totals.by_depth, DEPTH_SLOW, Aim::Depth);
         if is_large {
@@ -238,9 +247,20 @@ mod tests {
     fn a_tree_whose_compaction_fails_does_not_slow_down_the_others() {
         let backlog = Backlog::new(&Settings::default());
         assert!(set(&backlog, 1, waiting(0, 30)).is_some());
-        assert_eq!(backlog.most_urgent(4)[0], (1, Aim::Depth));
+        assert_eq!(backlog.most_urgent(4, false)[0], (1, Aim::Depth));
 
         assert_eq!(set(&backlog, 1, Entry { has_failed: true, ..waiting(0, 30) }), None);
-        assert!(backlog.most_urgent(4).is_empty());
+        assert!(backlog.most_urgent(4, false).is_empty());
+    }
+
+    /// Regression test: all threads merged downwards at once, and the depth of the other trees halved the rate every minute.
+    #[test]
+    fn the_last_thread_only_keeps_level_0_shallow() {
+        let backlog = Backlog::new(&Settings::default());
+        set(&backlog, 1, waiting(5 * BUDGET, 2));
+        set(&backlog, 2, waiting(BUDGET, 8));
+
+        assert_eq!(backlog.most_urgent(4, false)[0], (1, Aim::Bytes));
+        assert_eq!(backlog.most_urgent(4, true), [(2, Aim::Depth)]);
     }
 }

@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use crate::store::Shared;
 use crate::tree::TreeState;
 use crate::types::TreeId;
+use parking_lot::Mutex;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
@@ -50,8 +51,9 @@ impl Shared {
     }
 
     fn compact_most_urgent(&self) -> Result<bool> {
+        let long_merge = self.compactions.long_merges.iter().find_map(Mutex::try_lock);
         // The other threads, and a caller of `Store::compact`, may be busy with the first of these.
-        let urgent = self.compactions.backlog.most_urgent(self.jobs + 1);
+        let urgent = self.compactions.backlog.most_urgent(self.jobs + 1, long_merge.is_none());
         let jobs = urgent.into_iter().filter_map(|(id, aim)| {
             let tree = self.trees.read().by_id.get(&id).cloned()?;
             Some((tree, Job { idle: false, aim, waits: false }))

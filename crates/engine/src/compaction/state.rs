@@ -21,6 +21,8 @@ pub(crate) struct Compactions {
     pub(super) backlog: Backlog,
     /// Running compactions share this lock. One that needs much of the free disk space holds it alone.
     pub(super) disk_space: RwLock<()>,
+    /// The rights to move a backlog down. If there are several threads, one is left without.
+    pub(super) long_merges: Vec<Mutex<()>>,
     pub(super) counters: Counters,
     pub(super) hurry: WaitingCallers,
 }
@@ -87,6 +89,7 @@ impl Compactions {
             rotation: Mutex::default(),
             backlog: Backlog::new(settings),
             disk_space: RwLock::default(),
+            long_merges: (1..settings.jobs().max(2)).map(|_| Mutex::default()).collect(),
             counters: Counters::default(),
             hurry: WaitingCallers::default(),
         }
