@@ -20,6 +20,9 @@ use std::sync::Arc;
 
 /// The size of a read-ahead.
 const READ_AHEAD_BYTES: u64 = 256 << 10;
+/// The size of a read-ahead at the start of a table. A compaction can have hundreds of inputs with disjoint keys, and all
+/// but one of them wait there.
+const FIRST_READ_AHEAD_BYTES: u64 = 16 << 10;
 /// The number of cache misses on consecutive blocks after which a cursor reads ahead.
 const MISSES_BEFORE_READ_AHEAD: u32 = 2;
 
@@ -263,7 +266,8 @@ impl TableIter {
             let first = index.handle(0).map_or(0, |first| first.offset);
             (block_end.saturating_sub(READ_AHEAD_BYTES).clamp(first, handle.offset), block_end)
         } else {
-            (handle.offset, index.end().min(handle.offset + READ_AHEAD_BYTES).max(block_end))
+            let bytes = if handle.offset == 0 { FIRST_READ_AHEAD_BYTES } else { READ_AHEAD_BYTES };
+            (handle.offset, index.end().min(handle.offset + bytes).max(block_end))
         };
         self.ahead.clear();
         self.ahead.resize((end - start) as usize, 0);
@@ -273,6 +277,11 @@ impl TableIter {
             self.ahead.clear();
         }
         read
+    }
+
+    #[cfg(test)]
+    pub(super) fn read_ahead_bytes(&self) -> usize {
+        self.ahead.capacity()
     }
 
     fn in_ahead(&self, handle: BlockHandle) -> Option<Vec<u8>> {

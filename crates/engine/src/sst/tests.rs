@@ -366,6 +366,18 @@ fn the_table_fixture_of_this_format_is_readable() {
     assert_eq!(forward(TableIter::new(table, Space::Clears).unwrap()).unwrap().len(), 1);
 }
 
+/// Regression test: each input of a compaction held 256 KiB from the start, and a load of ascending keys leaves hundreds.
+#[test]
+fn a_cursor_that_waits_at_the_start_of_its_table_holds_little_memory() {
+    let bench = Bench::new();
+    let meta = bench.write(1, &many(9_000), TableOptions::default());
+    assert!(meta.file_bytes > 48 << 10);
+
+    let mut iter = TableIter::bulk(bench.open(&meta).unwrap(), Space::Data).unwrap();
+    iter.seek_first().unwrap();
+    assert!(iter.read_ahead_bytes() <= 16 << 10);
+}
+
 /// Returns the rows of the fixture, which cover every kind and every optional field.
 fn fixture_rows() -> Vec<Row> {
     let mut rows = many(60);
