@@ -165,7 +165,7 @@ impl Backup {
         }
 
         let unsent = self.page.files.iter().enumerate().skip(self.next);
-        let files = files_of_piece(unsent.filter(|(_, file)| !file.held && file.bytes > 0), self.offset);
+        let mut files = files_of_piece(unsent.filter(|(_, file)| !file.held && file.bytes > 0), self.offset);
         let Some(((_, first), following)) = files.split_first() else { return Ok(None) };
 
         let mut source = self.source.lock();
@@ -177,6 +177,12 @@ impl Backup {
         if piece.is_empty() {
             let expected = format!("{} bytes", first.bytes);
             return Err(damaged(first.name.as_ref(), self.offset, expected, "its end"));
+        }
+
+        // If a file has the wrong length, or its node runs release 0.4.0, only the first is known to be in its place.
+        let listed_bytes: u64 = files.iter().map(|(_, file)| file.bytes).sum();
+        if self.offset + piece.len() as u64 != listed_bytes {
+            files.truncate(1);
         }
 
         let mut rest = piece.clone();

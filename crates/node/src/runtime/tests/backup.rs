@@ -232,6 +232,14 @@ fn a_mark_retains_no_history_once_its_backup_has_ended() {
     });
 }
 
+fn lengthen_first_table(data: &Path) {
+    let tables = std::fs::read_dir(data.join("tables")).unwrap();
+    let Some(first) = tables.map(|entry| entry.unwrap().path()).min() else { return };
+
+    let file = std::fs::File::options().write(true).open(first).unwrap();
+    file.set_len(file.metadata().unwrap().len() + 2).unwrap();
+}
+
 /// Regression test: each file cost a request and a piece of the stream, and small namespaces have thousands of files.
 #[test]
 fn small_files_share_the_pieces_of_a_backup() {
@@ -244,8 +252,12 @@ fn small_files_share_the_pieces_of_a_backup() {
             }
 
             let node = world.node(0).clone();
+            let directories: Vec<_> =
+                (0..size).map(|at| world.node(at).settings().data_dir.clone()).collect();
             let read_all = move || {
                 let mut backup = node.backup().unwrap().unwrap();
+                // Bytes beyond the end of a table must not be taken for the start of the next one.
+                directories.iter().for_each(|data| lengthen_first_table(data));
                 std::iter::from_fn(|| backup.next_piece().unwrap()).collect::<Vec<_>>()
             };
             let pieces = tokio::task::spawn_blocking(read_all).await.unwrap();
