@@ -44,7 +44,7 @@ impl Obstacle {
             ),
             Obstacle::FewShards => (
                 "few_shards",
-                "it is a single shard, and its namespace has too few for this load: run `kvorum namespace create NEW shards=N` with at least four for each node, and move the data there with `kvorum standby add`, `follow` and `switch`",
+                "it is a single shard, and its namespace has too few for this load: run `kvorum namespace create NEW shards=N` with at least four for each node, move the data there with `kvorum standby add`, `follow`, `switch` and `remove`, and drop NEW, which then has the old shards; a cache cannot have a standby, so let its clients use NEW instead",
             ),
             Obstacle::Forwarding => (
                 "forwarding",
