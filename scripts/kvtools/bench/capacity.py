@@ -6,8 +6,9 @@ All nodes share this machine, so each is limited to the same share of a core, an
 matters because a node that is not saturated forms smaller batches, and so spends more on each command.
 
 A layout is NODESxGROUPS. A row is LOAD:DEPTH, optionally followed by `:unordered` for `pipelines unordered`, or by `:cluster`
-for a Redis Cluster client. The layouts take turns, and each figure is the median of the rounds. There are 100 clients for each
-node, unless --clients gives their total.
+for a Redis Cluster client. With `:leader` or `:follower`, all clients use one node that has this role in the first group.
+The layouts take turns, and each figure is the median of the rounds. There are 100 clients for each node, unless --clients gives
+their total.
 """
 
 import json
@@ -23,7 +24,7 @@ from statistics import median
 from kvtools.bench.cpu_share import limited
 from kvtools.bench.mix import build_generator
 from kvtools.bench.tables import heading
-from kvtools.harness.cluster import Cluster
+from kvtools.harness.cluster import Cluster, leader_first
 from kvtools.harness.cross_group import total
 from kvtools.harness.groups import set_groups, wait_steady
 from kvtools.harness.node import Node
@@ -46,8 +47,16 @@ class Layout:
         """Prepares the namespace for a row, and returns the command line of its load."""
         load, depth, *modes = row.split(":")
         self.nodes[0].call("NAMESPACE", "SET", 0, "pipelines", "unordered" if "unordered" in modes else "ordered")
-        servers = ["--cluster", *(node.listener("resp-cluster") for node in self.nodes)] if "cluster" in modes else [node.resp for node in self.nodes]
-        return [self.generator, load, *SHAPES[load], "--pipeline", depth, *map(str, flags), *servers]
+        return [self.generator, load, *SHAPES[load], "--pipeline", depth, *map(str, flags), *self.servers(modes)]
+
+    def servers(self, modes: list[str]) -> list[str]:
+        if "cluster" in modes:
+            return ["--cluster", *(node.listener("resp-cluster") for node in self.nodes)]
+        if "leader" in modes:
+            return [leader_first(self.nodes)[0].resp]
+        if "follower" in modes:
+            return [leader_first(self.nodes)[1].resp]
+        return [node.resp for node in self.nodes]
 
     def syncs(self) -> float:
         return sum(total(node.get("/metrics"), "kvorum_wal_sync_duration_seconds_count") for node in self.nodes)

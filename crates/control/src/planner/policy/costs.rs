@@ -4,9 +4,9 @@ use super::loads::FOLLOWER_COST;
 use super::pass::{Group, Pass};
 use super::splits::Cut;
 
-/// The cost of receiving a command from a client and forwarding it. In `scripts/bench/capacity`, that is what a
-/// follower spends with ordinary clients beyond what it spends with cluster clients.
-const FORWARD_COST: f64 = 1.0;
+/// The cost of receiving a command from a client and forwarding it. In `scripts/bench/capacity --layouts 3x1`, that is
+/// the rate with all clients at the leader, divided by that with all at a follower: 0.8 to 1.
+const FORWARD_COST: f64 = 0.9;
 
 /// The additional cost of a command that uses two groups, estimated from its four messages that no other command shares.
 const CROSSING_COST: f64 = 8.0;

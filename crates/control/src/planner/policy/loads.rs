@@ -18,8 +18,9 @@ const LATCH_AS_RATE: f64 = 100_000.0;
 /// then busy with something that a split would not spread, such as one client's syncs or Pub/Sub.
 const FULL_RATE_MIN: f64 = 5_000.0;
 
-/// The cost of a command for a follower, relative to its cost for the leader.
-pub(super) const FOLLOWER_COST: f64 = 0.25;
+/// The cost of a command for a follower, relative to its cost for the leader. With cluster clients, three groups on three
+/// nodes serve `3 / (1 + 2 × cost)` times as much as one group, and `scripts/bench/capacity` measures 2.1 to 2.4.
+pub(super) const FOLLOWER_COST: f64 = 0.2;
 
 /// The measurements of a shard, or their sum over several shards.
 #[derive(Debug, Default, Clone, Copy)]
