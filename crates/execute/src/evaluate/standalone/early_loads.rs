@@ -4,9 +4,10 @@
 use super::plan::Plan;
 use crate::local_store::LocalStore;
 use crate::session::Request;
-use kvorum_catalog::NamespaceId;
 use kvorum_catalog::keys::{shard_of, with_user_key};
-use kvorum_engine::{Store, Tree, key_hash};
+use kvorum_catalog::{NamespaceId, ShardId};
+use kvorum_engine::{Store, Tree, View, key_hash};
+use kvorum_model::{Args, CommandSpec};
 use smallvec::SmallVec;
 
 /// The minimum number of keys for which prefetching into the CPU caches pays off.
@@ -47,6 +48,26 @@ pub(crate) fn load_from<'t, 'k>(store: &Store, keys: impl Iterator<Item = (&'t T
 pub fn load<'k>(local: &LocalStore, keys: impl Iterator<Item = (NamespaceId, &'k [u8])>) {
     let with_tree = |(namespace, key)| Some((local.tree(shard_of(namespace, key))?, key));
     load_from(&local.store, keys.filter_map(with_tree));
+}
+
+/// Looks up the keys that the commands will read, if another thread holds the latch of their replica group. Their tables are
+/// then searched in the time that this thread would have waited, instead of under the latch.
+pub fn load_while_latched(
+    local: &LocalStore,
+    namespace: NamespaceId,
+    group: ShardId,
+    commands: &[(&CommandSpec, Args<'_>)],
+) {
+    if !local.namespaces.first_of_group(group).is_some_and(|(_, shard)| shard.is_latched()) {
+        return;
+    }
+
+    let readers = commands.iter().filter(|(spec, _)| spec.writes_string.is_none());
+    for key in readers.flat_map(|(spec, args)| spec.keys_of(*args)).take(KEYS_MAX) {
+        let Some(tree) = local.tree(shard_of(namespace, key)) else { continue };
+        // The evaluation repeats the lookup, and deals with its errors.
+        _ = with_user_key(key, |key| tree.version_of_cached(key, &View::newest()));
+    }
 }
 
 /// Prefetches the keys of the requests that a plan is for.

@@ -89,6 +89,8 @@ async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot:
     cluster.with_outbound_data(|| {
         for batch in batches {
             let CommandBatch { shard, namespace, until, confirmation, .. } = batch;
+            early_loads::load_while_latched(&node.inner, namespace, shard, &batch.commands);
+
             let leader = LeaderExecutor::new(&node, cluster, namespace, shard, until);
             begin(
                 LeaderExecutor { confirmation, delays_others: true, ..leader },
