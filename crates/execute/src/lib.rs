@@ -15,6 +15,7 @@ mod evaluate;
 mod functions;
 mod history;
 mod local_store;
+mod memory_excess;
 mod namespaces;
 mod pubsub;
 mod session;

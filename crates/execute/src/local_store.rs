@@ -20,6 +20,7 @@ use crate::counters::work_timer::WorkTimer;
 use crate::evaluate::long::LongCommands;
 use crate::evaluate::{CodeRegistry, LongScripts};
 use crate::functions::Functions;
+use crate::memory_excess::MemoryExcess;
 use crate::namespaces::Table;
 use crate::namespaces::shard::Shard;
 use crate::namespaces::standalone::{StandaloneGuard, StandaloneMode};
@@ -85,6 +86,7 @@ pub struct LocalStore {
     lent_bytes: AtomicU64,
     /// The bytes of the memory budget that long commands use.
     long_command_bytes: AtomicU64,
+    memory_excess: MemoryExcess,
     /// Tracks whether this node is still the only one of its cluster (standalone) or replicates its writes.
     /// Unused without a cluster, where a node is always standalone.
     pub standalone_mode: Arc<StandaloneMode>,
@@ -142,6 +144,7 @@ impl LocalStore {
             candidates: Candidates::default(),
             lent_bytes: AtomicU64::new(0),
             long_command_bytes: AtomicU64::new(0),
+            memory_excess: MemoryExcess::default(),
             standalone_mode: Arc::default(),
             version: AtomicU16::new(found.version.max(version::OLDEST)),
             founding_version: found.version.max(found.created_at.min(settings.initial_version)),
@@ -233,9 +236,18 @@ impl LocalStore {
         self.lend_ranks();
     }
 
+    /// Shrinks the caches if the process exceeds its memory setting, and lets them grow again if it has room.
+    pub fn check_resident_memory(&self) {
+        let Some(resident_bytes) = self.settings.resident_bytes else { return };
+        self.memory_excess.observe(resident_bytes(), self.settings.memory_bytes);
+        self.lend_ranks();
+    }
+
     /// Updates the memory accounting after the sorted set caches or the table of last uses have grown.
     pub(crate) fn lend_ranks(&self) {
-        let others = self.lent_bytes.load(Relaxed) + self.long_command_bytes.load(Relaxed);
+        let others = self.lent_bytes.load(Relaxed)
+            + self.long_command_bytes.load(Relaxed)
+            + self.memory_excess.bytes();
         self.store.lend_memory(others + self.ranks.bytes() + self.namespaces.last_uses.bytes());
     }
 

@@ -28,6 +28,8 @@ pub struct NodeSettings {
     pub configuration_files: Vec<PathBuf>,
     /// Memory for write buffers, caches and filters, in bytes.
     pub memory_bytes: u64,
+    /// Measures the resident memory of the process, if `memory_bytes` is meant to limit all of it.
+    pub resident_bytes: Option<fn() -> u64>,
     /// Largest value, in bytes; `None` for the engine's default (an eighth of `memory_bytes`, at most 512 MiB).
     pub max_value_bytes: Option<u64>,
     /// The CPU time after which a script or function is aborted, in milliseconds. With `None` it is
@@ -91,6 +93,7 @@ impl NodeSettings {
             wal_dir: None,
             configuration_files: Vec::new(),
             memory_bytes: 256 << 20,
+            resident_bytes: None,
             max_value_bytes: None,
             max_script_time_ms: None,
             background_bytes_per_second: 0,

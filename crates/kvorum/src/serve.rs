@@ -43,6 +43,7 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     bound.live_settings().log_with(log::set_level);
     let mut node = node_settings(settings);
     allocator::set_budget(node.memory_bytes);
+    node.resident_bytes = Some(kvorum_server::resident_bytes);
     node.configuration_files.extend(sources.file.clone());
     node.cluster = cluster::cluster(settings, &bound)?;
     if let Some(cluster) = &node.cluster {

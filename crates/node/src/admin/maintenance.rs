@@ -104,6 +104,7 @@ impl Inner {
         let now = self.time.now();
         self.raise_format();
         self.release_abandoned_backup();
+        self.check_resident_memory();
         self.remove_dropped_transfers();
         self.other_files.update(&*self.fs, &self.settings.data_dir, self.clock.monotonic());
         self.open_reads.forget(self.clock.monotonic());

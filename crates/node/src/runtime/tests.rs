@@ -20,6 +20,7 @@ mod lagging_role;
 mod long_replies;
 mod lost_outcome;
 mod many_namespaces;
+mod memory_excess;
 mod one_group;
 mod round_trips;
 mod two_nodes;
