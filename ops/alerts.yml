@@ -154,7 +154,7 @@ groups:
           problem: write_stalls
         annotations:
           summary: "writes were stalled for more than 5% of the last minute"
-          remedy: "the disk cannot keep up with the writes: add memory, use a faster disk, or add nodes"
+          remedy: "flushes and compaction cannot keep up with the writes: add memory, cores, a faster disk or nodes"
       - alert: KvorumSlowCommits
         expr: "histogram_quantile(0.99, sum by (job, instance, le) (rate(kvorum_commit_duration_seconds_bucket[5m]))) > 0.1"
         for: 5m

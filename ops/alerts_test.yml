@@ -345,7 +345,7 @@ tests:
           - exp_labels: {severity: warning, problem: write_stalls, job: kvorum, instance: 'n1:8379'}
             exp_annotations:
               summary: "writes were stalled for more than 5% of the last minute"
-              remedy: "the disk cannot keep up with the writes: add memory, use a faster disk, or add nodes"
+              remedy: "flushes and compaction cannot keep up with the writes: add memory, cores, a faster disk or nodes"
   - interval: 15s
     input_series:
       - series: 'kvorum_commit_duration_seconds_bucket{job="kvorum",instance="n1:8379",le="0.016384"}'

@@ -167,7 +167,7 @@ pub(super) const ALERTS: &[Alert] = &[
         "rate(kvorum_write_stall_seconds_total[1m]) > 0.05",
         "1m",
         "writes were stalled for more than 5% of the last minute",
-        "the disk cannot keep up with the writes: add memory, use a faster disk, or add nodes",
+        "flushes and compaction cannot keep up with the writes: add memory, cores, a faster disk or nodes",
     ),
     alert(
         "slow_commits",
