@@ -9,8 +9,10 @@
 use parking_lot::Mutex;
 use std::time::Duration;
 
-/// The writer of this many bytes waits until the whole lead is made up. Smaller writes wait proportionally less.
-pub(crate) const SMALL_WRITE_BYTES: u64 = 4 << 10;
+/// A write is small if it is below this part of a typical write, and that limit stays between the next two.
+const SMALL_PART: f64 = 8.0;
+const SMALL_BYTES_MIN: f64 = 4096.0;
+const SMALL_BYTES_MAX: f64 = 65_536.0;
 /// The lead that causes no pause, because timers are not precise enough to pace single writes.
 const BURST: Duration = Duration::from_millis(10);
 /// Shorter pauses are left out, because a timer would round them up.
@@ -37,6 +39,23 @@ pub(crate) struct Pacer {
     lead: Mutex<Lead>,
 }
 
+/// The mean size of recent writes, weighted by their sizes.
+#[derive(Default, Clone, Copy)]
+struct TypicalSize(f64);
+
+impl TypicalSize {
+    /// Writes count as recent for about `window_bytes`.
+    fn add(&mut self, bytes: f64, window_bytes: f64) {
+        let weight = (bytes / window_bytes).min(1.0);
+        self.0 += (bytes.min(SMALL_BYTES_MAX * SMALL_PART) - self.0) * weight;
+    }
+
+    /// Returns the size below which a write is small.
+    fn small_bytes(self) -> f64 {
+        (self.0 / SMALL_PART).max(SMALL_BYTES_MIN)
+    }
+}
+
 /// The bytes by which writes are ahead of their rate.
 #[derive(Default, Clone, Copy)]
 struct Lead {
@@ -44,6 +63,9 @@ struct Lead {
     bytes: f64,
     /// The same for the small writes that have exceeded the tolerance, against half of the rate.
     small_bytes: f64,
+    /// The sizes that were charged, and those after which writers have paused. Several writers may share a batch.
+    batches: TypicalSize,
+    writers: TypicalSize,
 }
 
 impl Lead {
@@ -67,7 +89,7 @@ impl Pacer {
     pub(crate) fn wait_before(&self, bytes: u64, limit: Limit) -> Option<Duration> {
         let lead = self.lead.lock().advance(limit);
         let mut excess_bytes = lead.bytes - self.tolerance_bytes;
-        if bytes < SMALL_WRITE_BYTES {
+        if (bytes as f64) < lead.batches.small_bytes() {
             let small_excess_bytes = lead.small_bytes - self.tolerance_bytes / SMALL_TOLERANCE_PART;
             excess_bytes = excess_bytes.min(2.0 * small_excess_bytes);
         }
@@ -78,8 +100,10 @@ impl Pacer {
     pub(crate) fn charge(&self, bytes: u64, limit: Limit) {
         let mut lead = self.lead.lock();
         lead.advance(limit);
-        if bytes < SMALL_WRITE_BYTES && lead.bytes > self.tolerance_bytes {
-            let bytes_max = self.tolerance_bytes / SMALL_TOLERANCE_PART + SMALL_WRITE_BYTES as f64;
+        let small_bytes = lead.batches.small_bytes();
+        lead.batches.add(bytes as f64, self.tolerance_bytes);
+        if (bytes as f64) < small_bytes && lead.bytes > self.tolerance_bytes {
+            let bytes_max = self.tolerance_bytes / SMALL_TOLERANCE_PART + small_bytes;
             lead.small_bytes = (lead.small_bytes + bytes as f64).min(bytes_max);
         }
         // Huge values, and writes that cannot be refused, must not stop the other writers for long. They still add to the
@@ -87,10 +111,16 @@ impl Pacer {
         lead.bytes = (lead.bytes + bytes as f64).min(2.0 * self.tolerance_bytes);
     }
 
-    /// Returns how long a writer should pause after it has written `bytes`.
+    /// Returns how long a writer should pause after it has written `bytes`: until the lead is made up, or
+    /// proportionally less after a small write. `u64::MAX` only asks for the longest pause.
     pub(crate) fn pause_after(&self, bytes: u64, limit: Limit) -> Duration {
-        let lead = self.lead.lock().advance(limit);
-        let share = bytes.min(SMALL_WRITE_BYTES) as f64 / SMALL_WRITE_BYTES as f64;
+        let mut lead = self.lead.lock();
+        lead.advance(limit);
+        if bytes != u64::MAX {
+            lead.writers.add(bytes as f64, self.tolerance_bytes);
+        }
+
+        let share = (bytes as f64 / lead.writers.small_bytes()).min(1.0);
         let burst_bytes = (BURST.as_secs_f64() * limit.bytes_per_second).min(self.tolerance_bytes / 4.0);
 
         let pause = limit.time_for((lead.bytes - burst_bytes) * share);
@@ -174,8 +204,21 @@ mod tests {
             run(&mut writers);
 
             assert!((0.95..1.05).contains(&share_of_rate(&writers)));
+            assert!(writers[100].written_bytes > 100 * 30 * SECONDS);
             assert!(writers[100].longest < Duration::from_millis(20), "{:?}", writers[100].longest);
         }
+    }
+
+    /// Regression test: a write of 4 KiB counted as large, and waited as long as one of a megabyte.
+    #[test]
+    fn a_write_of_some_kilobytes_is_small_beside_megabytes() {
+        let mut writers = vec![writer(1 << 20, true); 100];
+        writers.push(Writer { bytes: 5000, ..light_writer() });
+        run(&mut writers);
+
+        assert!((0.95..1.05).contains(&share_of_rate(&writers)));
+        assert!(writers[100].written_bytes > 5000 * 10 * SECONDS);
+        assert!(writers[100].longest < Duration::from_millis(100), "{:?}", writers[100].longest);
     }
 
     #[test]
