@@ -124,12 +124,22 @@ struct ShardCheck {
     is_over: bool,
     /// In an available namespace: the differences seen in every round.
     differ: Option<BTreeSet<Difference>>,
+    /// Those in which one of the nodes has had the same digest in every round, with that digest.
+    unchanged: Option<BTreeSet<(Difference, u64)>>,
 }
 
 impl ShardCheck {
     fn at(shard: ShardId, mode: Mode) -> ShardCheck {
-        ShardCheck { shard, mode, latest: None, is_over: false, differ: None }
+        ShardCheck { shard, mode, latest: None, is_over: false, differ: None, unchanged: None }
     }
+}
+
+/// Adds a round, and returns what every round has seen.
+fn seen_in_every_round<T: Ord>(earlier: &mut Option<BTreeSet<T>>, mut now: BTreeSet<T>) -> &BTreeSet<T> {
+    if let Some(earlier) = earlier {
+        now.retain(|seen| earlier.contains(seen));
+    }
+    earlier.insert(now)
 }
 
 struct Verifier<'n> {
@@ -347,34 +357,46 @@ impl Verifier<'_> {
                     let pair = format!("no answer from {} or {}", self.name(*one), self.name(*other));
                     return self.verified(shard, &stores, None, pair);
                 };
-                now.extend(ones.symmetric_difference(&others).map(|(slot, _)| (*one, *other, *slot)));
+                now.extend(
+                    ones.symmetric_difference(&others).map(|(slot, digest)| ((*one, *other, *slot), *digest)),
+                );
             }
         }
-        // A difference that persists across rounds is not a write in flight.
-        let both = match &check.differ {
-            Some(before) => before.intersection(&now).copied().collect(),
-            None => now,
-        };
-        if both.is_empty() {
+
+        let differences = now.iter().map(|(difference, _)| *difference).collect();
+        if seen_in_every_round(&mut check.differ, differences).is_empty() {
             // Replicas are also equal if they all lack what a leaving node holds, or share no slots.
             let mut fetching = self.statuses(shard.namespace).await;
             fetching.retain(|(_, status)| !status.is_complete && !status.is_unused);
             if fetching.is_empty() || !away.is_empty() {
                 return self.same(shard, &stores, &away);
             }
-            check.is_over = false;
+            // What is being fetched must be compared again.
+            *check = ShardCheck::at(shard, Mode::Available);
             let detail =
                 format!("still fetching entries: {}", self.names(fetching.iter().map(|(store, _)| store)));
             return self.verified(shard, &stores, None, detail);
         }
         check.is_over = false;
-        let pairs: BTreeSet<_> = both.iter().map(|(one, other, _)| (*one, *other)).collect();
+
+        // The digests are read one after the other, so those of a slot that is being written to can differ in every round.
+        let unchanged = seen_in_every_round(&mut check.unchanged, now);
+        let lasting: BTreeSet<Difference> = unchanged.iter().map(|(difference, _)| *difference).collect();
+        if lasting.is_empty() {
+            return self.verified(
+                shard,
+                &stores,
+                None,
+                "its keys kept changing during the comparison".to_owned(),
+            );
+        }
+
+        let pairs: BTreeSet<_> = lasting.iter().map(|(one, other, _)| (*one, *other)).collect();
         let describe = |(one, other): &(StoreId, StoreId)| {
-            let slots = both.iter().filter(|(of, with, _)| (of, with) == (one, other)).count();
+            let slots = lasting.iter().filter(|(of, with, _)| (of, with) == (one, other)).count();
             format!("{} and {} in {slots} slots", self.name(*one), self.name(*other))
         };
         let all: Vec<String> = pairs.iter().map(describe).collect();
-        check.differ = Some(both);
         self.verified(shard, &stores, Some(false), all.join(", "))
     }
 
