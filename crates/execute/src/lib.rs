@@ -15,7 +15,6 @@ mod evaluate;
 mod functions;
 mod history;
 mod local_store;
-mod memory_excess;
 mod namespaces;
 mod pubsub;
 mod session;

@@ -3,4 +3,5 @@
 pub(crate) mod candidates;
 pub(crate) mod cursor;
 pub(crate) mod key_counts;
+pub(crate) mod memory_excess;
 pub(crate) mod ranks;
