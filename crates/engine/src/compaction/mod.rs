@@ -20,6 +20,7 @@ mod replace;
 mod rewrite;
 mod rules;
 mod scheduler;
+mod small_tables;
 mod state;
 mod steps;
 mod strategy;

@@ -6,6 +6,7 @@
 
 use super::cleaning::clean;
 use super::garbage::{DroppableTables, GARBAGE_MIN, GcLimits};
+use super::small_tables::join_small_tables;
 use super::steps::within_step;
 use crate::sst::TableMeta;
 use crate::version::Levels;
@@ -151,9 +152,11 @@ pub(crate) fn choose(
         None if sizes.aim == Aim::Bytes && worth_settling(shape, targets.base) => {
             all_of_level_0(shape, targets.base)
         }
-        None => clean(shape, sizes, gc_limits, demands, targets.base).or_else(|| {
-            (sizes.idle && worth_settling(shape, targets.base)).then(|| all_of_level_0(shape, targets.base))
-        })?,
+        None => match clean(shape, sizes, gc_limits, demands, targets.base) {
+            Some(choice) => choice,
+            None if sizes.idle && worth_settling(shape, targets.base) => all_of_level_0(shape, targets.base),
+            None => join_small_tables(shape, sizes)?,
+        },
     };
     Some(within_step(shape, choice, sizes.step_bytes, targets.base))
 }

@@ -1,0 +1,37 @@
+//! The number of tables of a tree whose keys are written in ascending order.
+
+use crate::settings::server_settings;
+use kvorum_engine::fs::sim::SimFs;
+use kvorum_engine::{Attributes, Batch, Direction, Durability, Parts, Store, TreeSettings, View};
+use std::sync::Arc;
+
+/// Regression test: a table that overlapped no other was only moved, so each flush left a file for good.
+#[test]
+fn the_small_tables_of_ascending_keys_are_joined() {
+    const FLUSHES: u64 = 400;
+
+    let open = |fs: &SimFs| {
+        let mut settings = server_settings();
+        settings.wal_segment_bytes = 1 << 20;
+        settings.background_threads = false;
+        Store::open("/store", settings, Parts::new(Arc::new(fs.clone()), fs.clock())).unwrap()
+    };
+    let fs = SimFs::new(1);
+    let store = open(&fs);
+    let tree = store.tree("t", TreeSettings::default()).unwrap();
+
+    for key in 0..FLUSHES {
+        let mut batch = Batch::new();
+        batch.put(&tree, &key.to_be_bytes(), key + 1, b"value", Attributes::default());
+        store.write(batch, Durability::Synced).unwrap().wait().unwrap();
+        store.flush().unwrap();
+        store.compact().unwrap();
+    }
+    assert!(tree.stats().tables < FLUSHES / 2, "{} tables", tree.stats().tables);
+
+    let store = open(&fs.after_power_loss());
+    let tree = store.find_tree("t").unwrap();
+    let entries = tree.range(.., &View::newest(), Direction::Forward).unwrap();
+    let keys: Vec<_> = entries.map(|entry| entry.unwrap().0.to_vec()).collect();
+    assert_eq!(keys, (0..FLUSHES).map(u64::to_be_bytes).collect::<Vec<_>>());
+}
