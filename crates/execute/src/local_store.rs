@@ -351,6 +351,11 @@ impl LocalStore {
         Ok(self.write_with_retry(&batch, Durability::Synced)?.wait()?)
     }
 
+    /// Returns whether the store accepts the writes of these commands now. It accepts small ones while it refuses others.
+    pub fn admits<'c>(&self, commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>) -> bool {
+        self.store.admission_of(written_bytes(commands)).is_ok()
+    }
+
     /// Returns how long the replies to a client's commands are to be delayed because flushes or compactions are behind, and
     /// counts that time. This slows down each client in proportion to what it writes, without refusing or queueing anything.
     #[inline]
@@ -362,11 +367,7 @@ impl LocalStore {
             return Duration::ZERO;
         }
 
-        // The size of the arguments is only an estimate. If it is too low, the store's pauses become longer.
-        let writes = commands.filter(|(spec, _)| spec.is_write());
-        let bytes: usize = writes.flat_map(|(_, args)| args.words()).map(|word| word.len()).sum();
-        let pause = self.store.pause_after(bytes as u64);
-
+        let pause = self.store.pause_after(written_bytes(commands));
         if !pause.is_zero() {
             self.store.held_back(pause);
             self.timings.stalls.note(self.clock.monotonic(), pause);
@@ -422,4 +423,10 @@ pub fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.memtable_bytes = settings.stress.then_some(32 << 10);
     store.background_threads = parts.background_threads;
     store
+}
+
+/// Estimates what commands write by the size of their arguments. If that is too low, the store's pauses become longer.
+fn written_bytes<'c>(commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>) -> u64 {
+    let writes = commands.filter(|(spec, _)| spec.is_write());
+    writes.flat_map(|(_, args)| args.words()).map(|word| word.len() as u64).sum()
 }

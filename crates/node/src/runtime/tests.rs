@@ -23,6 +23,7 @@ mod many_namespaces;
 mod memory_excess;
 mod one_group;
 mod round_trips;
+mod throttling;
 mod two_nodes;
 mod unreached_writers;
 mod verification;

@@ -308,12 +308,27 @@ impl<'n> LeaderExecutor<'n> {
             &mut Outbox,
         ) -> Result<T, NotExecuted>,
     ) -> Result<T, NotExecuted> {
+        self.at_leader_unless(|| may_write, work)
+    }
+
+    /// Like [`LeaderExecutor::at_leader`]. While the store is throttling writes, `must_wait` says whether that applies to
+    /// `work`.
+    fn at_leader_unless<T>(
+        &self,
+        must_wait: impl Fn() -> bool,
+        work: impl FnOnce(
+            &mut ShardReplica,
+            &mut PendingReads,
+            BatchContext<'_>,
+            &mut Outbox,
+        ) -> Result<T, NotExecuted>,
+    ) -> Result<T, NotExecuted> {
         let (first, shard) =
             self.node.inner.namespaces.first_of_group(self.shard).ok_or(NotExecuted::NotLeader(None))?;
         let full = match FullDisk::admission(&self.node.inner.store) {
             Ok(None) => None,
             Ok(Some(full)) if !self.cluster.has_writable_successor(first) => Some(full),
-            Err(kvorum_engine::Error::Busy { .. }) if may_write => {
+            Err(kvorum_engine::Error::Busy { .. }) if must_wait() => {
                 return Err(NotExecuted::Retry(Hindrance::Overloaded));
             }
             Err(kvorum_engine::Error::Busy { .. }) => None,
@@ -435,7 +450,9 @@ impl<'n> LeaderExecutor<'n> {
         let has_id =
             marks.iter().any(|mark| mark.record_key.is_some()) && !is_mutated!("blind-write-forgets-id");
         let blind = if has_id { None } else { self.blind_writes(rest) };
-        self.at_leader_to(may_write, |replica, pending_reads, turn, out| {
+        let must_wait = || may_write && !self.node.inner.admits(rest.iter().copied());
+
+        self.at_leader_unless(must_wait, |replica, pending_reads, turn, out| {
             self.check_keys(replica, rest, std::iter::empty())?;
             self.admit_calls(replica, marks)?;
             if may_write {
@@ -484,7 +501,8 @@ impl<'n> LeaderExecutor<'n> {
         mode: TransactionMode,
         prefetched: &Prefetched,
     ) -> Result<Result<(TransactionResult, InFlight), CacheMiss>, NotExecuted> {
-        self.at_leader(|replica, pending_reads, turn, out| {
+        let must_wait = || !self.node.inner.admits(list.iter().copied());
+        self.at_leader_unless(must_wait, |replica, pending_reads, turn, out| {
             self.check_keys(replica, list, watched.iter().map(|(key, _)| *key))?;
             self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
             if list.iter().any(|(spec, _)| spec.is_write()) {
