@@ -19,6 +19,7 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 from dataclasses import dataclass
+from pathlib import Path
 from statistics import median
 
 from kvtools.bench.cpu_share import limited
@@ -35,6 +36,12 @@ from kvtools.harness.usage import own_cpu_us
 ROWS = ["strings:1", "mix:1", "strings:16:unordered", "strings:16", "strings:1:cluster", "mix:1:cluster", "strings:16:cluster"]
 SHAPES = {"strings": ["--keys", "20000", "--skew", "0", "--value-bytes", "100"], "mix": ["--keys", "20000", "--value-bytes", "100"]}
 CLIENTS_PER_NODE = 100
+
+
+def sent_segments() -> int:
+    """Returns the number of TCP segments that this machine has sent. A request and its reply need two."""
+    names, values = (line.split() for line in Path("/proc/net/snmp").read_text().splitlines() if line.startswith("Tcp:"))
+    return int(values[names.index("OutSegs")])
 
 
 @dataclass
@@ -71,7 +78,9 @@ class Layout:
             load.stdout.readline()
             with limited(self.nodes, options.share):
                 before = [own_cpu_us(node) for node in self.nodes]
+                segments_before = sent_segments()
                 time.sleep(options.seconds)
+                segments = sent_segments() - segments_before
                 used = [own_cpu_us(node) - earlier for node, earlier in zip(self.nodes, before, strict=True)]
             count = json.loads(load.stdout.readline())["commands"]
 
@@ -82,6 +91,7 @@ class Layout:
             "cpu": sum(used) / count,
             "least": min(used) / 1e6 / options.seconds / options.share,
             "syncs": (self.syncs() - syncs) / count,
+            "segments": segments / count,
             "leaders": max(Counter(self.nodes[0].leaders()).values()),
         }
 
@@ -102,7 +112,8 @@ def compare(row: str, layouts: list[Layout], options: Options) -> None:
     medians = [{name: median(each[name] for each in results) for name in results[0]} for results in zip(*rounds, strict=True)]
     for layout, of in zip(layouts, medians, strict=True):
         rates = f"{of['rate'] / 1e3:.1f} | {of['rate'] / medians[0]['rate']:.2f}"
-        print(f"| {row} | {layout.name} | {rates} | {of['cpu']:.1f} | {of['least']:.0%} | {of['syncs'] * 1e3:.1f} | {of['leaders']:.0f} |", flush=True)
+        counts = f"{of['syncs'] * 1e3:.1f} | {of['segments']:.2f} | {of['leaders']:.0f}"
+        print(f"| {row} | {layout.name} | {rates} | {of['cpu']:.1f} | {of['least']:.0%} | {counts} |", flush=True)
 
 
 def main() -> None:
@@ -119,7 +130,7 @@ def main() -> None:
     with ExitStack() as stack:
         layouts = [start(stack, name, program, generator, options) for program in [None, *options.also] for name in options.layouts.split(",")]
         wait_steady([layout.nodes[0] for layout in layouts])
-        heading("load", "layout", "k/s", "÷ the first", "CPU µs", "least used share", "syncs per 1,000", "most leaders on a node")
+        heading("load", "layout", "k/s", "÷ the first", "CPU µs", "least used share", "syncs per 1,000", "TCP segments", "most leaders on a node")
         for row in options.rows:
             compare(row, layouts, options)
 
