@@ -40,12 +40,15 @@ impl Tree {
     /// equal marks see the same entries, apart from those that compaction may drop. Does not block.
     pub fn change_mark(&self, snapshot: &Snapshot) -> Option<ChangeMark> {
         let unlogged_changes = self.state.unlogged_changes.load(Acquire);
+        let last_write = self.last_write();
+        (last_write <= snapshot.sequence()).then_some(ChangeMark { last_write, unlogged_changes })
+    }
+
+    pub(super) fn last_write(&self) -> Sequence {
         // A flush raises `flushed` before it removes its memtables, so they are read first.
         let in_memory =
             self.state.sources.load().memtables().map(|memtable| memtable.summary().last_sequence).max();
-        let last_write = in_memory.unwrap_or(0).max(self.state.flushed.load(Acquire));
-
-        (last_write <= snapshot.sequence()).then_some(ChangeMark { last_write, unlogged_changes })
+        in_memory.unwrap_or(0).max(self.state.flushed.load(Acquire))
     }
 
     /// Makes `snapshot` a baseline. Call this before reading the state that is to be compared later.

@@ -7,7 +7,7 @@ use super::Namespace;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::purged::PurgeFilter;
-use kvorum_engine::{CountBudget, Direction, ScanLimit, Tree, View, Visited};
+use kvorum_engine::{CountBudget, Direction, ScanLimit, Sequence, Tree, View, Visited};
 use kvorum_model::{Incarnation, TAG_STRING, incarnation_in};
 use std::collections::HashSet;
 use std::ops::{Bound, ControlFlow};
@@ -56,12 +56,14 @@ pub(super) struct Usage {
     pub(super) live_bytes: Option<u64>,
     /// The number of entries on this node, old versions included.
     entries: u64,
+    /// The latest write to any tree. Overwriting a hot object changes neither the size nor the number of entries.
+    last_write: Sequence,
 }
 
 impl Usage {
     /// Returns the usage of a namespace of which only the live size is known.
     pub(super) fn of_live(bytes: u64) -> Usage {
-        Usage { stored_bytes: bytes, live_bytes: Some(bytes), entries: 0 }
+        Usage { stored_bytes: bytes, live_bytes: Some(bytes), ..Usage::default() }
     }
 
     /// The bytes that count towards `max-size`.
@@ -69,10 +71,10 @@ impl Usage {
         self.live_bytes.unwrap_or(self.stored_bytes)
     }
 
-    /// Returns whether both measurements found the same size and number of entries, in which case the trees
-    /// are assumed to be unchanged.
+    /// Returns whether both measurements found the trees in the same state.
     pub(super) fn is_unchanged_since(&self, earlier: &Usage) -> bool {
-        (self.stored_bytes, self.entries) == (earlier.stored_bytes, earlier.entries)
+        (self.stored_bytes, self.entries, self.last_write)
+            == (earlier.stored_bytes, earlier.entries, earlier.last_write)
     }
 }
 
@@ -92,12 +94,16 @@ impl UsageMeter {
         let local =
             namespace.shards().filter(|(id, _)| self.share.absent_shards.binary_search(&id.index).is_err());
         let trees: Vec<&Tree> = local.filter_map(|(_, shard)| shard.tree.get()).collect();
-        let (mut bytes, mut entries) = (0, 0);
+
+        let mut usage = Usage::default();
+        let mut bytes = 0;
         for stats in trees.iter().map(|tree| tree.stats()) {
             bytes += stats.memtable_bytes + stats.table_bytes + stats.blob_bytes;
-            entries += stats.entries;
+            usage.entries += stats.entries;
+            usage.last_write = usage.last_write.max(stats.last_write);
         }
-        let mut usage = Usage { stored_bytes: self.share.extrapolate(bytes), live_bytes: None, entries };
+        usage.stored_bytes = self.share.extrapolate(bytes);
+
         let is_near_limit = usage.stored_bytes >= bytes_max / 4 * 3;
         if usage.is_unchanged_since(&self.last) && self.last.live_bytes.is_some() {
             usage = self.last;

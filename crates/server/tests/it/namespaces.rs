@@ -200,6 +200,27 @@ fn overwritten_values_do_not_fill_a_namespace() {
     }
 }
 
+/// Regression test: overwriting a key that had been read left the size of its tree unchanged, so the measurement was
+/// discarded as too early, and writes to a nearly empty namespace were refused.
+#[test]
+fn overwriting_hot_keys_does_not_fill_a_namespace() {
+    let server = start();
+    let cluster = Cluster::new();
+    for mut client in [server.connect(), cluster.connect(0)] {
+        assert_eq!(client.call("NAMESPACE CREATE hot max-size 1MiB shards 1"), "+OK|");
+        until("the node knows the namespace", || client.call("SELECT hot") == "+OK|");
+
+        let overwrite = [encode(&[b"STRLEN", b"k"]), encode(&[b"SET", b"k", &[b'v'; 3000]])].concat();
+        for round in 0..150 {
+            client.send(&overwrite.repeat(10));
+            for _ in 0..20 {
+                let reply = client.reply();
+                assert!(!reply.starts_with("-OOM"), "round {round}: {reply}");
+            }
+        }
+    }
+}
+
 #[test]
 fn history_does_not_fill_a_namespace_in_a_cluster() {
     overwrite_within_the_limit(&mut Cluster::new().connect(0), 64 << 10);
