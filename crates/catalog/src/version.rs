@@ -64,7 +64,8 @@ pub enum Feature {
     SeparatePast,
     /// The [use of space](kvorum_model::SpaceUse) of a transaction across groups, in the messages to their leaders.
     SpaceUses,
-    /// Forwarded scripts without their text. The leader refuses the whole message if it lacks one of them.
+    /// Forwarded scripts without their text. The leader refuses the whole message if it lacks one of them. A transaction
+    /// has each text once.
     ScriptDigests,
     /// The planner's advice to raise the number of shards.
     ShardAdvice,

@@ -185,6 +185,8 @@ impl Router<'_> {
 fn may_share_message<'c>(mut commands: impl Iterator<Item = Command<'c>>, writes: bool) -> bool {
     let may_return_data = |(spec, args): Command<'_>| match spec.writes_string {
         Some(blind_write) if blind_write(args, 0).is_some() => false,
+        // As in Redis, these two have no flag `access`, although they return entries.
+        _ if matches!(spec.name, "xclaim" | "xautoclaim") => true,
         _ => !spec.is_write() || spec.key_flags.contains(&"access") || !spec.key_specs.is_empty(),
     };
     !commands.any(|command @ (spec, _)| {
@@ -335,5 +337,22 @@ mod tests {
         assert!(!is_shared(&["GET k", "SET k v"]));
         assert!(!is_shared(&["SET k v GET"]));
         assert!(!is_shared(&["LPOP l"]));
+    }
+
+    /// Regression test: claims shared a message, in which their replies could exceed its size and be lost.
+    #[test]
+    fn writes_that_return_stored_data_share_no_message() {
+        for (line, may_share) in [
+            ("XADD s * f v", true),
+            ("LPOP l", false),
+            ("XCLAIM s g c 0 1-1", false),
+            ("XAUTOCLAIM s g c 0 0", false),
+        ] {
+            let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+            let command = kvorum_execute::Request::resolve(kvorum_catalog::NamespaceId::ZERO, &words)
+                .unwrap()
+                .command();
+            assert_eq!(may_share_message([command].into_iter(), true), may_share, "{line}");
+        }
     }
 }

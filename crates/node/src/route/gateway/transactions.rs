@@ -10,11 +10,12 @@ use super::split::{cross_group, unknown_transaction, without_key};
 use crate::node::Node;
 use crate::route::driver::{drive, drive_to_commit};
 use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
-use crate::route::wire::transaction_mode;
+use crate::route::wire::{repeated_words, transaction_mode};
 use crate::runtime::Cluster;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::tasks::Boxed;
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, ShardRange};
 use kvorum_execute::{
     Request, RestrictedRequests, Session, TransactionMode, TransactionOutcome, Watched, decode_versions,
@@ -212,12 +213,11 @@ impl Router<'_> {
             mode = None;
         }
         let id = session.request_id.take();
-        let words = |request: &Request<'_>| {
-            request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect()
-        };
+        let may_omit = Feature::ScriptDigests.is_in(self.node.inner.cluster_version());
+        let commands = repeated_words::encode(requests.iter().map(|request| request.args), may_omit);
         let work = Work::Transaction {
             watched: encode_watches(&watched.keys),
-            commands: mode.into_iter().chain(requests.iter().map(words)).collect(),
+            commands: mode.into_iter().chain(commands).collect(),
         };
         let kind = match (requests.iter().any(|request| request.spec.is_write()), &id) {
             (false, _) => RetrySafety::Read,

@@ -6,7 +6,7 @@ use super::pages::next_page;
 use super::shard_scan::ShardScan;
 use crate::route::wire::forward_batch::resolved;
 use crate::route::wire::forward_codec::{ForwardReply, Work};
-use crate::route::wire::transaction_mode;
+use crate::route::wire::{repeated_words, transaction_mode};
 use bytes::Bytes;
 use kvorum_catalog::{ShardRange, offload};
 use kvorum_execute::decode_watches;
@@ -32,8 +32,9 @@ pub(crate) async fn execute(
             if commands.len() >= offload::COMMANDS_MIN {
                 offload::begin().await;
             }
-            let words: Vec<Vec<&[u8]>> =
-                commands.iter().map(|words| words.iter().map(Bytes::as_ref).collect()).collect();
+            let Some(words) = repeated_words::decode(commands) else {
+                return bad(kvorum_model::ErrorReply::new("ERR a forwarded transaction is malformed"));
+            };
             let list = match resolved(&words) {
                 Ok(list) => list,
                 Err(error) => return bad(error),

@@ -12,6 +12,7 @@
 //! With this confirmation from a follower, the leader needs no quorum round for the reads.
 
 use super::forward_codec::{COMMANDS_MAX, CommandOutcome, ForwardReply};
+use super::repeated_words::Originals;
 use crate::route::calls::Call;
 use crate::route::calls::local::LocalRecords;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -90,15 +91,22 @@ pub(crate) fn for_own_group<'c>(
     call: Option<Call>,
 ) -> ForwardBatch {
     let part = BatchPart { shard, epoch: None, record_key, call, commands: 0..commands.len() };
-    let bytes = commands.clone().flat_map(|(_, args)| args.words()).map(|word| word.len()).sum();
+    // The calls of a script share one copy of its text.
+    let others = commands.clone().filter(|(spec, _)| !spec.runs_scripts());
+    let bytes = others.flat_map(|(_, args)| args.words()).map(|word| word.len()).sum();
+    let mut originals = Originals::new();
+
     let (mut body, count) = (Vec::with_capacity(bytes), commands.len());
     let (mut ends, mut words) = (SmallVec::with_capacity(count), SmallVec::with_capacity(3 * count));
     let mut specs = SmallVec::with_capacity(count);
     for (spec, args) in commands {
         for word in args.words() {
-            let start = body.len();
-            body.extend_from_slice(word);
-            words.push(start..body.len());
+            let place = body.len()..body.len() + word.len();
+            let original = spec.runs_scripts().then(|| originals.find_or_add(word, place.clone())).flatten();
+            if original.is_none() {
+                body.extend_from_slice(word);
+            }
+            words.push(original.unwrap_or(place));
         }
         ends.push(words.len());
         specs.push(spec);
@@ -398,6 +406,19 @@ mod tests {
         assert!(batch.resolve_scripts(|digest| Some(digest.to_ascii_uppercase().into())));
         assert_eq!(batch.words().join(&b' '), b"GET a eval KNOWN 0 eval_ro OTHER 0");
         assert!(!decode(body).unwrap().resolve_scripts(|digest| (digest == b"known").then(Bytes::new)));
+    }
+
+    /// Regression test: each call copied the text, so pipelines of `EVALSHA` took a leader far beyond its memory setting.
+    #[test]
+    fn a_local_batch_has_one_copy_of_a_script() {
+        let text = vec![b'-'; 10_000];
+        let words: [&[u8]; 3] = [b"EVAL", &text, b"0"];
+        let command = Request::resolve(NamespaceId::ZERO, &words).unwrap().command();
+
+        let batch =
+            for_own_group(77, ShardId { namespace: 0, index: 0 }, [command; 50].into_iter(), None, None);
+        assert_eq!(batch.words()[..], words.repeat(50));
+        assert!(batch.body.len() < 2 * text.len());
     }
 
     #[test]

@@ -4,4 +4,5 @@ pub(super) mod commit_messages;
 pub(super) mod forward_batch;
 pub(super) mod forward_codec;
 pub(crate) mod hindrance;
+pub(crate) mod repeated_words;
 pub(crate) mod transaction_mode;

@@ -318,3 +318,22 @@ fn a_pipeline_of_long_scripts_continues_after_a_partial_first_attempt() {
         }
     });
 }
+
+/// Regression test: each call carried the text of its script, so this transaction exceeded the size of a message.
+#[test]
+fn a_transaction_carries_a_script_once() {
+    const SCRIPT_BYTES: usize = 200 << 10;
+    const CALLS: usize = kvorum_execute::FRAME_BYTES_MAX / SCRIPT_BYTES + 1;
+    run(async {
+        let fixture = Fixture::with_groups(1).await;
+        let gateway = fixture.gateway();
+        let script = format!("return redis.call('INCR', KEYS[1]) {}", "-".repeat(SCRIPT_BYTES));
+        let line = format!("EVALSHA {} 1 counter", gateway.load_script(script.as_bytes()).unwrap());
+        let words = words([&*line; CALLS]);
+        let requests = requests(fixture.namespace, &words);
+
+        let outcome = gateway.serve_transaction(&mut Session::new(), &requests, &Watched::default()).await;
+        let TransactionOutcome::Done(replies) = outcome else { panic!("{outcome:?}") };
+        assert_eq!(replies, (1..=CALLS as i64).map(Reply::Integer).collect::<Vec<_>>());
+    });
+}
