@@ -1,4 +1,4 @@
-//! Wrappers around two of Lua's own C functions. They run in the frame of the call, so errors and their positions are those
+//! Wrappers around three of Lua's own C functions. They run in the frame of the call, so errors and their positions are those
 //! of the original. Such an error crosses only the wrapper's frame, which owns nothing.
 
 #![expect(unsafe_code, reason = "Lua's C interface")]
@@ -6,6 +6,12 @@
 use mlua::{Function, Lua, Result, ffi};
 use std::cell::Cell;
 use std::ffi::c_int;
+
+/// Shifting this many elements needs no check.
+const SHORT_SHIFT: i64 = 1024;
+
+/// The most elements that a KiB of Lua's memory can hold.
+const ELEMENTS_PER_KIB: i64 = 64;
 
 thread_local! {
     static GUARDED_INSERTS: Cell<u64> = const { Cell::new(0) };
@@ -17,7 +23,7 @@ pub(crate) fn guarded_inserts() -> u64 {
     GUARDED_INSERTS.get()
 }
 
-/// Wraps `table.insert`, for [`guarded_inserts`].
+/// Wraps `table.insert`, for [`guarded_inserts`] and [`check_shift`].
 pub(crate) fn counting_insert(lua: &Lua, insert: &Function) -> Result<Function> {
     unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
         // SAFETY: a C function has 20 free slots, and the closure's upvalue is the original.
@@ -26,10 +32,52 @@ pub(crate) fn counting_insert(lua: &Lua, insert: &Function) -> Result<Function> 
                 ffi::lua_pop(state, 1);
                 GUARDED_INSERTS.set(GUARDED_INSERTS.get() + 1);
             }
+            if ffi::lua_gettop(state) == 3 {
+                check_shift(state);
+            }
             call_original(state)
         }
     }
     wrap(lua, insert, call)
+}
+
+/// Wraps `table.remove`, for [`check_shift`].
+pub(crate) fn checked_remove(lua: &Lua, remove: &Function) -> Result<Function> {
+    unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
+        // SAFETY: the arguments are on the stack, and the closure's upvalue is the original.
+        unsafe {
+            // For a position below 1, the original does nothing.
+            if ffi::lua_gettop(state) > 1 && ffi::lua_tointeger_(state, 2) as c_int > 0 {
+                check_shift(state);
+            }
+            call_original(state)
+        }
+    }
+    wrap(lua, remove, call)
+}
+
+/// Raises an error if more elements lie between a position and the end of a table than can exist. Lua would shift them all
+/// in a loop that no time limit can interrupt. That takes a negative position, or a sparse table with a huge length.
+///
+/// # Safety
+/// The running C function must have at least two arguments, and its frames must own nothing.
+unsafe fn check_shift(state: *mut ffi::lua_State) {
+    // SAFETY: the arguments are only read, and the message has no format specifier.
+    unsafe {
+        if ffi::lua_type(state, 1) != ffi::LUA_TTABLE || ffi::lua_isnumber(state, 2) == 0 {
+            return;
+        }
+
+        // Lua truncates both numbers in the same way.
+        let length = ffi::lua_objlen(state, 1) as c_int;
+        let position = ffi::lua_tointeger_(state, 2) as c_int;
+        let shifted = i64::from(length) - i64::from(position);
+        if shifted > SHORT_SHIFT
+            && shifted > i64::from(ffi::lua_gc(state, ffi::LUA_GCCOUNT, 0)) * ELEMENTS_PER_KIB
+        {
+            ffi::luaL_argerror(state, 2, c"position out of bounds".as_ptr());
+        }
+    }
 }
 
 /// Wraps `tonumber`, so that plain decimals do not go through the C library's `strtod`, which is many times slower. Both

@@ -5,7 +5,7 @@ use crate::library::{Library, base, bit, json, msgpack, os, packed, random, redi
 use crate::meter::{HOOK_INSTRUCTIONS, Meter};
 use crate::raise::SANDBOX_CHUNK;
 use crate::stack::{MainThread, Unlimited};
-use crate::wrappers::{counting_insert, guarded_inserts, quick_tonumber};
+use crate::wrappers::{checked_remove, counting_insert, guarded_inserts, quick_tonumber};
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value, VmState};
 use std::cell::Cell;
@@ -70,6 +70,7 @@ impl Sandbox {
         native.raw_set("tonumber", quick_tonumber(&lua, &native.raw_get("tonumber")?)?)?;
         let table: Table = native.raw_get("table")?;
         table.raw_set("insert", counting_insert(&lua, &table.raw_get("insert")?)?)?;
+        table.raw_set("remove", checked_remove(&lua, &table.raw_get("remove")?)?)?;
 
         let inner = lua.create_table()?;
         let globals = lua.create_table()?;

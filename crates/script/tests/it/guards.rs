@@ -46,6 +46,21 @@ fn the_work_of_library_functions_counts() {
     }
 }
 
+/// Regression: Lua shifted up to two billion absent elements in one call, beyond any time limit.
+#[test]
+fn absent_elements_are_not_shifted() {
+    // The length of this table is 2^26.
+    let keys: Vec<_> = (0..=26).map(|power| format!("[{}] = 1", 1 << power)).collect();
+    let sparse = format!("{{{}}}", keys.join(", "));
+    for call in ["insert({}, -6e7, 1)", &format!("insert({sparse}, 1, 1)"), &format!("remove({sparse}, 1)")] {
+        fails_with(&format!("table.{call}"), "position out of bounds");
+    }
+
+    let dense = "local t = {} for i = 1, 65536 do t[i] = i end table.insert(t, -3, 0) table.remove(t, -6e7) \
+                 return {table.remove(t, 2), #t}";
+    assert_eq!(Bench::new().show(dense), "[1, 65536]");
+}
+
 #[test]
 fn huge_ranges_are_not_unpacked() {
     for range in [
