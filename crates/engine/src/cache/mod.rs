@@ -5,6 +5,7 @@
 //! were read again (S3-FIFO, Yang et al.: *FIFO queues are all you need for cache eviction*, 2023;
 //! implemented by `quick_cache`).
 
+mod loader;
 mod metadata;
 
 pub(crate) use metadata::{Owner, PartKind, Slot, Usage};
@@ -13,6 +14,7 @@ use crate::error::{Error, Result};
 use crate::fs::{File, Fs};
 use crate::sst::Block;
 use bytes::Bytes;
+use loader::Loader;
 use metadata::Registry;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
@@ -96,6 +98,7 @@ pub(crate) struct Cache {
     handles: QuickCache<u64, Arc<dyn File>>,
     next_file: AtomicU64,
     pub(crate) metadata: Arc<Registry>,
+    pub(crate) index_loader: Loader,
     /// The memory that cannot be evicted by the block cache, apart from indexes and filters.
     pinned_bytes: AtomicU64,
     /// The part of `pinned_bytes` that hot objects take.
@@ -136,6 +139,7 @@ impl Cache {
             handles: QuickCache::new(settings.open_files_max.max(1)),
             next_file: AtomicU64::new(1),
             metadata: Arc::default(),
+            index_loader: Loader::default(),
             pinned_bytes: AtomicU64::new(0),
             object_bytes: AtomicU64::new(0),
             has_refused_object: AtomicBool::new(false),

@@ -161,18 +161,38 @@ impl Table {
             return Err(Error::WouldRead);
         }
 
-        let indexes = Arc::new(self.read_again(Parts::read_indexes)?);
+        self.reload_indexes()
+    }
+
+    #[cold]
+    fn reload_indexes(&self) -> Result<Arc<Indexes>> {
+        let mut turn = self.cache.index_loader.take_turn();
+        // Another reader may have loaded them meanwhile.
+        if let Some(indexes) = &*self.indexes.get() {
+            return Ok(Arc::clone(indexes));
+        }
+
+        let indexes = Arc::new(self.cache.damaged.watch(turn.run(self.reader_of(Parts::read_indexes)))?);
         self.cache.keep_metadata(&self.indexes, Arc::clone(&indexes));
         Ok(indexes)
     }
 
-    fn read_again<T>(&self, read: fn(&Parts, &dyn File, &Path) -> Result<T>) -> Result<T> {
-        let read_part = |file: Arc<dyn File>| {
-            let parts = Parts::read(&*file, &self.path, self.meta.file_bytes)?;
-            parts.check_id(&self.path, self.meta.properties.id)?;
-            read(&parts, &*file, &self.path)
-        };
-        self.cache.damaged.watch(self.file().and_then(read_part))
+    /// Returns a function that reads a part of the table again, on any thread.
+    fn reader_of<T>(
+        &self,
+        read: fn(&Parts, &dyn File, &Path) -> Result<T>,
+    ) -> impl FnOnce() -> Result<T> + use<T> {
+        let file = self.file();
+        let path = self.path.clone();
+        let file_bytes = self.meta.file_bytes;
+        let id = self.meta.properties.id;
+
+        move || {
+            let file = file?;
+            let parts = Parts::read(&*file, &path, file_bytes)?;
+            parts.check_id(&path, id)?;
+            read(&parts, &*file, &path)
+        }
     }
 
     /// Passes the entries of the key to `visit`, by descending version and then sequence, until it breaks.
@@ -340,7 +360,8 @@ impl Owner for Table {
     }
 
     fn reload_filter(&self) -> Result<()> {
-        if let (Some(slot), Some(filter)) = (&self.filter, self.read_again(Parts::read_filter)?) {
+        let filter = self.cache.damaged.watch(self.reader_of(Parts::read_filter)())?;
+        if let (Some(slot), Some(filter)) = (&self.filter, filter) {
             self.cache.keep_metadata(slot, Arc::new(filter));
         }
         Ok(())
