@@ -5,6 +5,7 @@ use super::estimate::relief;
 use super::garbage::GARBAGE_MIN;
 use super::replace::Removed;
 use super::rewrite::{Layout, Rewritten, Sink};
+use super::small_tables::small_blob_files;
 use super::state::{ChoiceInputs, TreeCompactions};
 use super::strategy::{Aim, Choice, Sizes};
 use super::throttle::Throttle;
@@ -138,7 +139,11 @@ impl Shared {
             context = CompactionContext::of(self, tree, &[])?;
         }
 
-        let victims = context.victims(&sizes);
+        let mut victims = context.victims(&sizes);
+        // A damaged value must not keep the tables around it from being merged.
+        if victims.is_empty() && self.damage_of(tree).is_none() {
+            victims = small_blob_files(&context.sources, choice.rewritten(), &sizes);
+        }
         let layout = |level| Layout {
             level,
             table_bytes: sizes.table_bytes,

@@ -1,11 +1,13 @@
 //! The number of tables of a tree whose keys are written in ascending order.
 
 use crate::settings::server_settings;
+use kvorum_engine::fs::Fs as _;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Attributes, Batch, Direction, Durability, Parts, Store, TreeSettings, View};
 use std::sync::Arc;
 
-/// Regression test: a table that overlapped no other was only moved, so each flush left a file for good.
+/// Regression test: a table that overlapped no other was only moved, so each flush left a file for good, and
+/// one more for its large values.
 #[test]
 fn the_small_tables_of_ascending_keys_are_joined() {
     const FLUSHES: u64 = 400;
@@ -22,16 +24,24 @@ fn the_small_tables_of_ascending_keys_are_joined() {
 
     for key in 0..FLUSHES {
         let mut batch = Batch::new();
-        batch.put(&tree, &key.to_be_bytes(), key + 1, b"value", Attributes::default());
+        batch.put(&tree, &key.to_be_bytes(), key + 1, &[key as u8; 5000], Attributes::default());
         store.write(batch, Durability::Synced).unwrap().wait().unwrap();
         store.flush().unwrap();
         store.compact().unwrap();
     }
     assert!(tree.stats().tables < FLUSHES / 2, "{} tables", tree.stats().tables);
+    let blob_files = fs.list("/store/blobs".as_ref()).unwrap().len() as u64;
+    assert!(blob_files < FLUSHES / 2, "{blob_files} blob files");
 
     let store = open(&fs.after_power_loss());
     let tree = store.find_tree("t").unwrap();
     let entries = tree.range(.., &View::newest(), Direction::Forward).unwrap();
     let keys: Vec<_> = entries.map(|entry| entry.unwrap().0.to_vec()).collect();
     assert_eq!(keys, (0..FLUSHES).map(u64::to_be_bytes).collect::<Vec<_>>());
+    for key in 0..FLUSHES {
+        assert_eq!(
+            tree.get(&key.to_be_bytes(), &View::newest()).unwrap().unwrap().value[..],
+            [key as u8; 5000]
+        );
+    }
 }
