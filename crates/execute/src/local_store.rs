@@ -18,6 +18,7 @@ use crate::counters::timings::Timings;
 use crate::counters::traffic::Traffic;
 use crate::counters::transactions::TransactionCounters;
 use crate::counters::work_timer::WorkTimer;
+use crate::counters::write_sizes::WriteSizes;
 use crate::evaluate::long::LongCommands;
 use crate::evaluate::{CodeRegistry, LongScripts};
 use crate::functions::Functions;
@@ -87,6 +88,7 @@ pub struct LocalStore {
     /// The bytes of the memory budget that long commands use.
     long_command_bytes: AtomicU64,
     memory_excess: MemoryExcess,
+    pub(crate) write_sizes: WriteSizes,
     /// Tracks whether this node is still the only one of its cluster (standalone) or replicates its writes.
     /// Unused without a cluster, where a node is always standalone.
     pub standalone_mode: Arc<StandaloneMode>,
@@ -145,6 +147,7 @@ impl LocalStore {
             lent_bytes: AtomicU64::new(0),
             long_command_bytes: AtomicU64::new(0),
             memory_excess: MemoryExcess::default(),
+            write_sizes: WriteSizes::new(),
             standalone_mode: Arc::default(),
             version: AtomicU16::new(found.version.max(version::OLDEST)),
             founding_version: found.version.max(found.created_at.min(settings.initial_version)),
@@ -353,7 +356,7 @@ impl LocalStore {
 
     /// Returns whether the store accepts the writes of these commands now. It accepts small ones while it refuses others.
     pub fn admits<'c>(&self, commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>) -> bool {
-        self.store.admission_of(written_bytes(commands)).is_ok()
+        self.store.admission_of(self.write_sizes.estimate(commands)).is_ok()
     }
 
     /// Returns how long the replies to a client's commands are to be delayed because flushes or compactions are behind, and
@@ -363,11 +366,13 @@ impl LocalStore {
         &self,
         commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>,
     ) -> Duration {
-        if self.store.pause_after(u64::MAX).is_zero() {
+        let is_paced = !self.store.pause_after(u64::MAX).is_zero();
+        self.write_sizes.set_paced(is_paced);
+        if !is_paced {
             return Duration::ZERO;
         }
 
-        let pause = self.store.pause_after(written_bytes(commands));
+        let pause = self.store.pause_after(self.write_sizes.estimate(commands));
         if !pause.is_zero() {
             self.store.held_back(pause);
             self.timings.stalls.note(self.clock.monotonic(), pause);
@@ -423,10 +428,4 @@ pub fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.memtable_bytes = settings.stress.then_some(32 << 10);
     store.background_threads = parts.background_threads;
     store
-}
-
-/// Estimates what commands write by the size of their arguments. If that is too low, the store's pauses become longer.
-fn written_bytes<'c>(commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>) -> u64 {
-    let writes = commands.filter(|(spec, _)| spec.is_write());
-    writes.flat_map(|(_, args)| args.words()).map(|word| word.len() as u64).sum()
 }

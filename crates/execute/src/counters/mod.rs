@@ -9,3 +9,4 @@ pub(crate) mod timings;
 pub(crate) mod traffic;
 pub(crate) mod transactions;
 pub(crate) mod work_timer;
+pub(crate) mod write_sizes;

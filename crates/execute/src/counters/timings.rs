@@ -21,7 +21,7 @@ pub struct Timings {
     pub log_syncs: Arc<DurationCounter>,
     /// The syncs of the log that are in progress.
     pub running_syncs: Arc<RunningSyncs>,
-    /// The total time for which writes were stalled because the device could not keep up.
+    /// The total time for which writes were delayed because flushes or compactions were behind.
     pub stalls: WaitTime,
     /// The replication lag of other replicas.
     pub lags: Lags,

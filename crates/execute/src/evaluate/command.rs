@@ -3,7 +3,7 @@
 
 use super::admission::Admission;
 use super::call::{Call, Pacing};
-use crate::base::limits::check_size;
+use crate::base::limits::{check_size, effects_bytes};
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
 use kvorum_catalog::NamespaceId;
@@ -77,6 +77,7 @@ impl CommandEnv<'_> {
             if let Some(namespace) = self.local.namespaces.limited(self.namespace) {
                 call.admission.admit(namespace, spec, effects)?;
             }
+            self.local.write_sizes.note(spec, args, || effects_bytes(effects));
             self.local.namespaces.note_writes(
                 self.namespace,
                 effects.as_slice().iter().filter_map(put),

@@ -22,7 +22,7 @@ pub struct NodeMetrics {
     pub commit_times: Durations,
     /// How long the device took to sync the log.
     pub log_sync_times: Durations,
-    /// The total time for which writes were stalled because the device could not keep up.
+    /// The total time for which writes were delayed because flushes or compactions were behind.
     pub stalled: Duration,
     /// How long requests waited for keys that were not in memory.
     pub disk_read_times: Durations,

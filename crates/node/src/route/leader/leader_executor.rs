@@ -197,7 +197,7 @@ impl<'n> LeaderExecutor<'n> {
     pub(crate) async fn watch(&self, keys: &[&[u8]]) -> ForwardReply {
         let mut prefetched = Prefetched::default();
         loop {
-            let tried = self.at_leader(|replica, pending_reads, turn, out| {
+            let tried = self.at_leader_to(false, |replica, pending_reads, turn, out| {
                 self.check_keys(replica, &[], keys.iter().copied())?;
                 let context = self.context(replica, pending_reads, &prefetched, turn)?;
                 let epoch = context.next.epoch();
@@ -269,7 +269,7 @@ impl<'n> LeaderExecutor<'n> {
     pub(crate) async fn held(&self, op: OpId, wanted: Holders) -> ForwardReply {
         let mut wait = self.cluster.completions.begin();
         let Some(token) = wait.token() else { return NotExecuted::Retry(Hindrance::Overloaded).answer(1) };
-        let asked = self.at_leader(|replica, _, turn, out| {
+        let asked = self.at_leader_to(false, |replica, _, turn, out| {
             replica.watch(turn.now, token, op, wanted, self.until, out);
             Ok(())
         });

@@ -123,7 +123,7 @@ impl LeaderExecutor<'_> {
         whole: ShardScan,
         gap: Option<Reservation>,
     ) -> Result<Result<ForwardReply, Contact>, NotExecuted> {
-        let looked = self.at_leader(|replica, pending_reads, turn, out| {
+        let looked = self.at_leader_to(false, |replica, pending_reads, turn, out| {
             check_shards(replica, shards)?;
             let contact =
                 replica.transactions().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.locks.contact(None);

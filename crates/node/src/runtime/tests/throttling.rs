@@ -39,7 +39,7 @@ fn write_until_refused(store: &Store) {
     }
 }
 
-/// Regression test: a leader asked its store whether a write of any size would be accepted.
+/// Regression test: a leader asked its store whether a write of any size would be accepted, even for reads.
 #[test]
 fn a_small_write_is_accepted_while_large_ones_are_refused() {
     for size in [1, 3] {
@@ -58,11 +58,16 @@ fn a_small_write_is_accepted_while_large_ones_are_refused() {
             *clock.stopped_at.lock() = Some(clock.system.monotonic());
             write_until_refused(&leader.inner.store);
 
-            let words = words(["SET k new"]);
+            let words = words(["SET k new", "DBSIZE"]);
             let requests = requests(NamespaceId::ZERO, &words);
             let replies =
                 within("it is answered", leader, leader.serve(&mut Session::new(), &requests)).await;
-            assert_eq!(replies, [Reply::Ok]);
+            assert_eq!(replies, [Reply::Ok, Reply::Integer(1)]);
+            let mut watched = kvorum_execute::Watched::default();
+            if size > 1 {
+                let watching = leader.serve_watch(NamespaceId::ZERO, &[b"k"], &mut watched);
+                within("the key is watched", leader, watching).await.unwrap();
+            }
             assert!(leader.inner.store.admission().is_err());
 
             *clock.stopped_at.lock() = None;

@@ -109,7 +109,7 @@ pub(super) const METRICS: &[Metric] = &[
     counter(
         "write_stall_seconds",
         &[],
-        "Time during which writes were stalled because the disk could not keep up",
+        "Time during which writes were delayed because flushes or compactions were behind",
         |from, to| {
             to.one(from.measures.stalled.as_secs_f64());
         },
