@@ -2,6 +2,7 @@
 import { raw } from "./bytes.js";
 import { actionColumn } from "./change.js";
 import { expiry } from "./format.js";
+import { indented } from "./json.js";
 import { PAGE_ROWS, usePages } from "./paging.js";
 import { SearchInput, Table } from "./parts.js";
 import { Text } from "./text.js";
@@ -11,6 +12,8 @@ import { html, useState } from "./vendor/htm/standalone.module.js";
 
 /** Longer elements are truncated. */
 const SHOWN = 2000;
+/** Longer elements are not parsed, because a page has hundreds of them. */
+const JSON_LENGTH_MAX = 50_000;
 /** The number of elements that a search reads per request. */
 const SEARCHED_ROWS = 500;
 
@@ -25,9 +28,15 @@ function contains(cell, search) {
   });
 }
 
+/** Returns the indented form of a value that is a JSON document, or null. @param {unknown} value */
+const jsonOf = (value) => (typeof value === "string" && value.length <= JSON_LENGTH_MAX ? indented(value) : null);
+
 /** Renders a value, or the fields of a stream entry. Short values never wrap. @param {any} cell @returns {unknown} */
-function shown(cell) {
-  if (Array.isArray(cell)) return cell.map(([field, value]) => html`<div>${shown(field)} = ${shown(value)}</div>`);
+function shown(cell, formatsJson = false) {
+  if (Array.isArray(cell)) return cell.map(([field, value]) => html`<div>${shown(field)} = ${shown(value, formatsJson)}</div>`);
+
+  const json = formatsJson ? jsonOf(cell) : null;
+  if (json !== null) return html`<pre class="value" tabindex="0"><${Text} of=${json} lines=${true} limit=${SHOWN} /></pre>`;
   return html`<span class=${String(cell.base64 ?? cell).length > 32 ? "long" : "short"}><${Text} of=${cell} limit=${SHOWN} /></span>`;
 }
 
@@ -35,6 +44,7 @@ function shown(cell) {
 export function Elements({ namespace, found, type, propose }) {
   const [search, setSearch] = useState("");
   const [isDown, setDown] = useState(false);
+  const [formatsJson, formatJson] = useState(true);
   const { key, version } = found;
   const pages = usePages(async (from) => {
     const { rows, next } = await type.page(namespace, found, from, search ? SEARCHED_ROWS : PAGE_ROWS, isDown);
@@ -42,7 +52,8 @@ export function Elements({ namespace, found, type, propose }) {
     return { rows: matches.map((cells) => ({ cells, version })), next };
   }, [search, isDown], found);
   /** @type {import("./parts.js").Column<Row>[]} */
-  const columns = type.columns.map((title, at) => ({ title, cell: (row) => shown(row.cells[at]) }));
+  const columns = type.columns.map((title, at) => ({ title, cell: (row) => shown(row.cells[at], formatsJson) }));
+  const hasJson = pages.rows.some((row) => row.cells.flat(2).some(jsonOf));
   // The third cell of a hash field is its time to live in seconds.
   if (pages.rows.some((row) => row.cells[2] >= 0)) columns.push({ title: "expires", end: true, cell: ({ cells }) => (cells[2] < 0 ? "" : expiry(cells[2] * 1000)) });
   /** @param {Row} row */
@@ -56,6 +67,7 @@ export function Elements({ namespace, found, type, propose }) {
   return html`<div class="buttons search">
       <${SearchInput} label="Find" name="find" value=${search} onChange=${setSearch} />
       ${type.isOrdered && html`<label><input type="checkbox" checked=${isDown} onChange=${() => setDown(!isDown)} /> Descending</label>`}
+      ${hasJson && html`<label><input type="checkbox" checked=${formatsJson} onChange=${() => formatJson(!formatsJson)} /> Format JSON</label>`}
       ${propose && html`<button type="button" class="main" onClick=${() => propose({ ...type.add(key), title: "Add element", version })}>Add …</button>`}
     </div>
     <div class="elements"><${Table} name="Elements" columns=${[...columns, ...actionColumn(propose, actions)]} rows=${pages.rows} empty=${pages.emptyText("No elements found.")} /></div>

@@ -4,20 +4,18 @@ import { query } from "./data.js";
 import { time } from "./format.js";
 import { PAGE_ROWS, usePages } from "./paging.js";
 import { SearchInput, Table, Tabs } from "./parts.js";
-import { withDetails, withValues } from "./past.js";
+import { recentChanges, timeAt } from "./recent.js";
 import { link, replace, word } from "./route.js";
 import { patternOf } from "./search.js";
 import { eventOf, summary } from "./summary.js";
 import { Text } from "./text.js";
-import { pairs } from "./types.js";
 import { html } from "./vendor/htm/standalone.module.js";
+import { IfHistory } from "./versions.js";
 
 /** @typedef {import("./past.js").KeyChange} KeyChange */
 /** @typedef {{ namespace: string, prefix: string, moment: string }} Place */
 
 const VIEWS = { all: "All changes", deleted: "Deleted keys", past: "Keys as of a time" };
-/** The most requests for one page of rows. */
-const REQUESTS_MAX = 20;
 
 /** Returns the time in a form that `ASOF` takes. A time of day is that of the browser. @param {Place} place */
 function timeOf({ moment }) {
@@ -26,39 +24,20 @@ function timeOf({ moment }) {
   return Number.isNaN(ms) ? moment : String(ms);
 }
 
-/** @param {Place} place @param {boolean} onlyDeleted @param {string | null} cursor */
-async function changes(place, onlyDeleted, cursor) {
-  /** @param {string[]} from */
-  const read = (from) => withDetails(place.namespace, ["CHANGES", ...from, "PREFIX", place.prefix, "COUNT", onlyDeleted ? 1000 : PAGE_ROWS]);
-  // A history that is younger than the time is shown from its beginning.
-  const first = () => read(["SINCE", timeOf(place)]).catch((error) => (error.message.includes("HISTORYGONE") ? read(["0"]) : Promise.reject(error)));
-  /** @type {KeyChange[]} */
-  const rows = [];
-  let next = cursor;
-  for (let requests = 0; requests < REQUESTS_MAX && rows.length < PAGE_ROWS; requests += 1) {
-    const [end, page] = await (next ? read([next]) : first());
-    const found = page.map((/** @type {any[]} */ fields) => Object.fromEntries(pairs(fields)));
-    rows.push(...found.filter((/** @type {KeyChange} */ row) => !onlyDeleted || row.event !== "write"));
-    if (end === next) break;
-    next = end;
-  }
-  return { rows: await withValues(place.namespace, rows), next };
-}
-
 /** @param {Place} place @param {string | null} position the Unix milliseconds of the first page, and the cursor of `SCAN` */
 async function pastKeys(place, position) {
   // A time such as -10m would move from page to page, so the first page fixes it.
-  const resolve = async () => String(await query(place.namespace, ["EVAL_RO", "local t = redis.call('TIME') return t[1] * 1000 + math.floor(t[2] / 1000)", 0], timeOf(place)));
-  const [at = "", cursor = ""] = position?.split(" ") ?? [await resolve(), "0"];
+  const [at = "", cursor = ""] = position?.split(" ") ?? [String(await timeAt(place.namespace, timeOf(place))), "0"];
   const [next, keys] = await query(place.namespace, ["SCAN", cursor, "MATCH", patternOf(place.prefix), "COUNT", PAGE_ROWS], at);
   return { rows: keys.map((/** @type {KeyChange["key"]} */ key) => ({ key, event: "write", cursor: at })), next: next === "0" ? null : `${at} ${next}` };
 }
 
 /** @param {{ params: import("./route.js").Params }} props */
-export function Feed({ params }) {
+function Views({ params }) {
   const place = { namespace: word(params, "ns", "0"), prefix: word(params, "prefix"), moment: word(params, "time", "-10m") };
   const view = word(params, "view", "all");
-  const pages = usePages((from) => (view === "past" ? pastKeys(place, from) : changes(place, view === "deleted", from)), [view, ...Object.values(place)], null);
+  const filter = { namespace: place.namespace, prefix: place.prefix, since: timeOf(place), onlyDeleted: view === "deleted" };
+  const pages = usePages((from) => (view === "past" ? pastKeys(place, from) : recentChanges(filter, from)), [view, ...Object.values(place)], null);
   /** @param {string} name */
   const set = (name) => (/** @type {string} */ text) => replace(link("changes", { ...params, [name]: text }));
   /** @type {import("./parts.js").Column<KeyChange>} */
@@ -68,11 +47,13 @@ export function Feed({ params }) {
   };
   /** @type {import("./parts.js").Column<KeyChange>[]} */
   const columns = [{ title: "Time", cell: (row) => time(row.time ?? 0) }, { title: "Event", cell: eventOf }, key, ...(view === "all" ? [{ title: "Change", cell: summary }] : [])];
-  return html`<h1>Changes</h1>
-    <${Tabs} label="Views" tabs=${Object.entries(VIEWS).map(([to, name]) => ({ name, to: link("changes", { ...params, view: to }), isHere: to === view }))} />
+  return html`<${Tabs} label="Views" tabs=${Object.entries(VIEWS).map(([to, name]) => ({ name, to: link("changes", { ...params, view: to }), isHere: to === view }))} />
     <form class="search" role="search" onSubmit=${(/** @type {Event} */ event) => event.preventDefault()}>
       <${SearchInput} label=${`${view === "past" ? "As of" : "Since"}, such as -10m or 14:00`} name="time" value=${place.moment} onChange=${set("time")} />
       <${SearchInput} label="Prefix" name="prefix" value=${place.prefix} onChange=${set("prefix")} />
     </form>
     <${Table} name="Feed" columns=${view === "past" ? [key] : columns} rows=${pages.rows} empty=${pages.emptyText("There are none.")} />${pages.footer}`;
 }
+
+/** @param {{ params: import("./route.js").Params }} props */
+export const Feed = ({ params }) => html`<h1>Changes</h1><${IfHistory} namespace=${word(params, "ns", "0")}><${Views} params=${params} /></${IfHistory}>`;

@@ -1,8 +1,10 @@
 // Pretty-prints JSON. Tokens are copied verbatim, so that numbers beyond 2^53 keep their digits.
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
+/** The indentation of deeper documents would take memory by the square of their length. */
+const DEPTH_MAX = 64;
 
-/** Returns the indented text; null if it is not a JSON object or array.
+/** Returns the indented text; null if it is not a JSON object or array, or is nested too deeply.
  * @param {string} text
  */
 export function indented(text) {
@@ -20,6 +22,7 @@ export function indented(text) {
     const isEmpty = (token === "{" && tokens[at + 1] === "}") || (token === "[" && tokens[at + 1] === "]");
     if (token === "{" || token === "[") {
       depth += 1;
+      if (depth > DEPTH_MAX) return null;
       parts.push(token, isEmpty ? "" : line());
     } else if (token === "}" || token === "]") {
       depth -= 1;

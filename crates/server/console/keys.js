@@ -102,6 +102,7 @@ export function Keys({ status, params }) {
   return html`<h1 class="unseen">Keys</h1>
     <${Search} params=${params} prefix=${prefix} delimiter=${delimiter} names=${(names ?? []).toSorted((one, other) => Number(isUnused(status, one)) - Number(isUnused(status, other)))} />
     <div class="title"><${Path} params=${params} prefix=${prefix} delimiter=${delimiter} />
+      <a class="space" href=${link("space", { ns: params.ns, prefix, delimiter: params.delimiter })}>What takes the space?</a>
       ${isUnlocked && html`<span class="buttons"><a class="button" href=${link("keys", { ...params, key: null, new: prefix, history: null })}>New key</a>${prefix !== "" && !isFiltered && html`<button type="button" class="danger" onClick=${() => erase(true)}>Delete prefix …</button>`}</span>`}
     </div>
     <div class=${key !== null || isNew ? "split" : ""}>

@@ -13,6 +13,7 @@ import { Notice, Trouble } from "./parts.js";
 import { Prompt } from "./prompt.js";
 import { link, useRoute, word } from "./route.js";
 import { begin, session } from "./session.js";
+import { Space } from "./space.js";
 import { nodesOf } from "./status.js";
 import { Deletions } from "./undo.js";
 import { html, render, useEffect, useRef } from "./vendor/htm/standalone.module.js";
@@ -23,13 +24,14 @@ import { html, render, useEffect, useRef } from "./vendor/htm/standalone.module.
 const EVERY_SECONDS = 2;
 
 /** Pages that need no status, so that users without permission to read it can still work with keys. */
-const FREE = ["keys", "changes", "activity", "prompt"];
+const FREE = ["keys", "space", "changes", "activity", "prompt"];
 
 const PAGES = new Map([
   ["overview", { name: "Overview", Page: Overview }],
   ["nodes", { name: "Nodes", Page: Nodes }],
   ["namespaces", { name: "Namespaces", Page: Namespaces }],
   ["keys", { name: "Keys", Page: Keys }],
+  ["space", { name: "Space", Page: Space }],
   ["changes", { name: "Changes", Page: Feed }],
   ["activity", { name: "Activity", Page: Activity }],
   ["prompt", { name: "Prompt", Page: Prompt }],

@@ -57,20 +57,34 @@ function useOf(status, name) {
  */
 export const isUnused = (status, name) => /^([1-9]\d*|entity)$/.test(name) && !(status && useOf(status, name).keys);
 
-/** @param {(name: string) => Use} use @returns {import("./parts.js").Column<Namespace>[]} */
-const columns = (use) => [
+/** The number of replicas with `replication default`, if the cluster has that many nodes. */
+const REPLICAS_DEFAULT = 3;
+
+/** Returns the value of a setting that is in effect. @param {Status} status @param {Namespace} namespace @param {string} name */
+function effective(status, namespace, name) {
+  if (namespace[name] !== "default") return String(namespace[name]);
+
+  const nodes = nodesOf(status);
+  // Each node has its own default durability.
+  const durabilities = new Set(nodes.flatMap(({ told }) => told.durability ?? []));
+  const value = name === "durability" ? [...durabilities].join(" or ") : Math.min(REPLICAS_DEFAULT, nodes.length);
+  return `${value} (default)`;
+}
+
+/** @param {Status} status @param {(name: string) => Use} use @returns {import("./parts.js").Column<Namespace>[]} */
+const columns = (status, use) => [
   { title: "Name", cell: (row) => html`<a href=${link("namespaces", { ns: row.name })}>${row.name}</a>`, by: (row) => row.name },
   { title: "Mode", cell: (row) => row.mode, by: (row) => row.mode },
   { title: "Shards", end: true, cell: (row) => count(row.shards), by: (row) => row.shards },
-  { title: "Replicas", end: true, cell: (row) => row.replication, by: (row) => row.replication },
+  { title: "Replicas", end: true, cell: (row) => effective(status, row, "replication"), by: (row) => effective(status, row, "replication") },
   { title: "Keys", end: true, cell: (row) => count(use(row.name).keys), by: (row) => use(row.name).keys },
   { title: "On disk", end: true, cell: (row) => size(use(row.name).bytes), by: (row) => use(row.name).bytes },
   { title: "Commands/s", end: true, cell: (row) => rate(use(row.name).rate), by: (row) => use(row.name).rate },
   { title: "", cell: (row) => html`<a href=${link("keys", { ns: row.name })} aria-label=${`Keys of ${row.name}`}>keys</a>` },
 ];
 
-/** A setting that can be edited in place. @param {{ namespace: Namespace, name: string, onChange: () => void }} props */
-function Setting({ namespace, name, onChange }) {
+/** A setting that can be edited in place. @param {{ status: Status, namespace: Namespace, name: string, onChange: () => void }} props */
+function Setting({ status, namespace, name, onChange }) {
   const { isUnlocked } = session.use();
   const [isEdited, edit] = useState(false);
   const { note, words } = SETTINGS.get(name) ?? { note: "" };
@@ -95,7 +109,7 @@ function Setting({ namespace, name, onChange }) {
   return html`<div><dt>${name}</dt><dd>${
     isEdited
       ? html`<${Form} label="Save" act=${save} onCancel=${() => edit(false)}>${field} <small>${note}</small></${Form}>`
-      : html`${value} ${isUnlocked && html`<button type="button" class="plain" aria-label=${`Change ${name}`} onClick=${() => edit(true)}>change</button>`}`
+      : html`${effective(status, namespace, name)} ${isUnlocked && html`<button type="button" class="plain" aria-label=${`Change ${name}`} onClick=${() => edit(true)}>change</button>`}`
   }${
     asked.loss &&
     html`<${Confirmation} title=${`Set ${name} to ${asked.wanted}`} name=${namespace.name} label="Change" act=${() => store(asked.wanted)} onClose=${dismiss}>
@@ -130,7 +144,7 @@ function One({ namespace, status, params, onChange }) {
   const overloaded = (status.cluster?.planner.overloaded ?? []).filter((group) => group.namespace === namespace.name);
   return html`<section>
     <h2>${namespace.name} <small>${namespace.mode}, ${count(namespace.shards)} shards</small></h2>
-    <dl class="facts">${[...SETTINGS.keys()].filter((name) => name in namespace).map((name) => html`<${Setting} key=${name} namespace=${namespace} name=${name} onChange=${onChange} />`)}</dl>
+    <dl class="facts">${[...SETTINGS.keys()].filter((name) => name in namespace).map((name) => html`<${Setting} key=${name} status=${status} namespace=${namespace} name=${name} onChange=${onChange} />`)}</dl>
     <${Usage} namespace=${namespace} status=${status} />
     ${overloaded.map(({ group, advice }) => html`<p key=${group} class="notice warn">The group ${group} is overloaded, but ${advice}.</p>`)}
     ${groups.length > 0 && html`<${Groups} groups=${groups} />`}
@@ -177,7 +191,7 @@ export function Namespaces({ status, params }) {
   const rows = [...(data ?? []).filter((one) => !unused.includes(one)), ...unused.filter((one) => showsUnused || one === chosen)];
   return html`<div class="title"><h1>Namespaces</h1>${isUnlocked && html`<button type="button" onClick=${() => make(true)}>New namespace …</button>`}</div>
     <${Trouble} of=${error} />
-    ${data && html`<${Table} name="Namespaces" columns=${columns((name) => useOf(status, name))} rows=${rows} id=${(/** @type {Namespace} */ row) => row.name} isChosen=${(/** @type {Namespace} */ row) => row === chosen} />`}
+    ${data && html`<${Table} name="Namespaces" columns=${columns(status, (name) => useOf(status, name))} rows=${rows} id=${(/** @type {Namespace} */ row) => row.name} isChosen=${(/** @type {Namespace} */ row) => row === chosen} />`}
     ${unused.length > 0 && html`<p><button type="button" class="plain" onClick=${() => showUnused(!showsUnused)}>${showsUnused ? "hide" : "show"} empty built-in namespaces (${unused.length})</button></p>`}
     <${Standbys} links=${status.standbys} />
     ${chosen && html`<${One} key=${chosen.name} namespace=${chosen} status=${status} params=${params} onChange=${refresh} />`}

@@ -7,6 +7,7 @@ import { Notice, State, Table } from "./parts.js";
 import { link } from "./route.js";
 import { highest, nodesOf, sum } from "./status.js";
 import { html } from "./vendor/htm/standalone.module.js";
+import { isEmpty, Welcome } from "./welcome.js";
 
 /** @typedef {import("./status.js").Status} Status */
 /** @typedef {import("./status.js").NodeRow} NodeRow */
@@ -83,6 +84,7 @@ export function Overview({ status, params }) {
   const rows = nodesOf(status);
   return html`<h1 class="unseen">Overview</h1>
     <${Problems} status=${status} />
+    ${isEmpty(status) && html`<${Welcome} port=${status.resp_port} />`}
     <${Tiles} rows=${rows} />
     <${Charts} params=${params} />
     <h2>Nodes</h2>

@@ -58,6 +58,7 @@
  * @property {string} [error] why the node did not respond; the other fields are then absent
  * @property {string} [version]
  * @property {boolean} [ready]
+ * @property {string} [durability]
  * @property {Figure} [uptime_seconds]
  * @property {Record<string, Figure>} [rates]
  * @property {Record<string, Percentiles>} [latencies]
@@ -69,7 +70,7 @@
  * @property {Link[]} [standbys]
  * @property {Problem[]} [problems]
  */
-/** @typedef {NodeStatus & { mode: string, time: number, cluster?: Cluster, nodes?: NodeStatus[] }} Status */
+/** @typedef {NodeStatus & { mode: string, resp_port: number, time: number, cluster?: Cluster, nodes?: NodeStatus[] }} Status */
 /** @typedef {{ name: string, told: NodeStatus, known: ClusterNode | null, state: string, kind: "good" | "warn" | "bad", isHere: boolean }} NodeRow */
 
 /** The display name of a standalone node. */

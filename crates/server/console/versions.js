@@ -88,11 +88,13 @@ function Changes(props) {
   return html`<${Table} name="Changes" columns=${columns} rows=${pages.rows} empty=${pages.emptyText("The history has no changes of this key. Older changes are no longer kept.")} />${pages.footer}`;
 }
 
-/** The parameter `history` is `all` for the list of changes, or the cursor of one of them. @param {Props} props */
-export function Versions(props) {
-  const { namespace } = props;
+/** Shows its children if the namespace keeps a history, and otherwise how to start one. @param {{ namespace: string, children?: unknown }} props */
+export function IfHistory({ namespace, children }) {
   // A user who may not read the settings may still read the history.
-  const { data } = useLive(async () => ({ isKept: await hasHistory(namespace).catch(() => true) }), 0, []);
+  const { data } = useLive(async () => ({ isKept: await hasHistory(namespace).catch(() => true) }), 0, [namespace]);
   if (!data) return null;
-  return data.isKept ? html`<${Changes} ...${props} />` : html`<${Notice}>This namespace keeps no history. In a strong namespace, the <a href=${link("namespaces", { ns: namespace })}>setting <code>history</code></a> keeps earlier values from then on.</${Notice}>`;
+  return data.isKept ? children : html`<${Notice}>This namespace keeps no history. In a strong namespace, the <a href=${link("namespaces", { ns: namespace })}>setting <code>history</code></a> keeps earlier values from then on.</${Notice}>`;
 }
+
+/** The parameter `history` is `all` for the list of changes, or the cursor of one of them. @param {Props} props */
+export const Versions = (props) => html`<${IfHistory} namespace=${props.namespace}><${Changes} ...${props} /></${IfHistory}>`;

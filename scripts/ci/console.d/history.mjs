@@ -123,7 +123,7 @@ async function feed(keys) {
   const shows = (/** @type {string} */ title, /** @type {string[]} */ expected) =>
     until(`the feed shows ${expected}`, async () => (await page.locator(`td[data-title="${title}"]`).allInnerTexts()).map((text) => text.trim()).join("|") === expected.join("|"));
   await keys.go(`changes?ns=${DATABASE}&prefix=f%3A`);
-  await shows("Change", ["new: HSET apples 3 HSET pears 1", `HSET apples ${MARKUP}`, "a note", ""]);
+  await shows("Change", ["", "a note", `HSET apples ${MARKUP}`, "new: HSET apples 3 HSET pears 1"]);
   await keys.inspect("feed");
   await page.click("text=Deleted keys");
   await shows("Key", ["f:note"]);

@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from "node:util";
 import { barriers, foreign, launch, show, tab, timed } from "./browser.mjs";
 import { charts } from "./charts.mjs";
 import { collections } from "./collections.mjs";
+import { firstSteps } from "./first-steps.mjs";
 import { history } from "./history.mjs";
 import { HOSTILE, spread, walk } from "./hostile.mjs";
 import { lightLoad, p99 } from "./light.mjs";
@@ -57,6 +58,7 @@ const PAGES = {
   keys: "keys?prefix=user%3A1%3A",
   key: "keys?prefix=user%3A1%3A&key=user%3A1%3Aprofile",
   hash: "keys?key=cart",
+  space: "space",
   slow: "activity?view=slow",
   hot: "activity?view=hot",
   clients: "activity?view=clients",
@@ -476,7 +478,7 @@ const isWanted = (group) => groups.includes(group) || (groups.length === 0 && !B
 
 /** The groups that need a cluster. */
 const TOGETHER = { cost, looks, charts, injection, editing, collections, history, summaries, prompt, groups: replicaGroups, faults };
-const ALONE = { login, version, many, load };
+const ALONE = { first: (browser) => firstSteps(browser, check, folder), login, version, many, load };
 
 let browser;
 try {

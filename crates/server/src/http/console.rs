@@ -83,6 +83,10 @@ static FILES: &[File] = files! {
     "feed.js"
     "standbys.js"
     "summary.js"
+    "recent.js"
+    "space.js"
+    "space-count.js"
+    "welcome.js"
     "vendor/htm/standalone.module.js"
     "vendor/uplot/uPlot.iife.min.js"
     "vendor/uplot/uPlot.min.css"
@@ -173,7 +177,7 @@ mod tests {
 
     /// The size limit for all files together, because a browser loads them all at once, even on a slow
     /// connection.
-    const BYTES_MAX: usize = 300 << 10;
+    const BYTES_MAX: usize = 320 << 10;
 
     /// The hashes of the libraries as published on npm (htm 3.1.1 with Preact, uPlot 1.6.32), to detect
     /// modifications.

@@ -56,6 +56,7 @@ pub(crate) fn own(shared: &Shared) -> Value {
         "node": node.name(),
         "version": env!("CARGO_PKG_VERSION"),
         "mode": if node.is_standalone() { "standalone" } else { "replicated" },
+        "resp_port": settings.resp.port(),
         "time": node.now_ms(),
         "ready": !shared.shutdown.is_imminent()
             && !problems.iter().any(Problem::is_unready),
