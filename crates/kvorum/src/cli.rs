@@ -4,6 +4,7 @@ use crate::backup::{
     BUCKET_SETTINGS, NAMESPACE_SETTINGS, READING_SETTINGS, at_flag, backup_command, restore_command,
 };
 use crate::bench;
+use crate::help;
 use crate::maintenance::Maintenance;
 use crate::namespaces::Action;
 use crate::nodes::NodeCommand;
@@ -13,6 +14,7 @@ use crate::settings::{CONFIG_VARIABLE, Sources, TABLE, redis_advice};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
 use clap_complete::Shell;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -24,6 +26,10 @@ const OVER_HTTP: [&str; 7] =
 pub(crate) enum Command {
     /// Run a node.
     Serve(Sources),
+    /// Run a node with the arguments of `redis-server`.
+    RedisServer(Vec<String>),
+    /// Print a help text or a version.
+    Print(String),
     /// Show the effective settings.
     PrintConfig(Sources),
     /// Take a backup of a running node.
@@ -77,6 +83,34 @@ impl RecoveryMode {
 
 /// Parses the command line and the environment. Exits with a message if they are invalid.
 pub(crate) fn parse() -> Command {
+    let mut arguments = std::env::args_os();
+    let path = PathBuf::from(arguments.next().unwrap_or_default());
+    let arguments: Vec<_> = arguments.collect();
+
+    match (path.file_name().and_then(OsStr::to_str), &arguments[..]) {
+        (Some("redis-server" | "valkey-server"), all) => redis_server_command(all),
+        (Some("redis-cli" | "valkey-cli"), all) => redis_cli_command(all),
+        (_, [first, rest @ ..]) if first == "redis-server" => redis_server_command(rest),
+        (_, [only]) if only == "-h" => Command::Print(help::OVERVIEW.to_owned()),
+        _ => own_command(),
+    }
+}
+
+fn redis_server_command(arguments: &[OsString]) -> Command {
+    let arguments: Option<Vec<_>> = arguments.iter().map(|word| word.to_str().map(str::to_owned)).collect();
+    let arguments = arguments.unwrap_or_else(|| clap::Error::new(ErrorKind::InvalidUtf8).exit());
+    crate::redis_server::information(&arguments).map_or(Command::RedisServer(arguments), Command::Print)
+}
+
+/// This reads neither the settings file nor the variables `KVORUM_…`.
+fn redis_cli_command(arguments: &[OsString]) -> Command {
+    let matches = prompt::redis_cli_command().try_get_matches_from(arguments);
+    let matches = matches.unwrap_or_else(|error| without_login(error).exit());
+    let sources = Sources { flags: sources(&matches).flags, ..Sources::default() };
+    Command::Prompt { sources, matches: Box::new(matches) }
+}
+
+fn own_command() -> Command {
     let matches =
         program().try_get_matches().unwrap_or_else(|error| with_redis_advice(without_login(error)).exit());
     match matches.subcommand() {
@@ -149,10 +183,10 @@ fn with_redis_advice(error: clap::Error) -> clap::Error {
     {
         return error;
     }
-    let is_file = argument.ends_with(".conf") || argument.ends_with(".toml");
     let advice = match argument.strip_prefix("--") {
         Some(flag) => redis_advice(flag, |setting| format!("--{}", setting.flag())),
-        None => is_file.then(|| format!("use --config {argument}")),
+        None if argument.ends_with(".conf") => Some(format!("run `kvorum redis-server {argument}`")),
+        None => argument.ends_with(".toml").then(|| format!("use --config {argument}")),
     };
     let Some(advice) = advice else { return error };
     program().error(ErrorKind::UnknownArgument, format!("unexpected argument '{argument}'; {advice}"))
@@ -223,6 +257,7 @@ pub(crate) fn program() -> clap::Command {
         .args_override_self(true)
         .args_conflicts_with_subcommands(true)
         .subcommand(serve)
+        .subcommand(redis_server_subcommand())
         .subcommand(config)
         .subcommands([backup, restore, check, load])
         .subcommand(prompt::command().args(flags_of(&["resp", "requirepass", "requirepass_file"])).args_override_self(true))
@@ -231,6 +266,19 @@ pub(crate) fn program() -> clap::Command {
         .subcommands(crate::transfer::commands(flags_of))
         .subcommands(cluster_subcommands())
         .subcommands(packaging_subcommands())
+}
+
+/// This definition only serves the help, because the arguments follow the rules of Redis.
+fn redis_server_subcommand() -> clap::Command {
+    clap::Command::new("redis-server")
+        .about("Run a node with the command line, the redis.conf and the data files of Redis")
+        .arg(Arg::new("file").value_name("FILE").help("Configuration file of Redis"))
+        .arg(
+            Arg::new("directives")
+                .value_name("--DIRECTIVE ARGUMENT")
+                .num_args(0..)
+                .help("Directives that override the file, such as --port 6380"),
+        )
 }
 
 /// The subcommands used to package the program.
@@ -302,7 +350,7 @@ fn flags_of(names: &[&str]) -> Vec<Arg> {
         };
         flag.help(format!("Address of the node's {interface}, instead of --server [default: 127.0.0.1:{port}] [env: {variable}]"))
     };
-    flags().into_iter().filter(wanted).map(for_client).collect()
+    flags().into_iter().filter(wanted).map(|flag| for_client(flag.help_heading(None))).collect()
 }
 
 fn flags() -> Vec<Arg> {
@@ -317,6 +365,8 @@ fn flags() -> Vec<Arg> {
         let flag = Arg::new(setting.name).long(clap::builder::Str::from(setting.flag()));
         let flag =
             flag.value_name(setting.value).help(help).hide(setting.help.starts_with("For tests only."));
+        let flag = flag.help_heading(help::heading_of(setting.name));
+        let flag = flag.allow_hyphen_values(setting.is_secret());
         // A flag without a value means yes.
         if setting.value == "yes|no" { flag.num_args(0..=1).default_missing_value("yes") } else { flag }
     });
@@ -340,6 +390,24 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         super::program().debug_assert();
+    }
+
+    #[test]
+    fn the_overview_fits_a_screen_and_names_all_subcommands() {
+        let overview = crate::help::OVERVIEW;
+        assert!(overview.lines().count() < 24);
+
+        let listed: Vec<_> = overview.split_once("Subcommands:").unwrap().1.split([' ', ',', '\n']).collect();
+        for subcommand in super::program().get_subcommands() {
+            assert!(listed.contains(&subcommand.get_name()), "{subcommand}");
+        }
+    }
+
+    #[test]
+    fn every_listed_setting_is_in_a_group() {
+        for flag in super::flags().iter().skip(1).filter(|flag| !flag.is_hide_set()) {
+            assert!(flag.get_help_heading().is_some(), "{}", flag.get_id());
+        }
     }
 
     #[test]

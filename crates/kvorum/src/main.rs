@@ -10,6 +10,7 @@ mod check;
 mod cli;
 mod cluster;
 mod diagnose;
+mod help;
 #[cfg(target_os = "linux")]
 mod huge_pages;
 mod locate;
@@ -27,6 +28,8 @@ mod probe;
 mod prompt;
 mod reach;
 mod ready;
+mod redis_files;
+mod redis_server;
 mod reload;
 mod rewrite;
 mod serve;
@@ -48,15 +51,17 @@ fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     huge_pages::restrict();
     let command = cli::parse();
-    if !matches!(
-        command,
-        cli::Command::Serve(_) | cli::Command::Playground { .. } | cli::Command::Transfer { .. }
-    ) {
-        // Let `kvorum … | head -1` exit quietly. Registering cannot fail, because `SIGPIPE` can be caught.
-        let _ = signal_hook::flag::register_conditional_default(SIGPIPE, Arc::new(AtomicBool::new(true)));
-    }
+    exit_on_closed_pipe(&command);
+
     let outcome = match command {
-        cli::Command::Serve(sources) => load(&sources).and_then(|settings| serve::serve(&settings, sources)),
+        cli::Command::Serve(sources) => {
+            load(&sources).and_then(|settings| serve::serve(&settings, sources, None))
+        }
+        cli::Command::RedisServer(arguments) => serve_as_redis(&arguments),
+        cli::Command::Print(text) => {
+            tell!("{text}\n");
+            Ok(())
+        }
         cli::Command::Backup { sources, matches } => {
             locate::over_http(&sources).and_then(|settings| backup::backup(&settings, &matches))
         }
@@ -109,8 +114,28 @@ fn main() -> ExitCode {
     finish(outcome)
 }
 
+fn exit_on_closed_pipe(command: &cli::Command) {
+    if !matches!(
+        command,
+        cli::Command::Serve(_)
+            | cli::Command::RedisServer(_)
+            | cli::Command::Playground { .. }
+            | cli::Command::Transfer { .. }
+    ) {
+        // Let `kvorum … | head -1` exit quietly. Registering cannot fail, because `SIGPIPE` can be caught.
+        let _ = signal_hook::flag::register_conditional_default(SIGPIPE, Arc::new(AtomicBool::new(true)));
+    }
+}
+
+fn serve_as_redis(arguments: &[String]) -> Result<(), String> {
+    let (mut redis, sources) = redis_server::RedisServer::prepare(arguments)?;
+    serve::serve(&load(&sources)?, sources, Some(&mut redis))
+}
+
 fn finish(outcome: Result<(), String>) -> ExitCode {
-    if let (Err(problem), Some(log::Format::Json)) = (&outcome, log::format()) {
+    if let Err(problem) = &outcome
+        && (log::format() == Some(log::Format::Json) || log::has_file())
+    {
         log::tell(tracing::Level::ERROR, "failed", problem.clone());
     }
     log::flush();

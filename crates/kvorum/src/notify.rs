@@ -8,6 +8,10 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// The environment variable in which systemd passes the path of its notification socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
 
+pub(crate) fn has_service_manager() -> bool {
+    std::env::var_os(SOCKET).is_some_and(|socket| !socket.is_empty())
+}
+
 /// Sends one datagram, if a service manager has started the program.
 pub(crate) fn ready() {
     let Some(socket) = std::env::var_os(SOCKET).filter(|socket| !socket.is_empty()) else { return };

@@ -2,11 +2,13 @@
 
 use crate::address::split;
 use crate::backup::Schedule;
+use crate::redis_files::RedisFiles;
+use crate::redis_server::RedisServer;
 use crate::settings::{Settings, Sources};
 use crate::start_lines::StartLines;
 use crate::{allocator, certificates, cluster, log, notify, open_files, probe, reload, rewrite};
 use kvorum_node::{Node, NodeSettings};
-use kvorum_server::{BindError, Server, ServerSettings, ShutdownHandle};
+use kvorum_server::{BindError, Bound, Server, ServerSettings, ShutdownHandle};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::io::IsTerminal as _;
@@ -23,38 +25,39 @@ const EXIT_INTERRUPTED: i32 = 130;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
 /// Runs a node until it is stopped. Listeners are bound before anything is written, so that a port in use
-/// leaves no directory behind.
-pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String> {
+/// leaves no directory behind. `redis` is given if the node runs in the place of `redis-server`.
+pub(crate) fn serve(
+    settings: &Settings,
+    sources: Sources,
+    redis: Option<&mut RedisServer>,
+) -> Result<(), String> {
     #[expect(clippy::disallowed_methods, reason = "used only to report how long startup took")]
     let began = Instant::now();
+    allocator::set_budget(settings.memory_bytes());
     log::start(settings.log, settings.log_format);
     // `SIGHUP` must not kill the process, even before the reload handler is installed.
     signal_hook::flag::register(SIGHUP, Arc::default())
         .map_err(|error| format!("cannot listen for signals: {error}"))?;
     let running = stop_after(Duration::from_secs(settings.shutdown_delay_seconds as u64))?;
-    let server = server_settings(settings)?;
+
+    let server = server_settings(settings, redis.as_deref())?;
     let certificates = certificates::for_clients(settings)?;
     let schedule = Schedule::of(&settings.backup)?;
-    let mut bound = Server::bind(&server).map_err(|error| explain_bind(&error))?;
-    if let Some(path) = &settings.unix_socket {
-        let listening = bound.listen_on_unix_socket(path, settings.unix_socket_permissions);
-        listening.map_err(|error| format!("cannot listen on {}: {error}", path.display()))?;
-    }
+    let bound = bind(settings, &server, redis.as_deref())?;
     bound.live_settings().log_with(log::set_level);
+
     let mut node = node_settings(settings);
-    allocator::set_budget(node.memory_bytes);
     node.resident_bytes = Some(kvorum_server::resident_bytes);
     node.configuration_files.extend(sources.file.clone());
     node.cluster = cluster::cluster(settings, &bound)?;
     if let Some(cluster) = &node.cluster {
         log::name_node(&cluster.name);
     }
-    crate::transfer::warn_of_redis_files(&settings.data);
     let part = node.cluster.clone();
-    crate::backup::restore_at_start(settings, part.as_ref().map(|cluster| &*cluster.name))?;
-    let node =
-        Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
-    check_users(settings, &node)?;
+    let files = redis.as_deref().map_or_else(|| RedisFiles::in_directory(&settings.data), RedisServer::files);
+    let node = open_node(settings, node, &files, redis.as_deref())?;
+
+    let mut bound = bound.with_snapshots(files.snapshots(settings));
     _ = running.set((bound.shutdown_handle(), node.clone()));
     if let Some(file) = sources.file.clone() {
         let (certificates, sources) = (certificates.clone(), sources.clone());
@@ -74,7 +77,8 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     let bound = bound.audited(&node).map_err(|error| error.to_string())?;
     reload::on_hangup(again, bound.shutdown_handle())?;
     let lines = StartLines::of(settings, server.max_clients, &bound, part.as_ref(), &node);
-    let is_ready = lines.say(&node, began);
+    let is_ready = if redis.is_some() { lines.log_start(&node, began) } else { lines.say(&node, began) };
+    redis.map_or(Ok(()), RedisServer::announce)?;
     notify::ready();
     if !is_ready {
         say_when_ready(lines, &node, bound.shutdown_handle(), began)?;
@@ -90,6 +94,38 @@ pub(crate) fn serve(settings: &Settings, sources: Sources) -> Result<(), String>
     let closed =
         node.shutdown().map_err(|error| format!("while closing {}: {error}", settings.data.display()));
     if node.is_restart_requested() { served.and_then(|()| restart()) } else { served.and(closed) }
+}
+
+fn bind(settings: &Settings, server: &ServerSettings, redis: Option<&RedisServer>) -> Result<Bound, String> {
+    let mut bound = Server::bind(server).map_err(|error| explain_bind(&error))?;
+    bound.listen_on_ipv6_loopback();
+    redis.map_or(Ok(()), |redis| redis.listen(settings, &mut bound))?;
+
+    if let Some(path) = &settings.unix_socket {
+        let listening = bound.listen_on_unix_socket(path, settings.unix_socket_permissions);
+        listening.map_err(|error| format!("cannot listen on {}: {error}", path.display()))?;
+    }
+    Ok(bound)
+}
+
+/// Opens the store. A new one is first filled from a backup or from the files of Redis, if there are any.
+fn open_node(
+    settings: &Settings,
+    node: NodeSettings,
+    files: &RedisFiles,
+    redis: Option<&RedisServer>,
+) -> Result<Node, String> {
+    redis.map_or(Ok(()), RedisServer::check_store_is_free)?;
+    crate::backup::restore_at_start(settings, node.cluster.as_ref().map(|cluster| &*cluster.name))?;
+    files.load_or_check(settings, node.cluster.is_some())?;
+
+    let node =
+        Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
+    match redis {
+        Some(redis) => redis.configure(settings, &node)?,
+        None => check_users(settings, &node)?,
+    }
+    Ok(node)
 }
 
 /// Handles Ctrl-C and `SIGTERM`. Once the result has been set, they shut the server down after `delay`. Until then they end
@@ -136,8 +172,8 @@ fn restart() -> Result<(), String> {
     ))
 }
 
-fn server_settings(settings: &Settings) -> Result<ServerSettings, String> {
-    let mut server = ServerSettings::default();
+fn server_settings(settings: &Settings, redis: Option<&RedisServer>) -> Result<ServerSettings, String> {
+    let mut server = redis.map(RedisServer::server_settings).unwrap_or_default();
     server.description = settings.describe();
     server.allocator = allocator::NAME;
     server.resp = resolve(&settings.resp)?;

@@ -50,13 +50,22 @@ impl StartLines {
 
     /// Reports that the node has started. Returns whether it is ready.
     pub(crate) fn say(&self, node: &Node, began: Instant) -> bool {
+        self.report(node, began, self.is_json)
+    }
+
+    /// Like [`StartLines::say`], but always as one line of the log.
+    pub(crate) fn log_start(&self, node: &Node, began: Instant) -> bool {
+        self.report(node, began, true)
+    }
+
+    fn report(&self, node: &Node, began: Instant, is_logged: bool) -> bool {
         let took = began.elapsed().as_millis();
         let problem = node.unready();
         let (event, state) = match &problem {
             None => ("ready", format!("ready in {took} ms")),
             Some(problem) => ("started", format!("started in {took} ms, not ready yet: {}", problem.text)),
         };
-        if self.is_json {
+        if is_logged {
             self.log(event, &state);
         } else {
             // Standard output may be a full disk, or closed. The node serves regardless.

@@ -41,6 +41,10 @@ pub struct ServerSettings {
     pub description: String,
     /// Address of the Redis protocol; port 0 takes any free one.
     pub resp: SocketAddr,
+    /// Whether the server binds `resp` itself. Otherwise it only reports that address, and the program adds the listeners.
+    pub listens_at_resp: bool,
+    /// Whether the program discards the store when the server stops.
+    pub is_store_temporary: bool,
     /// Address of the Redis protocol for cluster clients, which find the node of a key by
     /// themselves; `None`: no such listener.
     pub resp_cluster: Option<SocketAddr>,
@@ -145,6 +149,8 @@ impl Default for ServerSettings {
         ServerSettings {
             description: String::new(),
             resp: (Ipv4Addr::LOCALHOST, 6379).into(),
+            listens_at_resp: true,
+            is_store_temporary: false,
             resp_cluster: None,
             resp_replica: None,
             sentinel: None,

@@ -5,6 +5,7 @@ use crate::acl::audit::Audit;
 use crate::acl::logins::FailedLogins;
 use crate::acl::tokens::Tokens;
 use crate::base::counters::{Counters, Rate};
+use crate::base::snapshots::Snapshots;
 use crate::blocking::wait_queues::WaitQueues;
 use crate::blocking::waiter::{ClaimOutcome, Host};
 use crate::clients::Clients;
@@ -185,6 +186,7 @@ pub(crate) struct Shared {
     pub(crate) threads: Threads,
     /// TLS for clients; `None`: all connections are plain.
     pub(crate) certificates: Option<Arc<Certificates<ClientTls>>>,
+    pub(crate) snapshots: Option<Arc<dyn Snapshots>>,
     settings: LiveSettings,
 }
 
@@ -242,6 +244,7 @@ impl Shared {
             run_id: new_run_id(),
             threads: Threads::default(),
             certificates: None,
+            snapshots: None,
             settings,
         }
     }

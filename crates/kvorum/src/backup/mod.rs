@@ -17,5 +17,6 @@ pub(crate) use location::{BUCKET_SETTINGS, Location, READING_SETTINGS, Source, a
 pub(crate) use options::{NAMESPACE_SETTINGS, backup_command, restore_command};
 pub(crate) use restore::{restore, restore_at_start};
 pub(crate) use schedule::Schedule;
+pub(crate) use scratch::{ScratchDir, serve_privately};
 pub(crate) use summary::{about, show_size};
 pub(crate) use take::backup;

@@ -10,7 +10,9 @@ use format::LineFormatter;
 pub(crate) use format::{Format, name_node};
 use kvorum_server::{LogLevel, LogLine, LogLines};
 use repeats::Repeats;
+use std::fs::File;
 use std::io::{IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -36,6 +38,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const EXIT_PANICKED: i32 = 101;
 
 static LOG: OnceLock<Log> = OnceLock::new();
+/// The file that takes the place of standard error.
+static FILE: OnceLock<PathBuf> = OnceLock::new();
 static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
 struct Log {
@@ -58,8 +62,9 @@ enum Message {
 /// program, unless it is contained: the state of that thread's work is unknown, and the store holds all acknowledged
 /// writes.
 pub(crate) fn start(level: LogLevel, format: Format) {
-    let colours =
-        std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
+    let colours = !has_file()
+        && std::io::stderr().is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
     let (sender, messages) = sync_channel(LINES_MAX);
     let (form, last) = (LineFormatter { format, colours }, LogLines::default());
     let kept = last.clone();
@@ -89,6 +94,21 @@ pub(crate) fn start(level: LogLevel, format: Format) {
         flush();
         std::process::exit(EXIT_PANICKED);
     }));
+}
+
+/// Appends the log to a file. It is opened for each write, so that it can be rotated without a signal, as in Redis.
+pub(crate) fn write_to(path: PathBuf) -> std::io::Result<()> {
+    append(&path, "")?;
+    _ = FILE.set(path);
+    Ok(())
+}
+
+pub(crate) fn has_file() -> bool {
+    FILE.get().is_some()
+}
+
+fn append(path: &Path, lines: &str) -> std::io::Result<()> {
+    File::options().append(true).create(true).open(path)?.write_all(lines.as_bytes())
 }
 
 /// Changes the log level.
@@ -222,8 +242,11 @@ fn write_all(messages: &Receiver<Message>, form: LineFormatter, last: &LogLines)
             Ok(Message::Flush(done)) => flushed = Some(done),
             Err(RecvTimeoutError::Disconnected) => return,
         }
-        // If writing to standard error fails, there is nowhere left to report it.
-        let _ = std::io::stderr().write_all(out.as_bytes());
+        // If writing the log fails, there is nowhere left to report it.
+        let _ = match FILE.get() {
+            Some(path) if !out.is_empty() => append(path, &out),
+            _ => std::io::stderr().write_all(out.as_bytes()),
+        };
         if let Some(done) = flushed {
             let _ = done.try_send(());
         }

@@ -6,8 +6,10 @@ use super::tls::Tls;
 use kvorum_node::certificates::with_advice;
 use kvorum_transfer::reply::Reply;
 use kvorum_transfer::{Endpoint, Stream};
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Write};
-use std::net::TcpStream;
+use socket2::Socket;
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The connect timeout.
@@ -16,11 +18,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often Ctrl-C is checked while a reply is awaited.
 const INTERRUPT_CHECK_EVERY: Duration = Duration::from_millis(200);
 
+/// The longest line before a snapshot, which may be an error.
+const HEADER_BYTES_MAX: u64 = 64 << 10;
+
 /// The address of the server, and the state that each new connection must set up.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Target {
-    /// `host:port`.
+    /// `host:port`, or the name of `socket`.
     pub(crate) address: String,
+    pub(crate) socket: Option<PathBuf>,
+    /// Whether commands are sent even after a refused `AUTH`, as redis-cli does.
+    pub(crate) ignores_refused_login: bool,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
     /// The namespace or database number; `None` for the default.
@@ -35,7 +43,7 @@ pub(crate) struct Target {
 pub(crate) struct Connection {
     stream: BufReader<Box<dyn Stream>>,
     /// The socket under `stream`, for setting its options.
-    socket: TcpStream,
+    socket: Socket,
     /// Whether Ctrl-C ends the wait for a reply.
     is_interruptible: bool,
 }
@@ -72,7 +80,12 @@ impl Connection {
             if let Reply::Error(error) = reply {
                 let name =
                     words.first().map(|word| String::from_utf8_lossy(word).into_owned()).unwrap_or_default();
-                return Err(format!("{name} was refused: {}", String::from_utf8_lossy(&error)));
+                let problem = format!("{name} was refused: {}", String::from_utf8_lossy(&error));
+                if name != "AUTH" || !target.ignores_refused_login {
+                    return Err(problem);
+                }
+                // Standard error may be closed.
+                _ = writeln!(io::stderr(), "{problem}");
             }
         }
         Ok(connection)
@@ -81,7 +94,14 @@ impl Connection {
     fn connect(target: &Target, within: Option<Duration>) -> io::Result<Connection> {
         let endpoint =
             Endpoint { tls: target.tls.clone().map(Tls::into_handshake), ..Endpoint::new(&target.address) };
-        let (socket, stream) = endpoint.connect(within.unwrap_or(CONNECT_TIMEOUT))?;
+        let (socket, stream): (Socket, Box<dyn Stream>) = if let Some(path) = &target.socket {
+            let stream = UnixStream::connect(path)?;
+            (stream.try_clone()?.into(), Box::new(stream))
+        } else {
+            let (socket, stream) = endpoint.connect(within.unwrap_or(CONNECT_TIMEOUT))?;
+            (socket.into(), stream)
+        };
+
         socket.set_read_timeout(within)?;
         let is_interruptible = within.is_none() && interrupt::is_caught();
         Ok(Connection { stream: BufReader::new(stream), socket, is_interruptible })
@@ -112,6 +132,24 @@ impl Connection {
             self.wait_for_input()?;
         }
         Reply::read(&mut self.stream)
+    }
+
+    /// Copies the reply to `SYNC`. Redis sends empty lines until it is ready.
+    pub(super) fn copy_snapshot(&mut self, to: &mut dyn Write) -> io::Result<()> {
+        let mut header = String::new();
+        while header.trim().is_empty() {
+            header.clear();
+            if (&mut self.stream).take(HEADER_BYTES_MAX).read_line(&mut header)? == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+        }
+
+        let length = header.trim().strip_prefix('$').and_then(|digits| digits.parse().ok());
+        let length = length.ok_or_else(|| io::Error::other(header.trim().escape_debug().to_string()))?;
+        if io::copy(&mut (&mut self.stream).take(length), to)? < length {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        to.flush()
     }
 
     fn wait_for_input(&mut self) -> io::Result<()> {

@@ -27,6 +27,19 @@ pub(crate) fn command() -> clap::Command {
         .group(ArgGroup::new("command").args(["words", "eval"]).multiple(true))
 }
 
+/// Returns the definition of the program under the name `redis-cli`. Its arguments exclude that name.
+pub(crate) fn redis_cli_command() -> clap::Command {
+    let version = format!("{} (kvorum {})", kvorum_server::REDIS_VERSION, env!("CARGO_PKG_VERSION"));
+    command()
+        .name("redis-cli")
+        .no_binary_name(true)
+        .args_override_self(true)
+        .version(version)
+        .disable_version_flag(true)
+        .arg(flag("version").short('v').action(ArgAction::Version).help("Print the version"))
+        .mut_arg("as-redis-cli", |flag| flag.default_value("true"))
+}
+
 fn value(name: &'static str, placeholder: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(placeholder)
 }
@@ -43,6 +56,10 @@ fn connection_flags() -> Vec<Arg> {
             .short('p')
             .value_parser(value_parser!(u16))
             .help("Server port [default: the port in --resp]"),
+        value("socket", "FILE")
+            .short('s')
+            .value_parser(value_parser!(PathBuf))
+            .help("Unix socket of the server, instead of its host and port"),
         Arg::new("url")
             .short('u')
             .value_name("URL|NAME")
@@ -99,6 +116,10 @@ fn mode_flags() -> Vec<Arg> {
         for_scan(value("count", "N"))
             .value_parser(value_parser!(u32).range(1..))
             .help("Keys to examine in each step of --scan [default: 1000]"),
+        value("rdb", "FILE")
+            .value_parser(value_parser!(PathBuf))
+            .conflicts_with_all(["command", "scan", "pipe"])
+            .help("Save a snapshot of the server in the RDB format; - is standard output"),
         flag("pipe")
             .conflicts_with_all(["command", "scan"])
             .help("Send the commands on standard input in batches, and print only errors and a count"),
@@ -115,5 +136,6 @@ fn output_flags() -> Vec<Arg> {
         // redis-cli needs these two flags for behaviour that is the default here.
         flag("exit-status").short('e').hide(true),
         flag("no-auth-warning").hide(true),
+        flag("as-redis-cli").hide(true),
     ]
 }

@@ -1,10 +1,25 @@
 //! Reads commands, values and scripts from standard input and from files.
 
 use kvorum_node::text_file::{self, BYTE_ORDER_MARK, read_at_most};
+use rlimit::Resource;
 use std::io::{self, BufRead, BufReader, Cursor, Read, stdin};
+use std::sync::LazyLock;
 
 /// The maximum size of a line, a value or a script, which is the largest value that a server accepts.
-pub(super) const INPUT_BYTES_MAX: u64 = 512 << 20;
+const INPUT_BYTES_MAX: u64 = 512 << 20;
+
+/// An input is copied several times, into buffers that grow by doubling, so it may take only this part of the memory.
+const MEMORY_PART: u64 = 16;
+
+/// Returns the maximum size of an input. Under `ulimit`, a larger one could abort the program.
+pub(super) fn bytes_max() -> u64 {
+    static BYTES_MAX: LazyLock<u64> = LazyLock::new(|| {
+        let limits =
+            [Resource::DATA, Resource::AS].into_iter().filter_map(|resource| resource.get_soft().ok());
+        limits.map(|bytes| bytes / MEMORY_PART).fold(INPUT_BYTES_MAX, u64::min)
+    });
+    *BYTES_MAX
+}
 
 /// A buffered reader of commands.
 pub(super) type Commands = BufReader<Box<dyn Read>>;
@@ -26,8 +41,9 @@ pub(super) fn commands() -> io::Result<Commands> {
 /// Reads a line; `None` at the end. Any line may start with a byte-order mark, as in concatenated files.
 pub(super) fn line(input: &mut Commands) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
-    if input.take(INPUT_BYTES_MAX + 1).read_until(b'\n', &mut line)? as u64 > INPUT_BYTES_MAX {
-        return Err(io::Error::other(format!("a line has more than {INPUT_BYTES_MAX} bytes")));
+    let bytes_max = bytes_max();
+    if input.take(bytes_max + 1).read_until(b'\n', &mut line)? as u64 > bytes_max {
+        return Err(io::Error::other(format!("a line has more than {bytes_max} bytes")));
     }
     if line.starts_with(BYTE_ORDER_MARK) {
         line.drain(..BYTE_ORDER_MARK.len());
@@ -37,13 +53,12 @@ pub(super) fn line(input: &mut Commands) -> io::Result<Option<Vec<u8>>> {
 
 /// Reads all of `input` as text, which may have a byte-order mark.
 pub(super) fn text(input: impl Read) -> io::Result<Vec<u8>> {
-    text_file::decode(&read_at_most(input, INPUT_BYTES_MAX)?)
-        .ok_or_else(|| io::Error::other("invalid UTF-16"))
+    text_file::decode(&read_at_most(input, bytes_max())?).ok_or_else(|| io::Error::other("invalid UTF-16"))
 }
 
 /// Reads all of standard input without any conversion.
 pub(super) fn value() -> io::Result<Vec<u8>> {
-    read_at_most(stdin(), INPUT_BYTES_MAX)
+    read_at_most(stdin(), bytes_max())
 }
 
 /// Formats an error from reading standard input.

@@ -14,12 +14,13 @@ mod pipe;
 mod safety;
 mod session;
 mod show;
+mod snapshot;
 mod state;
 mod tls;
 mod transaction;
 mod url;
 
-pub(crate) use flags::command;
+pub(crate) use flags::{command, redis_cli_command};
 pub(crate) use options::Options;
 pub(crate) use tls::Tls;
 pub(crate) use url::Url;
@@ -58,6 +59,7 @@ struct Prompt {
     form: OutputFormat,
     /// Whether a user at a terminal is asked to confirm destructive commands.
     asks_confirmation: bool,
+    fails_on_errors: bool,
     /// The pause between repetitions of a command, and between the steps of a scan.
     interval: Duration,
     docs: Rc<Docs>,
@@ -68,12 +70,13 @@ struct Prompt {
 /// Executes one command, the commands on standard input, or an interactive session. The exit status is 1 if a
 /// non-interactive command failed.
 pub(crate) fn run(options: Options) -> ExitCode {
-    let Options { target, form, asks, interval, mode } = options;
+    let Options { target, form, asks, interval, fails_on_errors, mode } = options;
     let mut prompt = Prompt {
         session: Session::new(target),
         changes: Changes::default(),
         form,
         asks_confirmation: asks && stdin().is_terminal(),
+        fails_on_errors,
         interval,
         docs: Rc::default(),
         editor: None,
@@ -83,6 +86,7 @@ pub(crate) fn run(options: Options) -> ExitCode {
         Mode::Lines => prompt.read_lines().map_err(|error| input::unreadable(&error)),
         Mode::Pipe => pipe::run(prompt.session.target()),
         Mode::Command { words, times } => Ok(prompt.repeat(&words, times) == Outcome::Done),
+        Mode::Snapshot(file) => snapshot::save(prompt.session.target(), &file).map(|()| true),
         Mode::Scan { pattern, count } => prompt.scan(&pattern, count).map(|()| true),
     };
     let is_fine = outcome.unwrap_or_else(|problem| {
@@ -279,6 +283,9 @@ impl Prompt {
 
         let reply = match reply {
             Ok(reply) => reply,
+            Err(outcome) if outcome == session::SHUTTING_DOWN && !self.fails_on_errors => {
+                return Outcome::Done;
+            }
             Err(problem) => {
                 complain(&problem);
                 return if change.is_some() { Outcome::WrongContext } else { Outcome::Failed };
@@ -292,7 +299,7 @@ impl Prompt {
             return Outcome::WrongContext;
         }
         if matches!(reply, Reply::Error(_)) {
-            return Outcome::Failed;
+            return if self.fails_on_errors { Outcome::Failed } else { Outcome::Done };
         }
         let name = words.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
         if matches!(name.as_slice(), b"subscribe" | b"psubscribe" | b"ssubscribe" | b"monitor")

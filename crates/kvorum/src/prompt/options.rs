@@ -25,6 +25,8 @@ pub(crate) struct Options {
     pub(super) asks: bool,
     /// The pause between repetitions of a command, and between the steps of a scan.
     pub(super) interval: Duration,
+    /// Whether an error reply to a command makes the program fail. Health checks rely on redis-cli to accept `NOAUTH`.
+    pub(super) fails_on_errors: bool,
     pub(super) mode: Mode,
 }
 
@@ -38,6 +40,8 @@ pub(super) enum Mode {
     Pipe,
     /// The command line.
     Command { words: Vec<Vec<u8>>, times: u64 },
+    /// The request for a snapshot, which is saved in this file.
+    Snapshot(PathBuf),
     /// A complete iteration of `SCAN`.
     Scan { pattern: Vec<u8>, count: u32 },
 }
@@ -52,10 +56,12 @@ impl Options {
             () if matches.get_flag("no-raw") || stdout().is_terminal() => OutputFormat::Typed,
             () => OutputFormat::Raw,
         };
+        let is_redis_cli = matches.get_flag("as-redis-cli");
         Ok(Options {
             target: target(matches, settings)?,
             form,
-            asks: !matches.get_flag("yes"),
+            asks: !matches.get_flag("yes") && !is_redis_cli,
+            fails_on_errors: matches.get_flag("exit-status") || !is_redis_cli,
             interval: matches.get_one("interval").copied().unwrap_or_default(),
             mode: mode(matches)?,
         })
@@ -84,8 +90,15 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
         );
     }
     let port = matches.get_one::<u16>("port").unwrap_or(&url.port).to_string();
+    let socket = matches.get_one::<PathBuf>("socket").cloned();
+    let address = match &socket {
+        Some(path) => path.display().to_string(),
+        None => join_address(&text("host").unwrap_or(url.host), &port),
+    };
     Ok(Target {
-        address: join_address(&text("host").unwrap_or(url.host), &port),
+        address,
+        socket,
+        ignores_refused_login: matches.get_flag("as-redis-cli"),
         user: text("user").or(names.pop()).or(url.user).or_else(|| settings.user.clone()),
         password,
         namespace: text("namespace").or(url.namespace).filter(|name| name != "0"),
@@ -118,6 +131,10 @@ fn tls(matches: &ArgMatches, settings: &Settings, is_implied: bool) -> Result<Op
 }
 
 fn mode(matches: &ArgMatches) -> Result<Mode, String> {
+    if let Some(file) = matches.get_one::<PathBuf>("rdb") {
+        return Ok(Mode::Snapshot(file.clone()));
+    }
+
     let bytes =
         |name| matches.get_many::<OsString>(name).into_iter().flatten().map(|word| word.clone().into_vec());
     let mut words: Vec<_> = bytes("words").collect();

@@ -3,7 +3,7 @@
 use super::command::is;
 use super::connection::{Connection, Target, encode};
 use super::context::Changes;
-use super::input::{self, Commands, INPUT_BYTES_MAX};
+use super::input::{self, Commands, bytes_max};
 use super::show::{OutputFormat, show};
 use crate::output::print_line;
 use kvorum_transfer::reply::Reply;
@@ -130,6 +130,6 @@ fn next_commands(input: &mut Commands) -> io::Result<Option<Vec<Parsed>>> {
 
 fn read_array(input: &mut Commands) -> Option<Vec<Vec<u8>>> {
     // The limit leaves room for other arguments beside a value of the maximum size.
-    let items = Reply::read(&mut input.take(2 * INPUT_BYTES_MAX)).ok()?.into_items();
+    let items = Reply::read(&mut input.take(2 * bytes_max())).ok()?.into_items();
     items.into_iter().map(|item| if let Reply::Bulk(word) = item { Some(word) } else { None }).collect()
 }

@@ -15,6 +15,9 @@ const REDIRECTS_MAX: usize = 16;
 /// No subcommand has a longer name.
 const NAME_CHARS_MAX: usize = 32;
 
+/// The outcome of a successful `SHUTDOWN`, which has no reply.
+pub(super) const SHUTTING_DOWN: &str = "the connection was closed: the server is shutting down";
+
 /// A connection and its state, which the prompt displays.
 pub(super) struct Session {
     connection: Option<Connection>,
@@ -70,6 +73,7 @@ impl Session {
         for _ in 0..REDIRECTS_MAX {
             let Some(address) = self.redirect(&reply) else { break };
             (self.state.target.address, self.connection) = (address, None);
+            self.state.target.socket = None;
             if reply.text().starts_with("ASK") {
                 self.call_once(&command(&["ASKING"]))?;
             }
@@ -197,7 +201,7 @@ impl Session {
             return Err(format!("interrupted: {name} may have been executed. {advice}"));
         }
         if name == "SHUTDOWN" {
-            return Err("the connection was closed: the server is shutting down".to_owned());
+            return Err(SHUTTING_DOWN.to_owned());
         }
         let unknown = format!("the connection was lost: {name} may have been executed. {advice}");
         if was_in_transaction {

@@ -116,7 +116,7 @@ impl Setting {
         format!("{ENVIRONMENT_PREFIX}{}", self.name.to_uppercase())
     }
 
-    pub(super) fn is_secret(&self) -> bool {
+    pub(crate) fn is_secret(&self) -> bool {
         self.value == "SECRET"
     }
 

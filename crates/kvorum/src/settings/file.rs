@@ -12,7 +12,10 @@ pub(super) fn read(file: &Path) -> Result<Vec<Assignment>, SettingsError> {
     let invalid = |problem: String| SettingsError::new(&place, problem);
     let text =
         text_file::read_to_string(file).map_err(|error| invalid(format!("cannot be read: {error}")))?;
-    let table = parse_toml(&text).map_err(|error| invalid(redis::translate_file(&text).unwrap_or(error)))?;
+    let table = parse_toml(&text).map_err(|error| match redis::is_redis_conf(&text) {
+        true => invalid(format!("{error}. For a configuration of Redis, run `kvorum redis-server {place}`")),
+        false => invalid(error),
+    })?;
     let (spans, _) = DeTable::parse_recoverable(&text);
     let mut assignments = Vec::new();
     for (key, value) in &table {

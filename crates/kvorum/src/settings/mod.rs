@@ -10,7 +10,7 @@ mod file;
 mod machine_memory;
 mod parse;
 mod rates;
-mod redis;
+pub(crate) mod redis;
 pub(crate) mod secrets;
 mod sentinel;
 mod service;
@@ -240,7 +240,7 @@ impl Settings {
 
 fn read_environment(environment: &BTreeMap<String, String>) -> Result<Vec<Assignment>, SettingsError> {
     let is_ours = |name: &str, value: &str| {
-        name.starts_with(ENVIRONMENT_PREFIX)
+        name.strip_prefix(ENVIRONMENT_PREFIX).is_some_and(resembles_setting)
             && name != CONFIG_VARIABLE
             && !service::is_about_service(name, value)
     };
@@ -254,6 +254,20 @@ fn read_environment(environment: &BTreeMap<String, String>) -> Result<Vec<Assign
         Ok(Assignment { setting, value: value.clone(), place: name.clone() })
     };
     environment.iter().filter(|(name, value)| is_ours(name, value)).map(assignment).collect()
+}
+
+/// Returns whether a variable is probably meant as a setting. Applications and scripts have their own with the same prefix,
+/// such as `KVORUM_URL`.
+fn resembles_setting(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let is_near = |setting: &Setting| {
+        let mistakes_max = if setting.name.len() > 5 { 2 } else { 1 };
+        strsim::osa_distance(&name, setting.name) <= mistakes_max
+    };
+    // Ignoring one of these could leave the node unprotected, or its data outside its volume.
+    let is_critical = ["pass", "secret", "tls", "data_"].iter().any(|word| name.contains(word));
+
+    is_critical || TABLE.iter().any(is_near) || redis::row_of(&name.replace('_', "-")).is_some()
 }
 
 fn read_flags(flags: &[(&str, String)]) -> Result<Vec<Assignment>, SettingsError> {
@@ -270,10 +284,14 @@ fn by_name(name: &str) -> Option<&'static Setting> {
 
 /// Returns advice if `directive` is the name of a Redis setting. `name` spells the setting that replaces it.
 pub(crate) fn redis_advice(directive: &str, name: impl Fn(&Setting) -> String) -> Option<String> {
-    match redis::equivalent(directive).and_then(by_name) {
-        Some(setting) if setting.default.is_empty() => Some(format!("use {}", name(setting))),
-        Some(setting) => Some(format!("use {} (default: {})", name(setting), setting.default)),
-        None => redis::note(directive).map(str::to_owned),
+    const AS_REDIS: &str = "run `kvorum redis-server`, which takes the directives of Redis";
+
+    let row = redis::row_of(&directive.to_ascii_lowercase().replace('_', "-"))?;
+    match (by_name(row.setting), row.treatment) {
+        (Some(setting), _) => Some(format!("use {} instead, or {AS_REDIS}", name(setting))),
+        (None, redis::Treatment::Refused { .. }) => Some(row.note.to_owned()),
+        (None, redis::Treatment::Ignored) => None,
+        (None, _) => Some(AS_REDIS.to_owned()),
     }
 }
 

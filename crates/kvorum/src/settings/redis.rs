@@ -1,202 +1,174 @@
-//! Translates the names of Redis' settings, and whole `redis.conf` files, for error messages.
-//!
-//! A translation never allows more than the original. A restriction that cannot be carried over becomes a line that
-//! is not valid TOML, so that no node starts until the operator has dealt with it.
+//! The directives of `redis.conf`, and what Kvorum does with each.
 
-use std::collections::BTreeMap;
+/// What `kvorum redis-server` does with a directive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Treatment {
+    /// Its argument becomes the value of the row's setting.
+    Copied,
+    /// Its arguments are applied as by `CONFIG SET`.
+    Configured,
+    /// It has a rule of its own, often together with other directives.
+    Translated,
+    /// It has no meaning here.
+    Ignored,
+    /// The server does not start, unless the arguments are these, which ask for nothing.
+    Refused { unless: &'static str },
+}
 
-/// Redis' directives, each with the setting that replaces it.
-const EQUIVALENTS: &[(&str, &str)] = &[
-    ("aclfile", "users_file"),
-    ("appendfsync", "durability"),
-    ("appendonly", "durability"),
-    ("bind", "resp"),
-    ("cluster-announce-ip", "advertise"),
-    ("cluster-enabled", "peers"),
-    ("databases", "databases"),
-    ("dir", "data"),
-    ("io-threads", "threads"),
-    ("loglevel", "log"),
-    ("maxclients", "max_clients"),
-    ("port", "resp"),
-    ("protected-mode", "protected_mode"),
-    ("proto-max-bulk-len", "max_value"),
-    ("replicaof", "join"),
-    ("requirepass", "requirepass"),
-    ("save", "durability"),
-    ("slaveof", "join"),
-    ("timeout", "timeout"),
-    ("tls-auth-clients", "tls_clients"),
-    ("tls-ca-cert-file", "tls_authority"),
-    ("tls-cert-file", "tls_certificate"),
-    ("tls-key-file", "tls_key"),
-    ("tls-port", "resp"),
-    ("unixsocket", "unix_socket"),
-    ("unixsocketperm", "unix_socket_permissions"),
-];
+/// Directives that are treated alike.
+pub(crate) struct Row {
+    /// The names, separated by spaces. A final `*` matches any ending.
+    pub(crate) names: &'static str,
+    pub(crate) treatment: Treatment,
+    /// The setting with the same purpose, or an empty string.
+    pub(crate) setting: &'static str,
+    /// The effect or the reason, for the manual and for errors.
+    pub(crate) note: &'static str,
+}
 
-/// Directives whose value cannot be carried over, each with an explanation.
-const NOTES: &[(&str, &str)] = &[
-    ("appendonly", "every write is logged; `durability` sets when the log is synced"),
-    ("cluster-enabled", "`peers` forms a cluster, and `resp_cluster` serves Redis Cluster clients"),
-    ("daemonize", "Kvorum stays in the foreground; use a service manager"),
-    ("dir", "set `data` to a new directory; Kvorum does not read RDB or AOF files"),
-    ("include", "all settings belong in one file"),
-    ("loadmodule", "Kvorum has no modules"),
-    ("logfile", "the log goes to standard error"),
-    (
-        "maxmemory",
-        "`memory` limits the process, and data beyond it stays on disk; to limit the data, run CONFIG SET maxmemory SIZE once",
+const fn copied(names: &'static str, setting: &'static str) -> Row {
+    Row { names, treatment: Treatment::Copied, setting, note: "As in Redis." }
+}
+
+const fn configured(names: &'static str, note: &'static str) -> Row {
+    Row { names, treatment: Treatment::Configured, setting: "", note }
+}
+
+const fn translated(names: &'static str, setting: &'static str, note: &'static str) -> Row {
+    Row { names, treatment: Treatment::Translated, setting, note }
+}
+
+const fn ignored(names: &'static str, note: &'static str) -> Row {
+    Row { names, treatment: Treatment::Ignored, setting: "", note }
+}
+
+const fn refused(names: &'static str, unless: &'static str, note: &'static str) -> Row {
+    Row { names, treatment: Treatment::Refused { unless }, setting: "", note }
+}
+
+/// The first row that matches a name applies.
+pub(crate) const DIRECTIVES: &[Row] = &[
+    translated("port bind", "resp", "As in Redis. The default is port 6379 of all addresses."),
+    copied("unixsocket", "unix_socket"),
+    translated("unixsocketperm", "unix_socket_permissions", "As in Redis, but the default is 700."),
+    copied("requirepass", "requirepass"),
+    copied("protected-mode", "protected_mode"),
+    copied("aclfile", "users_file"),
+    translated("user", "", "As in Redis. Changes by `ACL SETUSER` are stored too."),
+    copied("maxclients", "max_clients"),
+    copied("timeout", "timeout"),
+    translated("tls-port", "resp", "Needs `port 0`, because all ports of a node have the same rule for TLS."),
+    translated("tls-cert-file", "tls_certificate", "As in Redis."),
+    translated("tls-key-file", "tls_key", "As in Redis."),
+    translated("tls-ca-cert-file", "tls_authority", "As in Redis."),
+    translated("tls-auth-clients", "tls_clients", "As in Redis."),
+    translated("tls-auth-clients-user", "tls_user", "As in Redis."),
+    translated("dir", "data", "The working directory. The store is its subdirectory `kvorum-data`."),
+    translated(
+        "dbfilename appendfilename appenddirname",
+        "",
+        "The files that a new store loads. A `dbfilename` other than `dump.rdb` has its own store, `kvorum-data-NAME`.",
     ),
-    (
-        "maxmemory-policy",
-        "for a cache, run CONFIG SET maxmemory SIZE maxmemory-policy POLICY once; the namespace keeps them",
+    translated(
+        "save appendonly appendfsync shutdown-on-sigint shutdown-on-sigterm",
+        "durability",
+        "Any kind of persistence gives `written`, and `appendonly yes` with `appendfsync always` gives `synced`. Without any, a new store is temporary.",
     ),
-    ("notify-keyspace-events", "run CONFIG SET notify-keyspace-events"),
-    ("rename-command", "restrict commands with ACL rules"),
-    ("replicaof", "`join` adds a node to a Kvorum cluster"),
-    ("requirepass", "copy the password to `requirepass`, in quotes, or use `requirepass_file`"),
-    ("save", "data is always stored on disk; `kvorum backup` takes snapshots"),
-    ("slaveof", "`join` adds a node to a Kvorum cluster"),
-    ("user", "move these lines to the file named by `users_file`"),
+    translated("databases", "databases", "There are at least 16, and at most 256."),
+    configured(
+        "maxmemory maxmemory-policy",
+        "The `max-size` and the `eviction` of each database. `maxmemory` is also the memory budget, if it exceeds 256 MiB.",
+    ),
+    configured(
+        "notify-keyspace-events acllog-max-len slowlog-log-slower-than slowlog-max-len latency-monitor-threshold",
+        "As in Redis.",
+    ),
+    configured(
+        "client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len",
+        "As in Redis, as far as the memory budget allows.",
+    ),
+    translated("enable-debug-command", "debug_commands", "`local` counts as `no`."),
+    translated("loglevel", "log", "`nothing` still logs errors."),
+    translated("include logfile pidfile daemonize supervised", "", "As in Redis."),
+    refused(
+        "replicaof slaveof",
+        "no one",
+        "Kvorum cannot be a replica of Redis. `kvorum migrate` copies a running Redis.",
+    ),
+    refused(
+        "cluster-enabled",
+        "no",
+        "Form a cluster with `kvorum --peers`; `--resp-cluster` serves the clients of Redis Cluster.",
+    ),
+    refused(
+        "min-replicas-to-write min-slaves-to-write",
+        "0",
+        "Form a cluster with `kvorum --peers`, in which a majority stores each write.",
+    ),
+    refused("sentinel", "no", "A cluster needs no sentinels; `kvorum --sentinel` serves their clients."),
+    refused("loadmodule", "", "Kvorum has no modules."),
+    refused(
+        "rename-command",
+        "",
+        "Deny the command with an ACL rule, as in `user default on >PASSWORD ~* &* +@all -flushall`.",
+    ),
+    refused("acl-pubsub-default", "resetchannels", "Add the rule `&*` to the users who need all channels."),
+    refused("unixsocketgroup", "", "Put the socket into a directory of that group, with the setgid bit."),
+    refused("tls-ca-cert-dir", "", "Put these certificates into the file named by `tls-ca-cert-file`."),
+    refused("tls-key-file-pass", "", "The key must not be encrypted."),
+    refused("tls-ciphers tls-ciphersuites", "", "The ciphers cannot be chosen."),
+    refused("tls-protocols", "TLSv1.2 TLSv1.3", "TLS 1.2 and 1.3 are always accepted, and no other version."),
+    refused("socket-mark-id rdma-port", "0", "Kvorum has only ordinary TCP and Unix sockets."),
+    refused("import-mode", "no", "`NAMESPACE SET 0 expiry held` suspends expiry during an import."),
+    ignored(
+        "repl-* replica-* slave-* masterauth masteruser primaryauth primaryuser min-replicas-max-lag min-slaves-max-lag \
+         dual-channel-replication-enabled propagation-error-behavior shutdown-timeout cluster-* slot-migration-* \
+         availability-zone bind-source-addr tls-replication tls-cluster tls-client-*",
+        "The server has no replicas, and connects to no other.",
+    ),
+    ignored(
+        "aof-* auto-aof-* no-appendfsync-on-rewrite rdb-* rdbchecksum rdbcompression stop-writes-on-bgsave-error \
+         sanitize-dump-payload",
+        "Kvorum has its own files. It always checks what it loads, and refuses the writes that it cannot store.",
+    ),
+    ignored(
+        "hash-* list-* set-max-* zset-* stream-* hll-* array-* vset-* active-* activedefrag activerehashing lazyfree-* \
+         lfu-* maxmemory-samples maxmemory-eviction-tenacity jemalloc-bg-thread disable-thp hz dynamic-hz io-threads* \
+         lookahead prefetch-batch-max-size server-cpulist server_cpulist bio-cpulist bio_cpulist bgsave-cpulist \
+         bgsave_cpulist aof_rewrite_cpulist oom-score-adj* locale-collate extended-redis-compatibility",
+        "These tune the data structures and the process of Redis.",
+    ),
+    ignored(
+        "tcp-backlog tcp-keepalive max-new-* mptcp rdma-* tls-session-* tls-dh-params-file tls-prefer-server-ciphers \
+         tls-auto-reload-interval",
+        "The network options are fixed, and changed certificates are always reloaded.",
+    ),
+    ignored("maxmemory-clients tracking-table-max-keys", "The memory budget limits the memory of clients."),
+    ignored(
+        "lua-time-limit busy-reply-threshold",
+        "A long script does not block the server. `max-script-time` aborts it.",
+    ),
+    ignored(
+        "enable-protected-configs enable-module-command",
+        "Clients can neither change `dir` nor load modules.",
+    ),
+    ignored(
+        "syslog-* log-timestamp-format always-show-logo set-proc-title proc-title-template crash-* ignore-warnings \
+         hide-user-data-from-log commandlog-* slowlog-entry-* latency-tracking* key-memory-histograms",
+        "Kvorum has its own log and statistics.",
+    ),
 ];
 
-/// Directives that can restrict access or protect writes, and are not translated. Each has the argument with which it
-/// does neither, and the operator's task. No password is printed, because the message often goes to a log.
-const RESTRICTIONS: &[(&str, &str, &str)] = &[
-    ("include", "", "translate the included files too"),
-    ("min-replicas-to-write", "0", "form a cluster with `peers`, in which a majority stores each write"),
-    ("min-slaves-to-write", "0", "form a cluster with `peers`, in which a majority stores each write"),
-    ("rename-command", "", "deny these commands with ACL rules in `users_file`"),
-    ("replicaof", "no", "this node would accept writes; `join` adds it to a Kvorum cluster"),
-    ("requirepass", "", "copy the password here, in quotes, or use `requirepass_file`"),
-    ("slaveof", "no", "this node would accept writes; `join` adds it to a Kvorum cluster"),
-    ("tls-ca-cert-dir", "", "put these certificates into the file named by `tls_authority`"),
-    ("tls-ciphers", "", "the ciphers cannot be chosen"),
-    ("tls-ciphersuites", "", "the ciphers cannot be chosen"),
-    ("tls-cluster", "no", "set `cluster_tls_certificate`, `cluster_tls_key` and `cluster_tls_authority`"),
-    ("tls-protocols", "", "TLS 1.2 and 1.3 are always accepted"),
-    ("tls-replication", "no", "set `cluster_tls_certificate`, `cluster_tls_key` and `cluster_tls_authority`"),
-    ("user", "", "move these lines to the file named by `users_file`"),
-];
-
-/// The first argument of each directive in a file.
-type Directives<'t> = BTreeMap<String, &'t str>;
-
-/// Returns the name of the setting that replaces a directive.
-pub(super) fn equivalent(directive: &str) -> Option<&'static str> {
-    find(EQUIVALENTS, directive)
+/// Returns the row of a directive, whose name must be in lower case.
+pub(crate) fn row_of(name: &str) -> Option<&'static Row> {
+    let matches =
+        |pattern: &str| pattern.strip_suffix('*').map_or(pattern == name, |start| name.starts_with(start));
+    DIRECTIVES.iter().find(|row| row.names.split(' ').any(matches))
 }
 
-/// Returns the explanation for a directive whose value cannot be carried over.
-pub(super) fn note(directive: &str) -> Option<&'static str> {
-    find(NOTES, directive)
-}
-
-fn find(table: &[(&str, &'static str)], directive: &str) -> Option<&'static str> {
-    let directive = directive.to_ascii_lowercase().replace('_', "-");
-    table.iter().find(|(name, _)| *name == directive).map(|(_, found)| *found)
-}
-
-/// Returns an error message with the equivalent TOML, or `None` if `text` is not a `redis.conf`.
-pub(super) fn translate_file(text: &str) -> Option<String> {
-    let mut directives = Directives::new();
-    for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (name, arguments) = line.split_once(char::is_whitespace)?;
-        if name.contains('=') || arguments.trim_start().starts_with('=') {
-            return None;
-        }
-        directives.insert(name.to_ascii_lowercase(), first_argument(arguments.trim_start())?);
-    }
-
-    let tasks = open_tasks(&directives);
-    let (mut settings, mut notes, mut others) = (BTreeMap::new(), String::new(), 0);
-    if uses_tls(&directives) {
-        // These are the defaults of Redis. Kvorum's depend on which files are named.
-        settings.insert("tls", "required".to_owned());
-        settings.insert("tls_clients", "required".to_owned());
-    }
-    for (directive, argument) in directives.iter().filter(|(name, _)| !tasks.contains_key(name.as_str())) {
-        match (note(directive), equivalent(directive)) {
-            (Some(note), _) => notes.push_str(&format!("\n# {directive}: {note}")),
-            (None, Some(name)) => _ = settings.insert(name, value(name, argument, &directives)),
-            (None, None) => others += 1,
-        }
-    }
-    if others == directives.len() {
-        return None;
-    }
-    let mut message =
-        String::from("this is a Redis configuration, but Kvorum reads TOML. The equivalent settings are:\n");
-    for (name, value) in settings {
-        message.push_str(&format!("\n{name} = {}", toml::Value::String(value)));
-    }
-    message.push_str(&notes);
-    if others > 0 {
-        message.push_str(&format!("\n# The other directives ({others}) have no equivalent in this file."));
-    }
-
-    if !tasks.is_empty() {
-        message.push_str("\n# Kvorum refuses these settings until you have completed or deleted each of the following lines.");
-    }
-    for (directive, task) in tasks {
-        message.push_str(&format!("\n{directive} = <{task}>"));
-    }
-    Some(message)
-}
-
-/// Returns the directives without which the node would be less protected than Redis, each with the operator's task.
-fn open_tasks(directives: &Directives<'_>) -> BTreeMap<&'static str, &'static str> {
-    let mut tasks = BTreeMap::new();
-    for (name, harmless, task) in RESTRICTIONS {
-        if directives.get(*name).is_some_and(|argument| !argument.eq_ignore_ascii_case(harmless)) {
-            tasks.insert(*name, *task);
-        }
-    }
-
-    if directives.get("port") == Some(&"0") && !uses_tls(directives) {
-        tasks.insert("port", "Kvorum always listens on TCP: protect `resp` and `http` with a password");
-    }
-    if address(directives).starts_with("[::]") {
-        tasks.insert("bind", "choose `resp`; unlike in Redis, the address [::] can also accept IPv4");
-    }
-    tasks
-}
-
-fn uses_tls(directives: &Directives<'_>) -> bool {
-    directives.get("tls-port").is_some_and(|port| *port != "0")
-}
-
-fn first_argument(arguments: &str) -> Option<&str> {
-    match arguments.chars().next()? {
-        quote @ ('"' | '\'') => arguments.split(quote).nth(1),
-        _ => arguments.split_whitespace().next(),
-    }
-}
-
-/// Converts the argument of a directive to a value of the setting `name`.
-fn value(name: &str, argument: &str, directives: &Directives<'_>) -> String {
-    match (name, argument.to_ascii_lowercase().as_str()) {
-        ("resp", _) => address(directives),
-        ("durability", "everysec" | "no") => "written".into(),
-        ("durability", _) => "synced".into(),
-        ("log", "nothing") => "error".into(),
-        ("databases", count) if count.parse().is_ok_and(|count: u16| count < 16) => "16".into(),
-        // In Redis, kb, mb and gb are powers of 1024.
-        ("max_value", size) => size.replace("kb", "KiB").replace("mb", "MiB").replace("gb", "GiB"),
-        ("tls_clients", "no" | "optional") => "optional".into(),
-        ("tls_clients", _) => "required".into(),
-        _ => argument.into(),
-    }
-}
-
-/// Combines the first address of `bind` with `tls-port` or `port`.
-fn address(directives: &Directives<'_>) -> String {
-    let mut ports = ["tls-port", "port"].into_iter().filter_map(|name| directives.get(name).copied());
-    let port = ports.find(|port| *port != "0").unwrap_or("6379");
-    match directives.get("bind").map_or("127.0.0.1", |host| host.trim_start_matches('-')) {
-        "*" => format!("0.0.0.0:{port}"),
-        host if host.contains(':') => format!("[{}]:{port}", host.trim_end_matches('*')),
-        host => format!("{host}:{port}"),
-    }
+/// Returns whether a text that is not valid TOML begins like a `redis.conf`.
+pub(super) fn is_redis_conf(text: &str) -> bool {
+    let first_line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+    let directive = first_line.and_then(|line| line.split_once(char::is_whitespace));
+    directive.is_some_and(|(name, rest)| row_of(name).is_some() && !rest.trim_start().starts_with('='))
 }

@@ -57,6 +57,18 @@ fn printed_settings_round_trip() {
     assert_eq!(Settings::load(&defaults).unwrap(), Settings::defaults());
 }
 
+/// Regression test: any unknown variable with the prefix was an error.
+#[test]
+fn variables_that_resemble_no_setting_are_ignored() {
+    for name in ["KVORUM_URL", "KVORUM_VERSION", "KVORUM_HOST", "KVORUM_IMAGE"] {
+        let (sources, _folder) = sources(None, &[(name, "x")], &[]);
+        assert_eq!(Settings::load(&sources).unwrap(), Settings::defaults());
+    }
+    for name in ["KVORUM_PASSWORD", "KVORUM_DATA_DIR", "KVORUM_MAXMEMORY", "KVORUM_USER_FILE"] {
+        assert!(problem(None, &[(name, "x")], &[]).contains(name));
+    }
+}
+
 #[test]
 fn unknown_names_are_errors_with_a_hint() {
     let text = problem(Some("durabilty = \"synced\"\n"), &[], &[]);
@@ -170,15 +182,11 @@ fn a_password_and_its_file_override_each_other() {
 }
 
 #[test]
-fn redis_settings_are_translated() {
+fn redis_settings_get_advice() {
     let conf = "# Redis\nbind 127.0.0.1 -::1\nport 6380\nmaxmemory 2gb\nappendfsync everysec\nsave \"\"\n\
         requirepass hunter2\nmasterauth hunter2\nuser a on >hunter2\naclfile \"/a b\"\nloglevel notice\n";
     let text = problem(Some(conf), &[], &[]);
-    assert!(text.contains("\nrequirepass = <") && !text.contains("hunter2"), "{text}");
-    assert!(text.contains("CONFIG SET maxmemory"), "{text}");
-    let flags = [("resp", "127.0.0.1:6380"), ("durability", "written"), ("users_file", "/a b")];
-    let translated = text.split_once("\n\n").unwrap().1.split_once("# Kvorum refuses").unwrap().0;
-    assert_eq!(loaded(translated, &[]), loaded("", &flags));
+    assert!(text.contains("kvorum redis-server") && !text.contains("hunter2"), "{text}");
     assert!(problem(Some("port = 1"), &[], &[]).contains("use resp "));
     assert!(problem(None, &[("KVORUM_DIR", "x")], &[]).contains("use KVORUM_DATA "));
     assert!(problem(Some("threads = 1\ntimeout 5"), &[], &[]).contains("TOML parse error at line 2"));
@@ -216,8 +224,7 @@ the highest precedence decides, and one source cannot set both. A secret file ha
 
 Files with settings, users, secrets and certificates can be UTF-8, with or without a byte-order mark, or UTF-16 with one.
 
-Kvorum does not run with a `redis.conf`, but `kvorum --config redis.conf` prints the equivalent settings. A password, and any
-restriction that it cannot translate, becomes a line with `<…>`. No node starts until you have completed or deleted those lines.
+An unknown variable `KVORUM_…` is an error only if it resembles a setting. [`kvorum redis-server`](../guide/redis-server.md) runs with a `redis.conf`.
 
 ## Settings
 

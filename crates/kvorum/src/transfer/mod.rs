@@ -3,7 +3,6 @@
 mod console;
 mod endpoints;
 mod flags;
-mod redis_files;
 mod rewind;
 mod standby;
 mod times;
@@ -11,7 +10,6 @@ mod times;
 pub(crate) use console::Console;
 pub(crate) use endpoints::endpoint;
 pub(crate) use flags::commands;
-pub(crate) use redis_files::warn_of_redis_files;
 
 use crate::output::print_line;
 use crate::settings::Settings;

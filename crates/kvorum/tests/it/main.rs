@@ -32,6 +32,7 @@ mod prompt_state;
 mod proxy;
 mod ready;
 mod recorded;
+mod redis_server;
 mod release_0_3;
 mod release_0_4;
 mod released;

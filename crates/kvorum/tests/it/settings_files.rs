@@ -1,6 +1,6 @@
 //! The settings file, the users file and the password file, as people save them.
 
-use crate::process::{Node, Reply, command, program, run};
+use crate::process::{Node, Reply, command, run};
 use std::fs;
 
 /// Regression test: comments and byte-order marks made a users file invalid.
@@ -74,46 +74,11 @@ fn arguments_of_redis_server_get_a_pointer_to_ours() {
     for (flags, advice) in [
         (&["--port", "1"][..], "use --resp "),
         (&["--dir=x"], "use --data "),
-        (&["--daemonize", "yes"], "foreground"),
-        (&["redis.conf"], "use --config redis.conf"),
+        (&["--daemonize", "yes"], "kvorum redis-server"),
+        (&["redis.conf"], "kvorum redis-server redis.conf"),
     ] {
         let output = run(&mut command(folder.path(), flags));
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success() && error.contains(advice), "{error}");
     }
-}
-
-/// Regression test: the password and other restrictions became comments, so the printed settings opened the server.
-#[test]
-fn a_translated_redis_conf_never_drops_a_restriction() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let read = |text: &str| {
-        fs::write(file.path(), text).unwrap();
-        run(program().args(["config", "--print", "--config"]).arg(file.path()))
-    };
-    let translate = |lines: &str| {
-        let error =
-            String::from_utf8(read(&format!("bind 0.0.0.0\nprotected-mode no\n{lines}\n")).stderr).unwrap();
-        assert!(!error.contains("hunter2"), "{error}");
-        error.split_once("\n\n").unwrap().1.to_owned()
-    };
-
-    let mut dropped = vec![
-        "requirepass hunter2",
-        "user default on >hunter2 ~* +@all",
-        "include secrets.conf",
-        "rename-command FLUSHALL hunter2",
-        "port 0\nunixsocket redis.sock",
-        "bind ::",
-        "replicaof 127.0.0.1 6380",
-        "min-replicas-to-write 1",
-        "tls-port 6380\ntls-ca-cert-dir authorities",
-        "tls-protocols TLSv1.3",
-    ];
-    dropped.retain(|lines| read(&translate(lines)).status.success());
-    assert!(dropped.is_empty(), "{dropped:#?}");
-
-    assert!(read(&translate("requirepass \"\"\nmin-replicas-to-write 0")).status.success());
-    assert!(translate("port 0\ntls-port 6380").contains("tls = \"required\"\ntls_clients = \"required\""));
-    assert!(translate("tls-port 6380\ntls-auth-clients no").contains("tls_clients = \"optional\""));
 }

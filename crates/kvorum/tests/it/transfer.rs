@@ -232,11 +232,16 @@ fn held_expiry_survives_a_crash_and_revives_nothing() {
 }
 
 #[test]
-fn files_of_redis_in_the_data_directory_are_reported() {
+fn files_of_redis_beside_an_existing_store_are_reported_and_kept() {
     let directory = tempdir().unwrap();
+    Node::start(directory.path(), &[]).kill();
     fs::write(directory.path().join("dump.rdb"), "REDIS0010").unwrap();
     fs::create_dir(directory.path().join("appendonlydir")).unwrap();
-    let (_node, mut log) = Node::start_that_logs(directory.path(), &[]);
-    log.wait_for(&["dump.rdb", "kvorum import"]);
+    fs::write(directory.path().join("appendonlydir/appendonly.aof.manifest"), "").unwrap();
+
+    let (node, mut log) = Node::start_that_logs(directory.path(), &[]);
     log.wait_for(&["appendonlydir", "kvorum import"]);
+    log.wait_for(&["dump.rdb", "kvorum import"]);
+    assert_eq!(node.connect().call(&["SAVE"]), Reply::ok());
+    assert_eq!(fs::read(directory.path().join("dump.rdb")).unwrap(), b"REDIS0010");
 }

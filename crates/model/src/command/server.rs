@@ -55,7 +55,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[Argument::word("schedule", "SCHEDULE").since("3.2.2").optional()])
         .differs(
             "Flushes the memtables and creates a checkpoint in the `checkpoints` subdirectory of the data \
-             directory. Only the latest one is kept. See [Operations](../operations/administration.md).",
+             directory. Only the latest one is kept. See [Operations](../operations/administration.md). \
+             [In the place of `redis-server`](../guide/redis-server.md#snapshots), it also writes `dump.rdb`.",
         )
         .docs("1.0.0", "Creates a checkpoint of all data in the background."),
     session("save", 1, SessionCommand::Save)
@@ -67,6 +68,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .category(Categories::ADMIN.with(Categories::DANGEROUS))
         .tips(&["nondeterministic_output"])
         .docs("1.0.0", "Returns the Unix time of the last checkpoint in seconds."),
+    session("replconf", -1, SessionCommand::ReplConf)
+        .flags(ANY_TIME.with(Flags::ADMIN).with(Flags::NOSCRIPT))
+        .differs("Accepts only `capa` and `rdb-only`, which `redis-cli --rdb` sends.")
+        .docs("3.0.0", "Prepares the connection for SYNC."),
+    session("sync", 1, SessionCommand::Sync)
+        .flags(SAVING.with(Flags::NO_MULTI))
+        .differs("Serves only [`redis-cli --rdb`](../guide/redis-server.md#snapshots). A Redis replica cannot follow Kvorum.")
+        .docs("1.0.0", "Returns a snapshot of all data in the RDB format."),
     CommandSpec::new("config", -2, Group::Server, Run::Container)
         .subcommands(CONFIG)
         .costs("Depends on subcommand.")

@@ -56,6 +56,8 @@ pub enum SessionCommand {
     Save,
     BgSave,
     LastSave,
+    ReplConf,
+    Sync,
     Multi,
     Exec,
     Discard,

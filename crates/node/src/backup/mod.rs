@@ -36,7 +36,8 @@ pub(crate) use part::answer;
 pub use parts::{NodePart, Parts};
 pub use receive::{Held, held, receive, restore_fetched, restore_stream};
 pub use restore::{
-    Restored, assign_new_identity, awaits_restore, inspect, is_backup, refuse_unfinished, restore,
+    Restored, assign_new_identity, awaits_restore, create_store, inspect, is_backup, is_unused,
+    refuse_unfinished, restore,
 };
 pub use saves::SaveStats;
 pub(crate) use saves::{CHECKPOINTS, CheckpointTracker};

@@ -120,6 +120,33 @@ pub(super) fn restore_with(
     })
 }
 
+/// Returns whether a directory has no part of a store, except what an interrupted restore has left.
+pub fn is_unused(fs: &dyn Fs, data: &Path) -> Result<bool> {
+    let has_parts = list(fs, data)?.iter().any(|entry| entry.name == FORMAT || is_restored_part(&entry.name));
+    Ok(!has_parts || is_unfinished(fs, data)?)
+}
+
+/// Creates a store in an [unused](is_unused) directory, whose other files stay as they are. `make` builds the store in
+/// the directory that it is given. As with a restore, an incomplete store is never served. Blocks.
+pub fn create_store(parts: &NodeParts, data: &Path, make: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let fs = &*parts.storage.fs;
+    if !is_unused(fs, data)? {
+        return Err(Error::Invalid(format!("{} already holds a store", data.display())));
+    }
+    remove_unfinished(fs, data)?;
+
+    let created = fill(parts, data, make);
+    if created.is_err() && is_unfinished(fs, data)? {
+        remove_unfinished(fs, data)?;
+    }
+    created.map(drop)
+}
+
+/// Returns whether a restore puts an entry of this name into the data directory before `FORMAT`.
+fn is_restored_part(name: &str) -> bool {
+    matches!(name, "CURRENT" | "tables" | "blobs") || name.starts_with("MANIFEST-")
+}
+
 /// Fails if the directory is not empty.
 pub(super) fn ensure_empty(fs: &dyn Fs, dir: &Path) -> Result<()> {
     match list(fs, dir)?.first() {
@@ -160,8 +187,7 @@ fn is_unfinished(fs: &dyn Fs, data: &Path) -> Result<bool> {
 fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
     for entry in list(fs, data)? {
         let path = data.join(&entry.name);
-        let is_ours =
-            matches!(&*entry.name, "CURRENT" | "tables" | "blobs") || entry.name.starts_with("MANIFEST-");
+        let is_ours = is_restored_part(&entry.name);
         if is_ours && entry.is_dir {
             remove_all(fs, &path)?;
         } else if is_ours {
@@ -179,21 +205,21 @@ fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
     others.into_iter().try_for_each(|entry| remove_all(fs, &work.join(entry.name)))
 }
 
-fn fill(
+fn fill<T>(
     parts: &NodeParts,
     data: &Path,
-    make_copy: impl FnOnce(&Path) -> Result<Page>,
-) -> Result<(Page, NewIdentity)> {
+    make_copy: impl FnOnce(&Path) -> Result<T>,
+) -> Result<(T, NewIdentity)> {
     let fs = &*parts.storage.fs;
     let work = data.join(WORK);
     create_durably(fs, &work)?;
     let (copy, store) = (work.join("copy"), work.join("store"));
-    let page = make_copy(&copy)?;
+    let made = make_copy(&copy)?;
     let new = copy_with_new_identity(parts, &copy, &store)?;
     sync_tree(fs, &work)?;
     move_up(fs, &store, data)?;
     remove_quietly(fs, &work);
-    Ok((page, new))
+    Ok((made, new))
 }
 
 /// Copies the files of a single store's backup and verifies their hashes.

@@ -15,22 +15,30 @@ impl Node {
     /// Creates the checkpoint `checkpoints/<Unix milliseconds>` in the data directory and removes the
     /// previous one. Returns `false` if a checkpoint is already running. Blocks.
     pub fn save(&self) -> Result<bool> {
+        self.save_with(|_| Ok(()))
+    }
+
+    /// Like [`Node::save`], but the save is reported as complete only when `last_step` has succeeded too.
+    pub fn save_with(&self, last_step: impl FnOnce(&Node) -> Result<()>) -> Result<bool> {
         if !self.inner.saves.begin() {
             return Ok(false);
         }
-        let saved = save(&self.inner);
+        let saved = save(&self.inner).and_then(|page| last_step(self).map(|()| page));
         self.inner.saves.end(&saved);
         saved.map(|_| true)
     }
 
-    /// Like [`Node::save`], but runs on a separate thread.
-    pub fn save_in_background(&self) -> Result<bool> {
+    /// Like [`Node::save_with`], but runs on a separate thread.
+    pub fn save_in_background_with(
+        &self,
+        last_step: impl FnOnce(&Node) -> Result<()> + Send + 'static,
+    ) -> Result<bool> {
         if !self.inner.saves.begin() {
             return Ok(false);
         }
         let node = self.clone();
         let work = move || {
-            let saved = save(&node.inner);
+            let saved = save(&node.inner).and_then(|page| last_step(&node).map(|()| page));
             if let Err(error) = &saved {
                 tracing::warn!(event = "checkpoint_failed", "the checkpoint failed: {error}");
             }

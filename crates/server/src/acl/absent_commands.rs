@@ -10,8 +10,8 @@ const NAMES: &str = "\
     cluster|getslotmigrations cluster|links cluster|meet cluster|migrateslots cluster|migration \
     cluster|myshardid cluster|replicas cluster|replicate cluster|reset cluster|saveconfig \
     cluster|set-config-epoch cluster|setslot cluster|slaves cluster|slot-stats cluster|syncslots commandlog \
-    failover hotkeys|start hotkeys|stop increx lolwut migrate module msetex pfselftest psync replconf \
-    replicaof restore-asking script|debug script|show slaveof swapdb sync trimslots vadd vcard vdim vemb \
+    failover hotkeys|start hotkeys|stop increx lolwut migrate module msetex pfselftest psync \
+    replicaof restore-asking script|debug script|show slaveof swapdb trimslots vadd vcard vdim vemb \
     vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xackdel xcfgset xdelex xidmprecord \
     xnack";
 

@@ -3,10 +3,12 @@
 use crate::acl;
 use crate::acl::audit::{Audit, AuditReopen};
 use crate::base::endpoint::Endpoint;
+use crate::base::snapshots::Snapshots;
 use crate::base::time;
 use crate::clients::{credentials, credentials_of_nodes, problems, renewal, staleness};
 use crate::execute::{databases, eviction, expiry};
 use crate::http;
+use crate::listen::sockets::{Acceptor, listen_only_at};
 use crate::listen::worker::{self};
 use crate::net::arrival::{Accepted, Arrival, TOO_MANY_CLIENTS};
 use crate::net::tls::ClientTls;
@@ -20,7 +22,7 @@ use crate::status::history;
 use kvorum_node::certificates::Certificates;
 use kvorum_node::{Node, spawn};
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,26 +70,28 @@ pub struct Server;
 impl Server {
     /// Binds all listeners. Writes no files.
     pub fn bind(settings: &ServerSettings) -> Result<Bound, BindError> {
-        let listen = |address, setting| {
-            let bound = TcpListener::bind(address).and_then(|listener| {
+        let mut listeners = Vec::new();
+        let mut listen = |address: &mut SocketAddr, setting, endpoint| {
+            let bound = TcpListener::bind(*address).and_then(|listener| {
                 listener.set_nonblocking(true)?;
-                Ok((listener.local_addr()?, listener))
+                *address = listener.local_addr()?;
+                listeners.push((listener, endpoint));
+                Ok(())
             });
-            bound.map_err(|source| BindError { address, setting, source })
+            bound.map_err(|source| BindError { address: *address, setting, source })
         };
-        let (resp_address, resp) = listen(settings.resp, "resp")?;
-        let cluster = settings.resp_cluster.map(|address| listen(address, "resp_cluster")).transpose()?;
-        let replica = settings.resp_replica.map(|address| listen(address, "resp_replica")).transpose()?;
-        let sentinel = settings.sentinel.map(|address| listen(address, "sentinel")).transpose()?;
-        let http = settings.http.map(|address| listen(address, "http")).transpose()?;
+
         let mut settings = settings.clone();
-        settings.resp = resp_address;
-        settings.http = http.as_ref().map(|(address, _)| *address);
-        settings.resp_cluster = cluster.as_ref().map(|(address, _)| *address);
-        settings.resp_replica = replica.as_ref().map(|(address, _)| *address);
-        settings.sentinel = sentinel.as_ref().map(|(address, _)| *address);
-        let of = |bound: Option<(SocketAddr, TcpListener)>| bound.map(|(_, listener)| listener);
-        let listeners = [Some(resp), of(cluster), of(replica), of(sentinel), of(http)];
+        for (address, setting, endpoint) in [
+            (Some(&mut settings.resp).filter(|_| settings.listens_at_resp), "resp", Endpoint::Resp),
+            (settings.resp_cluster.as_mut(), "resp_cluster", Endpoint::RespCluster),
+            (settings.resp_replica.as_mut(), "resp_replica", Endpoint::RespReplica),
+            (settings.sentinel.as_mut(), "sentinel", Endpoint::Sentinel),
+            (settings.http.as_mut(), "http", Endpoint::Http),
+        ] {
+            address.map_or(Ok(()), |address| listen(address, setting, endpoint))?;
+        }
+
         Ok(Bound {
             settings: LiveSettings::new(settings),
             listeners,
@@ -97,6 +101,7 @@ impl Server {
             reopen: AuditReopen::default(),
             audit: None,
             certificates: None,
+            snapshots: None,
             log: LogLines::default(),
         })
     }
@@ -105,15 +110,14 @@ impl Server {
 /// A server that listens but does not serve yet: connections wait in the backlog.
 pub struct Bound {
     settings: LiveSettings,
-    /// The listeners for the Redis protocol, for Redis Cluster clients, for clients of replicas, for Sentinel
-    /// clients, and for HTTP.
-    listeners: [Option<TcpListener>; 5],
+    listeners: Vec<(TcpListener, Endpoint)>,
     unix: Option<(UnixListener, SocketFile)>,
     shutdown: ShutdownHandle,
     tidy: Option<fn()>,
     reopen: AuditReopen,
     audit: Option<Audit>,
     certificates: Option<Arc<Certificates<ClientTls>>>,
+    snapshots: Option<Arc<dyn Snapshots>>,
     log: LogLines,
 }
 
@@ -150,6 +154,32 @@ impl Bound {
     pub fn listen_on_unix_socket(&mut self, path: &std::path::Path, mode: u32) -> io::Result<()> {
         self.unix = Some(unix::listen(path, mode)?);
         Ok(())
+    }
+
+    /// Also listens for the Redis protocol at this address.
+    pub fn listen_for_resp(&mut self, address: SocketAddr) -> io::Result<()> {
+        self.listeners.push((listen_only_at(address)?, Endpoint::Resp));
+        Ok(())
+    }
+
+    /// Serves each port that is reachable at 127.0.0.1 at `::1` too, where that is possible. Some clients resolve
+    /// `localhost` to `::1`, and try no other address.
+    pub fn listen_on_ipv6_loopback(&mut self) {
+        let counterpart = |(listener, endpoint): &(TcpListener, Endpoint)| {
+            let address = listener.local_addr().ok()?;
+            if address.ip() != Ipv4Addr::LOCALHOST && address.ip() != Ipv4Addr::UNSPECIFIED {
+                return None;
+            }
+            Some((listen_only_at((Ipv6Addr::LOCALHOST, address.port()).into()).ok()?, *endpoint))
+        };
+        let added: Vec<_> = self.listeners.iter().filter_map(counterpart).collect();
+        self.listeners.extend(added);
+    }
+
+    /// Lets `SYNC`, `SAVE` and `BGSAVE` make snapshots in the format of Redis.
+    #[must_use]
+    pub fn with_snapshots(self, snapshots: Arc<dyn Snapshots>) -> Bound {
+        Bound { snapshots: Some(snapshots), ..self }
     }
 
     /// Returns the number of threads that will serve clients.
@@ -213,6 +243,7 @@ impl Bound {
         };
         let mut shared = Shared::new(node, self.settings, self.shutdown, audit);
         (shared.certificates, shared.log) = (self.certificates, self.log);
+        shared.snapshots = self.snapshots;
         let shared = Arc::new(shared);
         let noting = Arc::downgrade(&shared);
         let guard =
@@ -244,13 +275,11 @@ impl Bound {
 /// Accepts connections until the server stops. Dropping `threads` ends the worker threads.
 async fn accept_all(
     shared: &Arc<Shared>,
-    listeners: [Option<TcpListener>; 5],
+    listeners: Vec<(TcpListener, Endpoint)>,
     unix: Option<UnixListener>,
     threads: Vec<mpsc::Sender<Arrival>>,
 ) -> io::Result<()> {
-    let [resp, cluster, replica, sentinel, http] =
-        listeners.map(|listener| listener.map(tokio::net::TcpListener::from_std).transpose());
-    let (resp, cluster, replica, sentinel, http) = (resp?, cluster?, replica?, sentinel?, http?);
+    let mut acceptor = Acceptor::new(listeners)?;
     let unix = unix.map(tokio::net::UnixListener::from_std).transpose()?;
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
     let mut next = 0;
@@ -268,11 +297,7 @@ async fn accept_all(
     let _followed = followed.map(|task| AbortOnDrop(task.abort_handle()));
     loop {
         let (accepted, endpoint) = tokio::select! {
-            accepted = accept_some(resp.as_ref()) => (accepted, Endpoint::Resp),
-            accepted = accept_some(cluster.as_ref()) => (accepted, Endpoint::RespCluster),
-            accepted = accept_some(replica.as_ref()) => (accepted, Endpoint::RespReplica),
-            accepted = accept_some(sentinel.as_ref()) => (accepted, Endpoint::Sentinel),
-            accepted = accept_some(http.as_ref()) => (accepted, Endpoint::Http),
+            accepted = acceptor.accept() => accepted,
             accepted = accept_unix(unix.as_ref()) => (accepted, Endpoint::Resp),
             _ = sweep.tick() => {
                 sweep_once(shared);
@@ -320,12 +345,6 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
-}
-
-async fn accept_some(listener: Option<&tokio::net::TcpListener>) -> io::Result<(Accepted, SocketAddr)> {
-    let Some(listener) = listener else { return std::future::pending().await };
-    let (socket, peer) = listener.accept().await?;
-    Ok((Accepted::Tcp(socket.into_std()?), peer))
 }
 
 async fn accept_unix(listener: Option<&tokio::net::UnixListener>) -> io::Result<(Accepted, SocketAddr)> {

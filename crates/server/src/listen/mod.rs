@@ -1,4 +1,5 @@
 //! Accepts connections and hands them to worker threads.
 
 pub(crate) mod listener;
+mod sockets;
 pub(crate) mod worker;

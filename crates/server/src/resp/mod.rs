@@ -16,6 +16,7 @@ mod pipeline;
 mod refusals;
 mod repeated_pops;
 mod reserving;
+mod snapshot;
 mod stream_reads;
 mod strings;
 mod subscriber;

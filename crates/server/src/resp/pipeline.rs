@@ -388,6 +388,9 @@ impl Pipeline {
             }
             Admitted::Exec => return self.exec(wire).await,
             Admitted::Watch(args) => self.watch(args, wire).await?,
+            Admitted::Own(spec @ CommandSpec { run: Run::Session(SessionCommand::Sync), .. }, _) => {
+                return Box::pin(self.send_snapshot(spec, wire)).await;
+            }
             Admitted::Own(spec @ CommandSpec { run: Run::Session(command), .. }, args)
                 if session::waits_for_replicas(*command) || session::may_wait(*command, args) =>
             {

@@ -46,8 +46,10 @@ pub(crate) fn waits_for_replicas(command: SessionCommand) -> bool {
 /// Whether a command needs a connection because it leads to more than one reply.
 pub(crate) fn needs_connection(command: SessionCommand) -> bool {
     use SessionCommand as C;
-    let is_about_replies =
-        matches!(command, C::Monitor | C::ClientReply | C::ClientTracking | C::ClientCaching);
+    let is_about_replies = matches!(
+        command,
+        C::Monitor | C::ReplConf | C::Sync | C::ClientReply | C::ClientTracking | C::ClientCaching
+    );
     is_about_replies || is_subscribing(command) || waits_for_replicas(command)
 }
 

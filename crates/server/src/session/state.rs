@@ -30,6 +30,8 @@ pub(crate) struct Session {
     pub(super) failed_changes: Vec<FailedChange>,
     /// Whether a limit of the user has interrupted the current pipeline. The rest must not use up the user's rate.
     pub(super) is_throttled: bool,
+    /// Whether the client has sent `REPLCONF rdb-only 1`, and thus is no replica.
+    pub(super) wants_only_snapshot: bool,
     pub(super) queue: Option<Queue>,
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     pub(super) tracking: Option<Box<Tracking>>,
@@ -56,6 +58,7 @@ impl Session {
             closing: false,
             failed_changes: Vec::new(),
             is_throttled: false,
+            wants_only_snapshot: false,
             queue: None,
             subscriptions: None,
             tracking: None,

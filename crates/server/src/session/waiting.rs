@@ -90,7 +90,7 @@ impl Session {
             SessionCommand::DebugSleep => Session::sleep(args.at(2)).await.unwrap_or_else(Reply::Error),
             SessionCommand::Save => {
                 self.shared.audit.add(self.event("backup"));
-                save::save(self.shared.node.clone()).await
+                save::save(&self.shared).await
             }
             SessionCommand::ClusterCountKeysInSlot | SessionCommand::ClusterGetKeysInSlot => {
                 cluster::keys_in_slot(self, args).await

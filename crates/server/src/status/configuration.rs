@@ -8,6 +8,7 @@ use crate::observe::slow_log;
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
 use kvorum_node::{Durability, durability_name, parse_durability};
+use std::path::Path;
 
 /// Changes a setting. Returns the durability class if the node has to apply it.
 pub(crate) type Set = fn(&mut ServerSettings, &str) -> Result<Option<Durability>, String>;
@@ -47,9 +48,11 @@ pub(crate) const TABLE: &[Entry] = &[
             Ok(None)
         },
     ),
-    // Always `yes`: every write goes to the write-ahead log. The `durability` setting determines when that
-    // log is written and synced.
-    fixed("appendonly", |_| "yes".into()),
+    // Every write goes to the write-ahead log. The `durability` setting determines when that log is written and synced.
+    fixed(
+        "appendonly",
+        |shared| if shared.settings().is_store_temporary { "no".into() } else { "yes".into() },
+    ),
     live(
         "appendfsync",
         |shared| match shared.node.durability() {
@@ -92,7 +95,14 @@ pub(crate) const TABLE: &[Entry] = &[
         let last = shared.node.namespaces().databases().pop().and_then(kvorum_node::NamespaceId::number);
         shared.settings().databases.max(last.map_or(0, |last| last + 1)).to_string()
     }),
-    fixed("dir", |shared| shared.node.settings().data_dir.display().to_string()),
+    fixed("dbfilename", |shared| {
+        let name = dump_path(shared).and_then(Path::file_name);
+        name.unwrap_or_default().display().to_string()
+    }),
+    fixed("dir", |shared| {
+        let directory = dump_path(shared).and_then(Path::parent);
+        directory.unwrap_or(&shared.node.settings().data_dir).display().to_string()
+    }),
     live(
         "durability",
         |shared| durability_name(shared.node.durability()).into(),
@@ -232,6 +242,11 @@ pub(crate) const TABLE: &[Entry] = &[
         |_, _| Err("not possible inside MULTI".into()),
     ),
 ];
+
+/// Backup jobs ask for `dir` and `dbfilename` to find this file.
+fn dump_path(shared: &Shared) -> Option<&Path> {
+    shared.snapshots.as_ref()?.dump_path()
+}
 
 fn script_time_ms(shared: &Shared) -> String {
     shared.node.settings().max_script_time_ms.unwrap_or(kvorum_node::SCRIPT_TIME_DEFAULT_MS).to_string()

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// The Redis version whose semantics the commands follow.
-pub(crate) const REDIS_VERSION: &str = "7.4.0";
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// A section's lines, without its heading.
 type Section = fn(&SectionInput<'_>, &mut String) -> std::fmt::Result;
@@ -187,7 +187,8 @@ fn persistence(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "rdb_last_bgsave_time_sec:{}\r\n", seconds(saves.last_took))?;
     write!(out, "rdb_current_bgsave_time_sec:{}\r\nrdb_saves:{}\r\n", seconds(saves.running), saves.saves)?;
     write!(out, "backup_in_progress:{}\r\n", u8::from(saves.streaming))?;
-    write!(out, "aof_enabled:1\r\naof_rewrite_in_progress:0\r\naof_last_bgrewrite_status:ok\r\n")?;
+    write!(out, "aof_enabled:{}\r\n", u8::from(!shared.settings().is_store_temporary))?;
+    write!(out, "aof_rewrite_in_progress:0\r\naof_last_bgrewrite_status:ok\r\n")?;
     write!(out, "durability:{}\r\n", kvorum_node::durability_name(shared.node.durability()))?;
     for (name, value) in &figures.engine {
         write!(out, "engine_{name}:{value}\r\n")?;

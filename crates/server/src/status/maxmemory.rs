@@ -5,8 +5,8 @@ use super::configuration::set_bytes;
 use crate::shared::Shared;
 use kvorum_node::{Eviction, MAX_SIZE_MIN_BYTES, NamespaceChange, NamespaceId, NamespaceSettings};
 
-const LIMIT: &str = "maxmemory";
-const POLICY: &str = "maxmemory-policy";
+pub(super) const LIMIT: &str = "maxmemory";
+pub(super) const POLICY: &str = "maxmemory-policy";
 
 /// The names of the settings.
 pub(crate) const NAMES: [&str; 2] = [LIMIT, POLICY];
@@ -37,7 +37,11 @@ pub(crate) fn change(
     value: &[u8],
 ) -> Result<Option<NamespaceChange>, String> {
     let text = std::str::from_utf8(value).map_err(|_| "argument is not valid UTF-8")?;
-    let change = if name == LIMIT { parse_limit(text)? } else { parse_policy(text)? };
+    let change = if name == LIMIT {
+        NamespaceChange::BytesMax(parse_limit(text)?)
+    } else {
+        NamespaceChange::Eviction(parse_policy(text)?)
+    };
     let current = settings(shared, namespace).ok_or("the selected namespace was dropped")?;
     let changed = current.with(std::slice::from_ref(&change)).map_err(|error| error.to_string())?;
     Ok((changed != current).then_some(change))
@@ -47,17 +51,16 @@ fn settings(shared: &Shared, namespace: NamespaceId) -> Option<NamespaceSettings
     shared.node.namespaces().by_id(shared.node.current(namespace)).map(|info| info.settings)
 }
 
-fn parse_limit(text: &str) -> Result<NamespaceChange, String> {
+pub(super) fn parse_limit(text: &str) -> Result<Option<u64>, String> {
     let mut bytes = 0;
     set_bytes(&mut bytes, text, 0)?;
     match bytes {
-        0 => Ok(NamespaceChange::BytesMax(None)),
-        MAX_SIZE_MIN_BYTES.. => Ok(NamespaceChange::BytesMax(Some(bytes))),
+        0 => Ok(None),
+        MAX_SIZE_MIN_BYTES.. => Ok(Some(bytes)),
         _ => Err(format!("argument must be 0 or at least {MAX_SIZE_MIN_BYTES}")),
     }
 }
 
-fn parse_policy(text: &str) -> Result<NamespaceChange, String> {
-    let policy = Eviction::from_name(text).ok_or_else(|| format!("argument must be {}", Eviction::NAMES))?;
-    Ok(NamespaceChange::Eviction(policy))
+pub(super) fn parse_policy(text: &str) -> Result<Eviction, String> {
+    Eviction::from_name(text).ok_or_else(|| format!("argument must be {}", Eviction::NAMES))
 }

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from kvtools.ci.transfer import switches
 from kvtools.ci.transfer.files import append_only, kills, many_keys, payloads, round_trips, unsupported, unusual_files
+from kvtools.ci.transfer.in_place import in_place
 from kvtools.ci.transfer.live import divergence, emptied_target, migration
 from kvtools.ci.transfer.repairs import permissions, repairs, two_servers
 from kvtools.ci.transfer.rig import Client, Rig
@@ -41,7 +42,7 @@ def start_nodes(cluster: Cluster, layout: str) -> list[Node]:
 
 
 def tests_for(peer: str, layout: str, options: argparse.Namespace) -> dict[str, Callable[[Rig], None]]:
-    tests: dict[str, Callable[[Rig], None]] = {test.__name__: test for test in (payloads, migration, kills)}
+    tests: dict[str, Callable[[Rig], None]] = {test.__name__: test for test in (payloads, migration, kills, in_place)}
     if peer == "redis-8" or options.full or options.only:
         tests |= {test.__name__: test for test in (round_trips, append_only, divergence, emptied_target, expiring_keys, full_cache, redis_cluster)}
         tests |= {test.__name__: test for test in (unusual_files, repairs, permissions, two_servers, old_snapshot, planned_failover, *switches.TESTS)}

@@ -60,6 +60,7 @@ impl Session {
             C::ClientTrackingInfo => self.tracking_info(),
             C::ClientCaching => return self.set_caching(args.at(2)),
             C::ClientGetRedir => Reply::Integer(self.redirect()),
+            C::ReplConf => self.configure_snapshot(args)?,
             C::Monitor => {
                 let mailbox = self.client.mailbox(&shared.memory).clone();
                 self.watching = Some(shared.monitors.add(self.client.clone(), mailbox));

@@ -159,6 +159,11 @@ impl Session {
         if abort {
             return Err(ErrorReply::new("ERR No shutdown in progress."));
         }
+        if save && self.settings.is_store_temporary {
+            return Err(ErrorReply::new(
+                "ERR this server runs without persistence: run SAVE, and then SHUTDOWN",
+            ));
+        }
         tracing::info!(event = "shutdown", "a client requested SHUTDOWN");
         self.shared.audit.add(self.event("shutdown"));
         self.closing = true;

@@ -1,8 +1,9 @@
 //! `BGSAVE`, `SAVE`, `LASTSAVE`: checkpoints in the data directory.
 
 use crate::session::Session;
+use crate::shared::Shared;
 use kvorum_model::{Args, ErrorReply, Reply};
-use kvorum_node::{Node, Result};
+use kvorum_node::{Error, Node, Result};
 
 impl Session {
     /// `BGSAVE [SCHEDULE]`. No other kind of background job could delay the checkpoint, so
@@ -14,7 +15,7 @@ impl Session {
             _ => return Err(ErrorReply::syntax()),
         }
         self.shared.audit.add(self.event("backup"));
-        begun(self.shared.node.save_in_background())?;
+        begun(self.shared.node.save_in_background_with(dump_writer(&self.shared)))?;
         Ok(Reply::Simple("Background saving started".into()))
     }
 }
@@ -25,13 +26,21 @@ pub(crate) fn last_save(node: &Node) -> Reply {
 }
 
 /// `SAVE`: waits for the checkpoint on a thread that may block.
-pub(crate) async fn save(node: Node) -> Reply {
-    let saved = tokio::task::spawn_blocking(move || node.save()).await;
+pub(crate) async fn save(shared: &Shared) -> Reply {
+    let node = shared.node.clone();
+    let write_dump = dump_writer(shared);
+    let saved = tokio::task::spawn_blocking(move || node.save_with(write_dump)).await;
     match saved.map(begun) {
         Ok(Ok(())) => Reply::Ok,
         Ok(Err(error)) => Reply::Error(error),
         Err(error) => Reply::Error(ErrorReply::new(format!("ERR the checkpoint failed: {error}"))),
     }
+}
+
+/// Returns the step of a save that replaces `dump.rdb`, so that no backup job takes an old file for the new one.
+fn dump_writer(shared: &Shared) -> impl FnOnce(&Node) -> Result<()> + Send + 'static {
+    let snapshots = shared.snapshots.clone();
+    move |node| snapshots.map_or(Ok(()), |snapshots| snapshots.save(node).map_err(Error::Invalid))
 }
 
 /// Converts the node's result to an error reply if the save did not start.

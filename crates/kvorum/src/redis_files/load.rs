@@ -1,0 +1,42 @@
+//! Creates a store from a snapshot or the append-only files of Redis.
+
+use crate::backup::serve_privately;
+use crate::settings::Settings;
+use crate::transfer::Console;
+use kvorum_node::backup::create_store;
+use kvorum_node::{Durability, Error, NodeParts};
+use kvorum_transfer::{Format, ImportOptions, Source};
+use std::path::Path;
+
+/// Loads all of `path`, or nothing. If the process is killed meanwhile, the next start begins again.
+pub(super) fn load(settings: &Settings, path: &Path, format: Format) -> Result<(), String> {
+    tracing::info!("loading {}", path.display());
+    let make = |store: &Path| import(settings, path, format, store).map_err(Error::Invalid);
+
+    NodeParts::real().and_then(|parts| create_store(&parts, &settings.data, make)).map_err(|error| {
+        format!(
+            "cannot load {}: {error}\nTo start without this file, move it away; `kvorum import` can then load a part of it",
+            path.display()
+        )
+    })
+}
+
+fn import(settings: &Settings, path: &Path, format: Format, store: &Path) -> Result<(), String> {
+    let options =
+        ImportOptions { format: Some(format), work_dir: Some(store.to_owned()), ..ImportOptions::default() };
+
+    serve_privately(store, settings, |node, endpoint| {
+        // An incomplete store is discarded, so only its final state has to be durable.
+        node.set_durability(Durability::Written);
+        let counts =
+            kvorum_transfer::import(&Source::Path(path.to_owned()), endpoint, &options, &Console::new(false));
+        let counts = counts.map_err(|error| error.to_string())?;
+        if counts.rejected > 0 {
+            return Err(counts.to_string());
+        }
+
+        node.flush().map_err(|error| error.to_string())?;
+        tracing::info!(event = "redis_data_loaded", "loaded {}: {counts}", path.display());
+        Ok(())
+    })
+}

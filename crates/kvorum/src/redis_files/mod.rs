@@ -1,0 +1,121 @@
+//! The snapshot and the append-only files of Redis beside a store. A new store loads them, and `SAVE` replaces the
+//! snapshot.
+
+mod known;
+mod load;
+mod snapshots;
+
+use crate::settings::Settings;
+use kvorum_engine::fs::{Fs as _, StdFs};
+use kvorum_node::backup::is_unused;
+use kvorum_server::Snapshots;
+use kvorum_transfer::Format;
+use snapshots::RdbWriter;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The places of these files.
+#[derive(Debug, Clone)]
+pub(crate) struct RedisFiles {
+    dump: PathBuf,
+    /// The manifest of Redis 7 and later, and the single file of earlier releases.
+    logs: [PathBuf; 2],
+    /// The directive `appendonly`, or `None` if the node does not run with a configuration of Redis.
+    append_only: Option<bool>,
+}
+
+impl RedisFiles {
+    /// Returns the usual names, in the data directory of a node.
+    pub(crate) fn in_directory(data: &Path) -> RedisFiles {
+        let logs = ["appendonlydir/appendonly.aof.manifest", "appendonly.aof"].map(|name| data.join(name));
+        RedisFiles { dump: data.join("dump.rdb"), logs, append_only: None }
+    }
+
+    /// Returns these names, in the working directory.
+    pub(crate) fn of_redis_server(
+        dump: &str,
+        log_directory: &str,
+        log: &str,
+        append_only: bool,
+    ) -> RedisFiles {
+        let manifest = Path::new(log_directory).join(format!("{log}.manifest"));
+        RedisFiles { dump: dump.into(), logs: [manifest, log.into()], append_only: Some(append_only) }
+    }
+
+    /// Loads the files if the store is new, and otherwise checks that it has their data. An empty node of a cluster never
+    /// loads them, because it may be replacing one whose data is newer.
+    pub(crate) fn load_or_check(&self, settings: &Settings, is_clustered: bool) -> Result<(), String> {
+        let data = &settings.data;
+        let present = self.present()?;
+        let is_used = |path: &&Path| *path == self.dump || self.append_only != Some(false);
+        let used: Vec<_> = present.iter().copied().filter(is_used).collect();
+        let Some(source) = used.first() else { return Ok(()) };
+
+        let failed = |error: &dyn std::fmt::Display| format!("cannot open {}: {error}", data.display());
+        if is_clustered || !is_unused(&StdFs, data).map_err(|error| failed(&error))? {
+            return used.iter().try_for_each(|path| self.check_is_known(data, path));
+        }
+        if let ([one, other, ..], None) = (&used[..], self.append_only) {
+            return Err(format!(
+                "a new store can load either {} or {}: move the outdated one away",
+                one.display(),
+                other.display()
+            ));
+        }
+
+        let lock = StdFs.create_dir_all(data).and_then(|()| StdFs.lock(&data.join("LOCK")));
+        let _lock = lock.map_err(|error| failed(&error))?;
+        let fingerprints: Result<Vec<_>, _> = present.into_iter().map(known::fingerprint).collect();
+        known::record(data, &fingerprints?)?;
+
+        let format = if *source == self.dump { Format::Rdb } else { Format::Aof };
+        // The files have not been loaded, whatever store may be created here later.
+        load::load(settings, source, format).inspect_err(|_| _ = known::record(data, &[]))
+    }
+
+    /// Returns the files that exist, the most preferred first. One that cannot be looked for must not count as missing.
+    fn present(&self) -> Result<Vec<&Path>, String> {
+        let mut present = Vec::new();
+        for path in self.logs.iter().chain([&self.dump]) {
+            match path.try_exists() {
+                Ok(true) => present.push(path.as_path()),
+                Err(error) if self.append_only.is_some() => {
+                    return Err(format!("cannot look for {}: {error}", path.display()));
+                }
+                Ok(false) | Err(_) => {}
+            }
+        }
+        Ok(present)
+    }
+
+    fn check_is_known(&self, data: &Path, path: &Path) -> Result<(), String> {
+        let is_known = known::is_known(data, path);
+        let name = path.display();
+
+        if is_known == Ok(true) {
+            tracing::info!("{name} is not kept up to date; SAVE and BGSAVE write a current snapshot");
+        } else if self.append_only.is_none() {
+            tracing::warn!(
+                event = "redis_data_ignored",
+                "only a new standalone node loads {name}: move it away, or overwrite current keys with `kvorum import {name}`"
+            );
+        } else if !is_known? {
+            return Err(format!(
+                "another program has written {name} since the store {} was created. To load the file, move the store \
+                 away; to keep the data of the store, move the file away",
+                data.display()
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the maker of the node's snapshots. The store must be open.
+    pub(crate) fn snapshots(&self, settings: &Settings) -> Arc<dyn Snapshots> {
+        crate::backup::ScratchDir::remove_abandoned(&settings.data);
+
+        let keeps_dump =
+            self.append_only.is_some() || known::is_known(&settings.data, &self.dump) == Ok(true);
+        let dump = keeps_dump.then(|| std::path::absolute(&self.dump).unwrap_or_else(|_| self.dump.clone()));
+        Arc::new(RdbWriter { settings: settings.clone(), dump })
+    }
+}

@@ -1,0 +1,185 @@
+//! `kvorum redis-server`: a standalone node that takes the command line and the configuration of Redis.
+
+mod network;
+mod process;
+mod syntax;
+mod temporary;
+#[cfg(test)]
+mod tests;
+mod translation;
+
+use crate::log;
+use crate::redis_files::RedisFiles;
+use crate::settings::{Settings, Sources};
+use kvorum_engine::fs::{Fs as _, StdFs};
+use kvorum_node::{Node, replace_settings_file};
+use kvorum_server::{Bound, REDIS_VERSION, ServerSettings};
+use process::{Daemon, PidFile};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use syntax::Configuration;
+use temporary::TemporaryStore;
+use translation::Translation;
+
+/// The file in the store to which the `user` directives are written.
+const USERS_FILE: &str = "redis-users.acl";
+
+/// The container image changes the default of `protected-mode` with this variable. The other variables `KVORUM_…` are not
+/// read, because they could open ports that Redis would not.
+const PROTECTED_MODE: &str = "KVORUM_PROTECTED_MODE";
+
+/// Test fixtures and container tools wait for this line of Redis.
+const READY_LINE: &str = "* Ready to accept connections";
+
+const USAGE: &str = "\
+Runs Kvorum with the command line and the configuration file of Redis.
+
+Usage: redis-server [FILE] [--DIRECTIVE ARGUMENT...]... [-]
+
+The options override the file, and - reads directives from standard input.
+The first start loads the dump.rdb or the append-only files in --dir.
+
+Examples:
+  redis-server /etc/redis/redis.conf
+  redis-server --port 6380 --save ''
+  redis-server --maxmemory 1gb --maxmemory-policy allkeys-lru
+  redis-server --http 127.0.0.1:8379    (also serves the web console)";
+
+/// Returns the text to print, if the arguments ask for the version or for help.
+pub(crate) fn information(arguments: &[String]) -> Option<String> {
+    match arguments.first()?.as_str() {
+        "-h" | "--help" => Some(USAGE.to_owned()),
+        "-v" | "--version" => Some(format!(
+            "Redis server v={REDIS_VERSION} sha=00000000:0 malloc={} bits={} build=kvorum-{}",
+            crate::allocator::NAME,
+            usize::BITS,
+            env!("CARGO_PKG_VERSION")
+        )),
+        _ => None,
+    }
+}
+
+/// The parts of a configuration of Redis that are not settings of Kvorum.
+pub(crate) struct RedisServer {
+    translation: Translation,
+    daemon: Option<Daemon>,
+    temporary: Option<TemporaryStore>,
+    pid_path: Option<PathBuf>,
+    pid_file: Option<PidFile>,
+}
+
+impl RedisServer {
+    /// Reads the configuration, enters its directory, and moves to the background if it says so.
+    pub(crate) fn prepare(arguments: &[String]) -> Result<(RedisServer, Sources), String> {
+        let configuration = Configuration::read(arguments)?;
+        let mut translation = Translation::of(&configuration)?;
+
+        let directory = Path::new(".").join(&configuration.directory);
+        std::env::set_current_dir(&directory)
+            .map_err(|error| format!("dir: cannot enter {}: {error}", directory.display()))?;
+        if let Some(file) = configuration.value("logfile")? {
+            log::write_to(file.into()).map_err(|error| format!("logfile: cannot open {file}: {error}"))?;
+        }
+
+        let supervisor = configuration.keyword("supervised", &["no", "systemd", "auto"])?;
+        let is_supervised = supervisor != "no" && crate::notify::has_service_manager();
+        let daemon = (configuration.is_enabled("daemonize")? && !is_supervised).then(Daemon::start);
+        let daemon = daemon.transpose().map_err(|error| format!("cannot daemonize: {error}"))?;
+
+        // An existing store has newer data than the files from which a temporary one would be loaded.
+        let is_temporary = !translation.is_persistent && !translation.store.exists();
+        let temporary = is_temporary.then(TemporaryStore::create).transpose()?;
+        translation.store = temporary.as_ref().map_or(translation.store, TemporaryStore::path);
+
+        // Once the file exists, it is also used without any user, so that removing the last one takes effect.
+        let users = translation.store.join(USERS_FILE);
+        let mut flags = vec![("data", translation.store.display().to_string())];
+        if !translation.users.is_empty() || users.exists() {
+            flags.push(("users_file", users.display().to_string()));
+        }
+        flags.append(&mut translation.settings);
+
+        let pid_path = configuration.value("pidfile")?.map(PathBuf::from);
+        let server = RedisServer { translation, daemon, temporary, pid_path, pid_file: None };
+        let environment = std::env::var(PROTECTED_MODE).map(|value| (PROTECTED_MODE.to_owned(), value));
+        Ok((server, Sources { flags, environment: environment.into_iter().collect(), ..Sources::default() }))
+    }
+
+    pub(crate) fn files(&self) -> RedisFiles {
+        self.translation.files.clone()
+    }
+
+    /// Returns the settings of the server, before those of Kvorum are applied.
+    pub(crate) fn server_settings(&self) -> ServerSettings {
+        let mut settings = self.translation.initial.server_settings();
+        settings.listens_at_resp = false;
+        settings.is_store_temporary = self.temporary.is_some();
+        settings
+    }
+
+    /// Listens at the addresses of `bind`.
+    pub(crate) fn listen(&self, settings: &Settings, bound: &mut Bound) -> Result<(), String> {
+        let mut listens = settings.unix_socket.is_some();
+        for listener in &self.translation.listeners {
+            listens |= listener.bind(bound)?;
+        }
+
+        bound.live_settings().rewrite_with(|_, _| Err("Kvorum does not write a redis.conf".to_owned()));
+        if listens {
+            Ok(())
+        } else {
+            Err("there is no address to listen on: set port or unixsocket".to_owned())
+        }
+    }
+
+    /// Explains why a second server cannot start in a directory, which Redis allows.
+    pub(crate) fn check_store_is_free(&self) -> Result<(), String> {
+        let store = &self.translation.store;
+        match StdFs.lock_existing(&store.join("LOCK")) {
+            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => Err(format!(
+                "another server is using {}: give each its own --dir or --dbfilename",
+                store.display()
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies the users and the settings of the databases, before the node serves.
+    pub(crate) fn configure(&self, settings: &Settings, node: &Node) -> Result<(), String> {
+        let users = self.translation.store.join(USERS_FILE);
+        if settings.users_file.as_ref() == Some(&users) {
+            replace_settings_file(&users, self.translation.users.as_bytes(), None)
+                .map_err(|error| error.to_string())?;
+        }
+        // Redis does not start with invalid users, whereas a node would go on with the stored ones.
+        settings.users_file.as_deref().map_or(Ok(()), kvorum_server::check_users_file)?;
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        let applying = self.translation.initial.apply_to_databases(node, settings.databases as u16);
+        let applied = runtime.map_err(|error| error.to_string())?.block_on(applying);
+        applied.map_err(|error| format!("cannot configure the databases: {error}"))
+    }
+
+    /// Reports that the server has started.
+    pub(crate) fn announce(&mut self) -> Result<(), String> {
+        self.pid_file = self.pid_path.take().and_then(PidFile::create);
+        if self.temporary.is_some() {
+            tracing::info!("persistence is off, so the data is discarded when the server stops");
+        }
+
+        let line =
+            format!("{READY_LINE} {}", if self.translation.listeners.is_empty() { "unix" } else { "tcp" });
+        if log::has_file() {
+            log::tell(tracing::Level::INFO, "ready", line);
+        } else {
+            // Standard output may be closed. The node serves regardless.
+            _ = writeln!(std::io::stdout(), "{line}");
+        }
+
+        log::flush();
+        self.daemon
+            .take()
+            .map_or(Ok(()), Daemon::detach)
+            .map_err(|error| format!("cannot daemonize: {error}"))
+    }
+}

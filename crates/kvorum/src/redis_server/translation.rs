@@ -1,0 +1,175 @@
+//! Translates the directives of Redis into settings. Nothing is written or bound yet.
+
+use super::network::{self, Listener};
+use super::syntax::{Configuration, Directive};
+use crate::redis_files::RedisFiles;
+use crate::settings::redis::{Treatment, row_of};
+use crate::settings::{Settings, TABLE};
+use kvorum_node::STRONG_NAMESPACES;
+use kvorum_server::InitialConfiguration;
+use std::path::PathBuf;
+
+/// The settings of Kvorum that can be given like directives. A name that ends with `_` is a prefix.
+const OWN_SETTINGS: [&str; 11] = [
+    "http",
+    "http_hosts",
+    "console",
+    "memory",
+    "durability",
+    "threads",
+    "max_script_time",
+    "audit",
+    "log_format",
+    "backup_",
+    "s3_",
+];
+
+/// A small cache does not lower the memory budget below this, because that would also limit the size of values.
+const MEMORY_BYTES_MIN: u64 = 256 << 20;
+
+/// What a configuration of Redis asks for.
+pub(super) struct Translation {
+    /// The values of settings. A later one overrides an earlier one.
+    pub(super) settings: Vec<(&'static str, String)>,
+    pub(super) initial: InitialConfiguration,
+    pub(super) listeners: Vec<Listener>,
+    pub(super) files: RedisFiles,
+    pub(super) store: PathBuf,
+    /// Whether Redis would keep the data over a restart.
+    pub(super) is_persistent: bool,
+    /// The `user` directives, as the text of a users file.
+    pub(super) users: String,
+}
+
+impl Translation {
+    pub(super) fn of(configuration: &Configuration) -> Result<Translation, String> {
+        let mut initial = InitialConfiguration::default();
+        let mut copied = Vec::new();
+        for directive in &configuration.directives {
+            let is_final = configuration.last(&directive.name) == Some(directive);
+            copied.extend(apply(directive, is_final, &mut initial)?);
+        }
+
+        let listeners = network::listeners(configuration)?;
+        let mut settings = network::settings(configuration, &listeners)?;
+        settings.extend(general_settings(configuration)?);
+        if let Some(bytes) = initial.maxmemory() {
+            let bytes_min = MEMORY_BYTES_MIN.min(Settings::defaults().memory_bytes());
+            settings.push(("memory", bytes.max(bytes_min).to_string()));
+        }
+        settings.extend(copied);
+
+        let dump = file_name(configuration, "dbfilename", "dump.rdb")?;
+        let files = RedisFiles::of_redis_server(
+            dump,
+            file_name(configuration, "appenddirname", "appendonlydir")?,
+            file_name(configuration, "appendfilename", "appendonly.aof")?,
+            configuration.is_enabled("appendonly")?,
+        );
+        let store =
+            if dump == "dump.rdb" { "kvorum-data".into() } else { format!("kvorum-data-{dump}").into() };
+
+        let is_persistent = is_persistent(configuration)?;
+        Ok(Translation {
+            settings,
+            initial,
+            listeners,
+            files,
+            store,
+            is_persistent,
+            users: users(configuration)?,
+        })
+    }
+}
+
+/// Treats a directive as the table says, and returns the setting that takes its argument. `is_final` means that no
+/// later directive overrides it.
+fn apply(
+    directive: &Directive,
+    is_final: bool,
+    initial: &mut InitialConfiguration,
+) -> Result<Option<(&'static str, String)>, String> {
+    let copy_to = |setting| is_final.then(|| Ok((setting, directive.argument()?.to_owned()))).transpose();
+    let Some(row) = row_of(&directive.name) else {
+        return copy_to(own_setting(&directive.name).ok_or_else(|| directive.error("unknown directive"))?);
+    };
+
+    let arguments = directive.arguments.join(" ");
+    match row.treatment {
+        Treatment::Refused { unless } if is_final && !arguments.eq_ignore_ascii_case(unless) => {
+            return Err(directive.error(format_args!("not supported. {}", row.note)));
+        }
+        Treatment::Copied => return copy_to(row.setting),
+        Treatment::Configured => {
+            initial.set(&directive.name, &arguments).map_err(|why| directive.error(why))?;
+        }
+        Treatment::Translated | Treatment::Ignored | Treatment::Refused { .. } => {}
+    }
+    Ok(None)
+}
+
+fn own_setting(flag: &str) -> Option<&'static str> {
+    let name = TABLE.iter().find(|setting| setting.flag() == flag)?.name;
+    let matches = |own: &&str| *own == name || own.ends_with('_') && name.starts_with(own);
+    OWN_SETTINGS.iter().any(matches).then_some(name)
+}
+
+fn general_settings(configuration: &Configuration) -> Result<[(&'static str, String); 5], String> {
+    let syncs = configuration.keyword("appendfsync", &["everysec", "always", "no"])?;
+    let is_synced = configuration.is_enabled("appendonly")? && syncs == "always";
+    let debugs = configuration.keyword("enable-debug-command", &["no", "yes", "local"])? == "yes";
+    let level =
+        match configuration.keyword("loglevel", &["notice", "debug", "verbose", "warning", "nothing"])? {
+            "nothing" => "error",
+            level => level,
+        };
+
+    Ok([
+        ("http", "off".to_owned()),
+        ("durability", if is_synced { "synced" } else { "written" }.to_owned()),
+        ("databases", configuration.number("databases", 0)?.max(STRONG_NAMESPACES).to_string()),
+        ("debug_commands", debugs.to_string()),
+        ("log", level.to_owned()),
+    ])
+}
+
+fn file_name<'c>(
+    configuration: &'c Configuration,
+    directive: &str,
+    default: &'c str,
+) -> Result<&'c str, String> {
+    let name = configuration.value(directive)?.unwrap_or(default);
+    if name.contains('/') { Err(format!("{directive} must be a name, not a path")) } else { Ok(name) }
+}
+
+fn is_persistent(configuration: &Configuration) -> Result<bool, String> {
+    let Some(save) = configuration.last("save") else { return Ok(true) };
+    let points = save.list();
+    if !points.len().is_multiple_of(2) || points.iter().any(|number| number.parse::<u64>().is_err()) {
+        return Err(save.error("expected pairs of seconds and changes, or \"\""));
+    }
+
+    let on_signals = ["shutdown-on-sigint", "shutdown-on-sigterm"].map(|name| configuration.last(name));
+    let mut on_signals = on_signals.into_iter().flatten().flat_map(Directive::list);
+    Ok(!points.is_empty()
+        || on_signals.any(|word| word.eq_ignore_ascii_case("save"))
+        || configuration.is_enabled("appendonly")?
+        || configuration.last("durability").is_some())
+}
+
+fn users(configuration: &Configuration) -> Result<String, String> {
+    let mut text = String::new();
+    for user in configuration.directives.iter().filter(|directive| directive.name == "user") {
+        if configuration.value("aclfile")?.is_some() {
+            return Err(user.error("cannot be combined with aclfile"));
+        }
+        // A users file has no quotes, so the rest of such a rule would become rules of its own.
+        let falls_apart =
+            |rule: &String| rule.contains(char::is_control) || rule.contains(' ') && !rule.starts_with('(');
+        if user.arguments.iter().any(falls_apart) {
+            return Err(user.error("a rule contains a space; give such a password as its hash, with #"));
+        }
+        text += &format!("user {}\n", user.arguments.join(" "));
+    }
+    Ok(text)
+}

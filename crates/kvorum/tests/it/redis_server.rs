@@ -1,0 +1,267 @@
+//! The program under the names `redis-server` and `redis-cli`, and the data files of Redis.
+
+#![expect(clippy::unwrap_used, reason = "a failure of the setup fails the test")]
+
+use crate::cluster::{Cluster, call_with_retry, wait_formed};
+use crate::process::{Client, Node, Reply, encode, program, run};
+use kvorum_testkit::until;
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::net::{Ipv6Addr, TcpListener};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use tempfile::{TempDir, tempdir};
+
+/// A directory in which servers listen on a Unix socket.
+struct Directory(TempDir);
+
+/// A process that is killed on drop.
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        _ = self.0.kill();
+        _ = self.0.wait();
+    }
+}
+
+impl Directory {
+    fn new() -> Directory {
+        Directory(tempdir().unwrap())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn command(&self, name: &str, arguments: &str) -> Command {
+        let mut command = program();
+        command.arg0(name).args(arguments.split_whitespace()).current_dir(&self.0).stdin(Stdio::null());
+        command
+    }
+
+    fn server(&self, options: &str) -> Command {
+        self.command(
+            "redis-server",
+            &format!("--port 0 --unixsocket s --memory 256MiB --loglevel nothing {options}"),
+        )
+    }
+
+    fn start(&self, options: &str) -> Server {
+        let mut server = Server(self.server(options).stdout(Stdio::piped()).spawn().unwrap());
+        let mut line = String::new();
+        BufReader::new(server.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        assert!(line.contains("Ready to accept connections"), "{options}");
+        server
+    }
+
+    fn assert_refused(&self, options: &str, reason: &str) {
+        let output = run(&mut self.server(options));
+        assert!(
+            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason),
+            "{output:?}"
+        );
+    }
+
+    fn cli(&self, arguments: &str) -> String {
+        let output = run(&mut self.command("redis-cli", &format!("-s s {arguments}")));
+        assert!(output.status.success(), "{arguments}: {output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    fn cli_fails(&self, arguments: &str) -> bool {
+        !run(&mut self.command("redis-cli", &format!("-s s {arguments}"))).status.success()
+    }
+
+    /// Leaves only a `dump.rdb`, in which the key `k` has this value.
+    fn with_dump(value: &str) -> Directory {
+        let directory = Directory::new();
+        let mut server = directory.start("--save");
+        directory.cli(&format!("set k {value}"));
+        assert_eq!(directory.cli("save"), "OK");
+
+        directory.cli("shutdown");
+        assert!(server.0.wait().unwrap().success());
+        assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
+        directory
+    }
+}
+
+#[test]
+fn a_dump_is_loaded_once_and_stays_unchanged() {
+    let directory = Directory::with_dump("old");
+    let dump = fs::read(directory.path("dump.rdb")).unwrap();
+
+    let server = directory.start("");
+    assert_eq!(directory.cli("getset k new"), "old");
+    directory.assert_refused("--unixsocket other", "give each its own --dir");
+    drop(server);
+
+    let _server = directory.start("--save");
+    assert_eq!(directory.cli("get k"), "new");
+    assert_eq!(fs::read(directory.path("dump.rdb")).unwrap(), dump);
+}
+
+#[test]
+fn a_dump_of_another_program_is_neither_ignored_nor_replaced() {
+    let directory = Directory::with_dump("first");
+    let server = directory.start("");
+    fs::copy(Directory::with_dump("second").path("dump.rdb"), directory.path("dump.rdb")).unwrap();
+    assert!(directory.cli("save").contains("another program"));
+    drop(server);
+
+    directory.assert_refused("", "another program has written dump.rdb");
+    fs::remove_dir_all(directory.path("kvorum-data")).unwrap();
+    let _server = directory.start("");
+    assert_eq!(directory.cli("get k"), "second");
+}
+
+#[test]
+fn a_damaged_dump_is_refused_at_every_start() {
+    let directory = Directory::with_dump("value");
+    let dump = fs::read(directory.path("dump.rdb")).unwrap();
+    fs::write(directory.path("dump.rdb"), &dump[..dump.len() - 3]).unwrap();
+    (0..2).for_each(|_| directory.assert_refused("", "cannot load dump.rdb"));
+
+    fs::write(directory.path("dump.rdb"), dump).unwrap();
+    let _server = directory.start("");
+    assert_eq!(directory.cli("get k"), "value");
+}
+
+#[test]
+fn an_append_only_file_is_applied_once_despite_kills() {
+    let directory = Directory::with_dump("outdated");
+    let commands = [encode(&["SELECT", "20"]), encode(&["INCR", "n"]).repeat(20_000)];
+    fs::write(directory.path("appendonly.aof"), commands.concat()).unwrap();
+
+    let options = "--appendonly yes --databases 32";
+    for step in
+        ["restore.tmp", "restore.tmp/copy/appendonly.aof.kvorum-import", "restore.tmp/store", "CURRENT"]
+    {
+        let _server = Server(directory.server(options).stdout(Stdio::null()).spawn().unwrap());
+        until(step, || [step, "FORMAT"].iter().any(|name| directory.path("kvorum-data").join(name).exists()));
+    }
+
+    let _server = directory.start(options);
+    assert_eq!(directory.cli("-n 20 get n"), "20000");
+    assert_eq!(directory.cli("dbsize"), "0");
+}
+
+#[test]
+fn a_server_without_persistence_starts_empty() {
+    let directory = Directory::new();
+    let _other = directory.start("--save --unixsocket other");
+    for _ in 0..2 {
+        let _server = directory.start("--save");
+        assert_eq!(directory.cli("incr n"), "1");
+        assert!(directory.cli("shutdown save").starts_with("ERR"));
+        assert!(directory.cli("config set appendonly yes").starts_with("ERR"));
+    }
+
+    let stores = fs::read_dir(&directory.0).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir());
+    assert_eq!(stores.count(), 2);
+}
+
+#[test]
+fn removed_directives_lose_their_effect() {
+    let directory = Directory::new();
+    let server = directory.start(
+        "--maxmemory 100mb --maxmemory-policy allkeys-lru --notify-keyspace-events Ex --slowlog-max-len 7 --user app on >pw +@all",
+    );
+    assert_eq!(
+        directory.cli("-n 3 config get maxmemory*"),
+        "maxmemory\n104857600\nmaxmemory-policy\nallkeys-lru"
+    );
+    assert_eq!(
+        directory.cli("config get notify-* slowlog-max-len"),
+        "notify-keyspace-events\nxE\nslowlog-max-len\n7"
+    );
+    assert_eq!(directory.cli("auth app pw"), "OK");
+    drop(server);
+
+    let _server = directory.start("");
+    assert_eq!(directory.cli("-n 3 config get maxmemory*"), "maxmemory\n0\nmaxmemory-policy\nnoeviction");
+    assert!(directory.cli("--user app -a pw acl users").lines().eq(["default"]));
+    assert!(directory.cli_fails("auth app pw"));
+}
+
+#[test]
+fn health_checks_have_the_exit_status_of_redis_cli() {
+    let directory = Directory::with_dump("value");
+    assert!(directory.cli_fails("ping"));
+
+    let _server = directory.start("--requirepass -abc");
+    assert_eq!(directory.cli("-a -abc --no-auth-warning ping"), "PONG");
+    assert!(directory.cli("ping").starts_with("NOAUTH"));
+    assert!(directory.cli("-a wrong --raw incr ping").starts_with("NOAUTH"));
+    assert!(directory.cli_fails("-e ping"));
+}
+
+#[test]
+fn a_daemon_reports_its_start_and_removes_its_pid_file() {
+    let directory = Directory::new();
+    let options = "--daemonize yes --pidfile pid --logfile log";
+    directory.assert_refused(&format!("{options} --aclfile missing"), "missing");
+
+    assert!(run(&mut directory.server(options)).status.success());
+    let pid = fs::read_to_string(directory.path("pid"));
+    let info = directory.cli("info server");
+    directory.cli("shutdown");
+
+    assert!(info.contains(&format!("process_id:{}\r", pid.unwrap().trim())));
+    assert!(fs::read_to_string(directory.path("log")).unwrap().contains("Ready to accept connections"));
+    until("the file is removed", || !directory.path("pid").exists());
+}
+
+#[test]
+fn a_snapshot_needs_access_to_all_keys_and_is_not_sent_to_replicas() {
+    let directory = Directory::new();
+    let _server = directory.start("--user app on >pw +@all ~app:*");
+    assert!(directory.cli_fails("--user app -a pw --rdb copy.rdb"));
+    assert!(!directory.path("copy.rdb").exists());
+    assert!(directory.cli("sync").contains("cannot follow"));
+}
+
+/// Regression test: a node ignored the `dump.rdb` in its directory, and `SAVE` succeeded without replacing it.
+#[test]
+fn a_snapshot_of_a_node_or_cluster_fills_a_new_node() {
+    for size in [1, 3] {
+        let cluster = Cluster::new(size);
+        let nodes = cluster.start_all();
+        if size > 1 {
+            wait_formed(&nodes);
+        }
+        let large = "x".repeat(20 << 20);
+        assert_eq!(
+            call_with_retry(&mut nodes[0].connect(), &["MSET", "k", "old", "large", &large]),
+            Reply::ok()
+        );
+
+        let directory = Directory::new();
+        let output =
+            run(&mut directory.command("redis-cli", &format!("-u redis://{} --rdb dump.rdb", nodes[0].resp)));
+        assert!(output.status.success(), "{output:?}");
+
+        let node = Node::start(directory.0.path(), &[]);
+        assert_eq!(node.connect().call(&["GETSET", "k", "new"]), Reply::bulk("old"));
+        assert_eq!(node.connect().call(&["SAVE"]), Reply::ok());
+
+        let _server = directory.start("");
+        assert_eq!(directory.cli("get k"), "new");
+        assert_eq!(directory.cli("strlen large"), large.len().to_string());
+    }
+}
+
+/// Regression test: nothing listened at `::1`, and a password could not begin with a dash.
+#[test]
+fn a_node_serves_both_addresses_of_localhost() {
+    let directory = tempdir().unwrap();
+    let node = Node::start(directory.path(), &["--requirepass", "-abc"]);
+    assert_eq!(node.connect().call(&["AUTH", "-abc"]), Reply::ok());
+
+    if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok() {
+        let mut client = Client::connect((Ipv6Addr::LOCALHOST, node.resp.port()).into());
+        assert_eq!(client.call(&["AUTH", "-abc"]), Reply::ok());
+    }
+}

@@ -1,0 +1,40 @@
+//! Sends the reply to `SYNC`, which is a file of any size.
+
+use super::pipeline::Pipeline;
+use super::wire::ClientSocket;
+use kvorum_model::{CommandSpec, Reply};
+use kvorum_node::PAGE_BYTES;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+impl Pipeline {
+    /// Sends a snapshot, and then closes the connection, as Redis does.
+    pub(super) async fn send_snapshot(
+        &mut self,
+        spec: &'static CommandSpec,
+        wire: &mut ClientSocket,
+    ) -> io::Result<()> {
+        self.flush(wire).await?;
+        wire.finish().await?;
+        self.session.client.progress.activity.rest();
+
+        let file = match self.session.create_snapshot(spec).await {
+            Ok(file) => Arc::new(file),
+            Err(error) => return self.answer(Reply::Error(error), wire).await,
+        };
+        let length = file.metadata()?.len();
+        self.session.closing = true;
+        wire.send(format!("${length}\r\n").into_bytes())?;
+
+        for offset in (0..length).step_by(PAGE_BYTES) {
+            let file = Arc::clone(&file);
+            let mut page = vec![0; (length - offset).min(PAGE_BYTES as u64) as usize];
+            let read = move || file.read_exact_at(&mut page, offset).map(|()| page);
+
+            wire.send(tokio::task::spawn_blocking(read).await??)?;
+            wire.finish().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,45 @@
+//! `REPLCONF` and `SYNC`, as far as `redis-cli --rdb` needs them.
+
+use crate::session::Session;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Reply};
+use std::fs::File;
+
+/// A replica would replace its data with the snapshot, and then wait in vain for the writes.
+const NO_REPLICAS: &str =
+    "ERR a Redis replica cannot follow Kvorum; for a snapshot, use `redis-cli --rdb` of Redis 6.2 or later";
+
+impl Session {
+    /// `REPLCONF option value …`.
+    pub(crate) fn configure_snapshot(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let (pairs, []) = args.from(1).as_chunks::<2>() else { return Err(ErrorReply::syntax()) };
+        for [option, value] in pairs {
+            if option.eq_ignore_ascii_case(b"rdb-only") {
+                self.wants_only_snapshot = *value == b"1";
+            } else if !option.eq_ignore_ascii_case(b"capa") {
+                return Err(ErrorReply::new(NO_REPLICAS));
+            }
+        }
+        Ok(Reply::Ok)
+    }
+
+    /// Creates the file with which `SYNC` replies.
+    pub(crate) async fn create_snapshot(&self, spec: &'static CommandSpec) -> Result<File, ErrorReply> {
+        if !self.login.rights.may_read_everything(spec) {
+            return Err(ErrorReply::new(
+                "NOPERM a snapshot needs permission to read all keys of all namespaces",
+            ));
+        }
+        if !self.wants_only_snapshot {
+            return Err(ErrorReply::new(NO_REPLICAS));
+        }
+        let snapshots = self.shared.snapshots.clone();
+        let snapshots =
+            snapshots.ok_or_else(|| ErrorReply::new("ERR this server does not make snapshots"))?;
+
+        self.shared.audit.add(self.event("backup"));
+        let node = self.shared.node.clone();
+        let created = tokio::task::spawn_blocking(move || snapshots.create(&node)).await;
+        let created = created.unwrap_or_else(|error| Err(error.to_string()));
+        created.map_err(|why| ErrorReply::new(format!("ERR {why}")))
+    }
+}

@@ -1,0 +1,63 @@
+//! Settings of `CONFIG SET` that a configuration of Redis gives at the start.
+
+use super::configuration::TABLE;
+use super::maxmemory::{LIMIT, POLICY, parse_limit, parse_policy};
+use crate::settings::ServerSettings;
+use kvorum_model::EventClasses;
+use kvorum_node::{Eviction, NamespaceChange, Node, STRONG_NAMESPACES};
+
+/// The initial values of settings that `CONFIG SET` can change.
+#[derive(Debug, Clone, Default)]
+pub struct InitialConfiguration {
+    server: ServerSettings,
+    maxmemory: Option<u64>,
+    eviction: Eviction,
+    events: EventClasses,
+}
+
+impl InitialConfiguration {
+    /// Sets a value. The error says why it is invalid.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        match name {
+            LIMIT => self.maxmemory = parse_limit(value)?,
+            POLICY => self.eviction = parse_policy(value)?,
+            "notify-keyspace-events" => {
+                self.events = EventClasses::parse(value).ok_or("argument has an unknown class of events")?;
+            }
+            _ => {
+                let set = TABLE.iter().find(|entry| entry.name == name).and_then(|entry| entry.set);
+                set.ok_or("this setting cannot be changed")?(&mut self.server, value)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `maxmemory` in bytes.
+    pub fn maxmemory(&self) -> Option<u64> {
+        self.maxmemory
+    }
+
+    /// Returns the default settings of a server, with the values that were set.
+    pub fn server_settings(&self) -> ServerSettings {
+        self.server.clone()
+    }
+
+    /// Creates `count` numbered databases, and stores their settings. Defaults are stored too, so that removing
+    /// `maxmemory-policy` from the configuration ends the eviction.
+    pub async fn apply_to_databases(&self, node: &Node, count: u16) -> kvorum_node::Result<()> {
+        let namespaces = node.namespaces();
+        namespaces.add_databases(STRONG_NAMESPACES..count).await?;
+
+        for database in namespaces.databases().into_iter().filter_map(|id| namespaces.by_id(id)) {
+            let mut changes =
+                vec![NamespaceChange::BytesMax(self.maxmemory), NamespaceChange::Eviction(self.eviction)];
+            // The other databases share the events of database 0.
+            changes.extend((database.name == "0").then_some(NamespaceChange::Events(self.events)));
+
+            if database.settings.with(&changes)? != database.settings {
+                namespaces.set(&database.name, changes).await?;
+            }
+        }
+        Ok(())
+    }
+}
