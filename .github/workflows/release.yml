@@ -24,6 +24,8 @@ jobs:
           path: |
             target/package/*.deb
             target/package/*.tar.gz
+            target/package/*.tgz
+            target/package/*.whl
   draft:
     needs: packages
     runs-on: ubuntu-24.04
@@ -33,6 +35,7 @@ jobs:
       - uses: actions/checkout@v4
         with: { persist-credentials: false }
       - run: docker build -f packaging/Dockerfile -t "kvorum:${GITHUB_REF_NAME#v}" .
+      - run: docker build -f packaging/Dockerfile -t "kvorum-redis:${GITHUB_REF_NAME#v}" --target redis .
       - uses: actions/download-artifact@v4
         with: { name: packages, path: files }
       - name: Create the draft
@@ -41,7 +44,7 @@ jobs:
         run: |
           version=${GITHUB_REF_NAME#v}
           docker run --rm "kvorum:$version" --version
-          docker save "kvorum:$version" | gzip > "files/kvorum-$version-image.tar.gz"
+          docker save "kvorum:$version" "kvorum-redis:$version" | gzip > "files/kvorum-$version-image.tar.gz"
           (cd files && sha256sum kvorum* > SHA256SUMS)
           awk -v version="$version" '/^## / { wanted = $2 == version; next } wanted' CHANGELOG.md |
             sed "s|](docs/|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/|g" > notes.md

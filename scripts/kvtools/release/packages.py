@@ -4,12 +4,14 @@ import glob
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import tomllib
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import yaml
@@ -20,7 +22,8 @@ from kvtools.harness.paths import ROOT
 from kvtools.harness.processes import kill, run
 from kvtools.harness.resp import Connection
 from kvtools.harness.wait import until
-from kvtools.release import deb, licenses
+from kvtools.release import deb, images, licenses, redis_services
+from kvtools.release.registries import Release
 
 PACKAGING = os.path.join(ROOT, "packaging")
 TARBALL_BYTES_MAX = 20 << 20
@@ -28,14 +31,21 @@ TARBALL_BYTES_MAX = 20 << 20
 GLIBC_MAX = (2, 34)
 # The highest acceptable exposure score from `systemd-analyze security`, in tenths; 0 is best.
 EXPOSURE_MAX = 20
-# The user id in the container image.
-IMAGE_USER = 65532
 DEB_FILES = {
     "etc/kvorum/kvorum.toml", "usr/bin/kvorum", "usr/lib/sysusers.d/kvorum.conf", "usr/lib/systemd/system/kvorum.service",
     "usr/share/bash-completion/completions/kvorum", "usr/share/fish/vendor_completions.d/kvorum.fish", "usr/share/zsh/vendor-completions/_kvorum",
     "usr/share/doc/kvorum/copyright", "usr/share/doc/kvorum/third-party-licenses.gz", "usr/share/doc/kvorum/changelog.gz",
     "usr/share/doc/kvorum/changelog.Debian.gz",
 }
+# Each run of a test must find an empty server. `redisdb` is the fixture of pytest-redis.
+FIXTURE_TESTS = """
+import pytest, redis
+
+@pytest.mark.parametrize("run", [1, 2])
+def test_fixtures(kvorum_server, redisdb, run):
+    for client in redis.from_url(kvorum_server.url), redisdb:
+        assert client.incr("runs") == 1 and "kvorum_version" in client.info()
+"""
 
 
 def expect_serving(words: list[str], environment: dict[str, str] | None = None, during: Callable[[str], None] | None = None) -> None:
@@ -45,11 +55,11 @@ def expect_serving(words: list[str], environment: dict[str, str] | None = None, 
     with tempfile.TemporaryFile("w+") as log_file:
         # Do not inherit settings from the environment.
         own = {name: value for name, value in os.environ.items() if not name.startswith("KVORUM")}
-        process = subprocess.Popen(words, stdout=log_file, stderr=log_file, env=own | (environment or {}))
+        process = subprocess.Popen(words, stdout=log_file, stderr=log_file, env=own | (environment or {}), process_group=0)
 
         def started() -> re.Match[str] | None:
-            log_file.seek(0)
-            text = log_file.read()
+            # The node shares the position in this file, so seeking would make it overwrite its first lines.
+            text = os.pread(log_file.fileno(), 1 << 20, 0).decode()
             assert process.poll() is None, f"{words} exited: {text[-2000:]}"
             return re.search(r"^resp [^:]*:(\d+)", text, re.MULTILINE) if "\nstop with" in text else None
         try:
@@ -60,7 +70,9 @@ def expect_serving(words: list[str], environment: dict[str, str] | None = None, 
             if during:
                 during(f"127.0.0.1:{port}")
         finally:
-            process.terminate()
+            # npx runs the program through a shell, which forwards no signals.
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGTERM)
             process.wait(timeout=30)
 
 
@@ -91,6 +103,7 @@ class Packages:
         crates = licenses.dependencies()
         Path(self.made, "copyright").write_text(licenses.copyright_text(crates))
         Path(self.made, "third-party-licenses").write_text(licenses.third_party_texts(crates))
+        self.release = Release(Path(self.program), self.version, Path(self.made, "third-party-licenses"), Path(folder).absolute())
 
     def data(self) -> str:
         return tempfile.mkdtemp(dir=self.work)
@@ -209,26 +222,43 @@ class Packages:
         run("tar", "-C", unpacked, "-xzf", tarball)
         expect_serving([os.path.join(unpacked, name, "kvorum"), *flags(self.data())])
 
+    def wheel(self) -> None:
+        """uvx runs the wheel. Once it is installed, its fixture works, and so does pytest-redis with its program."""
+        wheel = self.release.build_wheel(Path(self.data()), GLIBC_MAX)
+        uvx = str(Path(sys.executable).with_name("uvx"))
+        environment = {"UV_CACHE_DIR": self.data(), "UV_OFFLINE": "1", "UV_PYTHON": sys.executable}
+        expect_serving([uvx, str(wheel), *flags(self.data())], environment)
+
+        prefix = Path(self.data())
+        run(sys.executable, "-m", "pip", "install", "--no-index", "--prefix", prefix, wheel)
+        (prefix / "redis-server").symlink_to("bin/kvorum")
+        (prefix / "test_fixtures.py").write_text(FIXTURE_TESTS)
+        [packages] = prefix.glob("lib*/*/site-packages")
+        run(sys.executable, "-m", "pytest", f"--redis-exec={prefix}/redis-server", cwd=prefix, env=os.environ | {"PYTHONPATH": str(packages)})
+
+    def npm(self) -> None:
+        """npx runs the packages."""
+        packages = [f"--package={path}" for path in self.release.build_npm_packages(Path(self.data()))]
+        expect_serving(["npx", "--yes", "--offline", f"--cache={self.data()}", *packages, "kvorum", *flags(self.data())])
+
+    def build_image(self, stage: str, name: str) -> images.Image:
+        archive = Path(self.folder, f"{name}-{self.version}-{self.machine}-oci.tar")
+        images.build(stage, self.program, self.version, archive, Path(self.data()))
+        return images.Image(stage, archive, self.version, Path(self.data()))
+
     def image(self) -> None:
-        """The image's files are sufficient to run a node in a chroot, as the image's user."""
-        root = os.path.join(self.work, "image")
-        for library in re.findall(r"(/\S+) \(0x", run("ldd", self.program)):
-            os.makedirs(root + os.path.dirname(library), exist_ok=True)
-            shutil.copy(library, root + library)
-        os.makedirs(f"{root}/usr/bin")
-        os.makedirs(f"{root}/data", mode=0o700)
-        os.chown(f"{root}/data", IMAGE_USER, IMAGE_USER)
-        shutil.copy(self.program, f"{root}/usr/bin/kvorum")
-        os.chmod(self.work, 0o755)
-        settings = image_settings()
-        assert settings["KVORUM_DATA"] == "/data"
-        [http] = free_ports(1)
-        chroot = shutil.which("chroot") or sys.exit("chroot is not installed")
-        as_user = [chroot, f"--userspec={IMAGE_USER}:{IMAGE_USER}", "--groups=", root, "/usr/bin/kvorum"]
-        local = settings | {"KVORUM_RESP": "127.0.0.1:0", "KVORUM_HTTP": f"127.0.0.1:{http}"}
-        with open(os.path.join(PACKAGING, "Dockerfile")) as file:
-            check = yaml.safe_load(re.findall(r"^HEALTHCHECK .*CMD (.*)$", file.read(), re.MULTILINE)[0])
-        expect_serving(as_user, local, lambda _: print("  " + run(*as_user, *check[1:], env=local).strip()))
+        """The image serves without any capability, passes its health check, and keeps its data in the volume."""
+        image = self.build_image("kvorum", "kvorum")
+        volume = image.new_volume()
+        for starts in ("1", "2"):
+            with image.started(volume, image.instructions["HEALTHCHECK"], capabilities=()) as container:
+                assert container.output("redis-cli", "incr", "starts") == starts
+
+    def redis_image(self) -> None:
+        image = self.build_image("redis", "kvorum-redis")
+        redis_services.check_volume_of_root(image, Path(self.data()))
+        for service in redis_services.SERVICES:
+            redis_services.check_service(image, service)
 
     def compose(self) -> None:
         """The services of compose.yaml form a cluster when they run as processes on loopback."""
@@ -239,7 +269,7 @@ class Packages:
         nodes = []
         for name, service in services.items():
             resp, http, peer = (f"127.0.0.1:{port}" for port in ports[name])
-            settings = image_settings() | service["environment"]
+            settings = images.environment("kvorum") | service["environment"]
             assert "secrets" not in service, "Compose cannot copy a secret into a read-only container"
             for variable in shell:
                 assert settings[variable].startswith(f"${{{variable}:?"), f"compose.yaml must require {variable}"
@@ -267,19 +297,14 @@ def calls(group: str) -> set[str]:
     return found.union(*(calls(word) for word in words if word.startswith("@")))
 
 
-def image_settings() -> dict[str, str]:
-    """Returns the environment variables that the image sets."""
-    with open(os.path.join(PACKAGING, "Dockerfile")) as file:
-        return dict(re.findall(r"\b(KVORUM_\w+)=(\S+)", file.read()))
-
-
 def main(program: str, folder: str) -> None:
     checks = Checks()
     with tempfile.TemporaryDirectory(prefix="kvorum-package-") as work:
         packages = Packages(program, folder, work)
         for step in (
             packages.completions, packages.manual, packages.unit, packages.notification, packages.debian, packages.notices,
-            packages.maintainer_scripts, packages.reload, packages.tarball, packages.image, packages.compose,
+            packages.maintainer_scripts, packages.reload, packages.tarball, packages.wheel, packages.npm, packages.image, packages.redis_image,
+            packages.compose,
         ):
             checks.run(step.__name__, step)
     for name in sorted(os.listdir(folder)):
