@@ -1,4 +1,4 @@
-//! Selects the blob files that are worth garbage collecting.
+//! Selects the blob files that are worth garbage collecting or joining.
 
 use crate::sst::TableMeta;
 use crate::tree::Sources;
@@ -11,6 +11,12 @@ const DEAD_PART: u64 = 2;
 /// The blob file with the largest share of dead bytes is garbage collected, whatever its own ratio, when the dead bytes
 /// of all blob files reach their total size divided by this number.
 const DEAD_PART_OF_ALL: u64 = 4;
+/// Up to this number of blob files in a tree, joining them would cost more than it saves.
+const TOLERATED_FILES: usize = 128;
+/// A blob file is small below this part of the size of a table.
+const SMALL_PART: u64 = 8;
+/// Fewer blob files are not worth joining.
+const JOINED_FILES_MIN: usize = 4;
 
 /// Returns the bytes that tables refer to in each blob file. Unreferenced files are omitted.
 pub(crate) fn live_bytes<'a>(tables: impl Iterator<Item = &'a TableMeta>) -> HashMap<u64, u64> {
@@ -73,4 +79,34 @@ pub(crate) fn victims(sources: &Sources, dead_min: Option<u64>, moved_bytes_max:
         victims.push(usage.file);
     }
     victims
+}
+
+/// Returns the small blob files that a merge of the tables `inputs` should join. Only files whose values are all in these
+/// tables qualify, so the merge frees them, and leaves no garbage that would need another one.
+pub(crate) fn small_files(
+    sources: &Sources,
+    inputs: &[u64],
+    table_bytes: u64,
+    moved_bytes_max: u64,
+) -> Vec<u64> {
+    if sources.blobs.iter().count() <= TOLERATED_FILES {
+        return Vec::new();
+    }
+
+    let tables = sources.levels.tables().filter(|table| inputs.contains(&table.id()));
+    let in_inputs = live_bytes(tables.map(|table| &table.meta));
+
+    let mut files = Vec::new();
+    let mut moved_bytes = 0;
+    for blob in sources.blobs.iter().map(|blob| &blob.meta) {
+        let is_small = blob.value_bytes < table_bytes / SMALL_PART;
+        if is_small && in_inputs.get(&blob.id) == Some(&blob.value_bytes) {
+            moved_bytes += blob.value_bytes;
+            if moved_bytes > table_bytes.min(moved_bytes_max) {
+                break;
+            }
+            files.push(blob.id);
+        }
+    }
+    if files.len() < JOINED_FILES_MIN { Vec::new() } else { files }
 }

@@ -9,5 +9,5 @@ mod tests;
 mod writer;
 
 pub(crate) use file::{BlobSet, BlobStore};
-pub(crate) use garbage::{live_bytes, victims};
+pub(crate) use garbage::{live_bytes, small_files, victims};
 pub(crate) use writer::BlobWriter;

@@ -5,10 +5,10 @@ use super::estimate::relief;
 use super::garbage::GARBAGE_MIN;
 use super::replace::Removed;
 use super::rewrite::{Layout, Rewritten, Sink};
-use super::small_tables::small_blob_files;
 use super::state::{ChoiceInputs, TreeCompactions};
 use super::strategy::{Aim, Choice, Sizes};
 use super::throttle::Throttle;
+use crate::blob::small_files;
 use crate::disk::EASE_MAX;
 use crate::error::{Error, Result};
 use crate::iter::{Bounds, Cursor, LevelCursor, Merge, TableCursor};
@@ -141,8 +141,9 @@ impl Shared {
 
         let mut victims = context.victims(&sizes);
         // A damaged value must not keep the tables around it from being merged.
-        if victims.is_empty() && self.damage_of(tree).is_none() {
-            victims = small_blob_files(&context.sources, choice.rewritten(), &sizes);
+        if victims.is_empty() && !sizes.is_short() && self.damage_of(tree).is_none() {
+            victims =
+                small_files(&context.sources, choice.rewritten(), sizes.table_bytes, sizes.step_bytes / 2);
         }
         let layout = |level| Layout {
             level,

@@ -6,7 +6,7 @@
 
 use super::cleaning::clean;
 use super::garbage::{DroppableTables, GARBAGE_MIN, GcLimits};
-use super::small_tables::join_small_tables;
+use super::small_tables::small_neighbours;
 use super::steps::within_step;
 use crate::sst::TableMeta;
 use crate::version::Levels;
@@ -159,6 +159,17 @@ pub(crate) fn choose(
         },
     };
     Some(within_step(shape, choice, sizes.step_bytes, targets.base))
+}
+
+/// Returns a merge of small tables in the last level, unless time or space is short.
+fn join_small_tables(shape: &Shape<'_>, sizes: &Sizes) -> Option<Choice> {
+    let has_space = !sizes.is_short() && sizes.table_bytes <= sizes.step_bytes;
+    if sizes.aim != Aim::Any || !has_space {
+        return None;
+    }
+
+    let inputs = small_neighbours(&shape.levels[LEVELS - 1], sizes.table_bytes)?;
+    Some(Choice::Merge { inputs: ids(inputs.iter().copied()), to: LEVELS - 1 })
 }
 
 /// The target size of each level.
