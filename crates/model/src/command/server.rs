@@ -70,6 +70,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("1.0.0", "Returns the Unix time of the last checkpoint in seconds."),
     session("replconf", -1, SessionCommand::ReplConf)
         .flags(ANY_TIME.with(Flags::ADMIN).with(Flags::NOSCRIPT))
+        .arguments(&[Argument::string("option-and-value").multiple().optional()])
         .differs("Accepts only `capa` and `rdb-only`, which `redis-cli --rdb` sends.")
         .docs("3.0.0", "Prepares the connection for SYNC."),
     session("sync", 1, SessionCommand::Sync)
