@@ -268,7 +268,7 @@ pub(crate) fn program() -> clap::Command {
         .subcommands(packaging_subcommands())
 }
 
-/// This definition only serves the help, because the arguments follow the rules of Redis.
+/// Returns the entry for `--help` and the manual pages. The module `redis_server` parses the arguments itself, as Redis does.
 fn redis_server_subcommand() -> clap::Command {
     clap::Command::new("redis-server")
         .about("Run a node with the command line, the redis.conf and the data files of Redis")

@@ -128,7 +128,8 @@ pub(crate) fn serve_privately<T>(
     store.entity_namespace.clone_from(&settings.entity_namespace);
     let node = Node::open(store).map_err(|error| failed(&error))?;
 
-    let (running, served) = (bound.shutdown_handle(), node.clone());
+    let running = bound.shutdown_handle();
+    let served = node.clone();
     let thread =
         std::thread::Builder::new().spawn(move || bound.run(served)).map_err(|error| failed(&error))?;
     let outcome = work(&node, &endpoint);

@@ -132,7 +132,8 @@ impl RedisServer {
         }
     }
 
-    /// Explains why a second server cannot start in a directory, which Redis allows.
+    /// Fails with advice if another server has locked the store. Users may not expect that, because several Redis servers
+    /// can share a directory.
     pub(crate) fn check_store_is_free(&self) -> Result<(), String> {
         let store = &self.translation.store;
         match StdFs.lock_existing(&store.join("LOCK")) {

@@ -163,7 +163,7 @@ fn users(configuration: &Configuration) -> Result<String, String> {
         if configuration.value("aclfile")?.is_some() {
             return Err(user.error("cannot be combined with aclfile"));
         }
-        // A users file has no quotes, so the rest of such a rule would become rules of its own.
+        // A users file has no quoting, so a rule that contains a space or a line break would be read as several rules.
         let falls_apart =
             |rule: &String| rule.contains(char::is_control) || rule.contains(' ') && !rule.starts_with('(');
         if user.arguments.iter().any(falls_apart) {

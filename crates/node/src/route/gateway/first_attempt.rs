@@ -339,7 +339,8 @@ mod tests {
         assert!(!is_shared(&["LPOP l"]));
     }
 
-    /// Regression test: claims shared a message, in which their replies could exceed its size and be lost.
+    /// Regression test: `XCLAIM` and `XAUTOCLAIM` of several connections were forwarded in one message. Their replies were
+    /// lost if together they exceeded the size limit of a message.
     #[test]
     fn writes_that_return_stored_data_share_no_message() {
         for (line, may_share) in [
