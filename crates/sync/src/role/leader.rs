@@ -281,10 +281,16 @@ impl Leader {
             }
         }
         let peer = &mut self.peers[position];
-        peer.last_heard = now;
+        let former_prefix = peer.acked;
         while core.log.slot(peer.acked + 1).is_some_and(|slot| slot.acks & bit != 0) {
             peer.acked += 1;
         }
+
+        // Acknowledgements behind a gap must not delay resending the item that is missing there.
+        if peer.acked > former_prefix || peer.state != ProgressState::Streaming {
+            peer.last_heard = now;
+        }
+
         self.advance_commit_index(core, now, out);
         self.trim(core);
         self.notify_capacity(core, out);

@@ -1,6 +1,6 @@
 //! Storing, acknowledging and committing within an epoch.
 
-use kvorum_sync::{Digest, Gather, Input, Membership, Message, OpId, Promise, Rule};
+use kvorum_sync::{Config, Digest, Gather, Input, Membership, Message, OpId, Promise, Rule};
 
 use super::assert_rule_is_needed;
 use crate::group::{Group, epoch, item, op, store};
@@ -89,4 +89,23 @@ fn late_duplicate_after_gc() {
         group.run();
         acked && !group.member(3).tree.contains(&old)
     });
+}
+
+/// Regression test: the acknowledgements of later items counted as progress, so an item that no follower had received was
+/// never resent under a steady load, and the leader was replaced because its commit index stood still.
+#[test]
+fn a_lost_item_is_resent_while_later_ones_are_acknowledged() {
+    let config = Config { resend_micros: 100_000, ..crate::group::config() };
+    let mut group = Group::led(&config);
+    let lost = group.propose(1, &[]).unwrap();
+    group.network.clear();
+
+    for _ in 0..6 {
+        group.now = group.now.after_micros(config.resend_micros / 4);
+        group.propose(1, &[]).unwrap();
+        group.run();
+        group.input(1, Input::Tick);
+        group.run();
+    }
+    assert!(group.member(1).committed.contains(&lost));
 }
