@@ -356,7 +356,15 @@ impl LocalStore {
 
     /// Returns whether the store accepts the writes of these commands now. It accepts small ones while it refuses others.
     pub fn admits<'c>(&self, commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>) -> bool {
-        self.store.admission_of(self.write_sizes.estimate(commands)).is_ok()
+        self.store.admission_of(self.expected_write_bytes(commands)).is_ok()
+    }
+
+    /// Returns the bytes that these commands will probably write.
+    pub fn expected_write_bytes<'c>(
+        &self,
+        commands: impl Iterator<Item = (&'static CommandSpec, Args<'c>)>,
+    ) -> u64 {
+        self.write_sizes.estimate(commands)
     }
 
     /// Returns how long the replies to a client's commands are to be delayed because flushes or compactions are behind, and

@@ -22,7 +22,7 @@ pub struct ReplicaConfig {
     /// The settings of the replication state machine (`kvorum-sync`).
     pub core: Config,
     /// The limit on the total size of the values in log items that are proposed but not yet committed. A
-    /// leader that has reached it refuses proposals.
+    /// leader that has reached it refuses proposals, except for a few small ones.
     pub window_bytes: usize,
     /// The limit on the item values cached for resending to members that lack them, including the items in
     /// flight.

@@ -9,6 +9,11 @@ use kvorum_engine::{Batch, Durability, Sequence};
 use kvorum_history::{Stamp, WindowChange};
 use kvorum_sync::{Input, Moment, OpId, Proposal, Refusal, RoleName, ShortList, Token};
 
+/// The size up to which a write may be proposed although the window of uncommitted bytes is full.
+const SMALL_WRITE_BYTES_MAX: usize = 4096;
+/// Such writes may exceed the window by this part of it, until it has room again. Large writes then get their turn.
+const RESERVE_PART: usize = 16;
+
 /// A write that has not been proposed yet.
 #[derive(Debug, Clone, Default)]
 pub struct Draft {
@@ -28,11 +33,19 @@ pub struct Draft {
 }
 
 impl ShardReplica {
-    /// Checks whether one more proposal would be accepted now. Call this before evaluating a command.
+    /// Checks whether one more proposal of any size would be accepted now. Call this before evaluating a command.
     ///
     /// # Errors
     /// Returns the reason why the proposal would be refused. Nothing has been executed.
     pub fn capacity(&mut self) -> Result<(), Refusal> {
+        self.capacity_for(|| usize::MAX)
+    }
+
+    /// Like [`ShardReplica::capacity`], for a write of `bytes`. A small write does not wait behind large ones.
+    ///
+    /// # Errors
+    /// As [`ShardReplica::capacity`].
+    pub fn capacity_for(&mut self, bytes: impl FnOnce() -> usize) -> Result<(), Refusal> {
         if self.halted.is_some() {
             return Err(Refusal::NotLeader(None));
         }
@@ -43,11 +56,20 @@ impl ShardReplica {
         if self.history.is_none() {
             return Err(Refusal::Busy);
         }
-        if self.recent.flight_bytes() >= self.config.window_bytes {
+        if self.is_window_full() && !self.fits_reserve(bytes()) {
             self.wants_bytes = true;
             return Err(Refusal::Busy);
         }
         Ok(())
+    }
+
+    pub(super) fn is_window_full(&self) -> bool {
+        self.recent.flight_bytes() >= self.config.window_bytes
+    }
+
+    fn fits_reserve(&self, bytes: usize) -> bool {
+        let reserve_bytes = self.config.window_bytes / RESERVE_PART;
+        bytes <= SMALL_WRITE_BYTES_MAX && self.used_reserve_bytes + bytes <= reserve_bytes
     }
 
     /// Proposes `draft` as an item, and adds its values and its log entry to `batch`.
@@ -65,7 +87,10 @@ impl ShardReplica {
         batch: &mut Batch,
         out: &mut Outbox,
     ) -> Result<OpId, Refusal> {
-        self.capacity()?;
+        let bytes = draft.writes.bytes();
+        self.capacity_for(|| bytes)?;
+        self.used_reserve_bytes = if self.is_window_full() { self.used_reserve_bytes + bytes } else { 0 };
+
         let op = self.replica.next_op().ok_or(Refusal::SerialsExhausted)?;
         let token = draft.token.unwrap_or(NO_TOKEN);
         let plan = self.record(&mut draft, op);

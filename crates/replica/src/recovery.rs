@@ -104,6 +104,7 @@ impl ShardReplica {
             refused: None,
             draft: None,
             wants_bytes: false,
+            used_reserve_bytes: 0,
             issuer: Arc::default(),
             sources: OutgoingTransfers::default(),
             receiver: Receiver::default(),

@@ -62,6 +62,8 @@ pub struct ShardReplica {
     pub(super) draft: Option<Batch>,
     /// Whether a proposal was refused because too many bytes were in flight.
     pub(super) wants_bytes: bool,
+    /// The size of the small writes that were proposed since the window of uncommitted bytes last had room.
+    pub(super) used_reserve_bytes: usize,
     /// A handle that is cloned into each disk job of this replica, so that its reference count shows whether
     /// jobs are still running.
     pub(super) issuer: Arc<()>,
@@ -204,7 +206,7 @@ impl ShardReplica {
     fn after_feeding(&mut self, now: Moment, out: &mut Outbox) {
         let commit_index = self.replica.commit_index();
         self.recent.committed(commit_index, self.replica.items_in_memory(), self.config.recent_bytes);
-        if self.wants_bytes && self.recent.flight_bytes() < self.config.window_bytes {
+        if self.wants_bytes && !self.is_window_full() {
             self.wants_bytes = false;
             out.capacity = true;
         }

@@ -1,7 +1,8 @@
 //! Estimates how much commands will write, so that overload slows down the clients that cause it.
 //!
 //! Admission needs the size before a command is evaluated. The arguments do not show it for scripts, `COPY` and many others,
-//! so while writes are paced, the node learns by how much each command and each script exceeds them.
+//! so the node learns by how much each command and each script exceeds them. For commands, that costs enough to do it only
+//! while writes are paced.
 
 use kvorum_model::{Args, CommandSpec};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -26,7 +27,7 @@ impl WriteSizes {
         WriteSizes { is_paced: AtomicBool::new(false), excess_bytes }
     }
 
-    /// Starts or stops the learning.
+    /// Starts or stops the learning for commands other than scripts.
     #[inline]
     pub(crate) fn set_paced(&self, is_paced: bool) {
         // All threads read this flag, so it is written only when it changes.
@@ -38,7 +39,7 @@ impl WriteSizes {
     /// Records what a command has written.
     #[inline]
     pub(crate) fn note(&self, spec: &CommandSpec, args: Args<'_>, written_bytes: impl FnOnce() -> u64) {
-        if !self.is_paced.load(Relaxed) {
+        if !self.is_paced.load(Relaxed) && !spec.runs_scripts() {
             return;
         }
 

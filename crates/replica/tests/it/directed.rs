@@ -125,6 +125,27 @@ pub(crate) fn lead(node: &mut Node) {
     assert!(process.member.leads() && out.led);
 }
 
+/// Regression test: while large writes filled the window of uncommitted bytes, small ones were refused with them, so
+/// a light writer had to win a race against the bulk loads for each of its writes.
+#[test]
+fn a_full_window_accepts_a_limited_amount_of_small_writes() {
+    let mut node = Node::new(StoreId(5), 3);
+    lead(&mut node);
+    let member = &mut node.process.as_mut().unwrap().member;
+    let mut propose = |value_bytes: usize| {
+        let mut writes = WriteSet::new();
+        writes.put(b"\x10k", &vec![0; value_bytes], Attributes::default());
+        let draft = Draft { wall_ms: 1, writes, ..Draft::default() };
+        member.propose(Moment(9), draft, &mut Batch::new(), &mut Outbox::default()).is_ok()
+    };
+
+    assert!(propose(10_000));
+    assert!(!propose(10_000), "the window of 8 KiB is full");
+
+    let accepted = (0..20).take_while(|_| propose(100)).count();
+    assert!((2..=5).contains(&accepted), "{accepted} small writes fit into a sixteenth of the window");
+}
+
 #[test]
 fn a_replica_halts_when_the_store_refuses_a_record() {
     let mut node = Node::new(StoreId(5), 3);

@@ -398,6 +398,12 @@ impl<'n> LeaderExecutor<'n> {
         of_commands.chain(of_keys).try_for_each(|shards| check_shards(replica, shards))
     }
 
+    /// Fails unless the replica would accept what these commands will probably write.
+    fn check_capacity(&self, replica: &mut ShardReplica, list: &[Command<'_>]) -> Result<(), NotExecuted> {
+        let bytes = || self.node.inner.expected_write_bytes(list.iter().copied()) as usize;
+        replica.capacity_for(bytes).map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))
+    }
+
     /// Whether the replica is damaged and another one is about to take over. Commands then wait for
     /// that one instead of failing here.
     pub(super) fn awaits_successor(&self, replica: &ShardReplica) -> bool {
@@ -456,7 +462,7 @@ impl<'n> LeaderExecutor<'n> {
             self.check_keys(replica, rest, std::iter::empty())?;
             self.admit_calls(replica, marks)?;
             if may_write {
-                replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
+                self.check_capacity(replica, rest)?;
             }
             let context =
                 EvalContext { replied_bytes, ..self.context(replica, pending_reads, prefetched, turn)? };
@@ -506,7 +512,7 @@ impl<'n> LeaderExecutor<'n> {
             self.check_keys(replica, list, watched.iter().map(|(key, _)| *key))?;
             self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
             if list.iter().any(|(spec, _)| spec.is_write()) {
-                replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
+                self.check_capacity(replica, list)?;
             }
             let context = self.context(replica, pending_reads, prefetched, turn)?;
             let epoch = context.next.epoch();
