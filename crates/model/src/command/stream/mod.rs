@@ -230,7 +230,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("5.0.0", "Summarises or lists the pending entries of a consumer group."),
     spec("xclaim", -6, claim::xclaim)
         .key(RW_UPDATE)
-        .flags(FAST)
+        .flags(FAST.with(Flags::RETURNS_DATA))
         .arguments(&[
             KEY,
             GROUP,
@@ -249,7 +249,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .docs("5.0.0", "Transfers pending entries to a consumer of the group and returns them."),
     spec("xautoclaim", -6, claim::xautoclaim)
         .key(RW_DELETE)
-        .flags(FAST)
+        .flags(FAST.with(Flags::RETURNS_DATA))
         .arguments(&[
             KEY,
             GROUP,

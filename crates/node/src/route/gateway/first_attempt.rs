@@ -22,7 +22,7 @@ use kvorum_catalog::ShardId;
 use kvorum_catalog::tasks::{Boxed, join};
 use kvorum_catalog::version::Feature;
 use kvorum_execute::{Command, FORWARD_BYTES_MAX, Waits};
-use kvorum_model::{Args, Group};
+use kvorum_model::{Args, Flags};
 use kvorum_sync::{Epoch, Moment, StoreId};
 use kvorum_transport::CallError;
 use std::sync::atomic::Ordering::Relaxed;
@@ -185,8 +185,7 @@ impl Router<'_> {
 fn may_share_message<'c>(mut commands: impl Iterator<Item = Command<'c>>, writes: bool) -> bool {
     let may_return_data = |(spec, args): Command<'_>| match spec.writes_string {
         Some(blind_write) if blind_write(args, 0).is_some() => false,
-        // As in Redis, the claims of a stream return entries without having the flag `access`.
-        _ if spec.group == Group::Stream => true,
+        _ if spec.flags.has(Flags::RETURNS_DATA) => true,
         _ => !spec.is_write() || spec.key_flags.contains(&"access") || !spec.key_specs.is_empty(),
     };
     !commands.any(|command @ (spec, _)| {
@@ -346,6 +345,8 @@ mod tests {
         for (line, may_share) in [
             ("RPUSH l v", true),
             ("LPOP l", false),
+            ("XADD s * f v", true),
+            ("XREADGROUP GROUP g c STREAMS s >", false),
             ("XCLAIM s g c 0 1-1", false),
             ("XAUTOCLAIM s g c 0 0", false),
         ] {
