@@ -200,6 +200,7 @@ pub(crate) fn score_bytes(score: f64) -> [u8; 8] {
 
 /// Decodes a score of a packed sorted set, which is stored as a single value. Returns 0 if the element is not
 /// 8 bytes long.
+#[inline]
 pub(crate) fn score(element: &[u8]) -> f64 {
     element.try_into().map_or(0.0, |bytes| f64::from_bits(u64::from_be_bytes(bytes)))
 }

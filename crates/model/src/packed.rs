@@ -283,8 +283,9 @@ impl Packer {
     }
 
     /// Creates an empty packer for a caller that enforces the limit for replies, which depends on the node's memory.
-    pub(crate) fn unlimited() -> Packer {
-        Packer { bytes_max: usize::MAX, ..Packer::new(0) }
+    /// `bytes` is the estimated size.
+    pub(crate) fn unlimited(bytes: usize) -> Packer {
+        Packer { bytes_max: usize::MAX, ..Packer::new(bytes) }
     }
 
     /// Creates a packer that contains `elements`.

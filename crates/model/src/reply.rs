@@ -2,6 +2,7 @@
 
 use crate::element_value::ElementValue;
 use crate::error::ErrorReply;
+use crate::float;
 use crate::packed::{Elements, Packed, Packer, Run};
 use crate::publication::{Publication, Publishing};
 use bytes::Bytes;
@@ -39,7 +40,7 @@ pub enum Reply {
     ByKey(Vec<(Reply, Reply)>),
     /// A set (RESP2: an array).
     Set(Vec<Reply>),
-    /// An array, set or map of bulk strings, stored contiguously as in a packed collection.
+    /// An array, set or map of bulk strings, or members with their scores, stored contiguously as in a packed collection.
     Strings(Strings),
     /// A floating point number (RESP2: a bulk string).
     Double(f64),
@@ -157,6 +158,9 @@ pub enum Container {
     Set,
     /// [`Reply::Map`]: keys and values alternate.
     Map,
+    /// [`Reply::Pairs`] of members and their scores. They alternate, and the scores are binary: read them with
+    /// [`Strings::scored`].
+    Scores,
 }
 
 /// One or more strings in one contiguous buffer. Building a separate `Reply` for each string would cost
@@ -174,9 +178,19 @@ impl Strings {
         self.container
     }
 
-    /// Returns the number of items, or of pairs for a map.
+    /// Returns the number of items, of which a pair is one.
     pub fn items(&self) -> usize {
-        self.count as usize / if self.container == Container::Map { 2 } else { 1 }
+        match self.container {
+            Container::Array | Container::Set => self.count as usize,
+            Container::Map | Container::Scores => self.count as usize / 2,
+        }
+    }
+
+    /// Returns the members and their scores, if the container is [`Container::Scores`].
+    #[inline]
+    pub fn scored(&self) -> impl Iterator<Item = (&[u8], f64)> {
+        let mut all = self.iter();
+        std::iter::from_fn(move || Some((all.next()?, float::score(all.next()?))))
     }
 
     /// The strings in their order.
@@ -205,6 +219,10 @@ impl Strings {
             Container::Array => Reply::Array(all.collect()),
             Container::Set => Reply::Set(all.collect()),
             Container::Map => Reply::Map(std::iter::from_fn(|| all.next().zip(all.next())).collect()),
+            Container::Scores => {
+                let pair = |(member, score)| (self.share(member), Reply::Double(score));
+                Reply::Pairs(self.scored().map(pair).collect())
+            }
         }
     }
 }

@@ -35,6 +35,7 @@ pub(crate) fn push_reply(stack: &Unlimited<'_>, reply: &Reply, protocol: u8) -> 
             stack.push_table(0, 0)?;
             pairs.iter().try_for_each(|(key, value)| set_field(stack, || push(key), || push(value)))
         }),
+        Reply::Strings(strings) if strings.container() == Container::Scores => push(&strings.unpack()),
         Reply::Strings(strings) if three && strings.container() != Container::Array => {
             push(&strings.unpack())
         }
@@ -92,6 +93,10 @@ pub(crate) fn lua_bytes(reply: &Reply) -> usize {
         Reply::Simple(text) => TABLE + STRING + text.len(),
         Reply::Verbatim(text) => 2 * TABLE + STRING + text.len(),
         Reply::Array(items) | Reply::Set(items) => all(items),
+        Reply::Strings(strings) if strings.container() == Container::Scores => {
+            let pair = |(member, _): (&[u8], f64)| 2 * TABLE + 2 * ELEMENT + STRING + member.len();
+            TABLE + strings.scored().map(pair).sum::<usize>()
+        }
         Reply::Strings(strings) => {
             TABLE + strings.iter().map(|bytes| ELEMENT + STRING + bytes.len()).sum::<usize>()
         }

@@ -34,6 +34,7 @@ mod pages;
 mod part;
 pub(crate) mod patch;
 mod range;
+mod range_reply;
 mod result;
 mod runs;
 mod sample;

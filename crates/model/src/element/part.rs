@@ -16,7 +16,8 @@ use crate::error::{ErrorReply, Stop};
 use crate::hints::WholeRead;
 use crate::number::places;
 use crate::packed::Packed;
-use crate::view::TAG_SORTED_SET;
+use crate::reply::Reply;
+use crate::view::{Record, TAG_SORTED_SET};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -72,6 +73,8 @@ pub(crate) enum SortedPart {
     Whole(Packed),
     /// The requested members in ascending order.
     Selected(Vec<Member>),
+    /// The finished reply.
+    Reply(Reply),
 }
 
 /// A range of scores from `low` (inclusive) to `high` (exclusive), in their order-preserving encoding.
@@ -100,7 +103,7 @@ impl<'r> Context<'_, 'r> {
     /// whole. For an expanded one, which has separate entries for each element, the result holds those of the
     /// requested elements that exist.
     pub(crate) fn part(&self, key: &[u8], tag: u8, part: &Part<'_>) -> Result<Packed, Stop> {
-        match self.read_part(key, tag, part)? {
+        match self.read_part(key, self.record(key)?, tag, part)? {
             ReadPart::Whole(whole) => Ok(whole),
             ReadPart::Elements(shape, elements, expires_at) => {
                 let packed = shape.pack(elements).into_packed(expires_at)?;
@@ -111,8 +114,21 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Like [`Context::part`], for a command that only returns the members of a sorted set, and so need not pack them.
-    pub(crate) fn sorted_part(&self, key: &[u8], part: &Part<'_>) -> Result<SortedPart, Stop> {
-        let mut members = match self.read_part(key, TAG_SORTED_SET, part)? {
+    pub(crate) fn sorted_part(
+        &self,
+        key: &[u8],
+        part: &Part<'_>,
+        has_scores: bool,
+    ) -> Result<SortedPart, Stop> {
+        let found = self.record(key)?;
+        let sorted_set = found.as_ref().filter(|record| record.tag == TAG_SORTED_SET);
+        if let Some(all) = sorted_set.and_then(|record| Expanded::read(&record.value, None))
+            && let Some(reply) = self.range_reply(key, &all, part, has_scores)?
+        {
+            return Ok(SortedPart::Reply(reply));
+        }
+
+        let mut members = match self.read_part(key, found, TAG_SORTED_SET, part)? {
             ReadPart::Whole(whole) => return Ok(SortedPart::Whole(whole)),
             ReadPart::Elements(_, members, _) => members,
         };
@@ -120,8 +136,14 @@ impl<'r> Context<'_, 'r> {
         Ok(SortedPart::Selected(members))
     }
 
-    fn read_part(&self, key: &[u8], tag: u8, part: &Part<'_>) -> Result<ReadPart, Stop> {
-        let found = self.record(key)?;
+    /// `found` is the record of `key`.
+    fn read_part(
+        &self,
+        key: &[u8],
+        found: Option<Record>,
+        tag: u8,
+        part: &Part<'_>,
+    ) -> Result<ReadPart, Stop> {
         let all = found.as_ref().filter(|record| record.tag == tag);
         let all = all.and_then(|record| Expanded::read(&record.value, record.expires_at));
         let (Some(all), Some(shape)) = (all, Shape::of(tag)) else {

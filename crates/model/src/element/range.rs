@@ -191,7 +191,7 @@ impl Context<'_, '_> {
 
     /// Returns whether looking a rank up in the in-memory index of a sorted set's ranks is cheaper than
     /// scanning past `skip` members.
-    fn is_far(&self, skip: usize) -> bool {
+    pub(super) fn is_far(&self, skip: usize) -> bool {
         self.view().anchored_every().is_some_and(|every| skip > every)
     }
 }

@@ -78,7 +78,7 @@ impl<'r> Context<'_, 'r> {
         unmatched.reserve(result.len() / shape.width());
         unmatched.extend(shape.unpack(result));
 
-        let mut changed = ChangedMembers { old: Packer::unlimited(), new: Packer::unlimited() };
+        let mut changed = ChangedMembers { old: Packer::unlimited(0), new: Packer::unlimited(0) };
         let mut is_damaged = false;
         let range = former.by_name();
         self.elements(&range, &mut |rest, stored| {

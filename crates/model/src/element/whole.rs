@@ -40,7 +40,7 @@ impl<'r> Context<'_, 'r> {
 
     fn gather_members(&self, members: &Members<'_>, all: &Expanded) -> Result<Packed, Stop> {
         let (gone, range) = (self.expired_field_names(members, all, None)?, members.in_order());
-        let mut packer = Packer::unlimited();
+        let mut packer = Packer::unlimited(0);
         let mut count = 0;
         let mut has_long_names = false;
         self.visit_members(members, &range, |_| true, 0, &mut |name, value| {
@@ -64,7 +64,7 @@ impl<'r> Context<'_, 'r> {
 
     fn gather_list(&self, key: &[u8], all: &Expanded) -> Result<Packed, Stop> {
         let list = LongList::new(key, all.clone()).ok_or_else(|| damaged(key, "is damaged"))?;
-        let mut packer = Packer::unlimited();
+        let mut packer = Packer::unlimited(0);
         let bytes_max = self.reply_bytes_max();
         let mut bytes = 0;
         for part in list.places(self, &(0..list.len()))? {

@@ -8,7 +8,7 @@ use crate::net::local::WorkerState;
 use crate::observe::pending_latencies::PendingLatencies;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{Audience, Invariant, Publication, Reply};
+use kvorum_model::{Audience, Container, Invariant, Publication, Reply};
 use kvorum_node::{Commit, Error};
 use std::io;
 use std::sync::Arc;
@@ -220,6 +220,13 @@ impl Output {
                 };
                 self.write_length(&reply, count, protocol);
                 self.write_items(reply, protocol);
+            }
+            Reply::Strings(ref strings) if strings.container() == Container::Scores => {
+                if strings.value_bytes() < PIECE_BYTES as u64 {
+                    writer::write(&mut self.buffer, &reply, protocol);
+                } else {
+                    self.write(strings.unpack(), protocol);
+                }
             }
             Reply::Strings(strings) => {
                 writer::strings_length(&mut self.buffer, &strings, protocol);

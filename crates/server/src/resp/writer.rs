@@ -38,6 +38,14 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
                 write(out, value, protocol);
             }
         }
+        Reply::Strings(strings) if strings.container() == Container::Scores => {
+            strings_length(out, strings, protocol);
+            for (member, number) in strings.scored() {
+                begin_pair(out, protocol);
+                bulk(out, member);
+                score(out, number, three);
+            }
+        }
         Reply::Strings(strings) => {
             strings_length(out, strings, protocol);
             strings.iter().for_each(|string| bulk(out, string));
@@ -58,11 +66,7 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
                 write(out, value, protocol);
             }
         }
-        // Most scores are positive integers, which need no allocation.
-        Reply::Double(number @ 1.0..=1e15) if *number as i64 as f64 == *number => {
-            double(out, digits(*number as u64, &mut [0; INTEGER_BYTES_MAX]), three);
-        }
-        Reply::Double(number) => double(out, double_text(*number).as_bytes(), three),
+        Reply::Double(number) => score(out, *number, three),
         Reply::Decimal(number) => double(out, decimal_text(*number).as_bytes(), three),
         Reply::Boolean(truth) if three => out.extend_from_slice(if *truth { b"#t\r\n" } else { b"#f\r\n" }),
         Reply::Boolean(truth) => prefixed(out, b':', i64::from(*truth)),
@@ -86,6 +90,18 @@ pub(crate) fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
+#[inline]
+fn score(out: &mut Vec<u8>, number: f64, three: bool) {
+    // Most scores are positive integers, which need no allocation.
+    let integer = number as i64;
+    if (1.0..=1e15).contains(&number) && integer as f64 == number {
+        double(out, digits(integer.unsigned_abs(), &mut [0; INTEGER_BYTES_MAX]), three);
+    } else {
+        double(out, double_text(number).as_bytes(), three);
+    }
+}
+
+#[inline]
 fn double(out: &mut Vec<u8>, text: &[u8], three: bool) {
     if three { line(out, b',', text) } else { bulk(out, text) }
 }
@@ -115,12 +131,13 @@ pub(crate) fn set_length(out: &mut Vec<u8>, count: usize, protocol: Protocol) {
     length(out, if protocol == Protocol::Three { b'~' } else { b'*' }, count);
 }
 
-/// Appends the header of the array, set or map that `strings` represents.
+/// Appends the header of the reply that `strings` represents.
 pub(crate) fn strings_length(out: &mut Vec<u8>, strings: &Strings, protocol: Protocol) {
     match strings.container() {
         Container::Array => length(out, b'*', strings.items()),
         Container::Set => set_length(out, strings.items(), protocol),
         Container::Map => map_length(out, strings.items(), protocol),
+        Container::Scores => pairs_length(out, strings.items(), protocol),
     }
 }
 
@@ -144,6 +161,7 @@ pub(crate) fn pairs_length(out: &mut Vec<u8>, count: usize, protocol: Protocol) 
 
 /// Starts one pair, such as a member and its score, in a list of pairs. RESP3 wraps each pair in an array;
 /// RESP2 needs nothing.
+#[inline]
 pub(crate) fn begin_pair(out: &mut Vec<u8>, protocol: Protocol) {
     if protocol == Protocol::Three {
         length(out, b'*', 2);

@@ -126,14 +126,25 @@ fn put_pairs(kind: u8, pairs: &[(Reply, Reply)], format: ErrorFormat, to: &mut B
     }
 }
 
-/// Encodes the strings as the equivalent array, set or map, which every release can decode.
+/// Encodes the strings as the equivalent array, set, map or pairs, which every release can decode.
 fn put_strings(strings: &Strings, to: &mut BytesMut) {
     to.put_u8(match strings.container() {
         Container::Array => ARRAY,
         Container::Set => SET,
         Container::Map => MAP,
+        Container::Scores => PAIRS,
     });
     put_count(strings.items(), to);
+
+    if strings.container() == Container::Scores {
+        for (member, score) in strings.scored() {
+            to.put_u8(BULK);
+            put_bytes(member, to);
+            put_double(DOUBLE, score, to);
+        }
+        return;
+    }
+
     for string in strings.iter() {
         to.put_u8(BULK);
         put_bytes(string, to);

@@ -87,7 +87,7 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
 fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
     if context.is_long() {
         let mut merge = SetMerge::new(context, args.from(1), &[TAG_SET], within)?;
-        let mut result = Packer::unlimited();
+        let mut result = Packer::unlimited(0);
         let mut room = context.room();
         while let Some(member) = merge.next(context)? {
             room.take(member.name.len())?;

@@ -333,7 +333,7 @@ fn answer<'r>(context: &Context<'_, 'r>, args: Args<'r>, operation: Operation) -
         return Ok(reply(request.combine(operation).into_iter(), has_scores));
     }
     let (mut merge, mut result, mut room) =
-        (request.merge(context, operation)?, Packer::unlimited(), context.room());
+        (request.merge(context, operation)?, Packer::unlimited(0), context.room());
     while let Some(member) = merge.next(context)? {
         room.take_items(1)?;
         room.take(member.name.len())?;

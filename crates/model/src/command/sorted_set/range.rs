@@ -195,7 +195,8 @@ fn answer<'r>(
     is_reversed: Option<bool>,
 ) -> Result<Reply, Stop> {
     let query = Query::parse(args, 1, by, is_reversed, false)?;
-    match context.sorted_part(args.at(1), &query.part())? {
+    match context.sorted_part(args.at(1), &query.part(), query.has_scores)? {
+        SortedPart::Reply(reply) => Ok(reply),
         SortedPart::Whole(set) => {
             let mut found = query.select(&set, false);
             if query.is_reversed {
