@@ -22,7 +22,7 @@ const DIRECTORY_MODE: u32 = 0o700;
 const OTHERS: u32 = 0o077;
 
 /// The real file system. Durability is what `fdatasync` and `fsync` of the system promise. On macOS, the
-/// standard library uses `F_FULLFSYNC` for both, which also flushes the cache of the drive.
+/// standard library uses `F_FULLFSYNC` for both, which also flushes the cache of the drive, where the file system offers it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct StdFs;
 
@@ -75,7 +75,8 @@ impl Fs for StdFs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        std::fs::File::open(dir)?.sync_all()
+        let directory = std::fs::File::open(dir)?;
+        directory.sync_all().or_else(|error| sync_without_full_flush(&directory, error))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -119,6 +120,14 @@ impl Fs for StdFs {
         use std::hash::{BuildHasher, Hasher, RandomState};
         RandomState::new().build_hasher().finish()
     }
+}
+
+/// Calls `fsync` if `error` says that the file system does not offer macOS's `F_FULLFSYNC`, like many network volumes. Any
+/// other error is final, because a second sync could succeed although data has been lost.
+fn sync_without_full_flush(file: &std::fs::File, error: io::Error) -> io::Result<()> {
+    let unsupported = [Errno::NOTSUP, Errno::OPNOTSUPP, Errno::NOTTY, Errno::INVAL];
+    let is_unsupported = Errno::from_io_error(&error).is_some_and(|code| unsupported.contains(&code));
+    if cfg!(target_vendor = "apple") && is_unsupported { Ok(rustix::fs::fsync(file)?) } else { Err(error) }
 }
 
 /// Locks a file. The lock belongs to the open file, so a second open within this process is refused too.
@@ -191,7 +200,7 @@ impl File for StdFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file.sync_data().or_else(|error| sync_without_full_flush(&self.file, error))
     }
 
     fn len(&self) -> io::Result<u64> {
