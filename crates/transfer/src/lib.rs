@@ -13,6 +13,7 @@ mod format;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod import;
+mod input_limit;
 mod migrate;
 mod moment;
 mod namespaces;
@@ -30,6 +31,7 @@ pub use format::Format;
 pub use format::rows::TableOptions;
 pub use import::import;
 pub use import::options::{ImportOptions, Source};
+pub use input_limit::within_memory;
 pub use migrate::control::request_switch;
 pub use migrate::migrate;
 pub use migrate::options::MigrateOptions;

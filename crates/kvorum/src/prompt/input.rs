@@ -1,24 +1,16 @@
 //! Reads commands, values and scripts from standard input and from files.
 
 use kvorum_node::text_file::{self, BYTE_ORDER_MARK, read_at_most};
-use rlimit::Resource;
 use std::io::{self, BufRead, BufReader, Cursor, Read, stdin};
-use std::sync::LazyLock;
 
 /// The maximum size of a line, a value or a script, which is the largest value that a server accepts.
-const INPUT_BYTES_MAX: u64 = 512 << 20;
+const INPUT_BYTES_MAX: usize = 512 << 20;
 
-/// An input is copied several times, into buffers that grow by doubling, so it may take only this part of the memory.
-const MEMORY_PART: u64 = 16;
+/// The memory that a word takes besides its text.
+const WORD_OVERHEAD_BYTES: usize = 32;
 
-/// Returns the maximum size of an input. Under `ulimit`, a larger one could abort the program.
 pub(super) fn bytes_max() -> u64 {
-    static BYTES_MAX: LazyLock<u64> = LazyLock::new(|| {
-        let limits =
-            [Resource::DATA, Resource::AS].into_iter().filter_map(|resource| resource.get_soft().ok());
-        limits.map(|bytes| bytes / MEMORY_PART).fold(INPUT_BYTES_MAX, u64::min)
-    });
-    *BYTES_MAX
+    kvorum_transfer::within_memory(INPUT_BYTES_MAX) as u64
 }
 
 /// A buffered reader of commands.
@@ -45,6 +37,14 @@ pub(super) fn line(input: &mut Commands) -> io::Result<Option<Vec<u8>>> {
     if input.take(bytes_max + 1).read_until(b'\n', &mut line)? as u64 > bytes_max {
         return Err(io::Error::other(format!("a line has more than {bytes_max} bytes")));
     }
+
+    let overhead_bytes = line.split(u8::is_ascii_whitespace).count() * WORD_OVERHEAD_BYTES;
+    if kvorum_transfer::within_memory(overhead_bytes) < overhead_bytes {
+        return Err(io::Error::other(
+            "a line has too many words (see the ulimit for the memory of this process)",
+        ));
+    }
+
     if line.starts_with(BYTE_ORDER_MARK) {
         line.drain(..BYTE_ORDER_MARK.len());
     }

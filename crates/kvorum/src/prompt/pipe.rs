@@ -118,8 +118,12 @@ type Parsed = Option<Vec<Vec<u8>>>;
 /// Reads the next line or RESP array. Returns `None` at the end of the input.
 fn next_commands(input: &mut Commands) -> io::Result<Option<Vec<Parsed>>> {
     if input.fill_buf()?.starts_with(b"*") {
-        let malformed =
-            || io::Error::other("expected a complete RESP array of strings, with lengths in bytes and CRLF");
+        let malformed = || {
+            io::Error::other(format!(
+                "expected a complete RESP array of strings, with lengths in bytes and CRLF, of at most {} bytes",
+                2 * bytes_max()
+            ))
+        };
         let words = read_array(input).ok_or_else(malformed)?;
         return Ok(Some(vec![Some(words)]));
     }

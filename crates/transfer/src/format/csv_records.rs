@@ -2,6 +2,7 @@
 
 use super::text::{NOT_UTF8, ROW_BYTES_MAX};
 use crate::error::{Result, fail};
+use crate::input_limit::within_memory;
 use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 use std::io::{BufRead, Chain};
 
@@ -88,9 +89,10 @@ impl<R: BufRead> Records<R> {
             }
             self.input.consume(read);
             field.extend_from_slice(&output[..written]);
-            if row.text.len() > ROW_BYTES_MAX || row.fields.len() > FIELDS_MAX {
+            let bytes_max = within_memory(ROW_BYTES_MAX);
+            if row.text.len() > bytes_max || row.fields.len() > FIELDS_MAX {
                 fail!(
-                    "line {}: the row exceeds {ROW_BYTES_MAX} bytes or {FIELDS_MAX} fields; check for an open quote",
+                    "line {}: the row exceeds {bytes_max} bytes or {FIELDS_MAX} fields; check for an open quote",
                     row.line
                 );
             }

@@ -6,6 +6,7 @@ use crate::data::payload::from_payload;
 use crate::data::record::{Item, Record, Sink, describe_key, parse_stream_id};
 use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
+use crate::input_limit::{self, within_memory};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvorum_model::rdb::Element;
@@ -26,14 +27,17 @@ fn for_each_line(
     if input.fill_buf()?.trim_ascii_start().starts_with(b"[") {
         fail!("this is a JSON array, not JSON Lines: convert it with `jq -c '.[]'`");
     }
+
+    let cause = input_limit::cause(bytes_max, "see the max_value of the target");
+    let bytes_max = within_memory(bytes_max);
     let mut bytes = Vec::new();
     for number in 1.. {
         bytes.clear();
         match (&mut input).take(bytes_max as u64).read_until(b'\n', &mut bytes)? {
             0 => break,
-            length if length == bytes_max => fail!(
-                "line {number} is longer than {bytes_max} bytes, which is more than the target can store (see its max_value)"
-            ),
+            length if length == bytes_max => {
+                fail!("line {number} is longer than {bytes_max} bytes ({cause})")
+            }
             _ => {}
         }
         let Ok(line) = str::from_utf8(&bytes) else { fail!("line {number} {NOT_UTF8}") };

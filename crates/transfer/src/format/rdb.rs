@@ -4,6 +4,7 @@ use crate::data::payload::{MaybeValue, collect_value, read_value, type_byte, wri
 use crate::data::record::{Item, Namespace, Record, Sink, describe_key};
 use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
+use crate::input_limit::{self, within_memory};
 use kvorum_model::rdb::{
     CHECKSUM, Reader, Templates, VERSION_OF_VALKEY, VERSION_READ_MAX, skip_key_metadata, skip_module_data,
     version_for, write_length, write_string,
@@ -141,10 +142,10 @@ impl FileState {
     }
 
     fn read_value(&self, from: &mut Reader<'_>, kind: u8) -> Result<MaybeValue> {
-        let limit = self.value_bytes_max;
         if kind == 0 {
-            let too_large =
-                || format!("string with a value of more than {limit} bytes (the target's max_value)");
+            let limit = within_memory(self.value_bytes_max);
+            let cause = input_limit::cause(self.value_bytes_max, "the target's max_value");
+            let too_large = || format!("string with a value of more than {limit} bytes ({cause})");
             return Ok(from.string_within(limit)?.map(|bytes| Value::string(&bytes)).ok_or_else(too_large));
         }
         if Templates::is_used_by(kind, self.version) {

@@ -6,6 +6,7 @@ use crate::data::record::{Namespace, Record, Sink, Words};
 use crate::data::translate::interpret;
 use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Result, fail};
+use crate::input_limit::within_memory;
 use kvorum_model::parse_u64;
 use std::io::{self, BufRead, ErrorKind, Read as _, Write};
 
@@ -67,10 +68,16 @@ impl<R: BufRead> CommandReader<R> {
     }
 
     fn read_array(&mut self) -> io::Result<Words> {
-        let (mut words, mut bytes_left) = (Vec::new(), STRING_BYTES_MAX as u64 + EAGER_BYTES_MAX);
+        let mut words = Vec::new();
+        let mut bytes_left = STRING_BYTES_MAX as u64 + EAGER_BYTES_MAX;
+        let mut memory_left = within_memory(usize::MAX) as u64;
         for _ in 0..self.header(b'*', WORDS_MAX)? {
             self.read_line()?;
             let length = self.header(b'$', bytes_left)?;
+            memory_left = memory_left.checked_sub(length).ok_or_else(|| {
+                io::Error::other("the command is too large (see the ulimit for the memory of this process)")
+            })?;
+
             let (mut word, mut end) = (vec![0; length.min(EAGER_BYTES_MAX) as usize], [0; 2]);
             self.input.read_exact(&mut word)?;
             if length > EAGER_BYTES_MAX {

@@ -2,6 +2,7 @@
 
 use crate::process::Reply;
 use crate::rig::Rig;
+use std::os::unix::fs::FileExt as _;
 
 /// Returns a snapshot without a checksum.
 fn snapshot(records: &[&[u8]]) -> Vec<u8> {
@@ -63,4 +64,33 @@ fn a_json_line_beyond_the_limit_is_refused_before_its_end() {
     let rig = Rig::new();
     rig.write("in.jsonl", format!("{{\"id\":\"{}", "x".repeat(65 << 20)));
     rig.expect("import in.jsonl --key {id}", 1, "line 1 is longer than");
+}
+
+/// Regression test: a line that the target would accept aborted the program if `ulimit` left no room for it.
+#[test]
+fn a_record_that_exceeds_the_memory_of_the_program_is_refused() {
+    const BYTES: u32 = 300 << 20;
+    let folder = tempfile::tempdir().unwrap();
+    let node = crate::process::Node::start(&folder.path().join("data"), &["--memory", "4GiB"]);
+
+    let rdb = [&b"REDIS0011\x00\x01k\x80"[..], &BYTES.to_be_bytes()].concat();
+    let resp = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${BYTES}\r\n");
+    for (name, start, end) in [
+        ("in.jsonl", &br#"{"key":"k","value":""#[..], &b"\"}\n"[..]),
+        ("in.rdb", &rdb, b"\xff\0\0\0\0\0\0\0\0"),
+        ("in.resp", resp.as_bytes(), b"\r\n"),
+    ] {
+        let file = std::fs::File::create(folder.path().join(name)).unwrap();
+        file.write_all_at(start, 0).unwrap();
+        file.write_all_at(&[b'x'; 1 << 20], start.len() as u64).unwrap();
+        file.write_all_at(end, start.len() as u64 + u64::from(BYTES)).unwrap();
+
+        let mut import = std::process::Command::new("sh");
+        import.args(["-c", r#"ulimit -d 409600 && exec "$0" "$@""#, env!("CARGO_BIN_EXE_kvorum")]);
+        import.args(["import", name, "--resp", &node.resp.to_string()]).current_dir(folder.path());
+        let output = import.output().unwrap();
+
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("ulimit"), "{output:?}");
+    }
 }
