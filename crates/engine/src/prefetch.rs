@@ -32,7 +32,7 @@ pub(crate) fn prefetch<T>(value: &T) {
     let address = std::ptr::from_ref(value);
     // SAFETY: the instruction belongs to the base set, never faults, and changes nothing that a program can see.
     unsafe {
-        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags))
+        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }
 }
 

@@ -127,7 +127,7 @@ fn advertised_address(
 }
 
 fn machine_name(peer: SocketAddr) -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = kvorum_server::host_name().unwrap_or_default();
     let plain = |letter: &char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-' | '_');
     let host: String = host.chars().filter(plain).take(48).collect();
     format!("{}:{}", if host.is_empty() { "node" } else { &host }, peer.port())

@@ -34,6 +34,7 @@ mod reload;
 mod rewrite;
 mod serve;
 mod settings;
+mod slow_disk;
 mod start_lines;
 mod status;
 mod transfer;

@@ -1,10 +1,10 @@
 //! The startup message of a node: lines on standard output, or the event `ready` in a JSON log.
 
-use crate::log;
 use crate::settings::{Settings, show_bytes};
+use crate::{log, slow_disk};
 use kvorum_node::{Bootstrap, ClusterSettings, Durability, Node};
 use kvorum_server::{Bound, ConsoleAccess};
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Instant;
 use tracing::Level;
@@ -44,6 +44,12 @@ impl StartLines {
             ""
         };
         add(format!("data {} (memory {memory}{why})", settings.data.display()));
+
+        let is_development = cluster.is_none() && std::io::stdout().is_terminal();
+        if is_development && settings.durability == Durability::Synced {
+            slow_disk::advice(&settings.data).into_iter().for_each(add);
+        }
+
         let is_json = settings.log_format == log::Format::Json;
         StartLines { facts, durability: settings.durability, is_json }
     }

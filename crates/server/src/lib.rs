@@ -27,6 +27,7 @@ mod status;
 
 pub use acl::audit::{AuditReopen, AuditTarget};
 pub use acl::file::check_users_file;
+pub use base::process::{host_name, machine_bytes, resident_bytes};
 pub use base::snapshots::Snapshots;
 pub use kvorum_standby::{Credentials, Login};
 pub use listen::listener::{BindError, Bound, ServeError, Server};
@@ -35,5 +36,5 @@ pub use observe::log_level::LogLevel;
 pub use observe::log_lines::{LogLine, LogLines};
 pub use settings::{ConsoleAccess, ServerSettings};
 pub use shared::{LiveSettings, ShutdownHandle};
-pub use status::info::{REDIS_VERSION, resident_bytes};
+pub use status::info::REDIS_VERSION;
 pub use status::initial::InitialConfiguration;

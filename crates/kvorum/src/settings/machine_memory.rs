@@ -15,7 +15,8 @@ const LEAST_BYTES: u64 = 256 << 20;
 
 /// Returns the default memory budget of a node, rounded down to whole MiB.
 pub(super) fn share_bytes() -> u64 {
-    share_of(allowed_bytes(Path::new("/")))
+    let without_proc = || Some(kvorum_server::machine_bytes()).filter(|bytes| *bytes > 0);
+    share_of(allowed_bytes(Path::new("/")).or_else(without_proc))
 }
 
 fn share_of(allowed_bytes: Option<u64>) -> u64 {

@@ -80,6 +80,7 @@ fn a_standalone_node_and_its_backup_open() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn a_cluster_opens() {
     // The addresses are stored in the cluster's map, so two runs of this test must take turns.
     let turn = std::fs::File::create(std::env::temp_dir().join("kvorum-format-2-cluster.lock"));

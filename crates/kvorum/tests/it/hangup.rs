@@ -51,6 +51,7 @@ fn sighup_reloads_the_settings_without_stopping_the_node() {
 /// Regression test: at a terminal the signal stopped the server, whichever process sent it. Closing the
 /// terminal must still stop it.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn sighup_stops_a_server_only_once_its_terminal_is_closed() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("kvorum.toml");

@@ -126,6 +126,7 @@ fn a_standalone_node_has_a_status() {
 /// Regression test: two nodes that advertised the same address both became members of the cluster, and
 /// messages for one reached the other.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn an_address_that_another_node_has_is_refused() {
     let cluster = Cluster::new(1);
     let address = cluster.peers[0];
@@ -141,6 +142,7 @@ fn an_address_that_another_node_has_is_refused() {
 /// Regression test: an unwritable standard error killed the thread that logged, which broke writes and
 /// shutdown.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn a_log_without_a_reader_harms_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let full = || Stdio::from(File::options().write(true).open("/dev/full").expect("/dev/full"));

@@ -101,6 +101,7 @@ impl Drop for Terminal {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn a_session_at_a_terminal() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);
@@ -137,6 +138,7 @@ fn a_session_at_a_terminal() {
 
 /// Regression test: pasted lines were sent as one command, so `DEL tmp GET keep` deleted `keep`.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn each_pasted_line_is_a_command_of_its_own() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);
@@ -159,6 +161,7 @@ fn each_pasted_line_is_a_command_of_its_own() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn lines_are_completed_explained_and_kept_without_passwords() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);
@@ -278,6 +281,7 @@ fn a_write_on_a_lost_connection_has_an_unknown_outcome() {
 
 /// Regression test: Ctrl-C ended the program.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn ctrl_c_ends_a_subscription_and_returns_to_the_prompt() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);
@@ -295,6 +299,7 @@ fn ctrl_c_ends_a_subscription_and_returns_to_the_prompt() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn a_connection_that_the_server_has_closed_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::start(folder.path(), &[]);

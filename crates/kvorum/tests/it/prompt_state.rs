@@ -56,6 +56,7 @@ impl Scene {
 /// Regression: only the login, the protocol and the namespace were restored, so reads returned to the present
 /// without a notice, and `DEL` worked.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn the_past_survives_a_lost_connection_and_ctrl_c() {
     let mut scene = Scene::start();
     scene.enter_the_past();
@@ -73,6 +74,7 @@ fn the_past_survives_a_lost_connection_and_ctrl_c() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn nothing_is_sent_while_the_past_cannot_be_restored() {
     let mut scene = Scene::start();
     scene.enter_the_past();
@@ -87,6 +89,7 @@ fn nothing_is_sent_while_the_past_cannot_be_restored() {
 
 /// Regression: the commands after the first refused one ran one by one, and a transaction ran without its `WATCH`.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn the_rest_of_a_lost_transaction_is_not_sent() {
     let mut scene = Scene::start();
     for (first, rest) in [("WATCH k", ["MULTI", "SET k 1"]), ("MULTI", ["SET k 1", "SET k 2"])] {
@@ -102,6 +105,7 @@ fn the_rest_of_a_lost_transaction_is_not_sent() {
 
 /// Regression: the prompt ignored what `EXEC` changed, and stayed in a transaction that had been aborted.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn the_prompt_follows_the_outcome_of_exec() {
     let mut scene = Scene::start();
     for (line, reply) in
@@ -119,6 +123,7 @@ fn the_prompt_follows_the_outcome_of_exec() {
 
 /// Regression: a new connection had the rights of `default` after `HELLO … AUTH`, and no request id.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn the_user_the_consistency_and_an_unused_request_id_are_restored() {
     let mut scene = Scene::start();
     assert_eq!(scene.call("ACL SETUSER ada on >secret ~* +@all"), Reply::ok());
@@ -145,6 +150,7 @@ fn the_user_the_consistency_and_an_unused_request_id_are_restored() {
 
 /// Regression: every new connection failed at `SELECT`, so no other namespace could be selected.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn a_dropped_namespace_can_be_left() {
     let mut scene = Scene::start();
     scene.enter("NAMESPACE CREATE shop", "OK");
@@ -160,6 +166,7 @@ fn a_dropped_namespace_can_be_left() {
 
 /// Regression: these settings deleted data without a question.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's `script`")]
 fn settings_that_delete_data_are_confirmed_only_at_a_terminal() {
     let mut scene = Scene::start();
     for line in ["NAMESPACE CREATE shop", "NAMESPACE SET shop history 1h", "CONFIG SET maxmemory 1gb"] {

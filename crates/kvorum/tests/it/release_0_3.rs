@@ -30,6 +30,7 @@ fn a_standalone_node_opens_before_and_after_finalizing() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn a_cluster_opens_before_and_after_finalizing() {
     let _turn = RELEASE.take_turn("cluster");
     let dir = TempDir::new().expect("a directory");

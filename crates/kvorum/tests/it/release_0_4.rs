@@ -43,6 +43,7 @@ fn a_standalone_node_opens_before_and_after_finalizing() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn a_cluster_opens_before_and_after_finalizing() {
     let _turn = RELEASE.take_turn("cluster");
     let dir = TempDir::new().unwrap();
@@ -72,6 +73,7 @@ fn an_encrypted_backup_of_the_cluster_is_restored() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn a_standby_in_another_region_catches_up_and_takes_over() {
     let _turn = RELEASE.take_turn("regions");
     let dir = TempDir::new().unwrap();

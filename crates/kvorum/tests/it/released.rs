@@ -84,6 +84,7 @@ fn a_backup_is_restored() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs several loopback addresses")]
 fn the_directories_of_a_cluster_open() {
     // Concurrent runs of this test on one machine must take turns.
     let turn = std::fs::File::create(std::env::temp_dir().join("kvorum-released-cluster.lock"));

@@ -247,6 +247,7 @@ mod tests {
 
     // A full disk or an unwritable file must not stop the server.
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
     fn events_that_cannot_be_written_are_counted() {
         let audit = Audit::start(&AuditTarget::File("/dev/full".into()), "", AuditReopen::default()).unwrap();
         let lost = Arc::clone(&audit.lost);

@@ -3,6 +3,7 @@
 pub(crate) mod counters;
 pub(crate) mod endpoint;
 pub(crate) mod key_event;
+pub(crate) mod process;
 pub(crate) mod protocol;
 pub(crate) mod snapshots;
 pub(crate) mod time;

@@ -1,16 +1,6 @@
 //! CPU usage as reported by Linux. It is not available on other systems.
 
-/// The unit of `/proc/stat` and `/proc/*/stat` on every Linux that Rust's standard library supports.
-const TICKS_PER_SECOND: f64 = 100.0;
-
-/// CPU time of this process in user and system mode, in seconds.
-pub(crate) fn cpu_seconds() -> Option<(f64, f64)> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The program's name, in parentheses, may contain spaces.
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
-    let mut seconds = || fields.next()?.parse::<f64>().ok().map(|ticks| ticks / TICKS_PER_SECOND);
-    Some((seconds()?, seconds()?))
-}
+use crate::base::process::{TICKS_PER_SECOND, cpu_seconds};
 
 /// Cumulative CPU time on the cores that this process may run on.
 #[derive(Clone, Copy)]

@@ -2,6 +2,7 @@
 
 use crate::base::counters::read;
 use crate::base::endpoint::Endpoint;
+use crate::base::process;
 use crate::shared::Shared;
 use crate::status::maxmemory;
 use kvorum_model::{Args, CommandSpec, Run, SessionCommand};
@@ -154,10 +155,11 @@ fn clients(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
 
 fn memory(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     let shared = about.shared;
-    let resident = resident_bytes();
+    let resident = process::resident_bytes();
     write!(out, "used_memory:{resident}\r\nused_memory_human:{}\r\n", human(resident))?;
     write!(out, "used_memory_rss:{resident}\r\nused_memory_rss_human:{}\r\n", human(resident))?;
-    let (peak, total) = (of_proc("/proc/self/status", "VmHWM:"), of_proc("/proc/meminfo", "MemTotal:"));
+    let peak = process::peak_bytes();
+    let total = process::machine_bytes();
     write!(out, "used_memory_peak:{peak}\r\nused_memory_peak_human:{}\r\n", human(peak))?;
     write!(out, "total_system_memory:{total}\r\ntotal_system_memory_human:{}\r\n", human(total))?;
     // The allocator does not report what it retains, so all resident memory counts as used.
@@ -248,7 +250,7 @@ fn replication(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
 }
 
 fn cpu(_: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
-    let Some((user, system)) = crate::net::cores::cpu_seconds() else { return Ok(()) };
+    let Some((user, system)) = process::cpu_seconds() else { return Ok(()) };
     write!(out, "used_cpu_sys:{system:.2}\r\nused_cpu_user:{user:.2}\r\n")
 }
 
@@ -290,23 +292,6 @@ fn keyspace(about: &SectionInput<'_>, out: &mut String, numbered: bool) -> std::
         write!(out, ":keys={keys},expires={expires},avg_ttl={mean_ttl_ms}\r\n")?;
     }
     Ok(())
-}
-
-/// Resident memory of this process in bytes; 0 if the system does not report it.
-pub fn resident_bytes() -> u64 {
-    of_proc("/proc/self/status", "VmRSS:")
-}
-
-/// Peak resident memory of this process in bytes.
-pub(crate) fn peak_bytes() -> u64 {
-    of_proc("/proc/self/status", "VmHWM:")
-}
-
-/// The bytes in the line `name` of a file in `/proc`; 0 if it is missing.
-fn of_proc(path: &str, name: &str) -> u64 {
-    let status = std::fs::read_to_string(path).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
-    line.split_whitespace().next().and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
 
 fn human(bytes: u64) -> String {

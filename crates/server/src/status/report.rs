@@ -1,7 +1,7 @@
 //! `MEMORY STATS` and `MEMORY DOCTOR`: how this process uses its memory.
 
+use crate::base::process::{peak_bytes, resident_bytes};
 use crate::shared::Shared;
-use crate::status::info::{peak_bytes, resident_bytes};
 use kvorum_model::Reply;
 
 fn integer(number: u64) -> Reply {

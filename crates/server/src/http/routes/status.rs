@@ -1,13 +1,13 @@
 //! `/v1/status`: a node's identity, its current load and its problems. It also works on a standalone node,
 //! which has no `/v1/cluster`.
 
+use crate::base::process;
 use crate::http::answer::ShortResponse;
 use crate::http::body::Body;
 use crate::http::other_nodes;
 use crate::http::query::Query;
 use crate::shared::Shared;
 use crate::status::history::{LatestPoint, last};
-use crate::status::info;
 use hyper::{Response, StatusCode};
 use kvorum_node::{ClusterStatus, Mode, NamespaceStats, Problem};
 use serde::Serialize;
@@ -74,7 +74,7 @@ pub(crate) fn own(shared: &Shared) -> Value {
         },
         "cpu": { "used": now("cpu"), "cores": *CORES },
         "memory": {
-            "budget": node.settings().memory_bytes, "resident": info::resident_bytes(), "memtable": store.memtable_bytes,
+            "budget": node.settings().memory_bytes, "resident": process::resident_bytes(), "memtable": store.memtable_bytes,
             "cache": store.cache_bytes, "pinned": store.pinned_bytes, "clients": shared.memory.held_bytes(),
         },
         "disk": disk(&measures),

@@ -2,10 +2,9 @@
 
 use super::ring::{LatestPoint, Reading, SERIES_COUNT};
 use crate::base::counters::read;
-use crate::net::cores;
+use crate::base::process;
 use crate::observe::command_stats::NamespaceCounts;
 use crate::shared::Shared;
-use crate::status::info;
 use kvorum_node::{Durations, NodeMetrics};
 use std::collections::BTreeMap;
 
@@ -90,7 +89,7 @@ pub(crate) const SERIES: [Series; SERIES_COUNT] = [
     series("peer_bytes_out", |moment| moment.peers(|peer| peer.bytes_out)),
     // Cores in use, and the fraction of time in which writes were stalled, both in seconds per second.
     series("cpu", |_| {
-        cores::cpu_seconds().map_or(Reading::Now(None), |(user, system)| Reading::Total(user + system))
+        process::cpu_seconds().map_or(Reading::Now(None), |(user, system)| Reading::Total(user + system))
     }),
     series("write_stalls", |moment| Reading::Total(moment.measures.stalled.as_secs_f64())),
     // The following series are latency percentiles, in microseconds.
@@ -105,7 +104,7 @@ pub(crate) const SERIES: [Series; SERIES_COUNT] = [
     series("log_sync_p999", |moment| times(&moment.measures.log_sync_times, 999)),
     series("disk_read_p99", |moment| times(&moment.measures.disk_read_times, 990)),
     // The following series are sizes in bytes.
-    series("memory_resident", |_| now(info::resident_bytes())),
+    series("memory_resident", |_| now(process::resident_bytes())),
     series("memory_memtable", |moment| now(moment.measures.store.memtable_bytes)),
     series("memory_cache", |moment| now(moment.measures.store.cache_bytes)),
     series("memory_clients", |moment| now(moment.shared.memory.held_bytes())),

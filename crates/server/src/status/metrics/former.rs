@@ -3,8 +3,7 @@
 use super::table::{Kind, Sources, Value};
 use super::text::Text;
 use crate::base::counters::read;
-use crate::net::cores;
-use crate::status::info;
+use crate::base::process;
 
 /// Deprecated names, without `kvorum_`, and their replacements. An empty replacement marks an internal metric
 /// for engine developers.
@@ -98,7 +97,7 @@ pub(super) fn write(from: &Sources<'_>, text: &mut Text) {
     put("connections_refused", Kind::Counter, read(&counters.refused).into());
     put("http_requests", Kind::Counter, read(&counters.requests).into());
     put("cold_reads", Kind::Counter, read(&counters.cold_reads).into());
-    if let Some((user, system)) = cores::cpu_seconds() {
+    if let Some((user, system)) = process::cpu_seconds() {
         put("cpu_user_seconds", Kind::Counter, user.into());
         put("cpu_system_seconds", Kind::Counter, system.into());
     }
@@ -120,7 +119,7 @@ fn gauges(from: &Sources<'_>) -> Vec<(&'static str, u64)> {
         ("failed_logins", from.shared.logins.failed()),
         ("clients", from.shared.clients.count() as u64),
         ("clients_bytes", from.shared.memory.held_bytes()),
-        ("resident_bytes", info::resident_bytes()),
+        ("resident_bytes", process::resident_bytes()),
         ("uptime_seconds", from.node.uptime.as_secs()),
         ("keys_estimate", keys.sum()),
     ];
