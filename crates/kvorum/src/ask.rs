@@ -19,7 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The response timeout for requests that a node serves immediately or after an election.
-const SHORT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const SHORT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval between the attempts of [`retry_for`].
 const RETRY_EVERY: Duration = Duration::from_millis(500);
@@ -69,7 +69,7 @@ fn http_address<'s>(settings: &'s Settings, what: &str) -> Result<&'s str, Strin
 
 /// Repeats a request until it succeeds. Returns its last error after `wait`.
 #[expect(clippy::disallowed_methods, reason = "a subcommand can only poll another process")]
-pub(crate) fn retry_for(wait: Duration, request: impl Fn() -> Result<(), String>) -> Result<(), String> {
+pub(crate) fn retry_for<T>(wait: Duration, request: impl Fn() -> Result<T, String>) -> Result<T, String> {
     let deadline = Instant::now() + wait;
     loop {
         match request() {

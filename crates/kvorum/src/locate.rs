@@ -52,12 +52,6 @@ pub(crate) fn over_http(sources: &Sources) -> Result<Settings, String> {
     Ok(settings)
 }
 
-/// Like [`over_http`], for a node that may still be starting.
-pub(crate) fn over_http_within(sources: &Sources, wait: std::time::Duration) -> Result<Settings, String> {
-    over_resp(sources)?;
-    crate::ask::retry_for(wait, || over_http(sources).map(drop)).and_then(|()| over_http(sources))
-}
-
 /// Loads the settings of a subcommand that can use both protocols.
 pub(crate) fn over_either(sources: &Sources) -> Result<Settings, String> {
     over_http(sources).or_else(|_| Ok(Settings { http: None, ..over_resp(sources)? }))

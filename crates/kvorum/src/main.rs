@@ -86,9 +86,7 @@ fn main() -> ExitCode {
         cli::Command::Maintenance { sources, command } => {
             locate::over_http(&sources).and_then(|settings| command.run(&settings))
         }
-        cli::Command::Ready { sources, wait } => {
-            locate::over_http_within(&sources, wait).and_then(|settings| ready::ready(&settings, wait))
-        }
+        cli::Command::Ready { sources, wait } => ready::ready(&sources, wait),
         cli::Command::ClusterVerify(sources) => {
             locate::over_http(&sources).and_then(|settings| verify::verify(&settings))
         }

@@ -61,7 +61,7 @@ pub(crate) fn serve(
     _ = running.set((bound.shutdown_handle(), node.clone()));
     if let Some(file) = sources.file.clone() {
         let (certificates, sources) = (certificates.clone(), sources.clone());
-        bound.live_settings().rewrite_with(move |server, durability| {
+        bound.live_settings().rewrite_with(move |server, durability, _| {
             let tls = certificates.as_ref().map(|certificates| certificates.settings());
             rewrite::rewrite(&file, &sources, server, durability, tls.as_ref())
         });

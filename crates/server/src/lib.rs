@@ -34,7 +34,7 @@ pub use listen::listener::{BindError, Bound, ServeError, Server};
 pub use net::tls::{ClientTls, TlsSettings};
 pub use observe::log_level::LogLevel;
 pub use observe::log_lines::{LogLine, LogLines};
-pub use settings::{ConsoleAccess, ServerSettings};
+pub use settings::{ChangedConfiguration, ConsoleAccess, ServerSettings};
 pub use shared::{LiveSettings, ShutdownHandle};
 pub use status::info::REDIS_VERSION;
 pub use status::initial::InitialConfiguration;

@@ -33,6 +33,15 @@ impl ConsoleAccess {
     }
 }
 
+/// What clients have changed since the start, for `CONFIG REWRITE`.
+#[derive(Clone, Default)]
+pub struct ChangedConfiguration {
+    /// The settings that `CONFIG SET` has changed, under the names and in the notation of Redis.
+    pub settings: BTreeMap<&'static str, String>,
+    /// A line for each user, if the users are a part of the configuration and differ from it.
+    pub users: Option<Vec<Vec<u8>>>,
+}
+
 /// Settings of the server.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -43,6 +52,11 @@ pub struct ServerSettings {
     pub resp: SocketAddr,
     /// Whether the server binds `resp` itself. Otherwise it only reports that address, and the program adds the listeners.
     pub listens_at_resp: bool,
+    /// Whether `CONFIG SET maxmemory` and its policy apply to all numbered databases, instead of the selected namespace.
+    pub limits_all_databases: bool,
+    /// Whether the users are a part of the configuration, from which the program generates `users_file`, if there is one.
+    /// `CONFIG REWRITE` then saves them, instead of `ACL SAVE`.
+    pub has_users_in_configuration: bool,
     /// Whether the program discards the store when the server stops.
     pub is_store_temporary: bool,
     /// Address of the Redis protocol for cluster clients, which find the node of a key by
@@ -144,12 +158,21 @@ pub(crate) struct LimitCeilings {
     pub(crate) query_buffer_bytes: u64,
 }
 
+impl ServerSettings {
+    /// Returns the users file, unless the program generates it.
+    pub(crate) fn editable_users_file(&self) -> Option<&PathBuf> {
+        self.users_file.as_ref().filter(|_| !self.has_users_in_configuration)
+    }
+}
+
 impl Default for ServerSettings {
     fn default() -> Self {
         ServerSettings {
             description: String::new(),
             resp: (Ipv4Addr::LOCALHOST, 6379).into(),
             listens_at_resp: true,
+            limits_all_databases: false,
+            has_users_in_configuration: false,
             is_store_temporary: false,
             resp_cluster: None,
             resp_replica: None,

@@ -24,13 +24,14 @@ use crate::observe::log_level::LogLevel;
 use crate::observe::log_lines::{LOG_BYTES_MAX, LogLines};
 use crate::observe::measurements::MeasuredWork;
 use crate::observe::slow_log::SlowLog;
-use crate::settings::{LimitCeilings, ServerSettings};
+use crate::settings::{ChangedConfiguration, LimitCeilings, ServerSettings};
 use crate::status::history::{HISTORY_BYTES_MAX, History};
 use bytes::Bytes;
 use kvorum_model::{Audience, ErrorReply, Publication, Reply};
 use kvorum_node::certificates::Certificates;
 use kvorum_node::{Durability, NamespaceId, Node};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
@@ -81,7 +82,7 @@ impl ShutdownHandle {
 }
 
 /// Writes settings to the configuration file.
-type Rewrite = dyn Fn(&ServerSettings, Durability) -> Result<(), String> + Send + Sync;
+type Rewrite = dyn Fn(&ServerSettings, Durability, &ChangedConfiguration) -> Result<(), String> + Send + Sync;
 
 /// The settings of a running server; clones refer to the same ones.
 #[derive(Clone)]
@@ -92,6 +93,8 @@ pub struct LiveSettings {
     configured_password: Arc<watch::Sender<Option<String>>>,
     /// The callback for `CONFIG REWRITE`. It is set only if there is a configuration file.
     rewrite: Arc<OnceLock<Box<Rewrite>>>,
+    /// The values that `CONFIG SET` has given to settings.
+    changed: Arc<Mutex<BTreeMap<&'static str, String>>>,
     /// The callback that applies a new log level.
     log: Arc<OnceLock<fn(LogLevel)>>,
 }
@@ -109,6 +112,7 @@ impl LiveSettings {
             current: Arc::new(RwLock::new(Arc::new(settings))),
             generation: Arc::default(),
             rewrite: Arc::default(),
+            changed: Arc::default(),
             log: Arc::default(),
         }
     }
@@ -127,7 +131,10 @@ impl LiveSettings {
     /// call counts.
     pub fn rewrite_with(
         &self,
-        rewrite: impl Fn(&ServerSettings, Durability) -> Result<(), String> + Send + Sync + 'static,
+        rewrite: impl Fn(&ServerSettings, Durability, &ChangedConfiguration) -> Result<(), String>
+        + Send
+        + Sync
+        + 'static,
     ) {
         let _ = self.rewrite.set(Box::new(rewrite));
     }
@@ -324,12 +331,25 @@ impl Shared {
         self.node.publish(publication);
     }
 
+    /// Returns why the node is not ready to serve, if it is not.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        if self.shutdown.is_imminent() {
+            return Some(String::from("stopping"));
+        }
+        self.node.unready().map(|problem| format!("{}: {}", problem.text, problem.remedy))
+    }
+
+    /// Returns the values that `CONFIG SET` has given to settings.
+    pub(crate) fn changed_settings(&self) -> MutexGuard<'_, BTreeMap<&'static str, String>> {
+        self.settings.changed.lock()
+    }
+
     /// `CONFIG REWRITE`.
-    pub(crate) async fn rewrite_settings(&self) -> Result<Reply, ErrorReply> {
+    pub(crate) async fn rewrite_settings(&self, changed: ChangedConfiguration) -> Result<Reply, ErrorReply> {
         let (live, durability) = (self.settings.clone(), self.node.durability());
         let rewritten = tokio::task::spawn_blocking(move || {
             let rewrite = live.rewrite.get().ok_or("The server is running without a config file")?;
-            rewrite(&live.now(), durability).map_err(|why| format!("Rewriting config file: {why}"))
+            rewrite(&live.now(), durability, &changed).map_err(|why| format!("Rewriting config file: {why}"))
         });
         match rewritten.await.unwrap_or_else(|error| Err(error.to_string())) {
             Ok(()) => Ok(Reply::Ok),

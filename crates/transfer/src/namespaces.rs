@@ -41,6 +41,12 @@ pub fn create_namespace(server: &Endpoint, name: &str, settings: &[(&str, String
     Client::connect(server)?.ask(&words).map(drop)
 }
 
+/// Returns whether a node serves reads and writes. No credentials are sent.
+pub fn is_ready(server: &Endpoint, timeout: std::time::Duration) -> Result<bool> {
+    let reply = Connection::without_login(server, timeout)?.call(&[b"READY"])?;
+    Ok(matches!(reply, Reply::Integer(1)))
+}
+
 /// Sends one command to a namespace, and never repeats it.
 pub fn call_once(server: &Endpoint, namespace: &str, words: &[&str]) -> Result<Reply> {
     let mut connection = Connection::open(server)?;

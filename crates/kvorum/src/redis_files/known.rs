@@ -20,6 +20,13 @@ pub(super) fn is_known(data: &Path, path: &Path) -> Result<bool, String> {
     Ok(recorded(data)?.contains(&fingerprint))
 }
 
+/// Returns whether a file was written after the record. It may then have been put back in order to restore it, or the whole
+/// volume may have been copied.
+pub(super) fn is_newer_than_record(data: &Path, path: &Path) -> bool {
+    let time_of = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
+    time_of(path) > time_of(&data.join(RECORD))
+}
+
 pub(super) fn recorded(data: &Path) -> Result<Vec<String>, String> {
     let path = data.join(RECORD);
     match fs::read_to_string(&path) {

@@ -8,6 +8,9 @@ use kvorum_node::{Durability, Error, NodeParts};
 use kvorum_transfer::{Format, ImportOptions, Source};
 use std::path::Path;
 
+const ADVICE: &str = "A file with many databases needs a higher `databases`, and a value may take an eighth of `memory`. \
+    BGREWRITEAOF in Redis removes unsupported commands from an append-only file.";
+
 /// Loads all of `path`, or nothing. If the process is killed meanwhile, the next start begins again.
 pub(super) fn load(settings: &Settings, path: &Path, format: Format) -> Result<(), String> {
     tracing::info!("loading {}", path.display());
@@ -15,15 +18,19 @@ pub(super) fn load(settings: &Settings, path: &Path, format: Format) -> Result<(
 
     NodeParts::real().and_then(|parts| create_store(&parts, &settings.data, make)).map_err(|error| {
         format!(
-            "cannot load {}: {error}\nTo start without this file, move it away; `kvorum import` can then load a part of it",
+            "cannot load {}: {error}\n{ADVICE}\nTo start without this file, move it away; `kvorum import` can then load a part of it",
             path.display()
         )
     })
 }
 
 fn import(settings: &Settings, path: &Path, format: Format, store: &Path) -> Result<(), String> {
-    let options =
-        ImportOptions { format: Some(format), work_dir: Some(store.to_owned()), ..ImportOptions::default() };
+    let options = ImportOptions {
+        format: Some(format),
+        is_automatic: true,
+        work_dir: Some(store.to_owned()),
+        ..ImportOptions::default()
+    };
 
     serve_privately(store, settings, |node, endpoint| {
         // An incomplete store is discarded, so only its final state has to be durable.

@@ -12,7 +12,7 @@ use kvorum_server::Snapshots;
 use kvorum_transfer::Format;
 use snapshots::RdbWriter;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The places of these files.
 #[derive(Debug, Clone)]
@@ -46,9 +46,8 @@ impl RedisFiles {
     /// loads them, because it may be replacing one whose data is newer.
     pub(crate) fn load_or_check(&self, settings: &Settings, is_clustered: bool) -> Result<(), String> {
         let data = &settings.data;
-        let present = self.present()?;
         let is_used = |path: &&Path| *path == self.dump || self.append_only != Some(false);
-        let used: Vec<_> = present.iter().copied().filter(is_used).collect();
+        let used: Vec<_> = self.present()?.into_iter().filter(is_used).collect();
         let Some(source) = used.first() else { return Ok(()) };
 
         let failed = |error: &dyn std::fmt::Display| format!("cannot open {}: {error}", data.display());
@@ -63,14 +62,39 @@ impl RedisFiles {
             ));
         }
 
+        if let Some(store) = self.store_with(source, data) {
+            return Err(format!(
+                "the store {} already has the data of {}, and may have newer writes. Start the server in the same way as \
+                 before; or to load the file again, move that store out of the directory",
+                store.display(),
+                source.display()
+            ));
+        }
+
         let lock = StdFs.create_dir_all(data).and_then(|()| StdFs.lock(&data.join("LOCK")));
         let _lock = lock.map_err(|error| failed(&error))?;
-        let fingerprints: Result<Vec<_>, _> = present.into_iter().map(known::fingerprint).collect();
+        // A log supersedes the snapshot. A log that is not used may be newer than it, and so must stay unknown.
+        let fingerprints: Result<Vec<_>, _> = used.iter().copied().map(known::fingerprint).collect();
         known::record(data, &fingerprints?)?;
 
         let format = if *source == self.dump { Format::Rdb } else { Format::Aof };
         // The files have not been loaded, whatever store may be created here later.
         load::load(settings, source, format).inspect_err(|_| _ = known::record(data, &[]))
+    }
+
+    /// Returns a store other than `data` that has loaded or written `source`. `kvorum` keeps its store beside the files,
+    /// and `redis-server` in a subdirectory whose name depends on `dbfilename`.
+    fn store_with(&self, source: &Path, data: &Path) -> Option<PathBuf> {
+        let directory = std::path::absolute(self.dump.with_file_name(".")).ok()?;
+        let own = std::path::absolute(data).ok()?;
+
+        let entries = std::fs::read_dir(&directory).ok()?.flatten();
+        let stores = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("kvorum-data"));
+        let mut others = stores.map(|entry| entry.path()).chain([directory]).filter(|store| *store != own);
+        others.find(|store| {
+            known::is_known(store, source) == Ok(true)
+                && is_unused(&StdFs, store).is_ok_and(|is_unused| !is_unused)
+        })
     }
 
     /// Returns the files that exist, the most preferred first. One that cannot be looked for must not count as missing.
@@ -92,7 +116,14 @@ impl RedisFiles {
         let is_known = known::is_known(data, path);
         let name = path.display();
 
-        if is_known == Ok(true) {
+        if is_known == Ok(true) && known::is_newer_than_record(data, path) {
+            tracing::warn!(
+                event = "redis_data_ignored",
+                "{name} is not loaded, because the store {} has loaded or written the same contents before. To go back to them, \
+                 move the store out of the directory",
+                data.display()
+            );
+        } else if is_known == Ok(true) {
             tracing::info!("{name} is not kept up to date; SAVE and BGSAVE write a current snapshot");
         } else if self.append_only.is_none() {
             tracing::warn!(
@@ -116,6 +147,6 @@ impl RedisFiles {
         let keeps_dump =
             self.append_only.is_some() || known::is_known(&settings.data, &self.dump) == Ok(true);
         let dump = keeps_dump.then(|| std::path::absolute(&self.dump).unwrap_or_else(|_| self.dump.clone()));
-        Arc::new(RdbWriter { settings: settings.clone(), dump })
+        Arc::new(RdbWriter { settings: settings.clone(), dump, turn: Mutex::new(()) })
     }
 }

@@ -10,6 +10,7 @@ use kvorum_transfer::{ExportOptions, Silent};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 /// The memory for reading the copy, unless its values need more. It comes on top of the node's budget.
 const MEMORY_BYTES: u64 = 64 << 20;
@@ -18,10 +19,13 @@ pub(super) struct RdbWriter {
     pub(super) settings: Settings,
     /// The absolute path of `dump.rdb`.
     pub(super) dump: Option<PathBuf>,
+    /// Snapshots take turns, because there is one place for the temporary copy.
+    pub(super) turn: Mutex<()>,
 }
 
 impl Snapshots for RdbWriter {
     fn create(&self, node: &Node) -> Result<File, String> {
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let copy = ScratchDir::with_copy_of(node)?;
         let memory = Some(MEMORY_BYTES.min(self.settings.memory_bytes()));
         let small = Settings { memory, max_value_bytes: None, ..self.settings.clone() };

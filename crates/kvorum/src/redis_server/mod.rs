@@ -2,6 +2,7 @@
 
 mod network;
 mod process;
+mod rewrite;
 mod syntax;
 mod temporary;
 #[cfg(test)]
@@ -10,11 +11,13 @@ mod translation;
 
 use crate::log;
 use crate::redis_files::RedisFiles;
-use crate::settings::{Settings, Sources};
+use crate::settings::{Settings, Sources, show_bytes};
 use kvorum_engine::fs::{Fs as _, StdFs};
+use kvorum_node::backup::is_unused;
 use kvorum_node::{Node, replace_settings_file};
 use kvorum_server::{Bound, REDIS_VERSION, ServerSettings};
 use process::{Daemon, PidFile};
+use rewrite::RedisConf;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use syntax::Configuration;
@@ -62,6 +65,8 @@ pub(crate) fn information(arguments: &[String]) -> Option<String> {
 /// The parts of a configuration of Redis that are not settings of Kvorum.
 pub(crate) struct RedisServer {
     translation: Translation,
+    file: Option<RedisConf>,
+    has_users_in_configuration: bool,
     daemon: Option<Daemon>,
     temporary: Option<TemporaryStore>,
     pid_path: Option<PathBuf>,
@@ -74,6 +79,9 @@ impl RedisServer {
         let configuration = Configuration::read(arguments)?;
         let mut translation = Translation::of(&configuration)?;
 
+        let file = RedisConf::of(&configuration);
+        let has_users_in_configuration = configuration.value("aclfile")?.is_none();
+
         let directory = Path::new(".").join(&configuration.directory);
         std::env::set_current_dir(&directory)
             .map_err(|error| format!("dir: cannot enter {}: {error}", directory.display()))?;
@@ -81,13 +89,14 @@ impl RedisServer {
             log::write_to(file.into()).map_err(|error| format!("logfile: cannot open {file}: {error}"))?;
         }
 
-        let supervisor = configuration.keyword("supervised", &["no", "systemd", "auto"])?;
+        let supervisor = configuration.keyword("supervised", &["no", "systemd", "auto", "upstart"])?;
         let is_supervised = supervisor != "no" && crate::notify::has_service_manager();
         let daemon = (configuration.is_enabled("daemonize")? && !is_supervised).then(Daemon::start);
         let daemon = daemon.transpose().map_err(|error| format!("cannot daemonize: {error}"))?;
 
         // An existing store has newer data than the files from which a temporary one would be loaded.
-        let is_temporary = !translation.is_persistent && !translation.store.exists();
+        let has_store = translation.store.exists() && !is_unused(&StdFs, &translation.store).unwrap_or(false);
+        let is_temporary = !translation.is_persistent && !has_store;
         let temporary = is_temporary.then(TemporaryStore::create).transpose()?;
         translation.store = temporary.as_ref().map_or(translation.store, TemporaryStore::path);
 
@@ -100,7 +109,15 @@ impl RedisServer {
         flags.append(&mut translation.settings);
 
         let pid_path = configuration.value("pidfile")?.map(PathBuf::from);
-        let server = RedisServer { translation, daemon, temporary, pid_path, pid_file: None };
+        let server = RedisServer {
+            translation,
+            file,
+            has_users_in_configuration,
+            daemon,
+            temporary,
+            pid_path,
+            pid_file: None,
+        };
         let environment = std::env::var(PROTECTED_MODE).map(|value| (PROTECTED_MODE.to_owned(), value));
         Ok((server, Sources { flags, environment: environment.into_iter().collect(), ..Sources::default() }))
     }
@@ -113,6 +130,8 @@ impl RedisServer {
     pub(crate) fn server_settings(&self) -> ServerSettings {
         let mut settings = self.translation.initial.server_settings();
         settings.listens_at_resp = false;
+        settings.limits_all_databases = true;
+        settings.has_users_in_configuration = self.has_users_in_configuration;
         settings.is_store_temporary = self.temporary.is_some();
         settings
     }
@@ -124,7 +143,11 @@ impl RedisServer {
             listens |= listener.bind(bound)?;
         }
 
-        bound.live_settings().rewrite_with(|_, _| Err("Kvorum does not write a redis.conf".to_owned()));
+        if let Some(file) = self.file.clone() {
+            bound
+                .live_settings()
+                .rewrite_with(move |_, durability, changed| file.rewrite(changed, durability));
+        }
         if listens {
             Ok(())
         } else {
@@ -166,6 +189,13 @@ impl RedisServer {
         self.pid_file = self.pid_path.take().and_then(PidFile::create);
         if self.temporary.is_some() {
             tracing::info!("persistence is off, so the data is discarded when the server stops");
+        }
+
+        if let Some(bytes) = self.translation.initial.cache_bytes() {
+            tracing::info!(
+                "each database evicts keys above {}; small collections count several times as much as in Redis",
+                show_bytes(bytes)
+            );
         }
 
         let line =

@@ -38,6 +38,11 @@ impl Directive {
         format!("{}: {name}{omitted}: {problem}", self.place)
     }
 
+    /// Returns whether the directive is a line of the file with this name.
+    pub(super) fn is_in(&self, file: &Path) -> bool {
+        self.place.rsplit_once(':').is_some_and(|(name, _)| Path::new(name) == file)
+    }
+
     /// Returns the only argument.
     pub(super) fn argument(&self) -> Result<&str, String> {
         match &self.arguments[..] {
@@ -59,6 +64,8 @@ pub(super) struct Configuration {
     pub(super) directives: Vec<Directive>,
     /// The result of the `dir` directives so far, to which later paths are relative.
     pub(super) directory: PathBuf,
+    /// The file that the command line names.
+    pub(super) file: Option<PathBuf>,
     files: usize,
 }
 
@@ -70,6 +77,7 @@ impl Configuration {
             && !file.starts_with('-')
         {
             configuration.add_file(Path::new(file))?;
+            configuration.file = Some(file.into());
             arguments = rest;
         }
 

@@ -20,6 +20,12 @@ fn settings(line: &str) -> Settings {
 fn persistence_follows_save_and_appendonly() {
     for (line, is_persistent, durability) in [
         ("", true, Durability::Written),
+        ("--appendfsync always", true, Durability::Synced),
+        (
+            "--slowlog-max-len 100000 --client-output-buffer-limit normal 10mb 5mb 60",
+            true,
+            Durability::Written,
+        ),
         ("--save 60 1", true, Durability::Written),
         ("--save '' --save '900 1 60 100'", true, Durability::Written),
         ("--save --appendonly YES --appendfsync always", true, Durability::Synced),

@@ -91,6 +91,10 @@ fn apply(
 ) -> Result<Option<(&'static str, String)>, String> {
     let copy_to = |setting| is_final.then(|| Ok((setting, directive.argument()?.to_owned()))).transpose();
     let Some(row) = row_of(&directive.name) else {
+        // Valkey has a directive of the same name, whose other formats are text.
+        if directive.name == "log-format" && matches!(directive.argument(), Ok("legacy" | "logfmt")) {
+            return Ok(None);
+        }
         return copy_to(own_setting(&directive.name).ok_or_else(|| directive.error("unknown directive"))?);
     };
 
@@ -116,7 +120,7 @@ fn own_setting(flag: &str) -> Option<&'static str> {
 
 fn general_settings(configuration: &Configuration) -> Result<[(&'static str, String); 5], String> {
     let syncs = configuration.keyword("appendfsync", &["everysec", "always", "no"])?;
-    let is_synced = configuration.is_enabled("appendonly")? && syncs == "always";
+    let is_synced = is_persistent(configuration)? && syncs == "always";
     let debugs = configuration.keyword("enable-debug-command", &["no", "yes", "local"])? == "yes";
     let level =
         match configuration.keyword("loglevel", &["notice", "debug", "verbose", "warning", "nothing"])? {

@@ -54,7 +54,11 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     copied("requirepass", "requirepass"),
     copied("protected-mode", "protected_mode"),
     copied("aclfile", "users_file"),
-    translated("user", "", "As in Redis. Changes by `ACL SETUSER` are stored too."),
+    translated(
+        "user",
+        "",
+        "As in Redis. Changes by `ACL` commands are kept in the store, and `CONFIG REWRITE` writes them to the file.",
+    ),
     copied("maxclients", "max_clients"),
     copied("timeout", "timeout"),
     translated("tls-port", "resp", "Needs `port 0`, because all ports of a node have the same rule for TLS."),
@@ -72,20 +76,20 @@ pub(crate) const DIRECTIVES: &[Row] = &[
     translated(
         "save appendonly appendfsync shutdown-on-sigint shutdown-on-sigterm",
         "durability",
-        "Any kind of persistence gives `written`, and `appendonly yes` with `appendfsync always` gives `synced`. Without any, a new store is temporary.",
+        "Any kind of persistence gives `written`, or with `appendfsync always`, `synced`. Without any, a new store is temporary.",
     ),
     translated("databases", "databases", "There are at least 16, and at most 256."),
     configured(
         "maxmemory maxmemory-policy",
-        "The `max-size` and the `eviction` of each database. `maxmemory` is also the memory budget, if it exceeds 256 MiB.",
+        "`maxmemory` is the memory budget, if it exceeds 256 MiB. With a policy that evicts, it is also the `max-size` of each database.",
     ),
     configured(
         "notify-keyspace-events acllog-max-len slowlog-log-slower-than slowlog-max-len latency-monitor-threshold",
-        "As in Redis.",
+        "As in Redis, but a greater length than `CONFIG SET` accepts is lowered.",
     ),
     configured(
         "client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len",
-        "As in Redis, as far as the memory budget allows.",
+        "As in Redis, as far as the memory budget allows. Normal clients have no soft limit.",
     ),
     translated("enable-debug-command", "debug_commands", "`local` counts as `no`."),
     translated("loglevel", "log", "`nothing` still logs errors."),
@@ -135,7 +139,7 @@ pub(crate) const DIRECTIVES: &[Row] = &[
         "hash-* list-* set-max-* zset-* stream-* hll-* array-* vset-* active-* activedefrag activerehashing lazyfree-* \
          lfu-* maxmemory-samples maxmemory-eviction-tenacity jemalloc-bg-thread disable-thp hz dynamic-hz io-threads* \
          lookahead prefetch-batch-max-size server-cpulist server_cpulist bio-cpulist bio_cpulist bgsave-cpulist \
-         bgsave_cpulist aof_rewrite_cpulist oom-score-adj* locale-collate extended-redis-compatibility",
+         bgsave_cpulist aof_rewrite_cpulist oom-score-adj* locale-collate lua-replicate-commands extended-redis-compatibility",
         "These tune the data structures and the process of Redis.",
     ),
     ignored(

@@ -77,6 +77,7 @@ fn import(matches: &ArgMatches, settings: &Settings) -> Missed {
         keep_totals: matches.get_flag("keep-totals"),
     };
     let options = ImportOptions {
+        is_automatic: false,
         format: text("format").and_then(|name| Format::named(&name)),
         from: text("from").or(database),
         into: text("into"),

@@ -1,7 +1,9 @@
 //! `kvorum ready`, the health check of the container image.
 
 use crate::certificates::Authority;
+use crate::cluster::Cluster;
 use crate::process::{Node, command, program, run};
+use kvorum_testkit::until;
 use std::net::TcpListener;
 
 /// Regression test: the image's health check failed with a private authority, or after a password change.
@@ -24,4 +26,21 @@ fn the_check_fails_while_a_node_waits_for_its_cluster() {
     let node = Node::start(folder.path(), &["--name", "a", "--peer", "127.0.0.1:0", "--peers", &peers]);
     let output = run(program().args(["ready", "--http", &node.http.to_string()]));
     assert_eq!(output.status.code(), Some(1), "{output:?}");
+}
+
+/// Regression test: `ready --server` asked for the HTTP port with `INFO`, which needs the password.
+#[test]
+fn the_check_of_a_server_address_needs_no_password() {
+    let is_ready =
+        |node: &Node| run(program().args(["ready", "--server", &node.resp.to_string()])).status.success();
+    let folder = tempfile::tempdir().unwrap();
+    assert!(is_ready(&Node::start(folder.path(), &["--requirepass", "secret"])));
+
+    let cluster = Cluster::new(3);
+    let start = |number| cluster.start_with(number, &["--peers", &cluster.list(), "--requirepass", "secret"]);
+    let first = start(0);
+    assert!(!is_ready(&first), "the node has no majority");
+
+    let _others = [start(1), start(2)];
+    until("the node is ready", || is_ready(&first));
 }

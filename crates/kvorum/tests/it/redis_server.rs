@@ -19,6 +19,16 @@ struct Directory(TempDir);
 /// A process that is killed on drop.
 struct Server(Child);
 
+impl Server {
+    fn start(command: &mut Command) -> Server {
+        let mut server = Server(command.stdout(Stdio::piped()).spawn().unwrap());
+        let mut line = String::new();
+        BufReader::new(server.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        assert!(line.contains("Ready to accept connections"), "{command:?}");
+        server
+    }
+}
+
 impl Drop for Server {
     fn drop(&mut self) {
         _ = self.0.kill();
@@ -49,11 +59,7 @@ impl Directory {
     }
 
     fn start(&self, options: &str) -> Server {
-        let mut server = Server(self.server(options).stdout(Stdio::piped()).spawn().unwrap());
-        let mut line = String::new();
-        BufReader::new(server.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
-        assert!(line.contains("Ready to accept connections"), "{options}");
-        server
+        Server::start(&mut self.server(options))
     }
 
     fn assert_refused(&self, options: &str, reason: &str) {
@@ -184,6 +190,123 @@ fn removed_directives_lose_their_effect() {
     assert_eq!(directory.cli("-n 3 config get maxmemory*"), "maxmemory\n0\nmaxmemory-policy\nnoeviction");
     assert!(directory.cli("--user app -a pw acl users").lines().eq(["default"]));
     assert!(directory.cli_fails("auth app pw"));
+}
+
+#[test]
+fn changed_settings_are_written_to_the_file_and_survive_a_kill() {
+    let directory = Directory::new();
+    let kept = "# Mine\nport 0\nunixsocket s\nmemory 256MiB\n";
+    fs::write(directory.path("redis.conf"), format!("maxmemory 1mb\n{kept}")).unwrap();
+    let start = || Server::start(&mut directory.command("redis-server", "redis.conf --loglevel nothing"));
+
+    let server = start();
+    directory
+        .cli("-n 1 config set maxmemory 9mb maxmemory-policy allkeys-lru appendfsync always notify-keyspace-events Ex requirepass a#b");
+    assert_eq!(
+        directory.cli("-a a#b config get maxmemory"),
+        "maxmemory\n9437184",
+        "all databases have the limit"
+    );
+    assert_eq!(directory.cli("-a a#b config rewrite"), "OK");
+    drop(server);
+
+    let text = fs::read_to_string(directory.path("redis.conf")).unwrap();
+    assert!(text.starts_with(&format!("maxmemory 9437184\n{kept}")), "{text}");
+    assert!(!text.contains("durability"), "Redis must still accept the file: {text}");
+
+    let _server = start();
+    assert!(directory.cli_fails("-e ping"));
+    assert_eq!(
+        directory.cli("-a a#b config get appendfsync maxmemory notify-*"),
+        "appendfsync\nalways\nmaxmemory\n9437184\nnotify-keyspace-events\nxE"
+    );
+}
+
+/// Regression test: `ACL SAVE` and `CONFIG REWRITE` reported success, and the next start brought back the former users.
+#[test]
+fn changed_users_are_written_to_the_file() {
+    for persistence in ["save ''", "save 60 1"] {
+        let directory = Directory::new();
+        let users = "user default on nopass ~* &* +@all\nuser app on >pw +@all\n";
+        fs::write(directory.path("redis.conf"), format!("port 0\nunixsocket s\n{persistence}\n{users}"))
+            .unwrap();
+        let start = || Server::start(&mut directory.command("redis-server", "redis.conf --loglevel nothing"));
+
+        let server = start();
+        directory.cli("acl deluser app");
+        directory.cli("acl setuser bob on >b ~it's +@all");
+        assert!(directory.cli_fails("-e acl save"));
+        directory.cli("config set requirepass new");
+        assert_eq!(directory.cli("-a new config rewrite"), "OK");
+        drop(server);
+
+        let _server = start();
+        assert!(directory.cli_fails("-e ping"));
+        assert_eq!(directory.cli("-a new acl users"), "bob\ndefault");
+        assert_eq!(directory.cli("--user bob -a b set it's 1"), "OK");
+    }
+}
+
+/// Regression test: `SHUTDOWN SAVE` was refused without persistence, and otherwise left an outdated file.
+#[test]
+fn a_shutdown_saves_a_snapshot_on_request() {
+    for options in ["--save", ""] {
+        let directory = Directory::with_dump("old");
+        let mut server = directory.start(options);
+        directory.cli("set k new");
+        directory.cli("shutdown save");
+        assert!(server.0.wait().unwrap().success());
+
+        _ = fs::remove_dir_all(directory.path("kvorum-data"));
+        let _server = directory.start("");
+        assert_eq!(directory.cli("get k"), "new");
+    }
+}
+
+/// Regression test: a start without `appendonly yes` recorded the log as loaded, so its data was ignored later.
+#[test]
+fn a_log_that_was_not_loaded_is_not_ignored() {
+    let directory = Directory::with_dump("old");
+    fs::write(directory.path("appendonly.aof"), encode(&["SET", "k", "new"])).unwrap();
+    drop(directory.start(""));
+
+    directory.assert_refused("--appendonly yes", "appendonly.aof");
+}
+
+/// Regression test: the other way of starting the program loaded the outdated snapshot into a second store.
+#[test]
+fn a_dump_is_not_loaded_beside_the_store_that_has_it() {
+    let directory = Directory::with_dump("old");
+    drop(directory.start(""));
+
+    let output = run(&mut directory.command("kvorum", "--data . --resp 127.0.0.1:0 --http off"));
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("kvorum-data already has the data"),
+        "{output:?}"
+    );
+}
+
+/// Regression test: `maxmemory` without a policy limited the size of the store, which refused data that had fitted into Redis.
+#[test]
+fn only_a_cache_is_limited_by_maxmemory() {
+    let directory = Directory::new();
+    let _server = directory.start("--maxmemory 10mb");
+
+    assert_eq!(directory.cli("config get maxmemory"), "maxmemory\n0");
+}
+
+/// Regression test: a snapshot failed while another one used the directory for the temporary copy.
+#[test]
+fn simultaneous_snapshots_succeed() {
+    let directory = Directory::with_dump("value");
+    let _server = directory.start("");
+
+    std::thread::scope(|scope| {
+        for arguments in ["--rdb one.rdb", "--rdb other.rdb", "-e save"] {
+            let directory = &directory;
+            scope.spawn(move || directory.cli(arguments));
+        }
+    });
 }
 
 #[test]

@@ -58,6 +58,10 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .flags(BEFORE_AUTH)
         .deprecated("7.2.0", "just closing the connection")
         .docs("1.0.0", "Closes the connection."),
+    session("ready", 1, SessionCommand::Ready).flags(BEFORE_AUTH).tips(&["nondeterministic_output"]).docs(
+        super::SINCE_0_5,
+        "Returns 1 if the node serves reads and writes, and otherwise 0. Needs no password.",
+    ),
     session("reset", 1, SessionCommand::Reset)
         .flags(BEFORE_AUTH)
         .docs("6.2.0", "Resets the connection to its initial state."),

@@ -48,7 +48,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
             Argument::word("force", "FORCE").since("7.0.0").optional(),
             Argument::word("abort", "ABORT").since("7.0.0").optional(),
         ])
-        .differs("Keeps all acknowledged writes, even with `NOSAVE`.")
+        .differs("Keeps all acknowledged writes, even with `NOSAVE`. `SAVE` replaces `dump.rdb` first, if the node keeps that file.")
         .docs("1.0.0", "Stops the server."),
     session("bgsave", -1, SessionCommand::BgSave)
         .flags(SAVING)

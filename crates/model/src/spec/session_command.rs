@@ -37,6 +37,7 @@ pub enum SessionCommand {
     ConfigResetStat,
     ConfigRewrite,
     Role,
+    Ready,
     Monitor,
     LatencyHistory,
     LatencyLatest,

@@ -65,6 +65,12 @@ impl Record {
         self.password_hash() == password.map(|password| hash(password.as_bytes())).as_deref()
     }
 
+    /// Returns whether exactly these users are recorded.
+    pub(crate) fn has_users(&self, users: Option<&FileUsers>) -> bool {
+        let recorded = self.users.iter().map(|(name, entry)| (&name.0, entry.hash.clone()));
+        users.is_some_and(|users| recorded.eq(users.iter().map(|(name, rules)| (name, hash(rules)))))
+    }
+
     /// Records the password. `is_applied` says that this node has stored it, in this `version` of the users.
     pub(crate) fn note_password(&mut self, password: Option<&str>, version: u64, is_applied: bool) {
         if self.has_password(password) {

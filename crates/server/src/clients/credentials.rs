@@ -4,7 +4,9 @@ use super::credentials_of_nodes;
 use super::renewal::{change, reload_users};
 use crate::acl::configured::{Configured, FileUsers, Record, Rows};
 use crate::acl::{DEFAULT, UserTable, audit, file, hash};
+use crate::settings::ChangedConfiguration;
 use crate::shared::Shared;
+use kvorum_model::{ErrorReply, Reply};
 use kvorum_node::Text;
 use std::io;
 use std::path::Path;
@@ -268,10 +270,15 @@ fn warn_if_overridden(shared: &Shared, configured: &Configured) {
         return;
     };
     if *users != replaced_by(shared, &table, users.contains_key(DEFAULT)) {
-        tracing::warn!(
-            event = "users_file_differs",
-            "{place} differs from the stored users: ACL LOAD applies the file, ACL SAVE overwrites it"
-        );
+        let problem = if settings.has_users_in_configuration {
+            "the configuration differs from the stored users, which apply: CONFIG REWRITE writes them to it"
+                .to_owned()
+        } else {
+            format!(
+                "{place} differs from the stored users: ACL LOAD applies the file, ACL SAVE overwrites it"
+            )
+        };
+        tracing::warn!(event = "users_file_differs", "{problem}");
     }
 }
 
@@ -321,13 +328,41 @@ pub(crate) async fn save(shared: &Shared, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Records that `CONFIG REWRITE` has written the password in force to the settings.
-pub(crate) async fn note_rewrite(shared: &Shared) {
+/// `CONFIG REWRITE`: writes the changes to the configuration, and records that its credentials were no change by the operator.
+pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
     let _configuring = shared.acl.configuring.lock().await;
     let settings = shared.settings();
+    let table = shared.acl.table();
+
+    // An `ACL` command may have replaced the password of `CONFIG SET` since.
+    let mut changed = ChangedConfiguration { settings: shared.changed_settings().clone(), users: None };
+    changed
+        .settings
+        .retain(|name, value| *name != "requirepass" || value.is_empty() || !is_ignored(&table, value));
+
+    let saves_users = settings.has_users_in_configuration && users_differ(shared, &table).await;
+    changed.users = saves_users.then(|| table.lines(&settings).into_iter().map(Vec::from).collect());
+    let reply = shared.rewrite_settings(changed).await?;
+
+    if saves_users {
+        let users = replaced_by(shared, &table, true);
+        update_record(shared, |record, version| record.note_users(&users, version, |_| true)).await;
+    }
     if let Some(password) = &settings.requirepass
-        && !is_ignored(&shared.acl.table(), password)
+        && !is_ignored(&table, password)
     {
         update_record(shared, |record, version| record.note_password(Some(password), version, false)).await;
     }
+    Ok(reply)
+}
+
+/// Returns whether the users may differ from the configuration. The generated file shows what that was at the start.
+async fn users_differ(shared: &Shared, table: &UserTable) -> bool {
+    let at_start = match &shared.settings().users_file {
+        Some(path) => read(path).await.ok(),
+        None => Some(FileUsers::new()),
+    };
+    let was_rewritten =
+        shared.acl.record.lock().as_ref().is_some_and(|record| !record.has_users(at_start.as_ref()));
+    was_rewritten || at_start != Some(replaced_by(shared, table, !table.default_follows_settings()))
 }

@@ -49,10 +49,10 @@ impl Login {
 /// The delay before the reply to a wrong password.
 pub(crate) const FAILED_LOGIN_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// Returns whether a command is `PING` or `INFO`, which are allowed even while the node's copy of the ACL
+/// Returns whether a command is `PING`, `INFO` or `READY`, which are allowed even while the node's copy of the ACL
 /// users may be out of date.
 fn is_health_check(spec: &CommandSpec) -> bool {
-    matches!(spec.name, "info" | "ping")
+    matches!(spec.name, "info" | "ping" | "ready")
 }
 
 impl Session {

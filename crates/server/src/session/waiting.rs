@@ -4,6 +4,7 @@ use super::Session;
 use super::commands::config::is_blocking_config_set;
 use super::commands::{cluster, function, move_copy, namespace, save};
 use super::kinds::is_waiting;
+use crate::clients::credentials;
 use crate::execute::permitted_scan::PermittedScan;
 use crate::execute::scripts_of_nodes;
 use crate::status::info;
@@ -20,6 +21,9 @@ impl Session {
     /// Does what a command needs from other nodes or the disk, if it is otherwise executed without waiting.
     pub(crate) async fn prepare(&mut self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
         self.load_namespaces(spec, args).await.inspect_err(|error| self.note_refusal(spec, error))?;
+        if matches!(spec.run, Run::Session(SessionCommand::Shutdown)) {
+            Box::pin(self.prepare_shutdown(args)).await?;
+        }
         info::prepare(&self.shared, spec, args).await;
         scripts_of_nodes::repeat(&self.shared, spec, args).await;
         Ok(())
@@ -76,7 +80,9 @@ impl Session {
         match command {
             SessionCommand::ConfigSet => self.config_set_blocking(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::ClientTracking => self.track(args).await.unwrap_or_else(Reply::Error),
-            SessionCommand::ConfigRewrite => self.config_rewrite().await.unwrap_or_else(Reply::Error),
+            SessionCommand::ConfigRewrite => {
+                credentials::rewrite(&self.shared).await.unwrap_or_else(Reply::Error)
+            }
             SessionCommand::ScriptKill | SessionCommand::FunctionKill => {
                 self.kill_script_anywhere(command == SessionCommand::FunctionKill).await
             }

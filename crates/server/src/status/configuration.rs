@@ -34,7 +34,7 @@ const fn live(name: &'static str, get: fn(&Shared) -> String, set: Set) -> Entry
 /// All settings, sorted by name.
 pub(crate) const TABLE: &[Entry] = &[
     fixed("aclfile", |shared| {
-        shared.settings().users_file.as_ref().map_or_else(String::new, |file| file.display().to_string())
+        shared.settings().editable_users_file().map_or_else(String::new, |file| file.display().to_string())
     }),
     live(
         "acllog-max-len",

@@ -25,6 +25,7 @@ impl InitialConfiguration {
                 self.events = EventClasses::parse(value).ok_or("argument has an unknown class of events")?;
             }
             _ => {
+                let value = &within_limits(name, value);
                 let set = TABLE.iter().find(|entry| entry.name == name).and_then(|entry| entry.set);
                 set.ok_or("this setting cannot be changed")?(&mut self.server, value)?;
             }
@@ -35,6 +36,12 @@ impl InitialConfiguration {
     /// Returns `maxmemory` in bytes.
     pub fn maxmemory(&self) -> Option<u64> {
         self.maxmemory
+    }
+
+    /// Returns the size of each database if they are caches. Without a policy, `maxmemory` only protects the machine's memory,
+    /// which the data does not need. As a size it would refuse writes that Redis accepts, because the store is less compact.
+    pub fn cache_bytes(&self) -> Option<u64> {
+        self.maxmemory.filter(|_| self.eviction != Eviction::Off)
     }
 
     /// Returns the default settings of a server, with the values that were set.
@@ -50,7 +57,7 @@ impl InitialConfiguration {
 
         for database in namespaces.databases().into_iter().filter_map(|id| namespaces.by_id(id)) {
             let mut changes =
-                vec![NamespaceChange::BytesMax(self.maxmemory), NamespaceChange::Eviction(self.eviction)];
+                vec![NamespaceChange::BytesMax(self.cache_bytes()), NamespaceChange::Eviction(self.eviction)];
             // The other databases share the events of database 0.
             changes.extend((database.name == "0").then_some(NamespaceChange::Events(self.events)));
 
@@ -59,5 +66,17 @@ impl InitialConfiguration {
             }
         }
         Ok(())
+    }
+}
+
+/// Lowers the values that only tune Redis to what this server offers, because they must not keep it from starting.
+fn within_limits(name: &str, value: &str) -> String {
+    let at_most =
+        |most: usize| value.parse().map_or(value.to_owned(), |count: usize| count.min(most).to_string());
+    match (name, &Vec::from_iter(value.split_whitespace())[..]) {
+        ("slowlog-max-len", _) => at_most(crate::observe::slow_log::ENTRIES_MAX),
+        ("acllog-max-len", _) => at_most(crate::acl::ENTRIES_MAX),
+        ("client-output-buffer-limit", ["normal", hard, _, _]) => format!("normal {hard} 0 0"),
+        _ => value.to_owned(),
     }
 }

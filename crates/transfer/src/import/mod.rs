@@ -83,6 +83,7 @@ impl<'i> Import<'i> {
         }
         match survey.unsupported() {
             Some((_, list)) if self.options.skip_unsupported => self.observer.note(&list),
+            Some((_, list)) if self.options.is_automatic => fail!("{list}"),
             Some((count, list)) => {
                 fail!("{list}\n--skip-unsupported imports the other {} records", survey.items - count)
             }
@@ -197,11 +198,13 @@ impl<'i> Import<'i> {
             }
             namespaces = [into.clone()].into();
         }
+        let advice =
+            if self.options.is_automatic { "" } else { " (see `kvorum namespace create` and --into)" };
         for namespace in &namespaces {
             loader
                 .client
                 .call(namespace, &[b"PING"])
-                .context("nothing was imported (see `kvorum namespace create` and --into)")?;
+                .context(format_args!("nothing was imported{advice}"))?;
         }
         let mut ledger =
             Ledger::open(self.source, &format!("{identity} {}", self.target.address), self.options)?;

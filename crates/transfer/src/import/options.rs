@@ -29,6 +29,8 @@ pub struct ImportOptions {
     pub table: TableOptions,
     /// Whether to import the rest of a source that has unsupported data.
     pub skip_unsupported: bool,
+    /// Whether the program has started the import by itself, so that errors must not advise options.
+    pub is_automatic: bool,
     /// Whether to read all keys back afterwards.
     pub verify: bool,
     /// Whether to discard the position of an interrupted import.

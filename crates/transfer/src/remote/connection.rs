@@ -78,14 +78,19 @@ impl Connection {
         Connection::with_timeout(endpoint, REPLY_TIMEOUT)
     }
 
-    pub(crate) fn with_timeout(endpoint: &Endpoint, timeout: Duration) -> Result<Connection> {
+    /// Connects without sending anything.
+    pub(crate) fn without_login(endpoint: &Endpoint, timeout: Duration) -> Result<Connection> {
         let address = endpoint.address.clone();
         let (socket, stream) = endpoint
             .connect(CONNECT_TIMEOUT)
             .map_err(|error| Error::Transient(format!("cannot connect to {address}: {error}")))?;
         socket.set_read_timeout(Some(timeout))?;
         let stream = BufReader::with_capacity(64 << 10, stream);
-        let mut connection = Connection { stream, socket, address, namespace: "0".to_owned(), moment: None };
+        Ok(Connection { stream, socket, address, namespace: "0".to_owned(), moment: None })
+    }
+
+    pub(crate) fn with_timeout(endpoint: &Endpoint, timeout: Duration) -> Result<Connection> {
+        let mut connection = Connection::without_login(endpoint, timeout)?;
         let password = endpoint.password.as_deref().unwrap_or_default().as_bytes();
         let greeted = match &endpoint.user {
             Some(user) => connection.call(&[b"AUTH", user.as_bytes(), password]),

@@ -21,13 +21,7 @@ pub(crate) fn measures(shared: &Shared, head: &Parts) -> Response<Body> {
 
 /// Handles `/healthz` or `/readyz`. `tells_why` is whether the user may see why the node is not ready.
 pub(crate) fn about(shared: &Shared, path: &str, tells_why: bool) -> Response<Body> {
-    let trouble = if path != "/readyz" {
-        None
-    } else if shared.shutdown.is_imminent() {
-        Some(String::from("stopping"))
-    } else {
-        shared.node.unready().map(|problem| format!("{}: {}", problem.text, problem.remedy))
-    };
+    let trouble = if path == "/readyz" { shared.trouble() } else { None };
     match trouble {
         Some(_) if !tells_why => ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, "not ready"),
         Some(trouble) => ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, trouble),

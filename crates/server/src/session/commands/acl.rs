@@ -142,6 +142,11 @@ impl Session {
     /// `ACL LOAD` and `ACL SAVE`.
     async fn load_or_save(&mut self, command: SessionCommand) -> Result<Reply, ErrorReply> {
         let settings = self.shared.settings();
+        if settings.has_users_in_configuration {
+            return Err(ErrorReply::new(
+                "ERR This Redis instance is not configured to use an ACL file. CONFIG REWRITE writes the users to its configuration file.",
+            ));
+        }
         let Some(file) = settings.users_file.clone() else {
             return Err(ErrorReply::new(
                 "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command, which \

@@ -57,6 +57,7 @@ impl Session {
                 self.client.facts.lock().no_touch = on_or_off(args.at(2))?;
                 Reply::Ok
             }
+            C::Ready => Reply::Integer(shared.trouble().is_none().into()),
             C::ClientTrackingInfo => self.tracking_info(),
             C::ClientCaching => return self.set_caching(args.at(2)),
             C::ClientGetRedir => Reply::Integer(self.redirect()),

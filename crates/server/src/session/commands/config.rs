@@ -1,7 +1,6 @@
 //! `CONFIG GET` and `CONFIG SET`.
 
 use crate::acl::DEFAULT;
-use crate::clients::credentials;
 use crate::net::tls::files;
 use crate::session::Session;
 use crate::status::configuration::{self, Entry};
@@ -102,26 +101,37 @@ impl Session {
         }
         if let (Some(in_use), Some(new)) = (&self.shared.certificates, certificates) {
             in_use.replace(new);
-            for [name, _] in tls_files {
-                self.shared.audit.add(self.event("config_changed").with("object", name.to_ascii_lowercase()));
+            for [name, path] in tls_files {
+                let is_key = name.eq_ignore_ascii_case(files::KEY.as_bytes());
+                let name = if is_key { files::KEY } else { files::CERTIFICATE };
+                self.note_setting(name, String::from_utf8_lossy(path).into_owned());
             }
         }
         if let Some([_, password]) = passwords.first() {
-            let rules = match password {
-                [] => vec![b"nopass".to_vec()],
-                password => vec![b"resetpass".to_vec(), [&b">"[..], password].concat()],
-            };
-            self.set_rules(DEFAULT, &rules).await?;
+            self.set_stored_password(password).await?;
         }
         if let Some(classes) = classes {
             let namespace = self.namespace_of_events("config|set");
             let changed =
                 self.shared.node.namespaces().set(&namespace, vec![NamespaceChange::Events(classes)]).await;
             changed?;
-            self.shared.audit.add(self.event("config_changed").with("object", EVENTS));
+            self.note_setting(EVENTS, classes.to_string());
         }
         self.set_limits(limits).await?;
         Ok(Reply::Ok)
+    }
+
+    async fn set_stored_password(&mut self, password: &[u8]) -> Result<(), ErrorReply> {
+        let rules = match password {
+            [] => vec![b"nopass".to_vec()],
+            password => vec![b"resetpass".to_vec(), [&b">"[..], password].concat()],
+        };
+        self.set_rules(DEFAULT, &rules).await?;
+
+        if let Ok(password) = str::from_utf8(password) {
+            self.shared.changed_settings().insert(PASSWORD, password.to_owned());
+        }
+        Ok(())
     }
 
     /// Parses `maxmemory` and `maxmemory-policy`, and checks them against the selected namespace. Returns the
@@ -143,20 +153,40 @@ impl Session {
         if changes.is_empty() {
             return Ok(());
         }
-        let namespace = self.shared.name_of(self.shared.node.current(self.namespace));
-        let changed = self.shared.node.namespaces().set(&namespace, changes).await;
-        changed?;
-        for name in names {
+
+        let namespaces = self.shared.node.namespaces();
+        let selected = self.shared.node.current(self.namespace);
+        let databases = namespaces.databases();
+        let is_for_all = self.settings.limits_all_databases && databases.contains(&selected);
+        let ids = if is_for_all { databases } else { vec![selected] };
+        let targets: Vec<_> = ids.into_iter().map(|id| self.shared.name_of(id)).collect();
+
+        if is_for_all
+            && !targets.iter().all(|name| self.login.rights.may_observe("config|set", name.as_bytes()))
+        {
+            return Err(ErrorReply::new(
+                "NOPERM this setting applies to databases that the user may not use",
+            ));
+        }
+        for target in &targets {
+            namespaces.set(target, changes.clone()).await?;
+        }
+
+        let values = maxmemory::pairs(&self.shared, self.namespace);
+        for (name, value) in values.into_iter().filter(|(name, _)| names.contains(name)) {
             self.shared.audit.add(self.event("config_changed").with("object", name));
+            // A configuration has no way to express the limit of a single namespace, which is stored anyway.
+            if is_for_all {
+                self.shared.changed_settings().insert(name, value);
+            }
         }
         Ok(())
     }
 
-    /// `CONFIG REWRITE`.
-    pub(crate) async fn config_rewrite(&self) -> Result<Reply, ErrorReply> {
-        let reply = self.shared.rewrite_settings().await?;
-        credentials::note_rewrite(&self.shared).await;
-        Ok(reply)
+    /// Records a changed setting for the audit log and for `CONFIG REWRITE`.
+    fn note_setting(&self, name: &'static str, value: String) {
+        self.shared.audit.add(self.event("config_changed").with("object", name));
+        self.shared.changed_settings().insert(name, value);
     }
 
     /// Whether `CONFIG SET requirepass` changes the stored user `default` instead of this node's settings. In
@@ -221,9 +251,8 @@ impl Session {
                 "clients need no password: CONFIG SET has cleared `requirepass`"
             );
         }
-        // Audit only the names of the settings, because a value may be a password.
         for (entry, _) in &changes {
-            self.shared.audit.add(self.event("config_changed").with("object", entry.name));
+            self.note_setting(entry.name, (entry.get)(&self.shared));
         }
         Ok(Reply::Ok)
     }

@@ -139,37 +139,56 @@ impl Session {
         Reply::Simple("RESET".into())
     }
 
-    /// Executes `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. The options about saving have no effect,
-    /// because acknowledged writes are already as durable as configured.
+    /// Replaces `dump.rdb` for `SHUTDOWN SAVE`, if the node keeps that file. The store needs no saving.
+    pub(crate) async fn prepare_shutdown(&self, args: Args<'_>) -> Result<(), ErrorReply> {
+        let keeps_dump =
+            self.shared.snapshots.as_ref().is_some_and(|snapshots| snapshots.dump_path().is_some());
+        if !(asks_to_save(args)? && keeps_dump) {
+            return Ok(());
+        }
+
+        // A write that was acknowledged after the snapshot would be missing from it.
+        self.shared.pause.begin(SAVE_TIME_MAX, true);
+        self.shared.audit.add(self.event("backup"));
+        let Reply::Error(error) = super::save::save(&self.shared).await else { return Ok(()) };
+        self.shared.pause.end();
+        Err(error)
+    }
+
+    /// Executes `SHUTDOWN`, after [`Session::prepare_shutdown`].
     pub(crate) fn stop_server(&mut self, args: Args<'_>) -> Result<(), ErrorReply> {
-        let is = |option: &[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-        let (mut save, mut nosave, mut abort, mut others) = (false, false, false, false);
-        for option in args.from(1) {
-            save |= is(option, "SAVE");
-            nosave |= is(option, "NOSAVE");
-            abort |= is(option, "ABORT");
-            others |= is(option, "NOW") || is(option, "FORCE");
-            if !["SAVE", "NOSAVE", "ABORT", "NOW", "FORCE"].iter().any(|name| is(option, name)) {
-                return Err(ErrorReply::syntax());
-            }
-        }
-        if (save && nosave) || (abort && (save || nosave || others)) {
-            return Err(ErrorReply::syntax());
-        }
-        if abort {
-            return Err(ErrorReply::new("ERR No shutdown in progress."));
-        }
-        if save && self.settings.is_store_temporary {
-            return Err(ErrorReply::new(
-                "ERR this server runs without persistence: run SAVE, and then SHUTDOWN",
-            ));
-        }
+        asks_to_save(args)?;
         tracing::info!(event = "shutdown", "a client requested SHUTDOWN");
         self.shared.audit.add(self.event("shutdown"));
         self.closing = true;
         self.shared.shutdown.shutdown();
         Ok(())
     }
+}
+
+/// The longest time for which `SHUTDOWN SAVE` delays writes.
+const SAVE_TIME_MAX: std::time::Duration = std::time::Duration::from_hours(24);
+
+/// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`, and returns whether it has `SAVE`.
+fn asks_to_save(args: Args<'_>) -> Result<bool, ErrorReply> {
+    let is = |option: &[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+    let (mut save, mut nosave, mut abort, mut others) = (false, false, false, false);
+    for option in args.from(1) {
+        save |= is(option, "SAVE");
+        nosave |= is(option, "NOSAVE");
+        abort |= is(option, "ABORT");
+        others |= is(option, "NOW") || is(option, "FORCE");
+        if !["SAVE", "NOSAVE", "ABORT", "NOW", "FORCE"].iter().any(|name| is(option, name)) {
+            return Err(ErrorReply::syntax());
+        }
+    }
+    if (save && nosave) || (abort && (save || nosave || others)) {
+        return Err(ErrorReply::syntax());
+    }
+    if abort {
+        return Err(ErrorReply::new("ERR No shutdown in progress."));
+    }
+    Ok(save)
 }
 
 /// `TIME`: the Unix time as seconds and microseconds.
