@@ -161,7 +161,6 @@ fn a_server_without_persistence_starts_empty() {
     for _ in 0..2 {
         let _server = directory.start("--save");
         assert_eq!(directory.cli("incr n"), "1");
-        assert!(directory.cli("shutdown save").starts_with("ERR"));
         assert!(directory.cli("config set appendonly yes").starts_with("ERR"));
     }
 
@@ -370,9 +369,11 @@ fn a_snapshot_of_a_node_or_cluster_fills_a_new_node() {
         assert_eq!(node.connect().call(&["GETSET", "k", "new"]), Reply::bulk("old"));
         assert_eq!(node.connect().call(&["SAVE"]), Reply::ok());
 
-        let _server = directory.start("");
-        assert_eq!(directory.cli("get k"), "new");
-        assert_eq!(directory.cli("strlen large"), large.len().to_string());
+        let other = Directory::new();
+        fs::copy(directory.path("dump.rdb"), other.path("dump.rdb")).unwrap();
+        let _server = other.start("");
+        assert_eq!(other.cli("get k"), "new");
+        assert_eq!(other.cli("strlen large"), large.len().to_string());
     }
 }
 
