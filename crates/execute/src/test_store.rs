@@ -102,8 +102,12 @@ impl TestStore {
         self.execute(NamespaceId::ZERO, lines, false, false).0
     }
 
+    /// Runs a command. Strings in one buffer are returned as separate items, because a client cannot tell these forms apart.
     pub(crate) fn run(&mut self, line: &str) -> Reply {
-        self.run_together(&[line]).remove(0)
+        match self.run_together(&[line]).remove(0) {
+            Reply::Strings(strings) => strings.unpack(),
+            reply => reply,
+        }
     }
 
     /// Starts a command of another connection, and returns its reply or the prefetch that it waits for.

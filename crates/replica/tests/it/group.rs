@@ -37,6 +37,7 @@ pub(crate) struct Group {
     pub(crate) spoils: Option<StoreId>,
     /// The messages in flight, ordered by arrival time.
     packets: BTreeMap<(u64, u64), (StoreId, StoreId, Bytes)>,
+    last_piece_at: u64,
     drawn: u64,
     register: Register,
     pub(crate) target: Vec<StoreId>,
@@ -72,6 +73,7 @@ impl Group {
             healed: false,
             spoils: None,
             packets: BTreeMap::new(),
+            last_piece_at: 0,
             drawn: 0,
             register: Register::new(Members::of(&ids[..members])),
             target: ids,
@@ -179,7 +181,8 @@ impl Group {
             }
             let mut body = Vec::new();
             wire::encode(self.nodes[at].group.shards.first, &send.message, &mut body);
-            self.post(from, send.to, &body.into());
+            let is_piece = matches!(send.message.message, Message::Piece(_));
+            self.post(from, send.to, &body.into(), is_piece);
         }
         self.met.installed += usize::from(out.trees.is_some());
         for (token, done) in out.done {
@@ -209,14 +212,21 @@ impl Group {
         }
     }
 
-    fn post(&mut self, from: StoreId, to: StoreId, body: &Bytes) {
+    fn post(&mut self, from: StoreId, to: StoreId, body: &Bytes, is_piece: bool) {
         let copies = match self.dice.u8(..100) {
             0..6 if !self.healed => 0,
             6..9 if !self.healed => 2,
             _ => 1,
         };
         for _ in 0..copies {
-            let at = self.now + self.dice.u64(50..2500);
+            let mut at = self.now + self.dice.u64(50..2500);
+            // The pieces of a transfer share one connection, so a healthy network keeps their order. A piece that
+            // overtakes another is dropped, and the transfer then waits for a timeout.
+            if is_piece && self.healed {
+                at = at.max(self.last_piece_at + 1);
+                self.last_piece_at = at;
+            }
+
             let number = self.draw();
             self.packets.insert((at, number), (from, to, body.clone()));
         }

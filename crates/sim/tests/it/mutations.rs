@@ -63,7 +63,7 @@ rules! {
     late_read_round_answer: RoundAfterArrival at 80;
     leader_counts_itself_when_durable: OwnDurableCounts at 250;
     piece_of_this_transfer: PieceOfThisTransfer at 182;
-    power_cycle_in_written: CutLogRebuilds at 109;
+    power_cycle_in_written: CutLogRebuilds at 589;
     promise_deposes: PromiseDeposes;
     promise_overtakes_queued_write: PromiseAfterWrites;
     promise_saved_after_answer: PromiseFirst;

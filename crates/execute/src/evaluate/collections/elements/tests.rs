@@ -68,7 +68,7 @@ fn pipelined_pops_share_one_scan() {
 #[test]
 fn a_mostly_popped_set_is_rewritten() {
     let mut side = filled(100);
-    let Reply::Strings(popped) = side.run("SPOP s 99000") else { panic!("many members") };
+    let [Reply::Strings(popped)] = &side.run_together(&["SPOP s 99000"])[..] else { panic!("many members") };
     let Reply::Set(popped) = popped.unpack() else { panic!("a set") };
     let mut popped: BTreeSet<_> = popped.into_iter().map(|member| format!("{member:?}")).collect();
     assert_eq!(popped.len(), 99_000);
