@@ -40,11 +40,11 @@ fn abstract_address(_name: &[u8]) -> io::Result<SocketAddr> {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn the_service_manager_is_notified_on_path_and_abstract_sockets() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");

@@ -19,7 +19,7 @@ pub(crate) fn peak_bytes() -> u64 {
 
 /// Returns the size of the machine's memory in bytes.
 pub fn machine_bytes() -> u64 {
-    let mut system = System::new();
+    let Ok(mut system) = System::new() else { return 0 };
     system.refresh_memory();
     system.total_memory()
 }
@@ -45,7 +45,7 @@ pub(crate) fn open_files_max() -> Option<u64> {
 
 fn read_own<T>(parts: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Option<T> {
     let own = sysinfo::get_current_pid().ok()?;
-    let mut system = System::new();
+    let mut system = System::new().ok()?;
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own]), false, parts);
     system.process(own).map(read)
 }
