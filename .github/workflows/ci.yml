@@ -17,3 +17,14 @@ jobs:
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/tools
       - run: .ci/run
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix: { runner: [ubuntu-24.04-arm, macos-15] }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with: { persist-credentials: false }
+      - run: rustup update stable && rustup default stable
+      - run: cargo test --workspace --locked --no-fail-fast

@@ -4,8 +4,9 @@ on:
 permissions: { contents: read }
 jobs:
   packages:
-    runs-on: ubuntu-24.04
-    # The distribution determines the oldest C library that the packages work with.
+    strategy:
+      matrix: { runner: [ubuntu-24.04, ubuntu-24.04-arm] }
+    runs-on: ${{ matrix.runner }}
     container: { image: "rust:1-bookworm", options: --privileged --init }
     timeout-minutes: 120
     steps:
@@ -16,10 +17,14 @@ jobs:
       - uses: ./.github/actions/tools
       - run: scripts/release/package
         env: { DEBEMAIL: "${{ vars.DEBEMAIL }}" }
-      - run: scripts/book && tar -C target/book -czf "target/package/kvorum-${GITHUB_REF_NAME#v}-manual.tar.gz" html
+      - if: runner.arch == 'X64'
+        run: scripts/book && tar -C target/book -czf "target/package/kvorum-${GITHUB_REF_NAME#v}-manual.tar.gz" html
+      - name: Keep the npm launcher only once
+        if: runner.arch != 'X64'
+        run: rm "target/package/kvorum-${GITHUB_REF_NAME#v}.tgz"
       - uses: actions/upload-artifact@v4
         with:
-          name: packages
+          name: packages-${{ runner.arch }}
           if-no-files-found: error
           path: |
             target/package/*.deb
@@ -37,7 +42,7 @@ jobs:
       - run: docker build -f packaging/Dockerfile -t "kvorum:${GITHUB_REF_NAME#v}" .
       - run: docker build -f packaging/Dockerfile -t "kvorum-redis:${GITHUB_REF_NAME#v}" --target redis .
       - uses: actions/download-artifact@v4
-        with: { name: packages, path: files }
+        with: { pattern: packages-*, merge-multiple: true, path: files }
       - name: Create the draft
         env: { GH_TOKEN: "${{ github.token }}" }
         shell: bash

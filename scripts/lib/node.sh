@@ -93,3 +93,14 @@ finish() {
   echo "checks: $passed passed, $failed failed"
   [ "$failed" -eq 0 ] && [ "$passed" -gt 0 ]
 }
+
+# install_old_glibc: installs the C library with which the packages are linked, and sets `sysroot` to its directory.
+install_old_glibc() {
+  local machine prefix
+  machine=$(uname -m)
+  prefix=$(realpath -m "$target/old-glibc")
+  sysroot=$prefix/$machine-conda-linux-gnu/sysroot
+  [ -d "$sysroot" ] && return
+  command -v micromamba >/dev/null || { echo "micromamba is needed to install glibc 2.17"; return 1; }
+  micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "sysroot_linux-${machine#x86_}=2.17" libgcc
+}

@@ -37,14 +37,7 @@ def contents(program: Path, generated: Path, version: str) -> dict[str, bytes]:
     return {name: gzip.compress(data, mtime=0) if name.endswith(".gz") else data for name, data in files.items()}
 
 
-def library_dependencies(program: Path, work: Path) -> str:
-    # dpkg-shlibdeps runs only in a directory that has this file.
-    (work / "debian").mkdir()
-    (work / "debian/control").touch()
-    return subprocess.check_output(["dpkg-shlibdeps", "-O", program], cwd=work, text=True, stderr=subprocess.DEVNULL).partition("=")[2].strip()
-
-
-def build(program: Path, generated: Path, version: str, work: Path, target: Path) -> None:
+def build(program: Path, generated: Path, version: str, glibc: tuple[int, int], work: Path, target: Path) -> None:
     """Writes the package to the directory `target`. `generated` holds the completions, manual pages and
     licences, and `work` is an empty directory.
     """
@@ -54,7 +47,8 @@ def build(program: Path, generated: Path, version: str, work: Path, target: Path
         architecture=subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip(),
         maintainer=MAINTAINER,
         size=sum(len(data) // 1024 + 1 for data in files.values()),
-        libraries=library_dependencies(program, work),
+        # dpkg-shlibdeps would ask for the glibc of this machine.
+        libraries=f"libc6 (>= {glibc[0]}.{glibc[1]}), libgcc-s1 | libgcc1",
     )
     sums = "".join(f"{hashlib.md5(data).hexdigest()}  {name}\n" for name, data in sorted(files.items()) if name != SETTINGS)
     scripts = {f"DEBIAN/{name}": (PACKAGING / "debian" / name).read_bytes() for name in SCRIPTS}

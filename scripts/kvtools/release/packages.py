@@ -1,4 +1,4 @@
-"""Builds and tests the packages. Arguments: PROGRAM DIRECTORY (see scripts/release/package)"""
+"""Builds and tests the packages. Arguments: PROGRAM DIRECTORY OLD_GLIBC (see scripts/release/package)"""
 
 import glob
 import os
@@ -27,8 +27,8 @@ from kvtools.release.registries import Release
 
 PACKAGING = os.path.join(ROOT, "packaging")
 TARBALL_BYTES_MAX = 20 << 20
-# The newest glibc that Debian 12, Ubuntu 22.04 and RHEL 9 all provide.
-GLIBC_MAX = (2, 34)
+# The version of RHEL 7, which is also the oldest that Rust supports.
+OLD_GLIBC = (2, 17)
 # The highest acceptable exposure score from `systemd-analyze security`, in tenths; 0 is best.
 EXPOSURE_MAX = 20
 DEB_FILES = {
@@ -80,11 +80,18 @@ def flags(data: str) -> list[str]:
     return ["--data", data, "--resp", "127.0.0.1:0", "--http", "127.0.0.1:0"]
 
 
+def glibc_needed_by(program: str) -> tuple[int, int]:
+    versions = re.findall(r"GLIBC_(\d+)\.(\d+)", run("objdump", "-T", program))
+    return max(OLD_GLIBC, *((int(major), int(minor)) for major, minor in versions))
+
+
 class Packages:
-    def __init__(self, program: str, folder: str, work: str):
+    def __init__(self, program: str, folder: str, work: str, sysroot: Path):
         shutil.rmtree(folder, ignore_errors=True)
         os.makedirs(folder)
         self.folder, self.work = folder, work
+        self.sysroot = sysroot
+        self.glibc = glibc_needed_by(program)
         with open(os.path.join(ROOT, "Cargo.toml"), "rb") as manifest:
             self.version = tomllib.load(manifest)["workspace"]["package"]["version"]
         self.machine = os.uname().machine
@@ -159,7 +166,7 @@ class Packages:
 
     def debian(self) -> None:
         """The package has the expected files, and its unit's command works with another data directory."""
-        deb.build(Path(self.program), Path(self.made), f"{self.version}-1", Path(self.data()), Path(self.folder))
+        deb.build(Path(self.program), Path(self.made), f"{self.version}-1", self.glibc, Path(self.data()), Path(self.folder))
         [package] = glob.glob(f"{self.folder}/*.deb")
         if shutil.which("lintian"):
             print(run("lintian", "--allow-root", "--fail-on", "error", package), end="")
@@ -202,7 +209,7 @@ class Packages:
             assert subprocess.run(["sh", "-c", check], capture_output=True).returncode == status
 
     def tarball(self) -> None:
-        """The tarball is small, needs no glibc newer than GLIBC_MAX, and its program starts."""
+        """The tarball is small, and its program starts. That of a release also starts with the old glibc."""
         name = f"kvorum-{self.version}-{self.machine}-linux-gnu"
         staged = os.path.join(self.work, name)
         shutil.copytree(self.made, os.path.join(staged, "share"))
@@ -215,16 +222,22 @@ class Packages:
         run("tar", "-C", self.work, "-czf", tarball, name)
         run("tar", "-C", self.work, "-czf", os.path.join(self.folder, f"{name}-debug.tar.gz"), os.path.basename(self.symbols))
         assert os.path.getsize(tarball) <= TARBALL_BYTES_MAX, f"{os.path.getsize(tarball)} bytes"
-        needed = re.findall(r"GLIBC_(\d+)\.(\d+)", run("objdump", "-T", self.program))
-        newest = max((int(major), int(minor)) for major, minor in needed)
-        assert newest <= GLIBC_MAX, f"the program needs glibc {newest}"
         unpacked = self.data()
         run("tar", "-C", unpacked, "-xzf", tarball)
-        expect_serving([os.path.join(unpacked, name, "kvorum"), *flags(self.data())])
+        program = os.path.join(unpacked, name, "kvorum")
+        expect_serving([program, *flags(self.data())])
+
+        if self.glibc > OLD_GLIBC:
+            assert os.environ.get("KVORUM"), f"the program of the release needs glibc {self.glibc}"
+            return
+        [loader] = self.sysroot.glob("lib64/ld-2.*.so")
+        # conda-forge installs libgcc outside the sysroot.
+        libraries = f"{self.sysroot}/lib64:{self.sysroot.parents[1]}/lib"
+        expect_serving([str(loader), "--library-path", libraries, program, *flags(self.data())])
 
     def wheel(self) -> None:
         """uvx runs the wheel. Once it is installed, its fixture works, and so does pytest-redis with its program."""
-        wheel = self.release.build_wheel(Path(self.data()), GLIBC_MAX)
+        wheel = self.release.build_wheel(Path(self.data()), self.glibc)
         uvx = str(Path(sys.executable).with_name("uvx"))
         environment = {"UV_CACHE_DIR": self.data(), "UV_OFFLINE": "1", "UV_PYTHON": sys.executable}
         expect_serving([uvx, str(wheel), *flags(self.data())], environment)
@@ -297,10 +310,10 @@ def calls(group: str) -> set[str]:
     return found.union(*(calls(word) for word in words if word.startswith("@")))
 
 
-def main(program: str, folder: str) -> None:
+def main(program: str, folder: str, sysroot: str) -> None:
     checks = Checks()
     with tempfile.TemporaryDirectory(prefix="kvorum-package-") as work:
-        packages = Packages(program, folder, work)
+        packages = Packages(program, folder, work, Path(sysroot))
         for step in (
             packages.completions, packages.manual, packages.unit, packages.notification, packages.debian, packages.notices,
             packages.maintainer_scripts, packages.reload, packages.tarball, packages.wheel, packages.npm, packages.image, packages.redis_image,

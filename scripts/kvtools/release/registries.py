@@ -52,8 +52,9 @@ class Release:
         architecture = NPM_ARCHITECTURES[os.uname().machine]
         name = f"kvorum-linux-{architecture}"
         launcher = Path(ROOT, "packaging/npm/launcher.mjs")
+        programs = {f"kvorum-linux-{each}": self.version for each in NPM_ARCHITECTURES.values()}
         return [
-            self._pack(work / "kvorum", launcher, {"bin": {"kvorum": launcher.name}, "optionalDependencies": {name: self.version}}),
+            self._pack(work / "kvorum", launcher, {"bin": {"kvorum": launcher.name}, "optionalDependencies": programs}),
             self._pack(work / name, self.program, {"os": ["linux"], "cpu": [architecture], "libc": ["glibc"]}),
         ]
 
