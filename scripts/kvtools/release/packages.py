@@ -29,6 +29,8 @@ PACKAGING = os.path.join(ROOT, "packaging")
 TARBALL_BYTES_MAX = 20 << 20
 # The version of RHEL 7, which is also the oldest that Rust supports.
 OLD_GLIBC = (2, 17)
+# The limit for a program that is linked with the glibc of the system: the newest that Debian 12, Ubuntu 22.04 and RHEL 9 all provide.
+GLIBC_MAX = (2, 34)
 # The highest acceptable exposure score from `systemd-analyze security`, in tenths; 0 is best.
 EXPOSURE_MAX = 20
 DEB_FILES = {
@@ -227,6 +229,7 @@ class Packages:
         program = os.path.join(unpacked, name, "kvorum")
         expect_serving([program, *flags(self.data())])
 
+        assert self.glibc <= GLIBC_MAX, f"the program needs glibc {self.glibc}"
         if self.glibc > OLD_GLIBC:
             assert os.environ.get("KVORUM"), f"the program of the release needs glibc {self.glibc}"
             return

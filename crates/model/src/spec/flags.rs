@@ -54,7 +54,7 @@ impl Flags {
     /// The command only moves an element to another key. A full namespace accepts it despite `DENYOOM`, because
     /// that is how workers take jobs from a queue.
     pub(crate) const MOVES: Flags = Flags(1 << 27);
-    /// The write returns stored data, although its keys lack the flag `access`, as they do in Redis.
+    /// The write returns stored data, but its keys do not have the flag `access`, because Redis does not report it.
     pub const RETURNS_DATA: Flags = Flags(1 << 28);
 }
 

@@ -356,7 +356,8 @@ pub(crate) async fn rewrite(shared: &Shared) -> Result<Reply, ErrorReply> {
     Ok(reply)
 }
 
-/// Returns whether the users may differ from the configuration. The generated file shows what that was at the start.
+/// Returns whether the stored users may differ from the `user` directives of the configuration. The generated users file
+/// has those directives as they were at startup.
 async fn users_differ(shared: &Shared, table: &UserTable) -> bool {
     let at_start = match &shared.settings().users_file {
         Some(path) => read(path).await.ok(),

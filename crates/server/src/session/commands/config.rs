@@ -175,7 +175,7 @@ impl Session {
         let values = maxmemory::pairs(&self.shared, self.namespace);
         for (name, value) in values.into_iter().filter(|(name, _)| names.contains(name)) {
             self.shared.audit.add(self.event("config_changed").with("object", name));
-            // A configuration has no way to express the limit of a single namespace, which is stored anyway.
+            // The directive applies to all databases, so `CONFIG REWRITE` must not write the limit of a single namespace.
             if is_for_all {
                 self.shared.changed_settings().insert(name, value);
             }

@@ -172,7 +172,10 @@ const SAVE_TIME_MAX: std::time::Duration = std::time::Duration::from_hours(24);
 /// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`, and returns whether it has `SAVE`.
 fn asks_to_save(args: Args<'_>) -> Result<bool, ErrorReply> {
     let is = |option: &[u8], name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-    let (mut save, mut nosave, mut abort, mut others) = (false, false, false, false);
+    let mut save = false;
+    let mut nosave = false;
+    let mut abort = false;
+    let mut others = false;
     for option in args.from(1) {
         save |= is(option, "SAVE");
         nosave |= is(option, "NOSAVE");
