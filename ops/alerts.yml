@@ -200,3 +200,12 @@ groups:
         annotations:
           summary: "the last backup is older than 2 days; does not fire before the first backup"
           remedy: "run `kvorum backup TARGET`, or set `backup_to`"
+      - alert: KvorumBackupUnverified
+        expr: "max by (job) (kvorum_backup_unverified_age_seconds) > 14 * 86400"
+        for: 1h
+        labels:
+          severity: warning
+          problem: backup_unverified
+        annotations:
+          summary: "a stored object of the scheduled backups has not been read back for 14 days"
+          remedy: "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`"

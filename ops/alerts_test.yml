@@ -454,6 +454,26 @@ tests:
             exp_annotations:
               summary: "the last backup is older than 2 days; does not fire before the first backup"
               remedy: "run `kvorum backup TARGET`, or set `backup_to`"
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_backup_unverified_age_seconds{job="kvorum",instance="n1:8379"}'
+        values: '600000+0x500'
+    alert_rule_test:
+      - eval_time: 2h
+        alertname: KvorumBackupUnverified
+        exp_alerts: []
+  - interval: 15s
+    input_series:
+      - series: 'kvorum_backup_unverified_age_seconds{job="kvorum",instance="n1:8379"}'
+        values: '1300000+0x500'
+    alert_rule_test:
+      - eval_time: 2h
+        alertname: KvorumBackupUnverified
+        exp_alerts:
+          - exp_labels: {severity: warning, problem: backup_unverified, job: kvorum, }
+            exp_annotations:
+              summary: "a stored object of the scheduled backups has not been read back for 14 days"
+              remedy: "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`"
   - interval: 1m
     input_series:
       - {series: 'kvorum_problem{code="no_cluster",severity="critical"}', values: 1x70}
@@ -511,6 +531,18 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'kvorum_problem{code="diverged",severity="critical"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="restore_skipped",severity="error"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="restore_skipped",severity="critical"}', values: 1x70}
       - {series: kvorum_ready, values: 1x70}
     promql_expr_test:
       - {expr: 'max(ALERTS{alertstate="firing",severity=~"critical"})', eval_time: 65m, exp_samples: [{value: 1}]}
@@ -703,6 +735,12 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'kvorum_problem{code="backup_old",severity="warning"}', values: 1x70}
+      - {series: kvorum_ready, values: 1x70}
+    promql_expr_test:
+      - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}
+  - interval: 1m
+    input_series:
+      - {series: 'kvorum_problem{code="backup_damaged",severity="warning"}', values: 1x70}
       - {series: kvorum_ready, values: 1x70}
     promql_expr_test:
       - {expr: 'max(ALERTS{alertstate="firing",severity=~".+"})', eval_time: 65m, exp_samples: [{value: 1}]}

@@ -446,7 +446,7 @@ fn shard_key(shard: ShardId) -> Vec<u8> {
 
 /// The least epoch gap between a store and one restored from its backup. It exceeds the number of restarts
 /// between a backup and a restore.
-const RESTORE_GAP_MIN: u64 = 1024;
+pub const RESTORE_GAP_MIN: u64 = 1024;
 
 /// A restore chooses among one part in this number of the epochs that are left, but among at least
 /// `RESTORE_CHOICES_MIN`.

@@ -69,6 +69,8 @@ pub enum Feature {
     ScriptDigests,
     /// The planner's advice to raise the number of shards.
     ShardAdvice,
+    /// The permission to stop a node, in the cluster map.
+    StopPermits,
 }
 
 impl Feature {
@@ -101,6 +103,7 @@ impl Feature {
             Feature::SpaceUses => (6, "draining a full disk across replica groups"),
             Feature::ScriptDigests => (6, "forwarding a script by its digest"),
             Feature::ShardAdvice => (6, "advice about the number of shards"),
+            Feature::StopPermits => (6, "reserving the permission to stop"),
         }
     }
 

@@ -22,6 +22,10 @@ pub(crate) fn refuse(why: impl Into<String>) -> Answer {
     Err(Refused(why.into()))
 }
 
+fn done_if(has_changed: bool) -> Applied {
+    if has_changed { Applied::Done } else { Applied::Outdated }
+}
+
 impl Map {
     /// Applies one change atomically.
     pub fn apply(&mut self, change: &Change) -> Answer {
@@ -40,9 +44,11 @@ impl Map {
             Change::Seal { groups } => self.seal(groups),
             Change::Unseal { shard } => Ok(self.unseal(*shard)),
             Change::Regroup { groups, into } => self.regroup(groups, into),
-            Change::Decide(step) => {
-                Ok(if self.decisions.apply(step) { Applied::Done } else { Applied::Outdated })
+            Change::Decide(step) => Ok(done_if(self.decisions.apply(step))),
+            Change::PermitStop { store, boot, after } => {
+                Ok(done_if(self.stop_permit.grant(*store, *boot, *after)))
             }
+            Change::EndStopPermit { serial } => Ok(done_if(self.stop_permit.end(*serial))),
             Change::Found { cluster, nodes, namespaces } => self.found(*cluster, nodes, namespaces),
             Change::Join { store, info, replaces } => self.join(*store, info, *replaces),
             Change::SetNode { store, from, to } => self.set_node(*store, *from, *to),

@@ -92,6 +92,10 @@ pub enum Change {
     Regroup { groups: Vec<(ShardId, Epoch)>, into: Vec<(u16, StoreId)> },
     /// Records the beginning or the end of a decision about load or size.
     Decide(Step),
+    /// Gives the process `boot` of a node the permission to stop, if `after` is still the number of the last grant.
+    PermitStop { store: StoreId, boot: Option<u64>, after: u64 },
+    /// Ends the permission to stop, if it is still the grant with this number.
+    EndStopPermit { serial: u64 },
 }
 
 impl Change {
@@ -106,6 +110,7 @@ impl Change {
             Change::ReplaceNamespace { .. } => Some(Feature::Standby),
             Change::IfUnchanged { change, .. } => change.feature().max(Some(Feature::ConditionalChanges)),
             Change::Decide(step) => Some(step.feature()),
+            Change::PermitStop { .. } | Change::EndStopPermit { .. } => Some(Feature::StopPermits),
             Change::Seal { .. } | Change::Unseal { .. } | Change::Regroup { .. } => {
                 Some(Feature::ReplicaGroups)
             }

@@ -41,6 +41,7 @@ struct LastHeartbeat {
     control_sync_micros: u64,
     halted: bool,
     behind: bool,
+    is_terminating: bool,
     congested: Vec<StoreId>,
     map_version: u64,
     problems: Vec<Problem>,
@@ -104,6 +105,10 @@ pub(crate) struct View {
     pub halted: BTreeSet<StoreId>,
     /// Live nodes that are catching up.
     pub behind: BTreeSet<StoreId>,
+    /// Live nodes that only wait for the permission to stop.
+    pub terminating: BTreeSet<StoreId>,
+    /// The number that identifies the process of each live node.
+    pub boots: BTreeMap<StoreId, u64>,
     /// Pairs of nodes whose link is too narrow for its data.
     pub congested: BTreeSet<(StoreId, StoreId)>,
     /// Live nodes whose wall clocks are wrong.
@@ -243,6 +248,7 @@ impl Detector {
             control_sync_micros: heartbeat.control_sync_micros,
             halted: heartbeat.halted,
             behind: heartbeat.behind,
+            is_terminating: heartbeat.is_terminating,
             congested: heartbeat.congested,
             map_version: heartbeat.map_version,
             problems: heartbeat.problems,
@@ -395,6 +401,8 @@ impl Detector {
                 continue;
             }
             view.alive.insert(store, heard.since);
+            view.boots.insert(store, heard.boot);
+            view.terminating.extend(heard.is_terminating.then_some(store));
             view.stored_versions.insert(store, heard.stored_version);
             view.loads.extend(heard.load.clone().map(|load| (store, load)));
             view.hears.insert(store, heard.hears.clone());

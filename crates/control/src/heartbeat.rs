@@ -80,6 +80,9 @@ pub(crate) struct Heartbeat {
     /// has caught up.
     #[serde(default)]
     pub behind: bool,
+    /// Whether the sender only waits for the permission to stop before it is stopped from outside.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_terminating: bool,
     /// The nodes to which the sender's link is too narrow for its data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub congested: Vec<StoreId>,
@@ -367,6 +370,7 @@ mod tests {
             control_sync_micros: 13,
             halted: true,
             behind: true,
+            is_terminating: false,
             map_version: 4,
             problems: vec![problem],
             remaining,

@@ -62,6 +62,8 @@ mod repair_tests;
 mod replica_report;
 mod safety;
 mod state_machine;
+mod stop_permit;
+mod stopping;
 #[cfg(test)]
 mod storage_tests;
 #[cfg(test)]
@@ -96,6 +98,8 @@ pub use propose::ControlError;
 pub use protocol::PROTOCOL;
 pub use recover::Recovery;
 pub use replica_report::{ReplicaReport, Transfer};
+pub use stop_permit::StopPermit;
+pub use stopping::{STOP_LEASE_SECONDS, StopDecision};
 pub use upgrade::{NodeRelease, Upgrade};
 
 pub use admission::RolledBack;
@@ -220,6 +224,8 @@ struct Inner {
     removed: watch::Sender<Option<String>>,
     /// The estimated time that a majority takes to make an entry durable.
     quorum_latency_micros: AtomicU64,
+    /// The time until which the heartbeats say that this node is terminating.
+    terminating_until: AtomicU64,
     /// The counters that number proposals and heartbeats.
     proposals: AtomicU64,
     heartbeats: AtomicU64,

@@ -2,6 +2,7 @@
 //! the control plane's log, so all nodes that have applied the same entries have the same map.
 
 use crate::decisions::Decisions;
+use crate::stop_permit::StopPermit;
 pub(crate) use kvorum_catalog::ShardId;
 use kvorum_catalog::ShardRange;
 use kvorum_catalog::functions::Libraries;
@@ -326,6 +327,9 @@ pub struct Map {
     /// The planner's decisions about load and size. There are none before cluster version 4.
     #[serde(default, skip_serializing_if = "Decisions::is_empty")]
     pub decisions: Decisions,
+    /// The permission to stop. It is not used before cluster version 6.
+    #[serde(default, skip_serializing_if = "StopPermit::is_unused")]
+    pub stop_permit: StopPermit,
 }
 
 fn one() -> u16 {

@@ -13,6 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// slot of the available namespaces keep a majority of running, up-to-date replicas without it.
 pub(crate) fn obstacles_to_stopping(map: &Map, view: &View, store: StoreId) -> Vec<String> {
     let mut found = obstacles(map, view, store, Need::Quorum);
+    if let Some(holder) = map.stop_permit.holder_other_than(store) {
+        found.push(format!("{} has the permission to stop", name_of(map, holder)));
+    }
+
     // Two nodes that do not hear each other cannot both count towards a majority.
     let is_needed = |other: StoreId| {
         let mut view = view.clone();
@@ -41,6 +45,7 @@ fn obstacles(map: &Map, view: &View, store: StoreId, need: Need) -> Vec<String> 
             && view.is_alive(other)
             && !view.halted.contains(&other)
             && !view.is_stopping(other)
+            && map.stop_permit.holder_other_than(store) != Some(other)
             && map.state(other) != NodeState::Left
     };
     let mut obstacles = Vec::new();

@@ -189,7 +189,10 @@ mod view;
 mod wal;
 
 pub use batch::{Attributes, Batch};
-pub use check::{CheckProgress, Checked, Misordered, Salvaged, check, check_showing, rebuild, salvage};
+pub use check::{
+    CheckProgress, Checked, Misordered, Salvaged, check, check_showing, empty_trees, files_by_tree, rebuild,
+    salvage,
+};
 pub use checksum::key_hash;
 pub use compaction::{CompactionStats, PurgeRange};
 pub use disk::SpaceClaim;

@@ -8,8 +8,11 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_rustls::rustls::crypto::ring::default_provider;
-use ureq::http::Response;
+use ureq::config::Config;
+use ureq::http::{Response, Uri};
 use ureq::tls::TlsConfig;
+use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
+use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use ureq::{Agent, Body, RequestBuilder};
 
 /// The connect timeout.
@@ -31,12 +34,31 @@ const REFUSAL_BYTES_MAX: u64 = 4 << 10;
 const JSON_BYTES_MAX: u64 = 64 << 20;
 
 /// A client for the node at an HTTP address.
+#[derive(Clone)]
 pub(crate) struct NodeClient<'s> {
     pub(crate) address: &'s str,
     authorization: Option<String>,
     /// The TLS configuration; `None` for plain HTTP.
     tls: Option<TlsConfig>,
-    agent: Agent,
+    /// The name in the node's certificate, if it is not the host of its address.
+    server_name: Option<String>,
+    response_timeout: Duration,
+}
+
+/// Connects to one address, whatever the host of a URL. The HTTP client verifies that host in the certificate.
+#[derive(Debug)]
+struct FixedAddress(String);
+
+impl Resolver for FixedAddress {
+    fn resolve(
+        &self,
+        _: &Uri,
+        config: &Config,
+        timeout: NextTimeout,
+    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
+        let uri = self.0.parse().map_err(|_| ureq::Error::BadUri(self.0.clone()))?;
+        DefaultResolver::default().resolve(&uri, config, timeout)
+    }
 }
 
 /// The method and body of a request.
@@ -49,18 +71,6 @@ pub(crate) enum HttpRequest<'v> {
     /// is set to `*`.
     Put(&'v Value, &'static str),
     Delete,
-}
-
-fn agent(silent_max: Duration, tls: Option<&TlsConfig>) -> Agent {
-    let configuration = Agent::config_builder()
-        .tls_config(tls.cloned().unwrap_or_default())
-        .timeout_connect(Some(CONNECT_TIMEOUT))
-        .timeout_recv_response(Some(silent_max))
-        .http_status_as_error(false)
-        .max_redirects(0)
-        .proxy(None)
-        .build();
-    Agent::new_with_config(configuration)
 }
 
 fn http_address<'s>(settings: &'s Settings, what: &str) -> Result<&'s str, String> {
@@ -86,8 +96,13 @@ impl NodeClient<'_> {
         let tls = is_secured(address, settings)
             .then(|| ClientCertificates::of(settings)?.for_http())
             .transpose()?;
-        let agent = agent(RESPONSE_TIMEOUT, tls.as_ref());
-        Ok(NodeClient { address: split(address).1, authorization: authorization(settings), tls, agent })
+        Ok(NodeClient {
+            address: split(address).1,
+            authorization: authorization(settings),
+            server_name: settings.tls_verification.server_name.clone().filter(|_| tls.is_some()),
+            tls,
+            response_timeout: RESPONSE_TIMEOUT,
+        })
     }
 
     /// Creates a client for health probes. It sends no credentials, so it can accept any certificate: that of
@@ -101,24 +116,29 @@ impl NodeClient<'_> {
                 .unversioned_rustls_crypto_provider(provider)
                 .build()
         });
-        let agent = agent(SHORT_RESPONSE_TIMEOUT, tls.as_ref());
-        Ok(NodeClient { address: split(address).1, authorization: None, tls, agent })
+        Ok(NodeClient {
+            address: split(address).1,
+            authorization: None,
+            server_name: settings.tls_verification.server_name.clone().filter(|_| tls.is_some()),
+            tls,
+            response_timeout: SHORT_RESPONSE_TIMEOUT,
+        })
     }
 
     /// Returns a client for another node of the same cluster.
     pub(crate) fn other<'s>(&self, address: &'s str) -> NodeClient<'s> {
-        let (authorization, tls) = (self.authorization.clone(), self.tls.clone());
-        NodeClient { address, authorization, tls, agent: self.agent.clone() }
+        let NodeClient { authorization, tls, server_name, response_timeout, .. } = self.clone();
+        NodeClient { address, authorization, tls, server_name, response_timeout }
     }
 
     /// Lengthens the response timeout, for a request that reads all data.
     pub(crate) fn with_long_timeout(self) -> Self {
-        NodeClient { agent: agent(Duration::from_secs(7 * 24 * 3600), self.tls.as_ref()), ..self }
+        NodeClient { response_timeout: Duration::from_secs(7 * 24 * 3600), ..self }
     }
 
     /// Shortens the response timeout, for quick requests that a user is waiting for.
     pub(crate) fn with_short_timeout(self) -> Self {
-        NodeClient { agent: agent(SHORT_RESPONSE_TIMEOUT, self.tls.as_ref()), ..self }
+        NodeClient { response_timeout: SHORT_RESPONSE_TIMEOUT, ..self }
     }
 
     /// Sends a request and returns the body of a 200, 201 or 202 response. Any other status becomes a
@@ -142,6 +162,15 @@ impl NodeClient<'_> {
         Err(format!("{} refused: {status}: {error}{remedy}", self.address))
     }
 
+    /// Returns whether a health probe is refused or times out. Other errors, such as those of TLS, come from a running node.
+    pub(crate) fn is_unresponsive(&self) -> bool {
+        match self.send("/healthz", &HttpRequest::Get) {
+            Err(ureq::Error::Io(error)) => error.kind() == std::io::ErrorKind::ConnectionRefused,
+            Err(error) => matches!(error, ureq::Error::Timeout(_) | ureq::Error::ConnectionFailed),
+            Ok(_) => false,
+        }
+    }
+
     /// Like [`ask`](NodeClient::ask), but parses the response as JSON.
     pub(crate) fn json(&self, path: &str, ask: &HttpRequest<'_>) -> Result<Value, String> {
         let text = self.ask(path, ask)?.with_config().limit(JSON_BYTES_MAX).read_to_vec();
@@ -153,20 +182,40 @@ impl NodeClient<'_> {
 
     fn send(&self, path: &str, ask: &HttpRequest<'_>) -> Result<Response<Body>, ureq::Error> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let url = format!("{scheme}://{}{path}", self.address);
+        let agent = self.agent(FixedAddress(format!("{scheme}://{}", self.address)));
+        let url = match &self.server_name {
+            Some(ipv6) if ipv6.contains(':') => format!("{scheme}://[{ipv6}]{path}"),
+            Some(name) => format!("{scheme}://{name}{path}"),
+            None => format!("{scheme}://{}{path}", self.address),
+        };
+
         match ask {
-            HttpRequest::Get => self.authorized(self.agent.get(url)).call(),
-            HttpRequest::Delete => self.authorized(self.agent.delete(url)).call(),
-            HttpRequest::Post => self.authorized(self.agent.post(url)).send_empty(),
-            HttpRequest::PostText(text) => self.authorized(self.agent.post(url)).send(text),
+            HttpRequest::Get => self.authorized(agent.get(url)).call(),
+            HttpRequest::Delete => self.authorized(agent.delete(url)).call(),
+            HttpRequest::Post => self.authorized(agent.post(url)).send_empty(),
+            HttpRequest::PostText(text) => self.authorized(agent.post(url)).send(text),
             HttpRequest::Put(body, condition) => {
-                let request = self.authorized(self.agent.put(url)).header(*condition, "*");
+                let request = self.authorized(agent.put(url)).header(*condition, "*");
                 request.header("Content-Type", "application/json").send(body.to_string())
             }
         }
     }
 
+    fn agent(&self, address: FixedAddress) -> Agent {
+        let configuration = Agent::config_builder()
+            .tls_config(self.tls.clone().unwrap_or_default())
+            .timeout_connect(Some(CONNECT_TIMEOUT))
+            .timeout_recv_response(Some(self.response_timeout))
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .proxy(None)
+            .build();
+        Agent::with_parts(configuration, DefaultConnector::default(), address)
+    }
+
     fn authorized<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
+        // A node may accept only the hosts that it knows.
+        let request = request.header("Host", self.address);
         match &self.authorization {
             Some(authorization) => request.header("Authorization", authorization),
             None => request,

@@ -1,9 +1,9 @@
 //! `kvorum check`: verifies a backup or a store that is not in use, and salvages intact data.
 
-use crate::backup::{Location, Source, about, show_size};
+use crate::backup::{Location, Source, about, missing_data, record_no_restore, show_size};
 use crate::cli::RecoveryMode;
 use crate::meter::ProgressMeter;
-use crate::output::print_line;
+use crate::output::{print_line, tell};
 use crate::settings::Settings;
 use kvorum_engine::fs::StdFs;
 use kvorum_engine::{CheckProgress, Checked, Error, Misordered, Parts};
@@ -25,7 +25,9 @@ pub(crate) fn check(
     {
         return match saving {
             None => check_backup(settings, &source),
-            Some(_) => Err(format!("{source} is a backup: use kvorum restore to create a store from it")),
+            Some(_) => Err(format!(
+                "{source} is a backup: use kvorum restore to create a store from it, with --restore-damaged if it is damaged"
+            )),
         };
     }
     backup::refuse_unfinished(&StdFs, dir).map_err(|error| error.to_string())?;
@@ -48,6 +50,7 @@ pub(crate) fn check(
     let told = report(dir, &saved.checked);
     let parts = NodeParts::real().map_err(|error| error.to_string())?;
     let store_id = backup::assign_new_identity(&parts, target).map_err(|error| error.to_string())?;
+    record_no_restore(target)?;
     print_line!("copied {} operations to {}", saved.operations, target.display());
     if saved.lost > 0 {
         print_line!("lost at least {} operations", saved.lost);
@@ -70,7 +73,11 @@ fn check_backup(settings: &Settings, source: &Source) -> Result<(), String> {
         print_line!("{damage}");
     }
     print_line!("backup in {source}: {}", about(&page));
-    verdict(source, damages.len() as u64)
+    tell!("{}", missing_data(&page));
+
+    page.require_data().map_err(|error| error.to_string())?;
+    let advice = "`kvorum backup --verify` to the same place replaces the files that the node still has, and `kvorum restore --restore-damaged omit` restores the intact shards";
+    verdict(source, damages.len() as u64).map_err(|damage| format!("{damage}; {advice}"))
 }
 
 fn report(dir: &Path, checked: &Checked) -> Result<(), String> {

@@ -1,7 +1,7 @@
 //! The command line. Its flags are generated from the table of settings.
 
 use crate::backup::{
-    BUCKET_SETTINGS, NAMESPACE_SETTINGS, READING_SETTINGS, at_flag, backup_command, restore_command,
+    BUCKET_SETTINGS, READING_SETTINGS, at_flag, backup_command, namespace_settings, restore_command,
 };
 use crate::bench;
 use crate::help;
@@ -10,6 +10,7 @@ use crate::namespaces::Action;
 use crate::nodes::NodeCommand;
 use crate::playground::NODES_MAX;
 use crate::prompt;
+use crate::settings::client::CONNECTION_SETTINGS;
 use crate::settings::{CONFIG_VARIABLE, Sources, TABLE, redis_advice};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
@@ -17,10 +18,6 @@ use clap_complete::Shell;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::time::Duration;
-
-/// The settings by which subcommands reach a node over HTTP.
-const OVER_HTTP: [&str; 7] =
-    ["http", "user", "requirepass", "requirepass_file", "tls_authority", "tls_certificate", "tls_key"];
 
 /// The subcommand to execute.
 pub(crate) enum Command {
@@ -226,10 +223,16 @@ pub(crate) fn program() -> clap::Command {
         .arg(Arg::new("print").long("print").action(ArgAction::SetTrue).help("Print the settings"))
         .args(flags())
         .args_override_self(true);
-    let backup =
-        backup_command().args(flags_of(&[&OVER_HTTP[..], &BUCKET_SETTINGS, &["backup_recipients"]].concat()));
+    let backup = backup_command()
+        .args(http_flags(&[&BUCKET_SETTINGS[..], &["backup_recipients", "backup_verify_every"]].concat()));
     let restore = restore_command().args(flags_of(
-        &[&["data", "restore_to"][..], &READING_SETTINGS, &NAMESPACE_SETTINGS, &BUCKET_SETTINGS].concat(),
+        &[
+            &["data", "restore_to", "restore_damaged"][..],
+            &READING_SETTINGS,
+            &namespace_settings(),
+            &BUCKET_SETTINGS,
+        ]
+        .concat(),
     ));
     let saving = |name: &'static str| {
         Arg::new(name).long(name).value_name("TARGET").value_parser(value_parser!(PathBuf))
@@ -248,8 +251,7 @@ pub(crate) fn program() -> clap::Command {
         ))
         .args(flags_of(&[&["wal_dir", "memory", "max_value"][..], &READING_SETTINGS, &BUCKET_SETTINGS].concat()))
         .args_override_self(true);
-    let load =
-        bench::command().args(flags_of(&[&OVER_HTTP[..], &["resp"]].concat())).args_override_self(true);
+    let load = bench::command().args(http_flags(&["resp"])).args_override_self(true);
     clap::Command::new("kvorum")
         .about("A distributed key-value database with Redis protocol and HTTP interfaces. Without arguments, runs a single node that stores its data in ./kvorum-data.")
         .version(env!("CARGO_PKG_VERSION"))
@@ -261,8 +263,8 @@ pub(crate) fn program() -> clap::Command {
         .subcommand(config)
         .subcommands([backup, restore, check, load])
         .subcommand(prompt::command().args(flags_of(&["resp", "requirepass", "requirepass_file"])).args_override_self(true))
-        .subcommand(crate::ready::command().args(flags_of(&["http"])).args_override_self(true))
-        .subcommand(crate::diagnose::command().args(flags_of(&OVER_HTTP)).args_override_self(true))
+        .subcommand(crate::ready::command().args(flags_of(&["http", "tls_server_name", "tls_skip_verify"])).args_override_self(true))
+        .subcommand(crate::diagnose::command().args(http_flags(&[])).args_override_self(true))
         .subcommands(crate::transfer::commands(flags_of))
         .subcommands(cluster_subcommands())
         .subcommands(packaging_subcommands())
@@ -301,23 +303,23 @@ fn cluster_subcommands() -> [clap::Command; 3] {
     let namespace = clap::Command::new("namespace")
         .about("List, create, change and drop the namespaces of a running node, over HTTP")
         .subcommand_required(true)
-        .subcommands(Action::commands(&flags_of(&OVER_HTTP)));
+        .subcommands(Action::commands(&http_flags(&[])));
     let shards = Arg::new("shards").long("shards").action(ArgAction::SetTrue).help("Also list every shard");
     let status = clap::Command::new("status")
         .about("Show the status of a cluster as one of its nodes sees it, over HTTP")
         .arg(shards)
-        .args(flags_of(&OVER_HTTP))
+        .args(http_flags(&[]))
         .args_override_self(true);
     let verify = clap::Command::new("verify")
         .about("Compare the replicas of all shards in strong and available namespaces, over HTTP. Fails if any differ or cannot be compared")
-        .args(flags_of(&OVER_HTTP))
+        .args(http_flags(&[]))
         .args_override_self(true);
     let cluster = clap::Command::new("cluster")
-        .about("Show cluster status, verify replicas, drain or remove nodes")
+        .about("Show cluster status, verify replicas, and stop, drain or remove nodes")
         .subcommand_required(true)
         .subcommands([status, verify])
-        .subcommands(NodeCommand::commands(&flags_of(&OVER_HTTP)))
-        .subcommands(Maintenance::commands(&flags_of(&OVER_HTTP)));
+        .subcommands(NodeCommand::commands(&http_flags(&[])))
+        .subcommands(Maintenance::commands(&http_flags(&[])));
     let nodes = Arg::new("nodes").long("nodes").value_name("N").default_value("3");
     let nodes = nodes.value_parser(value_parser!(u64).range(1..=NODES_MAX as u64)).help("Number of nodes");
     let playground = clap::Command::new("playground")
@@ -332,6 +334,11 @@ fn named_folder(id: &'static str, name: &'static str, help: &'static str) -> Arg
 
 fn folder(matches: &ArgMatches, id: &str) -> PathBuf {
     matches.get_one::<PathBuf>(id).cloned().unwrap_or_default()
+}
+
+/// Returns the flags of a subcommand that reaches a node over HTTP, and those of the settings `others`.
+fn http_flags(others: &[&str]) -> Vec<Arg> {
+    flags_of(&[&["http"][..], &CONNECTION_SETTINGS, others].concat())
 }
 
 /// Returns the flags of the named settings. The settings file and the environment still apply to all
@@ -367,6 +374,12 @@ fn flags() -> Vec<Arg> {
             flag.value_name(setting.value).help(help).hide(setting.help.starts_with("For tests only."));
         let flag = flag.help_heading(help::heading_of(setting.name));
         let flag = flag.allow_hyphen_values(setting.is_secret());
+        let flag = match setting.name {
+            "tls_server_name" => flag.alias("sni"),
+            // Otherwise the argument that follows would be taken for its value.
+            "tls_skip_verify" => flag.alias("insecure").require_equals(true),
+            _ => flag,
+        };
         // A flag without a value means yes.
         if setting.value == "yes|no" { flag.num_args(0..=1).default_missing_value("yes") } else { flag }
     });

@@ -37,6 +37,7 @@ mod settings;
 mod slow_disk;
 mod start_lines;
 mod status;
+mod stop_request;
 mod transfer;
 mod unverified;
 mod verify;

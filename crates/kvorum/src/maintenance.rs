@@ -1,16 +1,22 @@
-//! The subcommands `may-stop`, `recover`, `upgrade` and `cancel` of `kvorum cluster`.
+//! The subcommands `may-stop`, `request-stop`, `recover`, `upgrade` and `cancel` of `kvorum cluster`.
 
 use crate::ask::{HttpRequest, NodeClient, part, retry_for};
 use crate::output::print_line;
 use crate::settings::Settings;
+use crate::stop_request::StopRequest;
 use clap::{Arg, ArgAction, ArgMatches, value_parser};
 use kvorum_node::operations::OperationKind;
 use serde_json::Value;
 use std::time::Duration;
 
+/// The time for which `--finalize` waits until every node has recorded the new version.
+const FINALIZE_WITHIN: Duration = Duration::from_secs(30);
+
 pub(crate) enum Maintenance {
     /// Checks whether a node may stop, retrying for up to `wait`.
     MayStop { name: Option<String>, wait: Duration },
+    /// Requests the permission to stop a node, or gives it back.
+    RequestStop(StopRequest),
     /// Continues without nodes that are permanently lost.
     Recover { lost: Vec<String>, dry_run: bool },
     /// Shows the cluster version, after raising it if `finalize` is set.
@@ -20,13 +26,13 @@ pub(crate) enum Maintenance {
 }
 
 impl Maintenance {
-    pub(crate) fn commands(flags: &[Arg]) -> [clap::Command; 4] {
+    pub(crate) fn commands(flags: &[Arg]) -> [clap::Command; 5] {
         let command =
             |word, about| clap::Command::new(word).about(about).args(flags).args_override_self(true);
         let wait = Arg::new("wait").long("wait").value_name("SECONDS").value_parser(value_parser!(u32));
         let may_stop = command(
             "may-stop",
-            "Check that the cluster keeps all its majorities if a node stops now; exits with 1 if not",
+            "Check that the cluster keeps all its majorities if a node stops now, without reserving anything; exits with 1 if not",
         )
         .arg(Arg::new("node").value_name("NAME").help("Name of the node [default: the setting `name`]"))
         .arg(wait.help("Wait up to this long until the node may stop"));
@@ -46,7 +52,7 @@ impl Maintenance {
                     .help("Kind of the operations"),
             )
             .arg(Arg::new("node").value_name("NODE").help("Node that carries them out [default: all]"));
-        [may_stop, recover, upgrade, cancel]
+        [may_stop, StopRequest::command().args(flags), recover, upgrade, cancel]
     }
 
     /// Parses the subcommand `word`; `None` if it is not a maintenance command.
@@ -56,6 +62,7 @@ impl Maintenance {
                 name: matches.get_one::<String>("node").cloned(),
                 wait: Duration::from_secs(matches.get_one::<u32>("wait").copied().unwrap_or(0).into()),
             }),
+            "request-stop" => Some(Maintenance::RequestStop(StopRequest::of(matches))),
             "recover" => Some(Maintenance::Recover {
                 lost: matches.get_many::<String>("lost").into_iter().flatten().cloned().collect(),
                 dry_run: matches.get_flag("dry-run"),
@@ -76,6 +83,7 @@ impl Maintenance {
                 let name = name.as_ref().or(settings.name.as_ref()).ok_or("pass the name of a node")?;
                 may_stop(&asked.with_short_timeout(), name, *wait)
             }
+            Maintenance::RequestStop(request) => request.run(&asked.with_short_timeout(), settings),
             Maintenance::Cancel { kind, node } => cancel(&asked, kind, node.as_deref()),
             Maintenance::Recover { lost, dry_run } => recover(&asked, lost, *dry_run),
             Maintenance::Upgrade { finalize } => upgrade(&asked, *finalize),
@@ -93,10 +101,17 @@ fn may_stop(asked: &NodeClient<'_>, name: &str, wait: Duration) -> Result<(), St
 fn cancel(asked: &NodeClient<'_>, kind: &str, node: Option<&str>) -> Result<(), String> {
     let query = node.map(|name| format!("?node={}", part(name))).unwrap_or_default();
     let answer = asked.json(&format!("/v1/operations/{kind}{query}"), &HttpRequest::Delete)?;
-    for silent in answer["silent"].as_array().into_iter().flatten() {
+    let silent = answer["silent"].as_array().map(Vec::as_slice).unwrap_or_default();
+    for silent in silent {
         print_line!("the node {} was not asked: {}", silent["node"], silent["error"]);
     }
     print_line!("cancelled operations: {}", answer["cancelled"]);
+
+    if answer["cancelled"] == 0 && !silent.is_empty() {
+        return Err(
+            "nothing was cancelled, and the operation may be running on a node that was not asked".to_owned()
+        );
+    }
     Ok(())
 }
 
@@ -123,7 +138,18 @@ fn recover(asked: &NodeClient<'_>, lost: &[String], dry_run: bool) -> Result<(),
 
 fn upgrade(asked: &NodeClient<'_>, finalize: bool) -> Result<(), String> {
     let request = if finalize { HttpRequest::Post } else { HttpRequest::Get };
-    let upgrade = asked.json("/v1/cluster/upgrade", &request)?;
+    let mut upgrade = asked.json("/v1/cluster/upgrade", &request)?;
+    if finalize && upgrade["finalizing"] == true {
+        upgrade =
+            retry_for(FINALIZE_WITHIN, || match asked.json("/v1/cluster/upgrade", &HttpRequest::Get)? {
+                state if state["version"] == state["newest"] => Ok(state),
+                _ => {
+                    Err("the upgrade is not finalized yet: the version rises when every node has recorded it"
+                        .to_owned())
+                }
+            })?;
+    }
+
     let (version, newest) = (&upgrade["version"], &upgrade["newest"]);
     print_line!("cluster version {version}");
     let nodes = upgrade["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();

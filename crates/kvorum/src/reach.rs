@@ -2,6 +2,7 @@
 
 use crate::address::split;
 use crate::settings::Settings;
+use crate::settings::client::Verification;
 use crate::unverified::AnyServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,10 +16,12 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
 /// Returns whether to connect with TLS. The scheme of the address decides; without one, TLS is used if the
-/// settings name certificates.
+/// settings have an option for it.
 pub(crate) fn is_secured(address: &str, settings: &Settings) -> bool {
     let named = settings.tls_authority.is_some() || settings.tls_certificate.is_some();
-    split(address).0.unwrap_or(named)
+    split(address).0.unwrap_or(
+        named || settings.tls_verification.server_name.is_some() || settings.tls_verification.is_skipped,
+    )
 }
 
 /// The `Authorization` header for the settings' user and password.
@@ -44,7 +47,11 @@ pub(crate) fn login(settings: &Settings) -> Option<Vec<String>> {
 
 /// Returns the login of a node in other clusters. It shows its own certificate if they ask for one.
 pub(crate) fn standby_credentials(settings: &Settings) -> Credentials {
-    let settings = Settings { tls_authority: settings.standby.tls_authority.clone(), ..settings.clone() };
+    let settings = Settings {
+        tls_authority: settings.standby.tls_authority.clone(),
+        tls_verification: Verification::default(),
+        ..settings.clone()
+    };
     Credentials(Arc::new(move |uses_tls| {
         // Each connection is checked, because a link may be older than the setting.
         if !uses_tls && settings.standby.tls_authority.is_some() {
@@ -60,6 +67,7 @@ pub(crate) fn standby_credentials(settings: &Settings) -> Credentials {
 pub(crate) struct ClientCertificates {
     /// The authorities that a node's certificate must come from.
     authorities: Vec<CertificateDer<'static>>,
+    accepts_any_server: bool,
     /// The client certificate, for nodes that request one.
     shown: Option<ClientIdentity>,
 }
@@ -75,6 +83,10 @@ impl ClientCertificates {
     /// Reads the files that the settings name. If they name no authority, the system's root certificates are
     /// used.
     pub(crate) fn of(settings: &Settings) -> Result<ClientCertificates, String> {
+        if settings.tls_verification.is_skipped {
+            return ClientCertificates::trusting(Vec::new(), settings);
+        }
+
         let authorities = match &settings.tls_authority {
             Some(file) => read_certificates(file)?,
             None => rustls_native_certs::load_native_certs().certs,
@@ -83,13 +95,6 @@ impl ClientCertificates {
             return Err("this system has no trusted CA certificates: pass --tls-authority FILE".to_owned());
         }
         ClientCertificates::trusting(authorities, settings)
-    }
-
-    /// Returns a `rustls` configuration that encrypts, but accepts any server.
-    pub(crate) fn unverified_config(settings: &Settings) -> Result<Arc<ClientConfig>, String> {
-        let mut config = ClientCertificates::trusting(Vec::new(), settings)?.config()?;
-        Arc::make_mut(&mut config).dangerous().set_certificate_verifier(Arc::new(AnyServer));
-        Ok(config)
     }
 
     fn trusting(
@@ -105,7 +110,11 @@ impl ClientCertificates {
             (None, None) => None,
             _ => return Err("a client certificate needs both --tls-certificate and --tls-key".to_owned()),
         };
-        Ok(ClientCertificates { authorities, shown })
+        Ok(ClientCertificates {
+            authorities,
+            accepts_any_server: settings.tls_verification.is_skipped,
+            shown,
+        })
     }
 
     /// Returns the TLS configuration for the HTTP client.
@@ -121,6 +130,7 @@ impl ClientCertificates {
         });
         Ok(TlsConfig::builder()
             .root_certs(RootCerts::from(authorities))
+            .disable_verification(self.accepts_any_server)
             .client_cert(shown.transpose()?)
             .unversioned_rustls_crypto_provider(Arc::new(default_provider()))
             .build())
@@ -134,12 +144,15 @@ impl ClientCertificates {
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
             .with_root_certificates(roots);
-        let config = match &self.shown {
+        let mut config = match &self.shown {
             None => config.with_no_client_auth(),
             Some(ClientIdentity { chain, key, .. }) => {
                 config.with_client_cert_resolver(pair_with_key(chain, key).map_err(|error| unusable(&error))?)
             }
         };
+        if self.accepts_any_server {
+            config.dangerous().set_certificate_verifier(Arc::new(AnyServer));
+        }
         Ok(Arc::new(config))
     }
 }

@@ -44,6 +44,7 @@ fn ask_server(sources: &Sources, settings: &Settings) -> Result<String, String> 
     match kvorum_transfer::is_ready(&node, SHORT_RESPONSE_TIMEOUT) {
         Ok(true) => Ok(node.address),
         Ok(false) => Err(format!("{} is not ready", node.address)),
+        Err(error @ kvorum_transfer::Error::Transient(_)) => Err(error.to_string()),
         Err(_) => Err(why_not_http),
     }
 }

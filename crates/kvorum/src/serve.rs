@@ -7,6 +7,8 @@ use crate::redis_server::RedisServer;
 use crate::settings::{Settings, Sources};
 use crate::start_lines::StartLines;
 use crate::{allocator, certificates, cluster, log, notify, open_files, probe, reload, rewrite};
+use kvorum_engine::fs::StdFs;
+use kvorum_node::backup::is_unused;
 use kvorum_node::{Node, NodeSettings};
 use kvorum_server::{BindError, Bound, Server, ServerSettings, ShutdownHandle};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -42,7 +44,7 @@ pub(crate) fn serve(
 
     let server = server_settings(settings, redis.as_deref())?;
     let certificates = certificates::for_clients(settings)?;
-    let schedule = Schedule::of(&settings.backup)?;
+    let schedule = Schedule::of(settings)?;
     let bound = bind(settings, &server, redis.as_deref())?;
     bound.live_settings().log_with(log::set_level);
 
@@ -116,11 +118,13 @@ fn open_node(
     redis: Option<&RedisServer>,
 ) -> Result<Node, String> {
     redis.map_or(Ok(()), RedisServer::check_store_is_free)?;
+    let began_empty = is_unused(&StdFs, &settings.data).is_ok_and(|is_unused| is_unused);
     crate::backup::restore_at_start(settings, node.cluster.as_ref().map(|cluster| &*cluster.name))?;
     files.load_or_check(settings, node.cluster.is_some())?;
 
     let node =
         Node::open(node).map_err(|error| format!("cannot open {}: {error}", settings.data.display()))?;
+    crate::backup::expect_restore(settings, &node, began_empty)?;
     match redis {
         Some(redis) => redis.configure(settings, &node)?,
         None => check_users(settings, &node)?,

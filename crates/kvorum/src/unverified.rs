@@ -1,4 +1,4 @@
-//! The certificate verifier of `kvorum cli --insecure`.
+//! The certificate verifier of `--insecure`.
 
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::ring::default_provider;

@@ -19,6 +19,9 @@ pub(crate) fn verify(settings: &Settings) -> Result<(), String> {
     let (text, differing) = text_of(&verified);
     tell!("{text}");
     match differing {
+        0 if verified["shards"].as_array().is_none_or(Vec::is_empty) => {
+            Err("nothing was compared: the node knows no replicated shards".to_owned())
+        }
         0 if verified["unknown"] == 0 => Ok(()),
         0 => Err("not all replicas could be compared".to_owned()),
         1 => Err("the replicas of 1 shard differ".to_owned()),

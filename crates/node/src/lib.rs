@@ -44,6 +44,7 @@ pub use admin::primaries::{Primaries, Primary, SentinelNode};
 pub use admin::problems::{Activity, Sample, ScriptLimit, WatchedStep};
 pub use admin::servers::NodeAnswer;
 pub use admin::stats::{NamespaceStats, NodeStats};
+pub use admin::stopping::StopPermission;
 pub use admin::topology::{SlotRange, Topology, TopologyNode};
 pub use admin::verify::{Verified, VerifiedShard};
 pub use available::entity::{Entity, Entry, Range};

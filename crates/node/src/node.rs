@@ -73,6 +73,7 @@ pub(crate) struct Inner {
     pub(crate) has_served: AtomicBool,
     pub(crate) client_certificates: Mutex<Option<CertificateStatus>>,
     pub(crate) credentials: Mutex<CredentialsStatus>,
+    pub(crate) requested_restore: Mutex<Option<backup::RequestedRestore>>,
     /// This node's state for the cluster backup in progress, if there is one.
     pub(crate) part: Mutex<Option<backup::Participation>>,
     /// Commands that are ready to be executed at this node's own replicas.
@@ -171,6 +172,7 @@ impl Node {
             has_served: AtomicBool::default(),
             client_certificates: Mutex::default(),
             credentials: Mutex::default(),
+            requested_restore: Mutex::default(),
             part: Mutex::default(),
             batcher: Batcher::default(),
             across: TaskQueue::default(),

@@ -90,6 +90,8 @@ pub struct ServerSettings {
     pub users_file: Option<PathBuf>,
     /// Whether to reset the user `default` to full permissions and the password in these settings.
     pub reset_default_user: bool,
+    /// Whether the store is a temporary copy, whose changes do not concern the operator.
+    pub serves_temporary_copy: bool,
     /// Where the audit log is written.
     pub audit: AuditTarget,
     /// The maximum number of entries in `ACL LOG`.
@@ -189,6 +191,7 @@ impl Default for ServerSettings {
             requirepass: None,
             users_file: None,
             reset_default_user: false,
+            serves_temporary_copy: false,
             audit: AuditTarget::Log,
             acl_log_entries_max: 128,
             protected_mode: true,

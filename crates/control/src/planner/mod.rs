@@ -36,6 +36,7 @@ pub(crate) use slow_disks::is_slow;
 use super::change::Change;
 use super::detector::View;
 use super::map::{GroupRow, LeaderChange, Map, NodeState, ShardId};
+use super::stopping::PermitTimer;
 use kvorum_sync::{Ask, Epoch, Members, StepDown, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,6 +68,7 @@ pub(crate) struct Planner {
     congestion: congestion::Congestion,
     policy: policy::Policy,
     balanced: u64,
+    stop_permit: PermitTimer,
 }
 
 /// The planner's state for one group.
@@ -158,6 +160,7 @@ impl Planner {
         };
         round.node_states();
         round.changes.extend(crate::upgrade::completion(map, view));
+        round.changes.extend(self.stop_permit.check(map, view));
         let decisions = round.follow_decisions();
         round.plan_regroupings(&decisions, &self.shards);
         round.find_surplus();

@@ -2,6 +2,7 @@
 
 mod order;
 mod salvage;
+mod trees;
 
 use crate::cache::{Cache, CacheSettings};
 use crate::error::{Error, Result};
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 pub use order::Misordered;
 pub use salvage::{Salvaged, rebuild, salvage};
+pub use trees::{empty_trees, files_by_tree};
 
 /// The maximum number of errors that are listed. Further ones are only counted.
 const LISTED_MAX: usize = 100;

@@ -9,7 +9,7 @@ use crate::settings::backup::{BucketUrl, Provider, show_time};
 use clap::{Arg, ArgMatches};
 use kvorum_engine::fs::StdFs;
 use kvorum_node::NodeParts;
-use kvorum_node::backup::{self, Page, RestorePoint, Restored};
+use kvorum_node::backup::{self, BackupFile, FileSource as _, Page, RestoreOptions, Restored};
 use std::fmt;
 use std::io::{self, BufRead, BufReader, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
@@ -130,25 +130,33 @@ impl Source {
         let parts = NodeParts::real().map_err(|error| error.to_string())?;
         let meter = ProgressMeter::new("restore");
         let show = &mut |done| meter.show(done);
-        let point = settings
-            .backup
-            .restore_to_ms
-            .map(|time_ms| RestorePoint { time_ms, namespace: namespace.map(str::to_owned) });
-        let point = point.as_ref();
+        let options = &RestoreOptions {
+            time_ms: settings.backup.restore_to_ms,
+            namespace: namespace.map(str::to_owned),
+            on_damage: settings.backup.on_damage,
+        };
+
         let restored = match self {
-            Source::Directory(dir) => backup::restore(&parts, dir, data, point, show),
-            Source::Pipe => backup::restore_stream(&parts, &mut standard_input(settings)?, data, point, show),
-            Source::Bucket(download) => backup::restore_fetched(
-                &parts,
-                &download.page,
-                |position| download.file(position),
-                data,
-                point,
-                show,
-            ),
+            Source::Directory(dir) => backup::restore(&parts, dir, data, options, show),
+            Source::Pipe => {
+                backup::restore_stream(&parts, &mut standard_input(settings)?, data, options, show)
+            }
+            Source::Bucket(download) => {
+                backup::restore_fetched(&parts, &download.page, &**download, data, options, show)
+            }
         };
         meter.end();
         restored.map_err(|error| format!("cannot restore {self} to {}: {error}", data.display()))
+    }
+
+    /// Names a file of the backup, with its object if it is in a bucket.
+    pub(super) fn describe_file(&self, file: &BackupFile) -> String {
+        if let Source::Bucket(download) = self
+            && let Some(position) = download.page.files.iter().position(|listed| listed.name == file.name)
+        {
+            return format!("{} ({})", download.place(position), file.name);
+        }
+        file.name.clone()
     }
 
     /// Reads the whole backup. Returns its manifest and a description of each damaged file.

@@ -23,7 +23,9 @@ pub(super) fn restore_namespace(
     // Check the target before the long download, and again after it.
     check_target(&target, into, overwrite)?;
     let scratch = ScratchDir::create(matches.get_one("work-dir").map_or(Path::new("."), PathBuf::as_path))?;
-    tell!("{}", restore_warnings(&source.restore(settings, &scratch.store(), Some(name))?));
+    let restored = source.restore(settings, &scratch.store(), Some(name))?;
+    tell!("{}", restore_warnings(settings, source, &restored));
+
     let counts = scratch.serve(settings, |node, local| {
         let stored = stored_settings(node, name)?;
         if check_target(&target, into, overwrite)? == NamespaceState::Missing {
@@ -38,6 +40,14 @@ pub(super) fn restore_namespace(
             format!("{error}; the namespace {into} may hold a part of the keys: {advice}")
         })
     })?;
+    if counts.read == 0 && !(restored.losses.is_empty() && restored.page.missing().is_empty()) {
+        return Err(format!(
+            "nothing was restored: the backup is partial or damaged, and has no key of namespace {name}"
+        ));
+    }
+    if counts.read == 0 {
+        print_line!("warning: namespace {name} has no keys in the backup");
+    }
     print_line!("restored namespace {name} of {source} into {into} at {}: {counts}", target.address);
     Ok(())
 }

@@ -2,21 +2,14 @@
 
 use super::location::at_flag;
 use crate::settings::backup::period;
+use crate::settings::client::CONNECTION_SETTINGS;
 use clap::{Arg, ArgAction, ArgGroup, Command, value_parser};
 use std::path::PathBuf;
 
-/// The settings of `kvorum restore` that apply only with `--namespace`.
-pub(crate) const NAMESPACE_SETTINGS: [&str; 9] = [
-    "resp",
-    "user",
-    "requirepass",
-    "requirepass_file",
-    "tls_authority",
-    "tls_certificate",
-    "tls_key",
-    "memory",
-    "max_value",
-];
+/// Returns the settings of `kvorum restore` that apply only with `--namespace`.
+pub(crate) fn namespace_settings() -> Vec<&'static str> {
+    [&["resp", "memory", "max_value"][..], &CONNECTION_SETTINGS].concat()
+}
 
 fn location(name: &'static str, help: &'static str) -> Arg {
     Arg::new("location").value_name(name).help(help).required(true).value_parser(value_parser!(PathBuf))
@@ -41,13 +34,14 @@ pub(crate) fn backup_command() -> Command {
             "Back up the reachable data even if shards have no leader or replicas are missing, and list what is left out",
         ))
         .arg(keep.help("After a successful backup to a bucket, delete the backups that are older, such as 14d"))
-        .arg(switch("list", "List the backups in a bucket instead of taking one").conflicts_with("keep"))
+        .arg(switch("verify", "First read all files of the earlier backups back, and replace the damaged ones"))
+        .arg(switch("list", "List the backups in a bucket instead of taking one").conflicts_with_all(["keep", "verify"]))
         .args_override_self(true)
 }
 
 /// Returns the definition of `kvorum restore`.
 pub(crate) fn restore_command() -> Command {
-    let copying = ArgGroup::new("copy").args(NAMESPACE_SETTINGS).args(["into", "overwrite", "work-dir"]);
+    let copying = ArgGroup::new("copy").args(namespace_settings()).args(["into", "overwrite", "work-dir"]);
     Command::new("restore")
         .about("Create a new store from a backup, or copy one of its namespaces into a running node or cluster")
         .arg(location(

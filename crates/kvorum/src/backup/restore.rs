@@ -2,6 +2,7 @@
 
 use super::location::{Location, Source};
 use super::namespace::restore_namespace;
+use super::request;
 use super::summary::{about, restore_warnings};
 use crate::output::{print_line, tell};
 use crate::settings::Settings;
@@ -11,14 +12,19 @@ use kvorum_node::backup::awaits_restore;
 
 /// Restores a backup into the configured data directory, or one namespace into a running node.
 pub(crate) fn restore(settings: &Settings, matches: &ArgMatches) -> Result<(), String> {
-    let source = Source::open(settings, Location::of(matches)?, matches.get_one("at").copied())?;
+    let location = Location::of(matches)?;
+    let requested = request::describe(&location, settings.backup.restore_to_ms);
+    let source = Source::open(settings, location, matches.get_one("at").copied())?;
     if let Some(name) = matches.get_one::<String>("namespace") {
         return restore_namespace(settings, &source, name, matches);
     }
+
     let data = &settings.data;
     let restored = source.restore(settings, data, None)?;
+    request::record(data, &requested)?;
+
     print_line!("restored {source} to {}: {}", data.display(), about(&restored.page));
-    tell!("{}", restore_warnings(&restored));
+    tell!("{}", restore_warnings(settings, &source, &restored));
     print_line!("new store: id {}, epoch {}", restored.store_id, restored.epoch);
     print_line!("serve it with: kvorum --data {}", data.display());
     Ok(())
@@ -41,7 +47,7 @@ pub(crate) fn restore_at_start(settings: &Settings, name: Option<&str>) -> Resul
     let source = Source::open(settings, location, None)?;
     tracing::info!("restoring {source}");
     let restored = source.restore(settings, &settings.data, None)?;
-    restore_warnings(&restored).lines().for_each(|line| tracing::warn!("{line}"));
+    restore_warnings(settings, &source, &restored).lines().for_each(|line| tracing::warn!("{line}"));
     tracing::info!(event = "backup_restored", "restored {source}: {}", about(&restored.page));
     Ok(())
 }

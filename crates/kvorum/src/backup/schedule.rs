@@ -3,6 +3,7 @@
 use super::bucket::{Repository, Supervisor, Terminal, Upload};
 use super::stream::{self, ChunkReader};
 use super::summary::{about, show_size};
+use crate::settings::Settings;
 use crate::settings::backup::{BackupSettings, BucketUrl, show_time};
 use kvorum_node::Node;
 use kvorum_node::backup::Held;
@@ -25,6 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Schedule {
     settings: BackupSettings,
     url: BucketUrl,
+    bytes_per_second: u64,
     cancelled: Arc<AtomicBool>,
 }
 
@@ -64,13 +66,22 @@ impl Supervisor for Run {
 
 impl Schedule {
     /// Validates the settings. The storage is not contacted, because a node must start while it is down.
-    pub(crate) fn of(settings: &BackupSettings) -> Result<Option<Schedule>, String> {
+    pub(crate) fn of(all: &Settings) -> Result<Option<Schedule>, String> {
+        let settings = &all.backup;
         let Some(url) = settings.to.clone() else {
+            if settings.every != Settings::defaults().backup.every {
+                tracing::warn!("backup_every has no effect without backup_to: no backups are scheduled");
+            }
             return settings.keep.map_or(Ok(None), |_| Err("backup_keep needs backup_to".to_owned()));
         };
         Repository::open(settings, &url, Arc::new(Terminal::default()))
             .map_err(|error| format!("backup_to: {error}"))?;
-        Ok(Some(Schedule { settings: settings.clone(), url, cancelled: Arc::default() }))
+        Ok(Some(Schedule {
+            settings: settings.clone(),
+            url,
+            bytes_per_second: all.rates.backup,
+            cancelled: Arc::default(),
+        }))
     }
 
     /// Starts the thread that takes the backups.
@@ -92,6 +103,7 @@ impl Schedule {
         while stopping.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             let Some(id) = node.backup_id().filter(|_| node.runs_cluster_tasks()) else {
                 node.set_backup_problem(None);
+                node.set_backup_verification(None);
                 (wait, retry_delay) = (Duration::ZERO, TICK);
                 continue;
             };
@@ -131,9 +143,11 @@ impl Schedule {
         times.retain(|taken_ms| {
             u128::from(taken_ms.saturating_sub(node.now_ms())) < self.settings.every.as_millis()
         });
-        if let Some(newest) = repository.newest_readable(&times)?.map(|manifest| manifest.index) {
-            repository.require_owner(&newest, id)?;
+        let previous = repository.previous(&times)?;
+        if let Some(newest) = previous.and_then(|previous| previous.index) {
+            repository.require_owner(&newest.store_id, id)?;
             node.record_backup(newest.taken_ms);
+            node.set_backup_verification(repository.verification(self.settings.verify_every.is_some())?);
             if !self.until_due(node, newest.taken_ms).is_zero() {
                 node.set_backup_problem(None);
                 return Ok(newest.taken_ms);
@@ -145,6 +159,14 @@ impl Schedule {
     fn back_up(&self, run: &Run, repository: &Repository) -> Result<u64, String> {
         let node = &run.node;
         let mut upload = Upload::begin(repository, &self.settings)?;
+        let read_back = upload.verify(self.bytes_per_second);
+        for object in &read_back.damaged {
+            tracing::warn!(event = "backup_object_damaged", "{object} is damaged");
+        }
+        if let Some(failure) = &read_back.failure {
+            tracing::warn!("not all objects that were due could be verified: {failure}");
+        }
+
         let backup = Held::parse(&upload.held())
             .and_then(|held| node.scheduled_backup(&held, Arc::clone(&run.operation)));
         let mut backup = backup.map_err(|error| error.to_string())?.ok_or("another backup is running")?;
@@ -158,7 +180,10 @@ impl Schedule {
         node.record_backup(page.taken_ms);
         let (url, time, summary) = (&self.url, show_time(page.taken_ms), about(&page));
         tracing::info!(event = "backup_stored", "backup in {url} at {time}: {summary}; uploaded {uploaded}");
-        node.set_backup_problem(upload.finish(page.taken_ms, self.settings.keep).err());
+
+        let finished = upload.finish(page.taken_ms, self.settings.keep);
+        node.set_backup_verification(Some(finished.verification));
+        node.set_backup_problem(finished.failure);
         Ok(page.taken_ms)
     }
 }

@@ -4,7 +4,7 @@ use super::stream::ChunkReader;
 use crate::open_files;
 use crate::settings::Settings;
 use kvorum_engine::fs::{Fs as _, StdFs};
-use kvorum_node::backup::restore_stream;
+use kvorum_node::backup::{RestoreOptions, restore_stream};
 use kvorum_node::{Node, NodeParts, NodeSettings};
 use kvorum_server::{AuditTarget, Server, ServerSettings};
 use kvorum_transfer::Endpoint;
@@ -40,7 +40,8 @@ impl ScratchDir {
         let data = &node.settings().data_dir;
         let scratch = ScratchDir::claim(&data.join(DIRECTORY)).map_err(|error| failed(&error))?;
 
-        let mut backup = node.backup().map_err(|error| failed(&error))?.ok_or("a backup is running")?;
+        let backup = node.backup().map_err(|error| failed(&error))?.ok_or("a backup is running")?;
+        let mut backup = backup.into_temporary();
         let needed_bytes = SPACE_FACTOR * backup.stream_bytes();
         if StdFs.free_bytes(data).map_err(|error| failed(&error))? < needed_bytes {
             return Err(failed(&format_args!("it needs {needed_bytes} bytes of free disk space")));
@@ -49,7 +50,7 @@ impl ScratchDir {
         let next_piece = || backup.next_piece().map_err(|error| error.to_string()).transpose();
         let mut stream = ChunkReader::new(std::iter::from_fn(next_piece));
         let parts = NodeParts::real().map_err(|error| failed(&error))?;
-        restore_stream(&parts, &mut stream, &scratch.store(), None, &mut |_| {})
+        restore_stream(&parts, &mut stream, &scratch.store(), &RestoreOptions::default(), &mut |_| {})
             .map_err(|error| failed(&error))?;
         Ok(scratch)
     }
@@ -113,6 +114,7 @@ pub(crate) fn serve_privately<T>(
     server.requirepass = Some(format!("{:032x}", rand::random::<u128>()));
     // The backup may have disabled this user or given it another password.
     server.reset_default_user = true;
+    server.serves_temporary_copy = true;
     server.databases = settings.databases as u16;
     server.audit = AuditTarget::Off;
 

@@ -1,10 +1,11 @@
 //! Describes backups to the user.
 
-use crate::settings::show_bytes;
-use kvorum_node::backup::{Page, Restored};
+use super::location::Source;
+use crate::settings::{Settings, show_bytes};
+use kvorum_node::backup::{OnDamage, Page, Restored};
 
 /// Returns the lines of a warning about the data that a partial backup lacks, or nothing.
-pub(super) fn missing_data(page: &Page) -> String {
+pub(crate) fn missing_data(page: &Page) -> String {
     match page.missing() {
         [] => String::new(),
         missing => format!("WARNING: this backup is partial. It lacks:\n  {}\n", missing.join("\n  ")),
@@ -12,7 +13,7 @@ pub(super) fn missing_data(page: &Page) -> String {
 }
 
 /// Returns lines about the data that a restored store lacks, or nothing.
-pub(super) fn restore_warnings(restored: &Restored) -> String {
+pub(super) fn restore_warnings(settings: &Settings, source: &Source, restored: &Restored) -> String {
     let part = "this is a backup of a single node of a cluster: it lacks data that only other nodes stored\n";
     let mut unchanged = String::new();
     if let Some(names) = &restored.without_history {
@@ -24,7 +25,31 @@ pub(super) fn restore_warnings(restored: &Restored) -> String {
         }
         unchanged += "if a namespace was dropped after that moment, it is missing: restore it from an earlier backup with --namespace\n";
     }
-    missing_data(&restored.page) + &unchanged + if restored.is_part { part } else { "" }
+
+    let damage = damage_warnings(source, restored, settings.backup.on_damage);
+    missing_data(&restored.page) + &damage + &unchanged + if restored.is_part { part } else { "" }
+}
+
+fn damage_warnings(source: &Source, restored: &Restored, on_damage: OnDamage) -> String {
+    let mut text = String::new();
+    if !restored.damaged_files.is_empty() {
+        text += "WARNING: these files of the backup are damaged or missing:\n";
+        for file in &restored.damaged_files {
+            text += &format!("  {}\n", source.describe_file(file));
+        }
+
+        text += match on_damage {
+            _ if restored.losses.is_empty() => "the restored data does not depend on them\n",
+            OnDamage::Salvage => {
+                "some keys may be missing, outdated or incomplete, or back after their deletion, in:\n"
+            }
+            _ => "keys are missing in:\n",
+        };
+        for loss in &restored.losses {
+            text += &format!("  {loss}\n");
+        }
+    }
+    text
 }
 
 /// Returns a one-line summary of a backup from its manifest (`page`).

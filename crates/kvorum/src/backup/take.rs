@@ -11,7 +11,7 @@ use crate::ask::{HttpRequest, NodeClient};
 use crate::meter::ProgressMeter;
 use crate::output::{print_line, tell};
 use crate::settings::Settings;
-use crate::settings::backup::{BucketUrl, show_time};
+use crate::settings::backup::{BackupSettings, BucketUrl, show_time};
 use clap::ArgMatches;
 use kvorum_engine::fs::StdFs;
 use kvorum_node::backup::{self, Page};
@@ -25,7 +25,9 @@ use std::time::Duration;
 
 /// Backs up the node in `settings` or its whole cluster, or lists backups.
 pub(crate) fn backup(settings: &Settings, matches: &ArgMatches) -> Result<(), String> {
-    let (partial, only_list) = (matches.get_flag("partial"), matches.get_flag("list"));
+    let partial = matches.get_flag("partial");
+    let only_list = matches.get_flag("list");
+    let verify_all = matches.get_flag("verify");
     let keep = matches.get_one::<Duration>("keep").copied();
     let node = || NodeClient::of(settings, "a backup");
     match Location::of(matches)? {
@@ -36,15 +38,21 @@ pub(crate) fn backup(settings: &Settings, matches: &ArgMatches) -> Result<(), St
         Location::Bucket(url) if only_list => {
             list(&Repository::open(&settings.backup, &url, Arc::new(Terminal::default()))?)
         }
-        Location::Bucket(url) => to_bucket(&node()?, settings, &url, keep),
+        Location::Bucket(url) => to_bucket(&node()?, settings, &url, keep, verify_all),
         _ if only_list || keep.is_some() => {
             Err("--keep and --list need s3://…: a directory or a pipe holds only one backup".to_owned())
+        }
+        _ if matches.contains_id("backup_verify_every") => {
+            Err("--backup-verify-every needs s3://…: for a directory, use --verify".to_owned())
+        }
+        Location::Pipe if verify_all => {
+            Err("--verify needs a directory or a bucket with earlier backups".to_owned())
         }
         Location::Pipe => to_pipe(&node()?, &Recipients::of(&settings.backup), partial),
         Location::Directory(_) if !settings.backup.recipients.is_empty() => {
             Err("a directory cannot hold an encrypted backup: use kvorum backup - > FILE".to_owned())
         }
-        Location::Directory(target) => to_directory(&node()?, &target, partial),
+        Location::Directory(target) => to_directory(&node()?, &target, partial, verify_all),
     }
 }
 
@@ -59,17 +67,20 @@ fn request(
     Ok(BufReader::new(node.ask(path, &request)?.into_with_config().limit(u64::MAX).reader()))
 }
 
-fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool) -> Result<(), String> {
+fn to_directory(node: &NodeClient<'_>, target: &Path, partial: bool, verify_all: bool) -> Result<(), String> {
     // Check the target first, so that the node does not prepare a backup in vain.
-    let held = backup::held(&StdFs, target).map_err(|error| error.to_string())?;
-    let known = held.text();
-    if partial && !known.is_empty() {
+    let mut held = backup::held(&StdFs, target).map_err(|error| error.to_string())?;
+    if partial && !held.text().is_empty() {
         return Err(format!(
             "{} contains a backup, and a partial one could replace it with less data: choose a new directory",
             target.display()
         ));
     }
-    let mut body = request(node, known, partial)?;
+    if verify_all {
+        print_line!("damaged files in the earlier backup: {}", held.forget_damaged(&StdFs));
+    }
+
+    let mut body = request(node, held.text(), partial)?;
     let meter = ProgressMeter::new("backup");
     let received = backup::receive(&StdFs, &mut body, target, &held, &mut |done| meter.show(done));
     meter.end();
@@ -106,12 +117,17 @@ fn to_bucket(
     settings: &Settings,
     url: &BucketUrl,
     keep: Option<Duration>,
+    verify_all: bool,
 ) -> Result<(), String> {
     // Exiting at once on Ctrl-C would leave the lock, which blocks the next backup until it is stale.
     let terminal = Arc::new(Terminal::default());
     let repository = Repository::open(&settings.backup, url, Arc::clone(&terminal) as _)?;
     crate::serve::on_signals(move || terminal.is_interrupted.store(true, Relaxed))?;
-    let mut upload = Upload::begin(&repository, &settings.backup)?;
+
+    let verify_every = if verify_all { Some(Duration::ZERO) } else { settings.backup.verify_every };
+    let mut upload = Upload::begin(&repository, &BackupSettings { verify_every, ..settings.backup.clone() })?;
+    let read_back = upload.verify(settings.rates.backup);
+
     let mut body = read_ahead(request(node, upload.held(), false)?);
     let page = stream::read_page(&mut body).map_err(|error| failed(node, &error))?;
     let warnings = warnings(node, &page)?;
@@ -120,18 +136,36 @@ fn to_bucket(
     meter.end();
     drop(body);
     let uploaded = show_size(stored.map_err(|error| failed(node, &error))?);
-    let deleted = upload.finish(page.taken_ms, keep);
-    let (url, time) = (repository.url(), show_time(page.taken_ms));
+    let finished = upload.finish(page.taken_ms, keep);
+
+    let time = show_time(page.taken_ms);
     tell!("backup of {} in {url} at {time}: {}; uploaded {uploaded}\n{warnings}", node.address, about(&page));
-    if let Some(deleted) = deleted? {
+    if read_back.objects > 0 {
+        print_line!("verified earlier objects: {}, {}", read_back.objects, show_size(read_back.bytes));
+    }
+    for object in &read_back.damaged {
+        print_line!("found damaged, and replaced if this backup contains it: {object}");
+    }
+    if let Some(deleted) = finished.deleted {
         print_line!("deleted old backups: {}, unused files: {}", deleted.backups, deleted.files);
     }
-    Ok(())
+
+    let unverified =
+        read_back.failure.map(|failure| format!("an earlier object cannot be verified: {failure}"));
+    let defect = finished.verification.damage.or(unverified);
+    let failure = finished.failure.or(defect.map(|defect| format!("the backup is stored, but {defect}")));
+    failure.map_or(Ok(()), Err)
 }
 
 fn list(repository: &Repository) -> Result<(), String> {
+    let times = repository.backups()?.times;
+    if times.is_empty() {
+        // Standard output has one line for each backup. The result is the same if standard error is closed.
+        _ = writeln!(io::stderr(), "{} holds no backup", repository.url());
+    }
+
     let mut outcome = Ok(());
-    for taken_ms in repository.backups()?.times {
+    for taken_ms in times {
         match repository.manifest(taken_ms)? {
             Ok(Manifest { index, sealed: None }) => print_line!("{}  {}", show_time(taken_ms), about(&index)),
             Ok(Manifest { index, .. }) => {

@@ -9,7 +9,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::Error;
-use tokio_rustls::rustls::pki_types::ServerName;
 
 /// The result of an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,10 +53,9 @@ pub(super) async fn open(options: &Options, address: &str) -> Result<Box<dyn Dup
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = &options.tls else { return Ok(Box::new(stream)) };
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+    let name = tls.name_for(address);
     let name = name.map_err(|error| Problem::Refused(format!("{address} has no host for TLS: {error}")))?;
-    let secured = TlsConnector::from(Arc::clone(tls)).connect(name, stream).await;
+    let secured = TlsConnector::from(Arc::clone(&tls.config)).connect(name, stream).await;
     let secured =
         secured.map_err(|error| match error.get_ref().is_some_and(|cause| cause.is::<Error>()) {
             // A TLS error is permanent, because a new connection would get the same certificate.

@@ -1,12 +1,11 @@
 //! The options of `kvorum bench`.
 
 use crate::address::split;
-use crate::reach::{ClientCertificates, authorization, is_secured, login};
+use crate::prompt::Tls;
+use crate::reach::{authorization, is_secured, login};
 use crate::settings::Settings;
 use clap::{Arg, ArgMatches, value_parser};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio_rustls::rustls::ClientConfig;
 
 /// The maximum number of connections. Each needs its own histograms and a socket, and no machine handles
 /// more.
@@ -45,7 +44,7 @@ pub(crate) struct Options {
     /// The addresses of the nodes, assigned to clients round-robin.
     pub(crate) addresses: Vec<String>,
     /// The TLS configuration; `None` for plain connections.
-    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub(crate) tls: Option<Tls>,
     /// The arguments of `AUTH`.
     pub(crate) login: Option<Vec<String>>,
     /// The HTTP `Authorization` header for the same credentials.
@@ -214,7 +213,7 @@ impl Options {
         let options = Options {
             protocol: if is_http { Protocol::Http } else { Protocol::Resp },
             addresses: addresses.into_iter().map(|address| split(address).1.to_owned()).collect(),
-            tls: is_secured.then(|| ClientCertificates::of(settings)?.config()).transpose()?,
+            tls: is_secured.then(|| Tls::of(settings)).transpose()?,
             login: login(settings),
             authorization: authorization(settings),
             namespace: matches.get_one::<String>("namespace").cloned(),

@@ -74,7 +74,7 @@ fn connection_flags() -> Vec<Arg> {
     ]
 }
 
-/// The flags for files have the ids of the settings that they override.
+/// The flags with a value have the ids of the settings that they override.
 fn tls_flags() -> Vec<Arg> {
     let file = |setting, name, alias| value(setting, "FILE").long(name).visible_alias(alias);
     vec![
@@ -83,8 +83,11 @@ fn tls_flags() -> Vec<Arg> {
             .help("Trusted CA certificates [default: the system's]"),
         file("tls_certificate", "cert", "tls-certificate").help("Client certificate"),
         file("tls_key", "key", "tls-key").help("Private key of the client certificate"),
-        value("sni", "HOST").help("Server name to request and verify [default: the host]"),
-        flag("insecure").help("Do not verify the certificate of the server"),
+        value("tls_server_name", "HOST")
+            .long("sni")
+            .visible_alias("tls-server-name")
+            .help("Server name to request and verify [default: the host]"),
+        flag("insecure").visible_alias("tls-skip-verify").help("Do not verify the certificate of the server"),
     ]
 }
 

@@ -60,6 +60,7 @@ struct Prompt {
     /// Whether a user at a terminal is asked to confirm destructive commands.
     asks_confirmation: bool,
     fails_on_errors: bool,
+    diverts_errors: bool,
     /// The pause between repetitions of a command, and between the steps of a scan.
     interval: Duration,
     docs: Rc<Docs>,
@@ -70,13 +71,14 @@ struct Prompt {
 /// Executes one command, the commands on standard input, or an interactive session. The exit status is 1 if a
 /// non-interactive command failed.
 pub(crate) fn run(options: Options) -> ExitCode {
-    let Options { target, form, asks, interval, fails_on_errors, mode } = options;
+    let Options { target, form, asks, interval, fails_on_errors, diverts_errors, mode } = options;
     let mut prompt = Prompt {
         session: Session::new(target),
         changes: Changes::default(),
         form,
         asks_confirmation: asks && stdin().is_terminal(),
         fails_on_errors,
+        diverts_errors,
         interval,
         docs: Rc::default(),
         editor: None,
@@ -321,7 +323,10 @@ impl Prompt {
     }
 
     fn print(&self, reply: &Reply, words: &[Vec<u8>]) {
-        write_bytes(&show(reply, words, self.form));
+        match reply {
+            Reply::Error(text) if self.diverts_errors => _ = complain(&String::from_utf8_lossy(text)),
+            _ => write_bytes(&show(reply, words, self.form)),
+        }
     }
 
     /// Asks the user to confirm a destructive command by typing a name. Returns whether the command may be

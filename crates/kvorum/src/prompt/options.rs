@@ -6,7 +6,7 @@ use super::show::OutputFormat;
 use super::tls::Tls;
 use super::url::Url;
 use crate::address::split;
-use crate::reach::{ClientCertificates, is_secured};
+use crate::reach::is_secured;
 use crate::settings::Settings;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -27,6 +27,8 @@ pub(crate) struct Options {
     pub(super) interval: Duration,
     /// Whether an error reply to a command makes the program fail. Health checks rely on redis-cli to accept `NOAUTH`.
     pub(super) fails_on_errors: bool,
+    /// Whether error replies go to standard error, as with `redis-cli -e`.
+    pub(super) diverts_errors: bool,
     pub(super) mode: Mode,
 }
 
@@ -49,19 +51,22 @@ pub(super) enum Mode {
 impl Options {
     /// Builds the options, and reads the files and the input that the flags refer to.
     pub(crate) fn of(matches: &ArgMatches, settings: &Settings) -> Result<Options, String> {
+        let is_redis_cli = matches.get_flag("as-redis-cli");
         let form = match () {
+            () if matches.get_flag("json") && is_redis_cli => OutputFormat::JsonObjects,
             () if matches.get_flag("json") => OutputFormat::Json,
             () if matches.get_flag("csv") => OutputFormat::Csv,
             () if matches.get_flag("raw") => OutputFormat::Raw,
             () if matches.get_flag("no-raw") || stdout().is_terminal() => OutputFormat::Typed,
             () => OutputFormat::Raw,
         };
-        let is_redis_cli = matches.get_flag("as-redis-cli");
+
         Ok(Options {
             target: target(matches, settings)?,
             form,
             asks: !matches.get_flag("yes") && !is_redis_cli,
             fails_on_errors: matches.get_flag("exit-status") || !is_redis_cli,
+            diverts_errors: matches.get_flag("exit-status") && is_redis_cli,
             interval: matches.get_one("interval").copied().unwrap_or_default(),
             mode: mode(matches)?,
         })
@@ -95,6 +100,8 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
         Some(path) => path.display().to_string(),
         None => join_address(&text("host").unwrap_or(url.host), &port),
     };
+    let implies_version_3 =
+        matches.get_flag("as-redis-cli") && matches.get_flag("json") && !matches.get_flag("resp2");
     Ok(Target {
         address,
         socket,
@@ -102,7 +109,7 @@ fn target(matches: &ArgMatches, settings: &Settings) -> Result<Target, String> {
         user: text("user").or(names.pop()).or(url.user).or_else(|| settings.user.clone()),
         password,
         namespace: text("namespace").or(url.namespace).filter(|name| name != "0"),
-        is_version_3: matches.get_flag("resp3"),
+        is_version_3: matches.get_flag("resp3") || implies_version_3,
         tls: tls(matches, settings, url.is_secured)?,
         follows_redirects: matches.get_flag("follow"),
     })
@@ -119,15 +126,14 @@ fn configured_url(matches: &ArgMatches, settings: &Settings) -> Result<Url, Stri
 }
 
 fn tls(matches: &ArgMatches, settings: &Settings, is_implied: bool) -> Result<Option<Tls>, String> {
-    let flags = ["use-tls", "tls_authority", "tls_certificate", "tls_key", "sni", "insecure"];
+    let flags = ["use-tls", "tls_authority", "tls_certificate", "tls_key", "tls_server_name", "insecure"];
     if !is_implied && !flags.iter().any(|flag| matches.value_source(flag) == Some(ValueSource::CommandLine)) {
         return Ok(None);
     }
-    let config = match matches.get_flag("insecure") {
-        true => ClientCertificates::unverified_config(settings)?,
-        false => ClientCertificates::of(settings)?.config()?,
-    };
-    Ok(Some(Tls { config, server_name: matches.get_one::<String>("sni").cloned() }))
+
+    let mut settings = settings.clone();
+    settings.tls_verification.is_skipped |= matches.get_flag("insecure");
+    Tls::of(&settings).map(Some)
 }
 
 fn mode(matches: &ArgMatches) -> Result<Mode, String> {

@@ -17,6 +17,8 @@ pub(crate) enum OutputFormat {
     Raw,
     /// One line of JSON for each reply.
     Json,
+    /// Like `Json`, but maps are objects, as redis-cli prints them.
+    JsonObjects,
     /// One line of comma-separated values for each reply, quoted as by redis-cli.
     Csv,
 }
@@ -26,6 +28,7 @@ pub(crate) fn show(reply: &Reply, words: &[Vec<u8>], form: OutputFormat) -> Vec<
     let mut text = Vec::new();
     match form {
         OutputFormat::Json => text = (json(reply).to_string() + "\n").into_bytes(),
+        OutputFormat::JsonObjects => text = (json_with_objects(reply) + "\n").into_bytes(),
         OutputFormat::Csv => text = [csv(reply), vec![b'\n']].concat(),
         OutputFormat::Typed if is_text_report(words) => match reply {
             Reply::Bulk(page) | Reply::Verbatim(page) => plain(page, &mut text),
@@ -175,6 +178,25 @@ fn csv(reply: &Reply) -> Vec<u8> {
         }
     }
     to
+}
+
+/// Returns the text of [`json`], but with objects for maps. Their members keep their order.
+fn json_with_objects(reply: &Reply) -> String {
+    let member = |(key, value): &(Reply, Reply)| {
+        let name = match json(key) {
+            text @ Value::String(_) => text,
+            other => Value::String(other.to_string()),
+        };
+        format!("{name}:{}", json_with_objects(value))
+    };
+
+    match reply {
+        Reply::Map(pairs) => format!("{{{}}}", Vec::from_iter(pairs.iter().map(member)).join(",")),
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+            format!("[{}]", Vec::from_iter(items.iter().map(json_with_objects)).join(","))
+        }
+        other => json(other).to_string(),
+    }
 }
 
 /// Converts a reply to the JSON format of `POST /v1/ns/{namespace}/commands`.

@@ -1,5 +1,7 @@
-//! TLS connections of `kvorum cli`.
+//! TLS connections of the subcommands that use the Redis protocol.
 
+use crate::reach::ClientCertificates;
+use crate::settings::Settings;
 use kvorum_transfer::Handshake;
 use std::io;
 use std::net::TcpStream;
@@ -22,6 +24,17 @@ impl PartialEq for Tls {
 }
 
 impl Tls {
+    pub(crate) fn of(settings: &Settings) -> Result<Tls, String> {
+        let config = ClientCertificates::of(settings)?.config()?;
+        Ok(Tls { config, server_name: settings.tls_verification.server_name.clone() })
+    }
+
+    /// Returns the name that the certificate of the server at `address` must have.
+    pub(crate) fn name_for(&self, address: &str) -> io::Result<ServerName<'static>> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        ServerName::try_from(self.server_name.as_deref().unwrap_or(host).to_owned()).map_err(io::Error::other)
+    }
+
     pub(crate) fn into_handshake(self) -> Handshake {
         Arc::new(move |address, socket| Ok(Box::new(self.connect(address, socket)?)))
     }
@@ -32,9 +45,7 @@ impl Tls {
         address: &str,
         mut socket: TcpStream,
     ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        let name = ServerName::try_from(self.server_name.as_deref().unwrap_or(host).to_owned());
-        let session = ClientConnection::new(Arc::clone(&self.config), name.map_err(io::Error::other)?);
+        let session = ClientConnection::new(Arc::clone(&self.config), self.name_for(address)?);
         let mut session = session.map_err(io::Error::other)?;
         while session.is_handshaking() {
             session.complete_io(&mut socket).map_err(|error| match error.kind() {

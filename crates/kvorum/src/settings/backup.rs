@@ -3,6 +3,7 @@
 use super::Setting;
 use super::parse::{duration, optional, path, show_yes_no, shown, yes_no};
 use jiff::Timestamp;
+use kvorum_node::backup::OnDamage;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
@@ -19,6 +20,8 @@ pub(crate) struct BackupSettings {
     pub(crate) to: Option<BucketUrl>,
     pub(crate) every: Duration,
     pub(crate) keep: Option<Duration>,
+    /// The time within which every stored object is read back.
+    pub(crate) verify_every: Option<Duration>,
     pub(crate) endpoint: Option<String>,
     pub(crate) region: Option<String>,
     pub(crate) credentials_file: Option<PathBuf>,
@@ -32,6 +35,7 @@ pub(crate) struct BackupSettings {
     pub(crate) identity_file: Option<PathBuf>,
     pub(crate) restore_from: Option<PathBuf>,
     pub(crate) restore_to_ms: Option<u64>,
+    pub(crate) on_damage: OnDamage,
 }
 
 /// A kind of object storage.
@@ -157,6 +161,20 @@ pub(super) const KEEP: Setting = Setting {
     help: "Age at which the backups in `backup_to` are deleted, such as 14d. The newest is always kept. If unset, nothing is deleted.",
     set: |settings, text| optional(text, period).map(|keep| settings.backup.keep = keep),
     get: |settings| settings.backup.keep.map(show_period).unwrap_or_default(),
+    quoted: true,
+};
+
+pub(super) const VERIFY_EVERY: Setting = Setting {
+    name: "backup_verify_every",
+    value: "DURATION|off",
+    default: "7d",
+    help: "Time within which every object in a bucket is read back and verified. Each backup reads its share, and replaces damaged objects.",
+    set: |settings, text| {
+        let every = (text != "off").then(|| period(text)).transpose();
+        settings.backup.verify_every = every.map_err(|form| format!("off or {form}"))?;
+        Ok(())
+    },
+    get: |settings| settings.backup.verify_every.map_or_else(|| "off".to_owned(), show_period),
     quoted: true,
 };
 
@@ -311,6 +329,27 @@ pub(super) const RESTORE_TO: Setting = Setting {
         Ok(())
     },
     get: |settings| settings.backup.restore_to_ms.map(show_time).unwrap_or_default(),
+    quoted: true,
+};
+
+const ON_DAMAGE: [(&str, OnDamage); 3] =
+    [("refuse", OnDamage::Refuse), ("omit", OnDamage::Omit), ("salvage", OnDamage::Salvage)];
+
+pub(super) const RESTORE_DAMAGED: Setting = Setting {
+    name: "restore_damaged",
+    value: "refuse|omit|salvage",
+    default: "refuse",
+    help: "What a restore does if files of the backup are damaged or missing: it fails, leaves their shards empty, or takes what is readable in those\n\
+           shards, including outdated values.",
+    set: |settings, text| {
+        let choice = ON_DAMAGE.into_iter().find(|(word, _)| *word == text);
+        settings.backup.on_damage = choice.ok_or("refuse, omit or salvage")?.1;
+        Ok(())
+    },
+    get: |settings| {
+        let choice = ON_DAMAGE.into_iter().find(|(_, choice)| *choice == settings.backup.on_damage);
+        choice.map(|(word, _)| word.to_owned()).unwrap_or_default()
+    },
     quoted: true,
 };
 

@@ -54,6 +54,7 @@ pub(crate) struct Settings {
     pub(crate) tls_key: Option<PathBuf>,
     pub(crate) tls_required: Option<bool>,
     pub(crate) tls_authority: Option<PathBuf>,
+    pub(crate) tls_verification: super::client::Verification,
     pub(crate) tls_clients_required: Option<bool>,
     pub(crate) tls_user: Option<NameField>,
     pub(crate) threads: usize,

@@ -4,6 +4,7 @@
 
 pub(crate) mod backup;
 mod bounds;
+pub(crate) mod client;
 mod cluster;
 mod definition;
 mod file;
@@ -110,6 +111,7 @@ impl Settings {
             tls_key: None,
             tls_required: None,
             tls_authority: None,
+            tls_verification: client::Verification::default(),
             tls_clients_required: None,
             tls_user: None,
             threads: 0,

@@ -2,7 +2,7 @@
 
 use crate::address::split;
 use crate::prompt::{Tls, Url};
-use crate::reach::{ClientCertificates, is_secured};
+use crate::reach::is_secured;
 use crate::settings::Settings;
 use clap::ArgMatches;
 use kvorum_node::text_file::{decode, read_at_most};
@@ -18,10 +18,10 @@ pub(crate) fn endpoint(settings: &Settings) -> Result<Endpoint, String> {
     let uses_tls = scheme.unwrap_or(settings.tls_required != Some(false) && is_secured(address, settings));
     let tls = uses_tls.then(|| handshake(settings)).transpose()?;
     Ok(Endpoint {
-        address: address.to_owned(),
         user: settings.user.clone(),
         password: settings.requirepass.clone(),
         tls,
+        ..Endpoint::new(address.to_owned())
     })
 }
 
@@ -34,12 +34,16 @@ pub(super) fn source(
     let (url, file) = (Url::parse(url)?, |name| matches.get_one::<PathBuf>(name).cloned());
     let address = format!("{}:{}", url.host, url.port);
     let mut own = settings.clone();
-    (own.tls_authority, own.tls_certificate, own.tls_key) =
-        (file("source-cacert"), file("source-cert"), file("source-key"));
+    own.tls_authority = file("source-cacert");
+    own.tls_certificate = file("source-cert");
+    own.tls_key = file("source-key");
+    own.tls_verification.server_name = matches.try_get_one("source-sni").ok().flatten().cloned();
+    own.tls_verification.is_skipped = matches.try_get_one("source-insecure").ok().flatten() == Some(&true);
+
     let tls = (url.is_secured || is_secured(&address, &own)).then(|| handshake(&own)).transpose()?;
     let password =
         file("source-password-file").map(|path| read_password(&path)).transpose()?.or(url.password);
-    Ok((Endpoint { address, user: url.user, password, tls }, url.namespace))
+    Ok((Endpoint { user: url.user, password, tls, ..Endpoint::new(address) }, url.namespace))
 }
 
 /// Returns the sentinels of a source. They share its certificates, but not its password.
@@ -49,10 +53,9 @@ pub(super) fn sentinels(source: &Endpoint, matches: &ArgMatches) -> Result<Vec<E
     let sentinel = |address: &String| match address.contains(['@', '/']) {
         true => Err("--sentinels takes HOST:PORT,…; see --sentinel-password-file".to_owned()),
         false => Ok(Endpoint {
-            address: address.clone(),
-            user: None,
             password: password.clone(),
             tls: source.tls.clone(),
+            ..Endpoint::new(address.clone())
         }),
     };
     matches.get_many("sentinels").into_iter().flatten().map(sentinel).collect()
@@ -69,6 +72,5 @@ fn read_password(path: &Path) -> Result<String, String> {
 }
 
 fn handshake(settings: &Settings) -> Result<Handshake, String> {
-    let tls = Tls { config: ClientCertificates::of(settings)?.config()?, server_name: None };
-    Ok(tls.into_handshake())
+    Ok(Tls::of(settings)?.into_handshake())
 }

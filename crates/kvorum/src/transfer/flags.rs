@@ -1,6 +1,7 @@
 //! The flags of `kvorum import`, `export`, `migrate` and `rewind`.
 
 use super::times::parse_when;
+use crate::settings::client::{CONNECTION_SETTINGS, server_name};
 use crate::settings::parse_bytes;
 use clap::{Arg, ArgAction, Command, value_parser};
 use std::ffi::OsString;
@@ -33,15 +34,7 @@ fn max_rate() -> Arg {
 
 /// Returns the subcommands. `flags_of` returns the flags of settings.
 pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> Vec<Command> {
-    let node = flags_of(&[
-        "resp",
-        "user",
-        "requirepass",
-        "requirepass_file",
-        "tls_authority",
-        "tls_certificate",
-        "tls_key",
-    ]);
+    let node = flags_of(&[&["resp"][..], &CONNECTION_SETTINGS].concat());
     let with_node =
         |command: Command| command.next_help_heading("Kvorum node").args(&node).args_override_self(true);
     let standby = Command::new("standby")
@@ -110,14 +103,20 @@ fn table_flags() -> [Arg; 9] {
     ]
 }
 
-fn source_flags() -> [Arg; 4] {
+fn source_flags() -> [Arg; 6] {
     [
-        value("source-password-file", "FILE", "File with the password of the source"),
-        value("source-cacert", "FILE", "Trusted CA certificates for rediss:// [default: the system's]"),
-        value("source-cert", "FILE", "Client certificate for the source").requires("source-key"),
-        value("source-key", "FILE", "Private key of that certificate").requires("source-cert"),
+        path(value("source-password-file", "FILE", "File with the password of the source")),
+        path(value("source-cacert", "FILE", "Trusted CA certificates for rediss:// [default: the system's]")),
+        path(value("source-cert", "FILE", "Client certificate for the source")).requires("source-key"),
+        path(value("source-key", "FILE", "Private key of that certificate")).requires("source-cert"),
+        value(
+            "source-sni",
+            "HOST",
+            "Name to request and verify at all nodes of the source [default: their hosts]",
+        )
+        .value_parser(|text: &str| server_name(text).map_err(|form| format!("expected {form}"))),
+        flag("source-insecure", "Use TLS, but do not verify the certificates of the source"),
     ]
-    .map(path)
 }
 
 fn export() -> Command {

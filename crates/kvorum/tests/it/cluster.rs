@@ -357,18 +357,6 @@ fn a_partial_backup_lists_what_it_lacks_and_restores_the_rest() {
     }
 }
 
-#[test]
-fn a_partial_backup_without_any_shard_restores() {
-    let cluster = Cluster::new(3);
-    let mut nodes = cluster.start_all();
-    assert_eq!(call_with_retry(&mut nodes[0].connect(), &["SET", "k", "v"]), Reply::ok());
-    nodes.drain(1..).for_each(Node::kill);
-    let (target, data) = (cluster.dir.path().join("backup"), cluster.dir.path().join("restored"));
-    succeeded(&backup(&nodes[0], &target, &["--partial"]));
-    succeeded(&restore(&target, &data));
-    assert_eq!(Node::start(&data, &[]).connect().call(&["GET", "k"]), Reply::Nil);
-}
-
 /// Waits until `node` reports that every shard has a leader, three members and no learner. Replicas on nodes
 /// that have left the cluster do not count as members.
 fn wait_whole(node: &Node) {

@@ -318,6 +318,8 @@ fn health_checks_have_the_exit_status_of_redis_cli() {
     assert!(directory.cli("ping").starts_with("NOAUTH"));
     assert!(directory.cli("-a wrong --raw incr ping").starts_with("NOAUTH"));
     assert!(directory.cli_fails("-e ping"));
+    assert_eq!(directory.cli("-a -abc hset h b 1 a 2"), "2");
+    assert_eq!(directory.cli("-a -abc --json hgetall h"), r#"{"b":"1","a":"2"}"#);
 }
 
 #[test]

@@ -107,3 +107,16 @@ fn the_users_file_changes_stored_users_only_after_the_first_start() {
         assert_eq!(node.connect().call(&["AUTH", "app", accepted]), Reply::ok());
     }
 }
+
+#[test]
+fn a_partial_backup_without_any_shard_fails_its_check_but_restores() {
+    let dir = TempDir::new().unwrap();
+    let run = |words: &[&str]| {
+        let backup = File::open(RELEASE.fixture("empty.backup")).unwrap();
+        program().current_dir(&dir).args(words).stdin(backup).output().unwrap()
+    };
+    assert!(String::from_utf8_lossy(&run(&["check", "-"]).stderr).contains("no data at all"));
+
+    assert!(succeeded(&run(&["restore", "-", "--data", "data"])).contains("this backup is partial"));
+    assert_eq!(Node::start(&dir.path().join("data"), &[]).connect().call(&["GET", "key"]), Reply::Nil);
+}

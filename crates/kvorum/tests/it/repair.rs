@@ -147,6 +147,12 @@ fn a_node_keeps_writes_that_a_rolled_back_majority_has_forgotten() {
     assert_eq!(witness.http("GET /readyz", b"").status, 503);
     assert!(kvorum(&forgetful[0], "cluster verify").is_err());
     forgetful.into_iter().for_each(Node::kill);
+
+    // Regression test: while no node served, the status offered to empty each of them.
+    until("the advice has changed", || {
+        let status = kvorum(&witness, "cluster status").unwrap_or_else(|text| text);
+        status.contains("do not empty any node") && !status.contains("with an empty data directory")
+    });
     until("it is recovered", || kvorum(&witness, "cluster recover n1 n2").is_ok());
     check(&mut witness.connect(), &acknowledged);
 }

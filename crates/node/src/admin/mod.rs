@@ -14,6 +14,7 @@ pub(crate) mod primaries;
 pub(crate) mod problems;
 pub(crate) mod servers;
 pub(crate) mod stats;
+pub(crate) mod stopping;
 pub(crate) mod topology;
 mod upgrade;
 pub(crate) mod users;

@@ -3,7 +3,9 @@
 use kvorum_catalog::Result;
 use kvorum_catalog::full_disk::reserve_bytes;
 use kvorum_catalog::keys::{KeyKind, store_settings};
-use kvorum_engine::{Attributes, Batch, Direction, Durability, Found, FoundKind, Store, Tree, Version, View};
+use kvorum_engine::{
+    Attributes, Batch, Direction, Durability, Found, FoundKind, Settings, Store, Tree, Version, View,
+};
 use kvorum_execute::NodeParts;
 use kvorum_history::{Retention, Window};
 use std::path::Path;
@@ -36,18 +38,23 @@ pub(super) struct Selection<'v> {
     pub(super) omitted: &'v [KeyKind],
 }
 
+/// Returns the settings of a store in `dir` that accepts the entries of any other.
+pub(super) fn filling_settings(parts: &NodeParts, dir: &Path) -> Settings {
+    let mut settings = store_settings();
+    settings.memory_bytes = MEMORY_BYTES;
+    settings.max_value_bytes = Some(VALUE_BYTES_MAX);
+    // Leave room for a batch with a value of the maximum size. Ordinary writes are flushed long before the
+    // buffer is full.
+    settings.write_buffer_bytes = Some(VALUE_BYTES_MAX * 5 / 2);
+    settings.disk_reserve_bytes = reserve_bytes(&*parts.storage.fs, dir);
+    settings.background_threads = parts.background_threads;
+    settings
+}
+
 impl Filling {
     pub(super) fn open(parts: &NodeParts, dir: &Path) -> Result<Filling> {
-        let mut settings = store_settings();
-        settings.memory_bytes = MEMORY_BYTES;
-        settings.max_value_bytes = Some(VALUE_BYTES_MAX);
-        // Leave room for a batch with a value of the maximum size. Ordinary writes are flushed long before the
-        // buffer is full.
-        settings.write_buffer_bytes = Some(VALUE_BYTES_MAX * 5 / 2);
-        settings.disk_reserve_bytes = reserve_bytes(&*parts.storage.fs, dir);
-        settings.background_threads = parts.background_threads;
         Ok(Filling {
-            store: Store::open(dir, settings, parts.storage.clone())?,
+            store: Store::open(dir, filling_settings(parts, dir), parts.storage.clone())?,
             batch: Batch::new(),
             unflushed: 0,
         })

@@ -1,7 +1,7 @@
 //! The layout of a backup directory: its page (the backup manifest) and the location of its files.
 
-use super::page::{FILES, Page};
-use kvorum_catalog::files::{self, write_whole};
+use super::page::{BackupFile, FILES, Page};
+use kvorum_catalog::files::{self, Hasher, damaged, join, read_pieces, write_whole};
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::fs::Fs;
 use std::path::{Path, PathBuf};
@@ -20,6 +20,18 @@ pub struct Progress {
     pub bytes: u64,
     /// The total number of bytes to process.
     pub of_bytes: u64,
+}
+
+impl Progress {
+    /// Reports the start of work on `of_bytes`, and returns a function that reports each further number of bytes.
+    pub(super) fn counter(of_bytes: u64, report: &mut dyn FnMut(Progress)) -> impl FnMut(u64) {
+        let mut done = Progress { bytes: 0, of_bytes };
+        report(done);
+        move |bytes| {
+            done.bytes += bytes;
+            report(done);
+        }
+    }
 }
 
 /// Fails if `data` belongs to a backup. Serving it would modify the backup and reuse the id of the original
@@ -50,4 +62,33 @@ pub(super) fn files_dir(fs: &dyn Fs, dir: &Path, page: &Page) -> Result<PathBuf>
 pub(super) fn write_page(fs: &dyn Fs, dir: &Path, page: &Page) -> Result<()> {
     write_whole(fs, &dir.join(PAGE), page.text().as_bytes())?;
     fs.sync_dir(dir).map_err(|error| files::failed("sync", dir, error))
+}
+
+/// Reads a file of a backup, passes its contents to `each`, and verifies the length and hash that the
+/// manifest lists. `files` is the directory with the backup's files.
+pub(super) fn verify_file(
+    fs: &dyn Fs,
+    files: &Path,
+    file: &BackupFile,
+    each: &mut dyn FnMut(&[u8]) -> Result<()>,
+) -> Result<()> {
+    let path = join(files, &file.name);
+    let mut hasher = Hasher::new();
+    let bytes = read_pieces(fs, &path, &mut |piece| {
+        hasher.update(piece);
+        each(piece)
+    })?;
+    if bytes != file.bytes {
+        return Err(damaged(
+            &path,
+            bytes.min(file.bytes),
+            format!("{} bytes", file.bytes),
+            format!("{bytes} bytes"),
+        ));
+    }
+    let found = hasher.finish();
+    if found != file.hash {
+        return Err(damaged(&path, 0, format!("the hash {:032x}", file.hash), format!("{found:032x}")));
+    }
+    Ok(())
 }

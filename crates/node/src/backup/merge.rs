@@ -2,12 +2,12 @@
 //! copied into the new one.
 
 use super::copy::{Filling, Selection};
-use super::folder::Progress;
-use super::page::Page;
+use super::damage::Damage;
+use super::extract::Source;
 use super::parts::{NodePart, Parts};
-use super::restore::{open_store, verify_file};
+use super::restore::open_store;
 use kvorum_catalog::clock::HybridClock;
-use kvorum_catalog::files::{copy, create_durably, join, parent_of, remove_all, sync_tree};
+use kvorum_catalog::files::{parent_of, remove_all};
 use kvorum_catalog::functions::Libraries;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace_row::Row;
@@ -15,18 +15,10 @@ use kvorum_catalog::system::System;
 use kvorum_catalog::users::Users;
 use kvorum_catalog::{Error, Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Direction, Store, Tree, View};
-use kvorum_execute::{NodeParts, tree_settings};
+use kvorum_execute::tree_settings;
 use kvorum_leaderless::is_shadow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
-/// The backup to merge.
-pub(super) struct Source<'s> {
-    pub(super) parts: &'s NodeParts,
-    pub(super) page: &'s Page,
-    /// The directory with the backup's files.
-    pub(super) files: &'s Path,
-}
 
 /// Merges the backups of a cluster's nodes into a new store in `dir`, which has no store id yet. Needs
 /// additional disk space for one node's files. Blocks.
@@ -34,21 +26,25 @@ pub(super) fn merge(
     from: &Source<'_>,
     given: &Parts,
     dir: &Path,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<()> {
+    advance: &mut dyn FnMut(u64),
+) -> Result<Damage> {
     let mut target = MergeTarget { filling: Filling::open(from.parts, dir)?, newest_stamp: 0 };
     let namespaces = target.make_trees(given)?;
-    let mut done = Progress { bytes: 0, of_bytes: from.page.bytes() };
-    progress(done);
+
+    let mut damage = Damage::default();
     let work = parent_of(dir).join("part");
     for (number, node) in given.nodes.iter().enumerate() {
-        extract_node_files(from, number, &work, &mut |bytes| {
-            done.bytes += bytes;
-            progress(done);
-        })?;
-        target.read(&open_store(from.parts, &work)?, node, &namespaces)?;
+        let affected = from.extract(&format!("{number}/"), &work, &mut damage, advance)?;
+        if affected.is_some() {
+            target.read(&open_store(from.parts, &work)?, node, &namespaces)?;
+        }
         remove_all(&*from.parts.storage.fs, &work)?;
+
+        let lost =
+            node.trees.iter().filter(|tree| affected.as_ref().is_none_or(|names| names.contains(&tree.tree)));
+        damage.shards.extend(lost.map(|tree| tree.shard));
     }
+
     let MergeTarget { mut filling, newest_stamp } = target;
     let (system, _) = System::open(&filling.store)?;
     let bound = HybridClock::bound_above(newest_stamp);
@@ -65,28 +61,8 @@ pub(super) fn merge(
     system.put_version(&mut filling.batch, given.version);
     filling.write()?;
     system.describe(&filling.store, from.page.epoch, bound, &given.namespaces, &functions, &users)?;
-    filling.close()
-}
-
-/// Verifies one node's files against the backup manifest and lays them out as a store. Immutable files are
-/// hard-linked if the file system allows it.
-fn extract_node_files(from: &Source<'_>, number: usize, to: &Path, more: &mut dyn FnMut(u64)) -> Result<()> {
-    let fs = &*from.parts.storage.fs;
-    let prefix = format!("{number}/");
-    for file in &from.page.files {
-        let Some(name) = file.name.strip_prefix(&prefix) else { continue };
-        let path = join(to, name);
-        create_durably(fs, &parent_of(&path))?;
-        verify_file(fs, from.files, file, &mut |piece| {
-            more(piece.len() as u64);
-            Ok(())
-        })?;
-        let original = join(from.files, &file.name);
-        if !name.contains('/') || fs.hard_link(&original, &path).is_err() {
-            copy(fs, &original, &path)?;
-        }
-    }
-    sync_tree(fs, to)
+    filling.close()?;
+    Ok(damage)
 }
 
 struct MergeTarget {

@@ -11,11 +11,14 @@
 
 mod checkpoint;
 mod copy;
+mod damage;
+mod extract;
 mod folder;
 pub(crate) mod gather;
 mod heartbeats;
 mod merge;
 mod moment;
+mod options;
 mod page;
 mod part;
 mod parts;
@@ -30,16 +33,16 @@ mod stream_slot;
 pub use folder::Progress;
 pub(crate) use folder::refuse_backup;
 pub use kvorum_catalog::files::Hasher;
-pub use moment::RestorePoint;
+pub use options::{OnDamage, RequestedRestore, RestoreOptions};
 pub use page::{BackupFile, Page};
 pub(crate) use part::answer;
 pub use parts::{NodePart, Parts};
-pub use receive::{Held, held, receive, restore_fetched, restore_stream};
+pub use receive::{FileSource, Held, held, receive, restore_fetched, restore_stream};
 pub use restore::{
     Restored, assign_new_identity, awaits_restore, create_store, inspect, is_backup, is_unused,
     refuse_unfinished, restore,
 };
-pub use saves::SaveStats;
 pub(crate) use saves::{CHECKPOINTS, CheckpointTracker};
+pub use saves::{SaveStats, Verification};
 pub use stream::Backup;
 pub(crate) use stream_slot::Participation;

@@ -1,24 +1,16 @@
 //! Turns a restored store back to a moment within its histories.
 
 use super::copy::{Filling, Selection};
+use super::damage::namespace_name;
+use super::options::RestoreOptions;
 use kvorum_catalog::keys::{KeyKind, shard_of_tree};
-use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::system::System;
-use kvorum_catalog::{Error, NamespaceId, Result};
+use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::{Direction, Tree, View};
 use kvorum_execute::NodeParts;
 use kvorum_history::{ShardHistory, Stamp, Window, time_text};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-
-/// The moment to which a restore goes back.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RestorePoint {
-    /// The time in Unix milliseconds.
-    pub time_ms: u64,
-    /// The only namespace that matters, if there is one.
-    pub namespace: Option<String>,
-}
 
 /// Removes the later changes from the closed store in `dir`, whose backup was taken at `taken_ms`. Returns the
 /// namespaces that have no history for that moment.
@@ -26,15 +18,17 @@ pub(super) fn go_back(
     parts: &NodeParts,
     dir: &Path,
     taken_ms: u64,
-    point: &RestorePoint,
+    time_ms: u64,
+    options: &RestoreOptions,
+    damaged: &BTreeSet<ShardId>,
 ) -> Result<Vec<String>> {
-    if point.time_ms > taken_ms {
+    if time_ms > taken_ms {
         return Err(Error::Invalid(format!("the backup ends earlier, at {}", time_text(taken_ms))));
     }
     let mut filling = Filling::open(parts, dir)?;
-    let (stamp, mut unchanged) = (Stamp::last_of(point.time_ms), Vec::new());
-    let mut namespaces = trees_by_namespace(&filling)?;
-    namespaces.retain(|name, _| point.namespace.as_ref().is_none_or(|wanted| wanted == name));
+    let (stamp, mut unchanged) = (Stamp::last_of(time_ms), Vec::new());
+    let mut namespaces = trees_by_namespace(&filling, damaged)?;
+    namespaces.retain(|name, _| options.is_wanted(name));
     let mut has_history = false;
     for (name, trees) in namespaces {
         let windows = trees
@@ -69,7 +63,8 @@ pub(super) fn go_back(
     Ok(unchanged)
 }
 
-fn trees_by_namespace(filling: &Filling) -> Result<BTreeMap<String, Vec<Tree>>> {
+/// Leaves out the `damaged` shards that have lost their history, so that the others can still go back.
+fn trees_by_namespace(filling: &Filling, damaged: &BTreeSet<ShardId>) -> Result<BTreeMap<String, Vec<Tree>>> {
     let (system, found) = System::open(&filling.store)?;
     if system.is_replicated()? {
         return Err(Error::Invalid(
@@ -79,13 +74,11 @@ fn trees_by_namespace(filling: &Filling) -> Result<BTreeMap<String, Vec<Tree>>> 
     let (rows, mut all) = (found.namespaces, BTreeMap::<_, Vec<_>>::new());
     for tree in filling.store.tree_names() {
         let Some(shard) = shard_of_tree(&tree) else { continue };
-        let name = match rows.get(&shard.namespace) {
-            Some(Row::Kept { name, .. }) => name.clone(),
-            Some(_) => continue,
-            None if shard.namespace == NamespaceId::ENTITY.id() => "entity".to_owned(),
-            None => shard.namespace.to_string(),
-        };
-        all.entry(name).or_default().extend(filling.store.find_tree(&tree));
+        let Some(name) = namespace_name(&rows, shard.namespace) else { continue };
+        let Some(tree) = filling.store.find_tree(&tree) else { continue };
+        if !damaged.contains(&shard) || Window::read(&tree, &View::newest())?.is_some() {
+            all.entry(name).or_default().push(tree);
+        }
     }
     Ok(all)
 }

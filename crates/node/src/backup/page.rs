@@ -19,6 +19,7 @@
 //! that file, so the stream omits its contents.
 
 use super::parts::Parts;
+use kvorum_catalog::Error;
 use kvorum_catalog::files::Hasher;
 use std::io::{self, BufRead, Read as _};
 
@@ -80,6 +81,17 @@ impl Page {
     /// Returns descriptions of the data that a partial backup lacks, or nothing for a complete backup.
     pub fn missing(&self) -> &[String] {
         self.parts.as_ref().map_or(&[], |parts| &parts.missing)
+    }
+
+    /// Fails for a partial backup that has reached no data at all.
+    pub fn require_data(&self) -> kvorum_catalog::Result<()> {
+        let has_tables = self.files.iter().any(|file| file.name.contains("tables/"));
+        match self.missing().first() {
+            Some(example) if !has_tables => {
+                Err(Error::NotNow(format!("the backup has no data at all: for example, it lacks {example}")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the total size of the files that are sent in a backup stream, which omits those that the

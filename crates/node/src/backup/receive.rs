@@ -4,15 +4,15 @@
 //! The new backup is assembled in a sibling directory, with hard links to the existing files, and is moved in
 //! under a unique name. Finally the new backup manifest atomically replaces the old one.
 
-use super::folder::{PAGE, Progress, files_dir, write_page};
-use super::merge::{Source, merge};
-use super::moment::RestorePoint;
+use super::damage::{Damage, refusal};
+use super::extract::Source;
+use super::folder::{PAGE, Progress, files_dir, verify_file, write_page};
+use super::options::RestoreOptions;
 use super::page::{BackupFile, FILES, Page};
-use super::restore::{DOWNLOADS, verify_file};
-use super::restore::{Restored, ensure_empty, is_backup, read_page, restore_with};
+use super::restore::{DOWNLOADS, Restored, build, ensure_empty, is_backup, read_page, restore_with};
 use kvorum_catalog::files::{
-    Hasher, Output, PIECE_BYTES, copy, create_durably, failed, join, list, parent_of, remove_quietly,
-    sync_tree,
+    Hasher, Output, PIECE_BYTES, copy, create_durably, failed, hash_file, join, list, parent_of,
+    remove_quietly, sync_tree,
 };
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::fs::Fs;
@@ -37,6 +37,14 @@ impl Held {
     /// Returns the hashes for [`Node::backup_without`](crate::Node::backup_without) as text, one per line.
     pub fn text(&self) -> String {
         Held::text_of(self.files.iter().map(|(hash, (_, bytes))| (*bytes, *hash)).collect())
+    }
+
+    /// Reads all files, and forgets those that are damaged, so that they are transferred again. Returns their number.
+    pub fn forget_damaged(&mut self, fs: &dyn Fs) -> usize {
+        let before = self.files.len();
+        self.files
+            .retain(|hash, (path, bytes)| hash_file(fs, path).is_ok_and(|found| found == (*bytes, *hash)));
+        before - self.files.len()
     }
 
     /// Like [`Held::text`], for files that are stored elsewhere and are given by length and hash.
@@ -89,7 +97,7 @@ pub fn receive(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Page> {
     let unfinished = unfinished_name(fs, target)?;
-    let received = receive_into(fs, stream, &unfinished, held, progress).and_then(|page| {
+    let received = receive_into(fs, stream, &unfinished, held, &Err, progress).and_then(|page| {
         match held.store_id {
             Some(_) => replace_earlier_backup(fs, &unfinished, target, &page)?,
             None => {
@@ -115,48 +123,97 @@ pub fn restore_stream(
     parts: &NodeParts,
     stream: &mut dyn Read,
     data: &Path,
-    point: Option<&RestorePoint>,
+    options: &RestoreOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored> {
-    restore_with(parts, data, point, |copy| receive_store(parts, stream, &Held::default(), copy, progress))
+    restore_with(parts, data, options, |copy| {
+        receive_store(parts, stream, &Held::default(), copy, options, progress)
+    })
 }
 
-/// Like [`restore_stream`], but gets each file from `fetch`, by its position in `page`. The files stay in `data` if the
-/// restore fails or is killed, and the next one fetches only the others. Blocks.
-pub fn restore_fetched<R: Read>(
+/// The files of a backup that is stored elsewhere. Each is identified by its position in the manifest.
+pub trait FileSource {
+    /// Returns the contents of a file, which the caller verifies.
+    fn open(&self, position: usize) -> Result<Box<dyn Read + '_>, String>;
+
+    /// Returns whether the last error concerns the whole source, and so says nothing about the state of the file.
+    fn has_failed(&self) -> bool;
+
+    /// Returns the place at which a file is stored.
+    fn place(&self, position: usize) -> String;
+}
+
+/// Like [`restore_stream`], but gets each file from `source`. The files stay in `data` if the restore fails or is
+/// killed, and the next one fetches only the others. Blocks.
+pub fn restore_fetched(
     parts: &NodeParts,
     page: &Page,
-    fetch: impl Fn(usize) -> Result<R, String>,
+    source: &dyn FileSource,
     data: &Path,
-    point: Option<&RestorePoint>,
+    options: &RestoreOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored> {
     let fs = &*parts.storage.fs;
-    restore_with(parts, data, point, |copy| {
-        let (downloads, mut held, mut page) = (copy.with_file_name(DOWNLOADS), Held::default(), page.clone());
-        let mut done = Progress { bytes: 0, of_bytes: page.bytes() };
-        let mut advance = |bytes| {
-            done.bytes += bytes;
-            progress(done);
-        };
-        create_durably(fs, &downloads)?;
-        for (position, file) in page.files.iter_mut().enumerate() {
-            let download = BackupFile { name: format!("{:032x}", file.hash), ..file.clone() };
-            let path = downloads.join(&download.name);
-            if verify_file(fs, &downloads, &download, &mut |_| Ok(())).is_ok() {
-                advance(file.bytes);
-            } else {
-                // The file is usually missing. If it cannot be removed, its creation fails.
-                _ = fs.remove(&path);
-                let mut input =
-                    BufReader::with_capacity(PIECE_BYTES, fetch(position).map_err(Error::Storage)?);
-                receive_file(fs, &mut input, &downloads, &download, &mut advance)?;
-            }
-            held.files.insert(file.hash, (path, file.bytes));
-            file.held = true;
-        }
-        receive_store(parts, &mut page.text().as_bytes(), &held, copy, progress)
+    restore_with(parts, data, options, |copy| {
+        let downloads = copy.with_file_name(DOWNLOADS);
+        let held = download(fs, page, source, &downloads, options, progress)?;
+
+        let mut page = page.clone();
+        page.files.iter_mut().for_each(|file| file.held = true);
+        receive_store(parts, &mut page.text().as_bytes(), &held, copy, options, progress)
     })
+}
+
+/// Fetches the files that `downloads` lacks.
+fn download(
+    fs: &dyn Fs,
+    page: &Page,
+    source: &dyn FileSource,
+    downloads: &Path,
+    options: &RestoreOptions,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Held> {
+    let mut held = Held::default();
+    let mut advance = Progress::counter(page.bytes(), progress);
+    create_durably(fs, downloads)?;
+
+    for (position, file) in page.files.iter().enumerate() {
+        let stored = BackupFile { name: format!("{:032x}", file.hash), ..file.clone() };
+        let path = downloads.join(&stored.name);
+        held.files.insert(file.hash, (path.clone(), file.bytes));
+        if verify_file(fs, downloads, &stored, &mut |_| Ok(())).is_ok() {
+            advance(file.bytes);
+            continue;
+        }
+
+        // The file is usually missing. If it cannot be removed, its creation fails.
+        _ = fs.remove(&path);
+        let received = match source.open(position) {
+            Ok(input) => receive_file(
+                fs,
+                &mut BufReader::with_capacity(PIECE_BYTES, input),
+                &path,
+                file,
+                &mut advance,
+            )?,
+            Err(reason) => {
+                Output::create(fs, &path)?.finish()?;
+                Err(Error::Storage(reason))
+            }
+        };
+
+        match received {
+            Err(error) if source.has_failed() => return Err(error),
+            Err(error) if !options.reads_past_damage() => {
+                return Err(refusal(&format_args!(
+                    "{} is damaged or missing: {error}",
+                    source.place(position)
+                )));
+            }
+            _ => {}
+        }
+    }
+    Ok(held)
 }
 
 /// Creates the store of a backup stream in `copy`.
@@ -165,17 +222,25 @@ fn receive_store(
     stream: &mut dyn Read,
     held: &Held,
     copy: &Path,
+    options: &RestoreOptions,
     progress: &mut dyn FnMut(Progress),
-) -> Result<Page> {
-    let (fs, received) = (&*parts.storage.fs, copy.with_file_name("received"));
-    let page = receive_into(fs, stream, &received, held, progress)?;
+) -> Result<(Page, Damage)> {
+    let fs = &*parts.storage.fs;
+    let received = copy.with_file_name("received");
+    // A defect that is passed over here is found again when the files are verified.
+    let on_defect = |defect| if options.reads_past_damage() { Ok(()) } else { Err(refusal(&defect)) };
+    let page = receive_into(fs, stream, &received, held, &on_defect, progress)?;
+
     let files = received.join(FILES);
-    match &page.parts {
-        Some(given) => merge(&Source { parts, page: &page, files: &files }, given, copy, progress)?,
-        None => fs.rename(&files, copy).map_err(|error| failed("rename", &files, error))?,
-    }
+    let damage = if page.parts.is_none() && !options.reads_past_damage() {
+        fs.rename(&files, copy).map_err(|error| failed("rename", &files, error))?;
+        Damage::default()
+    } else {
+        build(&Source { parts, page: &page, files: &files, options, may_link: true }, copy, progress)?
+    };
+
     remove_quietly(fs, &received);
-    Ok(page)
+    Ok((page, damage))
 }
 
 /// Moves a backup into the directory of an earlier one, which stays intact until the new one is complete.
@@ -205,11 +270,13 @@ fn unfinished_name(fs: &dyn Fs, target: &Path) -> Result<PathBuf> {
     Ok(parent_of(target).join(name))
 }
 
+/// Writes a stream into `dir`. If a file is damaged or incomplete, `on_defect` decides whether to go on.
 fn receive_into(
     fs: &dyn Fs,
     stream: &mut dyn Read,
     dir: &Path,
     held: &Held,
+    on_defect: &dyn Fn(Error) -> Result<()>,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Page> {
     let mut stream = BufReader::with_capacity(PIECE_BYTES, stream);
@@ -223,22 +290,23 @@ fn receive_into(
     let root = dir.join(FILES);
     create_durably(fs, dir)?;
     fs.create_dir_all(&root).map_err(|error| failed("create", &root, error))?;
-    let mut done = Progress { bytes: 0, of_bytes: page.sent_bytes() };
-    progress(done);
+
+    let mut advance = Progress::counter(page.sent_bytes(), progress);
     for file in &mut page.files {
         if std::mem::take(&mut file.held) {
             link_file(fs, held, &root, file)?;
             continue;
         }
-        receive_file(fs, &mut stream, &root, file, &mut |bytes| {
-            done.bytes += bytes;
-            progress(done);
-        })?;
+        receive_file(fs, &mut stream, &join(&root, &file.name), file, &mut advance)?.or_else(on_defect)?;
     }
-    let rest = stream.fill_buf().map_err(|error| broken("its end", &error))?;
-    if !rest.is_empty() {
-        return Err(Error::Storage("the transfer failed: unexpected data after the last file".to_owned()));
+    match stream.fill_buf() {
+        Ok([]) => {}
+        Ok(_) => {
+            on_defect(Error::Storage("the transfer failed: unexpected data after the last file".to_owned()))?;
+        }
+        Err(error) => on_defect(broken("its end", &error))?,
     }
+
     sync_tree(fs, &root)?;
     // Write the manifest last, because it marks the directory as a backup.
     write_page(fs, dir, &page)?;
@@ -264,39 +332,52 @@ fn link_file(fs: &dyn Fs, held: &Held, root: &Path, file: &BackupFile) -> Result
     Ok(())
 }
 
+/// Writes as much of a file to `path` as arrives. The outer error is one of writing, and the inner one a defect of the input.
 fn receive_file(
     fs: &dyn Fs,
     stream: &mut impl BufRead,
-    root: &Path,
+    path: &Path,
     file: &BackupFile,
-    more: &mut dyn FnMut(u64),
-) -> Result<()> {
-    let path = join(root, &file.name);
-    let (mut output, mut hasher) = (Output::create(fs, &path)?, Hasher::new());
+    advance: &mut dyn FnMut(u64),
+) -> Result<Result<()>> {
+    let mut output = Output::create(fs, path)?;
+    let mut hasher = Hasher::new();
     let mut rest = file.bytes;
+
     while rest > 0 {
-        let what = || format!("{}, at byte {} of {}", file.name, file.bytes - rest, file.bytes);
-        let buffer = stream.fill_buf().map_err(|error| broken(&what(), &error))?;
-        if buffer.is_empty() {
-            return Err(broken(&what(), &io::ErrorKind::UnexpectedEof.into()));
-        }
+        let buffer = match stream.fill_buf() {
+            Ok([]) => Err(io::ErrorKind::UnexpectedEof.into()),
+            filled => filled,
+        };
+        let buffer = match buffer {
+            Ok(buffer) => buffer,
+            Err(error) => {
+                output.finish()?;
+                let place = format!("{}, at byte {} of {}", file.name, file.bytes - rest, file.bytes);
+                return Ok(Err(broken(&place, &error)));
+            }
+        };
+
         let piece = buffer.get(..usize::try_from(rest).unwrap_or(usize::MAX)).unwrap_or(buffer);
         output.write(piece)?;
         hasher.update(piece);
+
         let taken = piece.len();
         rest -= taken as u64;
         stream.consume(taken);
-        more(taken as u64);
+        advance(taken as u64);
     }
-    if hasher.finish() != file.hash {
-        return Err(Error::Storage(format!(
-            "{} arrived with the hash {:032x} instead of {:032x}: the transfer failed, or the file is damaged at its source (run kvorum check)",
-            file.name,
-            hasher.finish(),
-            file.hash
-        )));
+    output.finish()?;
+
+    if hasher.finish() == file.hash {
+        return Ok(Ok(()));
     }
-    output.finish()
+    Ok(Err(Error::Storage(format!(
+        "{} arrived with the hash {:032x} instead of {:032x}: the transfer failed, or the file is damaged at its source (run kvorum check)",
+        file.name,
+        hasher.finish(),
+        file.hash
+    ))))
 }
 
 fn broken(at: &str, error: &io::Error) -> Error {

@@ -1,22 +1,23 @@
 //! Restores a backup as a new store, which gets its own id and a much higher epoch.
 
-use super::folder::{PAGE, Progress, files_dir};
-use super::merge::{Source, merge};
-use super::moment::{RestorePoint, go_back};
+use super::damage::Damage;
+use super::extract::Source;
+use super::folder::{PAGE, Progress, files_dir, verify_file};
+use super::merge::merge;
+use super::moment::go_back;
+use super::options::{OnDamage, RestoreOptions};
 use super::page::{BackupFile, Page};
-use kvorum_catalog::files::{
-    Hasher, Output, create_durably, damaged, failed, join, list, read_pieces, remove_all, remove_quietly,
-    sync_tree,
-};
+use kvorum_catalog::files::{create_durably, damaged, failed, list, remove_all, remove_quietly, sync_tree};
 use kvorum_catalog::keys::{shard_of_tree, store_settings};
 use kvorum_catalog::op_id::op_id;
 use kvorum_catalog::system::System;
-use kvorum_catalog::{Error, Result};
+use kvorum_catalog::{Error, Result, ShardId};
 use kvorum_engine::fs::{File, Fs};
 use kvorum_engine::{Attributes, Batch, Durability, Store, View};
 use kvorum_execute::NodeParts;
 use kvorum_history::Window;
 use kvorum_replica::promised_epoch;
+use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -48,6 +49,10 @@ pub struct Restored {
     pub is_part: bool,
     /// After a restore to a moment, the namespaces that are in a later state.
     pub without_history: Option<Vec<String>>,
+    /// The files of the backup that are damaged or missing.
+    pub damaged_files: Vec<BackupFile>,
+    /// Descriptions of the wanted data that those files have a part of.
+    pub losses: Vec<String>,
 }
 
 /// Creates a store in `data` from the backup in `source`. `data` must be missing, empty, or hold an
@@ -57,19 +62,27 @@ pub fn restore(
     parts: &NodeParts,
     source: &Path,
     data: &Path,
-    point: Option<&RestorePoint>,
+    options: &RestoreOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored> {
     let fs = &*parts.storage.fs;
     let page = read_page(fs, source)?;
     let files = files_dir(fs, source, &page)?;
-    restore_with(parts, data, point, |copy| {
-        match &page.parts {
-            Some(given) => merge(&Source { parts, page: &page, files: &files }, given, copy, progress)?,
-            None => copy_whole(fs, &page, &files, copy, progress)?,
-        }
-        Ok(page)
+    restore_with(parts, data, options, |copy| {
+        // The files of a cluster are only read, but those of a single store become the new one.
+        let source = Source { parts, page: &page, files: &files, options, may_link: page.parts.is_some() };
+        let damage = build(&source, copy, progress)?;
+        Ok((page, damage))
     })
+}
+
+/// Creates the store of a backup in `copy`.
+pub(super) fn build(source: &Source<'_>, copy: &Path, progress: &mut dyn FnMut(Progress)) -> Result<Damage> {
+    let mut advance = Progress::counter(source.page.bytes(), progress);
+    match &source.page.parts {
+        Some(given) => merge(source, given, copy, &mut advance),
+        None => source.extract_whole(copy, &mut advance),
+    }
 }
 
 /// Runs a restore in which `make_copy` creates the store in the given directory, and returns the backup's
@@ -77,8 +90,8 @@ pub fn restore(
 pub(super) fn restore_with(
     parts: &NodeParts,
     data: &Path,
-    point: Option<&RestorePoint>,
-    make_copy: impl FnOnce(&Path) -> Result<Page>,
+    options: &RestoreOptions,
+    make_copy: impl FnOnce(&Path) -> Result<(Page, Damage)>,
 ) -> Result<Restored> {
     let fs = &*parts.storage.fs;
     let was_there = fs.exists(data).map_err(|error| failed("look for", data, error))?;
@@ -93,13 +106,24 @@ pub(super) fn restore_with(
     if !list(fs, data)?.iter().all(|entry| entry.is_dir && is_harmless(&entry.name)) {
         ensure_empty(fs, data)?;
     }
-    let mut without_history = None;
+
     let restored = fill(parts, data, |copy| {
-        let page = make_copy(copy)?;
-        if let Some(point) = point {
-            without_history = Some(go_back(parts, copy, page.taken_ms, point)?);
+        let (page, damage) = make_copy(copy)?;
+        let is_data = |file: &&BackupFile| file.name.contains("tables/");
+        let mut tables = page.files.iter().filter(is_data).peekable();
+        if options.on_damage == OnDamage::Omit
+            && tables.peek().is_some()
+            && tables.all(|file| damage.files.contains(file))
+        {
+            return Err(Error::Storage(
+                "no table of the backup is intact: restore another backup".to_owned(),
+            ));
         }
-        Ok(page)
+
+        let losses = describe_losses(parts, copy, &damage, options)?;
+        let turn_back = |time_ms| go_back(parts, copy, page.taken_ms, time_ms, options, &damage.shards);
+        let without_history = options.time_ms.map(turn_back).transpose()?;
+        Ok(((page, damage.files, losses, without_history), damage.shards))
     });
     if restored.is_err() && is_unfinished(fs, data)? {
         if let Err(error) = remove_unfinished(fs, data) {
@@ -110,14 +134,34 @@ pub(super) fn restore_with(
             let _ = fs.remove_dir(data);
         }
     }
-    let (page, NewIdentity { epoch, was_member }) = restored?;
+
+    let ((page, damaged_files, losses, without_history), NewIdentity { epoch, was_member }) = restored?;
     Ok(Restored {
         page,
         store_id: id_text(&parts.seed.to_le_bytes()),
         epoch,
         is_part: was_member,
         without_history,
+        damaged_files,
+        losses,
     })
+}
+
+/// See [`Damage::losses`]. The names of the namespaces are those in `copy`.
+fn describe_losses(
+    parts: &NodeParts,
+    copy: &Path,
+    damage: &Damage,
+    options: &RestoreOptions,
+) -> Result<Vec<String>> {
+    if damage.files.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let store = open_store(parts, copy)?;
+    let (_, found) = System::open(&store)?;
+    store.close()?;
+    damage.losses(&found.namespaces, options)
 }
 
 /// Returns whether a directory has no part of a store, except what an interrupted restore has left.
@@ -135,7 +179,7 @@ pub fn create_store(parts: &NodeParts, data: &Path, make: impl FnOnce(&Path) -> 
     }
     remove_unfinished(fs, data)?;
 
-    let created = fill(parts, data, make);
+    let created = fill(parts, data, |copy| make(copy).map(|()| ((), BTreeSet::new())));
     if created.is_err() && is_unfinished(fs, data)? {
         remove_unfinished(fs, data)?;
     }
@@ -205,44 +249,22 @@ fn remove_unfinished(fs: &dyn Fs, data: &Path) -> Result<()> {
     others.into_iter().try_for_each(|entry| remove_all(fs, &work.join(entry.name)))
 }
 
+/// Moves the store that `make_copy` creates into `data`. That function also returns the shards that lack some of their data.
 fn fill<T>(
     parts: &NodeParts,
     data: &Path,
-    make_copy: impl FnOnce(&Path) -> Result<T>,
+    make_copy: impl FnOnce(&Path) -> Result<(T, BTreeSet<ShardId>)>,
 ) -> Result<(T, NewIdentity)> {
     let fs = &*parts.storage.fs;
     let work = data.join(WORK);
     create_durably(fs, &work)?;
     let (copy, store) = (work.join("copy"), work.join("store"));
-    let made = make_copy(&copy)?;
-    let new = copy_with_new_identity(parts, &copy, &store)?;
+    let (made, incomplete) = make_copy(&copy)?;
+    let new = copy_with_new_identity(parts, &copy, &store, &incomplete)?;
     sync_tree(fs, &work)?;
     move_up(fs, &store, data)?;
     remove_quietly(fs, &work);
     Ok((made, new))
-}
-
-/// Copies the files of a single store's backup and verifies their hashes.
-fn copy_whole(
-    fs: &dyn Fs,
-    page: &Page,
-    files: &Path,
-    copy: &Path,
-    progress: &mut dyn FnMut(Progress),
-) -> Result<()> {
-    let mut done = Progress { bytes: 0, of_bytes: page.bytes() };
-    progress(done);
-    for file in &page.files {
-        let path = join(copy, &file.name);
-        let mut output = Output::create(fs, &path)?;
-        verify_file(fs, files, file, &mut |piece| {
-            done.bytes += piece.len() as u64;
-            progress(done);
-            output.write(piece)
-        })?;
-        output.finish()?;
-    }
-    sync_tree(fs, copy)
 }
 
 pub(super) fn id_text(id: &[u8; 16]) -> String {
@@ -258,14 +280,17 @@ struct NewIdentity {
 
 /// Gives the store in `copy` a new id and epoch, and writes a checkpoint of it to `target`. A checkpoint has
 /// no log, so its first start can put the log wherever its settings say.
-fn copy_with_new_identity(parts: &NodeParts, copy: &Path, target: &Path) -> Result<NewIdentity> {
+fn copy_with_new_identity(
+    parts: &NodeParts,
+    copy: &Path,
+    target: &Path,
+    incomplete: &BTreeSet<ShardId>,
+) -> Result<NewIdentity> {
     let store = open_store(parts, copy)?;
     let (system, _) = System::open(&store)?;
     let was_member = system.is_replicated()?;
     let epoch = system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
-    if was_member {
-        end_histories(&store, epoch)?;
-    }
+    end_histories(&store, epoch, |shard| was_member || incomplete.contains(&shard))?;
     store.checkpoint(target)?;
     store.close()?;
     Ok(NewIdentity { epoch, was_member })
@@ -276,16 +301,17 @@ fn copy_with_new_identity(parts: &NodeParts, copy: &Path, target: &Path) -> Resu
 pub fn assign_new_identity(parts: &NodeParts, dir: &Path) -> Result<String> {
     let store = open_store(parts, dir)?;
     let (system, _) = System::open(&store)?;
-    end_histories(&store, system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?)?;
+    let epoch = system.make_independent(&store, parts.seed.to_le_bytes(), promised_epoch)?;
+    end_histories(&store, epoch, |_| true)?;
     store.flush()?;
     store.close()?;
     Ok(id_text(&parts.seed.to_le_bytes()))
 }
 
-/// Ends the histories of a store that may lack the versions that they describe. `epoch` is its new one.
-fn end_histories(store: &Store, epoch: u64) -> Result<()> {
+/// Ends the histories of the shards that may lack the versions that they describe. `epoch` is the new one of the store.
+fn end_histories(store: &Store, epoch: u64, may_be_incomplete: impl Fn(ShardId) -> bool) -> Result<()> {
     let (names, mut batch) = (store.tree_names(), Batch::new());
-    let shards = names.iter().filter(|name| shard_of_tree(name).is_some());
+    let shards = names.iter().filter(|name| shard_of_tree(name).is_some_and(&may_be_incomplete));
     for tree in shards.filter_map(|name| store.find_tree(name)) {
         if Window::read(&tree, &View::newest())?.is_some() {
             batch.delete(&tree, Window::KEY, op_id(epoch, 1), Attributes::default());
@@ -354,35 +380,6 @@ pub(super) fn read_page(fs: &dyn Fs, dir: &Path) -> Result<Page> {
         None => Ok(page),
         Some(_) => Err(damaged(&path, 0, "nothing after the last line", "more bytes")),
     }
-}
-
-/// Reads a file of a backup, passes its contents to `each`, and verifies the length and hash that the
-/// manifest lists. `files` is the directory with the backup's files.
-pub(super) fn verify_file(
-    fs: &dyn Fs,
-    files: &Path,
-    file: &BackupFile,
-    each: &mut dyn FnMut(&[u8]) -> Result<()>,
-) -> Result<()> {
-    let path = join(files, &file.name);
-    let mut hasher = Hasher::new();
-    let bytes = read_pieces(fs, &path, &mut |piece| {
-        hasher.update(piece);
-        each(piece)
-    })?;
-    if bytes != file.bytes {
-        return Err(damaged(
-            &path,
-            bytes.min(file.bytes),
-            format!("{} bytes", file.bytes),
-            format!("{bytes} bytes"),
-        ));
-    }
-    let found = hasher.finish();
-    if found != file.hash {
-        return Err(damaged(&path, 0, format!("the hash {:032x}", file.hash), format!("{found:032x}")));
-    }
-    Ok(())
 }
 
 /// Verifies the files of a backup against its manifest. Returns the manifest and the errors found in the

@@ -28,10 +28,21 @@ pub(crate) struct CheckpointTracker {
     pub(super) streaming: AtomicBool,
     /// The reason why scheduled backups are failing, if they are.
     pub(crate) schedule_problem: Mutex<Option<String>>,
+    /// The result of the last verification of stored objects, if this node runs the schedule.
+    pub(crate) verification: Mutex<Option<Verification>>,
     /// Whether backups are scheduled. A local checkpoint must not hide their failure then.
     pub(super) is_scheduled: AtomicBool,
     streams: AtomicU64,
     state: Mutex<State>,
+}
+
+/// What the schedule knows about the integrity of the backups that it has stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Verification {
+    /// The Unix time in milliseconds since which some stored object has not been read back; `None` if none are read.
+    pub oldest_ms: Option<u64>,
+    /// A description of the backups that have damage which could not be repaired, if there are any.
+    pub damage: Option<String>,
 }
 
 struct State {
@@ -62,6 +73,8 @@ pub struct SaveStats {
     pub saves: u64,
     /// When the last checkpoint or completely sent backup was taken, in Unix milliseconds.
     pub last_success_ms: Option<u64>,
+    /// The time for which some object of the scheduled backups has not been read back, in milliseconds.
+    pub unverified_ms: Option<u64>,
     /// The number of writes since the last checkpoint.
     pub changes: u64,
     /// Whether a backup is being sent.
@@ -107,6 +120,7 @@ impl CheckpointTracker {
             clock,
             streaming,
             schedule_problem: Mutex::default(),
+            verification: Mutex::default(),
             is_scheduled: AtomicBool::default(),
             streams,
             state: Mutex::new(state),
@@ -119,8 +133,10 @@ impl CheckpointTracker {
     }
 
     pub(crate) fn stats(&self, visible: u64) -> SaveStats {
+        let verified_ms = self.verification.lock().as_ref().and_then(|verification| verification.oldest_ms);
         let state = self.state.lock();
         SaveStats {
+            unverified_ms: verified_ms.map(|time_ms| self.clock.unix_ms().saturating_sub(time_ms)),
             running: state.running_since.map(|since| self.clock.monotonic().saturating_sub(since)),
             last_ms: state.last_ms,
             last_took: state.last_took,

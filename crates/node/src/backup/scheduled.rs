@@ -1,6 +1,7 @@
 //! The interface for a scheduler, which takes backups in this process and stores them elsewhere.
 
 use super::restore::id_text;
+use super::saves::Verification;
 use crate::node::Node;
 use kvorum_execute::ReplicationMode;
 
@@ -25,6 +26,11 @@ impl Node {
         if self.inner.saves.stats(0).last_success_ms < Some(taken_ms) {
             self.inner.saves.sent(taken_ms);
         }
+    }
+
+    /// Records what is known about the stored backups, or with `None` that this node is not responsible for them.
+    pub fn set_backup_verification(&self, verification: Option<Verification>) {
+        *self.inner.saves.verification.lock() = verification;
     }
 
     /// Sets the text of the problem `backup_old`, or ends that problem.

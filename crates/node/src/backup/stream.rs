@@ -81,7 +81,7 @@ impl Node {
         held: &HashSet<u128>,
         operation: Arc<Operation>,
     ) -> Result<Option<Backup>> {
-        Ok(self.take_backup(held, false, operation)?.map(|backup| Backup { saves: None, ..backup }))
+        Ok(self.take_backup(held, false, operation)?.map(Backup::into_temporary))
     }
 
     fn take_backup(
@@ -106,6 +106,8 @@ impl Node {
                 (checkpoint(inner, &index.dir, None)?, Source::Own(index))
             }
         };
+        page.require_data()?;
+
         page.files.iter_mut().for_each(|file| file.held = held.contains(&file.hash));
         let head = Some(Bytes::from(page.text()));
         let saves = Some(Arc::clone(&inner.saves));
@@ -134,6 +136,11 @@ impl Node {
 }
 
 impl Backup {
+    /// Keeps the backup from counting as successful when it has been read, because it is not going to be kept.
+    pub fn into_temporary(self) -> Backup {
+        Backup { saves: None, ..self }
+    }
+
     /// Returns the length of the whole stream in bytes.
     pub fn stream_bytes(&self) -> u64 {
         self.page.sent_bytes() + self.head.as_ref().map_or(0, |head| head.len() as u64)

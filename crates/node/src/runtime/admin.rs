@@ -5,7 +5,7 @@ use super::status::state_word;
 use super::{Cluster, NodeStatus};
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
-use kvorum_control::{Change, ControlError, Map, NodeState, Recovery};
+use kvorum_control::{Change, ControlError, Map, NodeState, Recovery, StopDecision};
 use kvorum_sync::StoreId;
 use serde::Serialize;
 use std::sync::Arc;
@@ -145,10 +145,34 @@ impl Nodes {
         if control.map().named(name) != Some(store) {
             obstacles.push("it has just been replaced".to_owned());
         }
-        if obstacles.is_empty() {
-            return Ok(());
+        if obstacles.is_empty() { Ok(()) } else { Err(refusal_to_stop(name, &obstacles)) }
+    }
+
+    /// Like [`Nodes::may_stop`], but also keeps the other nodes from getting the same answer. Returns `false` if the
+    /// cluster version does not allow for that yet.
+    pub(crate) async fn reserve_stop(&self, name: &str) -> Result<bool> {
+        let control = &self.cluster()?.control;
+        let store = store_named(&control.map(), name)?;
+        let decision = control.request_stop(store).await.map_err(control_error)?;
+        if control.map().named(name) != Some(store) {
+            return Err(refusal_to_stop(name, &["it has just been replaced".to_owned()]));
         }
-        Err(Error::NotNow(format!("{name} may not stop now: {}", obstacles.join("; "))))
+
+        match decision {
+            StopDecision::Granted => Ok(true),
+            StopDecision::Unreserved => Ok(false),
+            StopDecision::Refused(obstacles) => Err(refusal_to_stop(name, &obstacles)),
+        }
+    }
+
+    /// Gives back the permission to stop, if this node has it.
+    ///
+    /// # Errors
+    /// As [`Nodes::drain`].
+    pub async fn cancel_stop(&self, name: &str) -> Result<()> {
+        let control = &self.cluster()?.control;
+        let store = store_named(&control.map(), name)?;
+        control.cancel_stop(store).await.map_err(control_error)
     }
 
     /// Describes what [`Nodes::recover`] would do, and changes nothing.
@@ -255,6 +279,10 @@ impl Cluster {
         let node = self.status_of(store);
         node.ok_or_else(|| Error::NoNode(format!("the node `{name}` is gone")))
     }
+}
+
+fn refusal_to_stop(name: &str, obstacles: &[String]) -> Error {
+    Error::NotNow(format!("{name} may not stop now: {}", obstacles.join("; ")))
 }
 
 fn control_error(error: ControlError) -> Error {

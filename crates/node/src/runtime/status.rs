@@ -34,6 +34,9 @@ pub struct ClusterStatus {
     pub clocks_differ: bool,
     /// Whether this node holds committed data that the other nodes have forgotten.
     pub diverged: bool,
+    /// The names of the other reachable nodes that report the same.
+    #[serde(skip)]
+    pub others_diverged: Vec<String>,
     /// Whether this node serves nothing, because another cluster has a node at its name and address.
     pub displaced: bool,
     /// The node of another cluster that expects one of its own at this node's name and address.
@@ -265,6 +268,7 @@ impl Cluster {
             // A leader that has lost its majority still believes that it leads.
             control: control.leader.filter(|_| health.has_majority).map(name),
             diverged: self.control.is_diverged(),
+            others_diverged: self.others_diverged(&control),
             displaced: self.control.is_displaced(),
             claimed_by: self.control.claim().map(|claim| claim.caller),
             catching_up: self.catching_up(),
@@ -324,6 +328,14 @@ impl Cluster {
             node.problems.iter().filter(|_| is_heard).map(with_name).collect::<Vec<_>>()
         };
         self.control.status().nodes.iter().flat_map(of).collect()
+    }
+
+    fn others_diverged(&self, control: &ControlStatus) -> Vec<String> {
+        let others =
+            control.nodes.iter().filter(|(store, _)| **store != self.me && self.transport.is_up(**store));
+        let diverged =
+            others.filter(|(_, node)| node.problems.iter().any(|problem| problem.code == "diverged"));
+        diverged.map(|(_, node)| node.name.clone()).collect()
     }
 
     /// Returns the reachable nodes whose stores accept writes.

@@ -10,7 +10,7 @@ use kvorum_engine::fs::Fs;
 use kvorum_engine::fs::sim::SimFs;
 use kvorum_engine::{Clock, Parts, Store};
 use kvorum_model::Reply;
-use kvorum_node::backup::{self, Held, Page, held, inspect, restore};
+use kvorum_node::backup::{self, Held, Page, RestoreOptions, held, inspect, restore};
 use kvorum_node::{HistoryPoint, NamespaceId, Node, NodeParts, NodeSettings};
 use std::path::Path;
 use std::sync::Arc;
@@ -166,7 +166,14 @@ fn a_restored_store_keeps_its_history_but_refuses_old_cursors() {
     let changes = feed(&node, HistoryPoint::Oldest).unwrap().changes;
     let cursor = node.cursors_of(NamespaceId::ZERO)(feed(&node, HistoryPoint::Now).unwrap().end);
     receive(&fs, &stream(&node), Path::new("/backup")).unwrap();
-    restore(&parts(&clock, &fs), Path::new("/backup"), Path::new("/new"), None, &mut |_| ()).unwrap();
+    restore(
+        &parts(&clock, &fs),
+        Path::new("/backup"),
+        Path::new("/new"),
+        &RestoreOptions::default(),
+        &mut |_| (),
+    )
+    .unwrap();
 
     let restored = try_open(&settings("/new"), &clock, Arc::new(fs)).unwrap();
     let refusal = restored.parse_cursor(NamespaceId::ZERO, cursor.as_bytes()).unwrap_err();
@@ -187,14 +194,23 @@ fn an_interrupted_restore_is_never_served_partially() {
     let mut unfinished = 0;
     at_every_operation(
         &fs,
-        &mut |fs| restore(&parts(&clock, fs), source, Path::new(data), None, &mut |_| ()).is_ok(),
+        &mut |fs| {
+            restore(&parts(&clock, fs), source, Path::new(data), &RestoreOptions::default(), &mut |_| ())
+                .is_ok()
+        },
         &mut |fs, done, at| {
             // A node started on the directory has all keys or none, and none only if the restore can simply
             // be run again.
             let served = has_all_keys(data, &clock, &fs.copy());
             let again = fs.copy();
-            let repeated =
-                restore(&parts(&clock, &again), source, Path::new(data), None, &mut |_| ()).is_ok();
+            let repeated = restore(
+                &parts(&clock, &again),
+                source,
+                Path::new(data),
+                &RestoreOptions::default(),
+                &mut |_| (),
+            )
+            .is_ok();
             match served {
                 Ok(true) => assert!(!repeated, "broken off at {at}: a store was overwritten"),
                 Ok(false) => {
@@ -282,7 +298,8 @@ fn two_restores_of_one_backup_assign_different_versions() {
     let [mut one, mut other] = [1, 2].map(|seed| {
         let data = format!("/restored{seed}");
         let parts = NodeParts { seed, ..parts(&clock, &fs) };
-        restore(&parts, Path::new("/backup"), Path::new(&data), None, &mut |_| ()).unwrap();
+        restore(&parts, Path::new("/backup"), Path::new(&data), &RestoreOptions::default(), &mut |_| ())
+            .unwrap();
         Client::new(&try_open(&settings(&data), &clock, Arc::new(fs.clone())).unwrap())
     });
     one.run("SET key one");

@@ -3,7 +3,7 @@
 use crate::world::{Client, TIMEOUT, World, list, run, text};
 use kvorum_engine::fs::StdFs;
 use kvorum_model::Reply;
-use kvorum_node::backup::{self, receive, restore};
+use kvorum_node::backup::{self, RestoreOptions, receive, restore};
 use kvorum_node::{
     Bootstrap, ClusterSettings, ClusterStatus, Held, NamespaceId, Node, NodeParts, NodeSettings,
     PeerListener, TransactionOutcome, Watched,
@@ -110,7 +110,8 @@ fn a_restored_backup_of_a_member_is_independent_of_its_cluster() {
         }
         let (source, data) = (world.dir.path().join("backup"), world.dir.path().join("restored"));
         receive(&StdFs, &mut &bytes[..], &source, &backup::Held::default(), &mut |_| ()).unwrap();
-        restore(&NodeParts::real().unwrap(), &source, &data, None, &mut |_| ()).unwrap();
+        restore(&NodeParts::real().unwrap(), &source, &data, &RestoreOptions::default(), &mut |_| ())
+            .unwrap();
         // The original node keeps running. The restored node knows nothing of that cluster, and can bootstrap
         // a new one.
         let listener = PeerListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();

@@ -137,10 +137,12 @@ async fn reset_default_user(shared: &Shared) -> Result<(), String> {
 
     let remove = |_: &UserTable| Ok((Rows::from([(Text::of(DEFAULT), None)]), ()));
     change(shared, remove).await.map_err(|error| error.text().to_owned())?;
-    tracing::warn!(
-        event = "default_user_reset",
-        "the user default was reset to full permissions and the password from the settings"
-    );
+    if !shared.settings().serves_temporary_copy {
+        tracing::warn!(
+            event = "default_user_reset",
+            "the user default was reset to full permissions and the password from the settings"
+        );
+    }
     Ok(())
 }
 

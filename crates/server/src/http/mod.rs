@@ -151,7 +151,16 @@ async fn wait_for_users(shared: &Shared, path: &str) -> Result<(), ShortResponse
     let shows_state = probes::PATHS.contains(&path)
         || matches!(path, "/" | "/v1/status" | "/v1/cluster")
         || path.starts_with("/console");
-    if shows_state || shared.acl.trust.wait().await && !shared.acl.is_awaited() {
+
+    // A new node that cannot reach its cluster never gets users, and must still be told that it may stop.
+    let has_no_cluster = !shared.node.started_with_users() && !shared.node.reaches_majority();
+    let asks_to_stop = path.starts_with("/v1/cluster/nodes/")
+        && (path.ends_with("/may-stop") || path.ends_with("/stop-permit"));
+
+    if shows_state
+        || asks_to_stop && has_no_cluster
+        || shared.acl.trust.wait().await && !shared.acl.is_awaited()
+    {
         return Ok(());
     }
     Err(ShortResponse::text(StatusCode::SERVICE_UNAVAILABLE, crate::acl::trust::NO_USERS))

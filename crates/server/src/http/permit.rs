@@ -46,6 +46,7 @@ pub(super) enum Handler {
     RemoveLost,
     Drain,
     MayStop,
+    StopPermit,
     Recover,
     Upgrade,
     Backup,
@@ -204,6 +205,7 @@ impl Caller<'_> {
                 | Handler::Metrics
                 | Handler::Health
                 | Handler::MayStop
+                | Handler::StopPermit
                 | Handler::Recover
         );
         if !is_for_recovery && self.shared.acl.is_stale(self.rights.user()) {
@@ -242,7 +244,7 @@ impl Caller<'_> {
             }
             Handler::Upgrade if method == Method::GET => self.check(zero, &[b"INFO"]),
             Handler::Upgrade => self.check(zero, &[b"NODE", b"REMOVE", b""]),
-            Handler::Drain => self.check(zero, &[b"NODE", b"DRAIN", name(0)]),
+            Handler::Drain | Handler::StopPermit => self.check(zero, &[b"NODE", b"DRAIN", name(0)]),
             // The slow log and the node's log both reveal what a node is doing, so they need the same
             // permission.
             Handler::SlowLog | Handler::Log => self.check(zero, &[b"SLOWLOG", b"GET"]),

@@ -40,6 +40,17 @@ impl Query {
     pub(crate) fn get(&self, name: &str) -> Option<&[u8]> {
         self.0.iter().find(|(own, _)| own == name.as_bytes()).map(|(_, value)| value.as_slice())
     }
+
+    /// Parses a parameter that is `true` or `false`, and false if it is missing.
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, ShortResponse> {
+        match self.get(name) {
+            None | Some(b"false") => Ok(false),
+            Some(b"true") => Ok(true),
+            Some(_) => {
+                Err(ShortResponse::text(StatusCode::BAD_REQUEST, format!("{name} must be true or false")))
+            }
+        }
+    }
 }
 
 /// 400 for an unknown parameter; suggests the most similar known one.

@@ -209,7 +209,7 @@ fn denied_commands_are_denied_on_every_entry_point() {
 }
 
 /// Routes that involve no keys, or report only keys that the user may see.
-const WITHOUT_KEYS: [&str; 27] = [
+const WITHOUT_KEYS: [&str; 28] = [
     "/healthz",
     "/metrics",
     "/readyz",
@@ -220,6 +220,7 @@ const WITHOUT_KEYS: [&str; 27] = [
     "/v1/cluster/nodes/{name}/drain",
     "/v1/cluster/nodes/{name}/force",
     "/v1/cluster/nodes/{name}/may-stop",
+    "/v1/cluster/nodes/{name}/stop-permit",
     "/v1/cluster/recover",
     "/v1/cluster/upgrade",
     "/v1/cluster/verify",

@@ -17,6 +17,7 @@ mod regions_load;
 mod repairs;
 mod reshard;
 mod second_cluster;
+mod stop_requests;
 mod targets;
 mod transfers;
 mod traps;
@@ -156,4 +157,5 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "reshard" Exclusive [], reshard::reshard, "Replaces database 0 by a copy with another number of shards.";
     "failed-replica" Exclusive [OUTAGE, ASSERTION], assertions::failed_replica, "Fails assertions in the replicas of one, most or all nodes.";
     "failed-evaluation" Finale [ASSERTION], assertions::failed_evaluation, "Fails assertions while transactions and scripts are evaluated.";
+    "stop-requests" Structural [OUTAGE], stop_requests::stop_requests, "Requests the permission to stop for several nodes at once, and restarts most of them when they get it.";
 };

@@ -27,6 +27,19 @@ const AWS_ROLE: [&str; 7] = [
     "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
 ];
 
+/// The variables that configure the library's requests to S3.
+const AWS_OPTIONS: [&str; 9] = [
+    "AWS_SERVER_SIDE_ENCRYPTION",
+    "AWS_SSE_KMS_KEY_ID",
+    "AWS_SSE_BUCKET_KEY_ENABLED",
+    "AWS_SSE_CUSTOMER_KEY_BASE64",
+    "AWS_REQUEST_PAYER",
+    "AWS_UNSIGNED_PAYLOAD",
+    "AWS_S3_EXPRESS",
+    "AWS_CONDITIONAL_PUT",
+    "AWS_DISABLE_TAGGING",
+];
+
 /// What backups need of a storage.
 pub(super) trait Storage: ObjectStore + MultipartStore + PaginatedListStore {}
 
@@ -61,22 +74,35 @@ fn s3(settings: &BackupSettings, bucket: &str, connector: Connector) -> Built<Am
         .with_endpoint(&address)
         .with_virtual_hosted_style_request(true)
         .with_disable_bulk_delete(true);
-    // Buckets with Object Lock need this checksum, but not all imitations know it.
-    if address.contains(".amazonaws.com") || variable("AWS_CHECKSUM_ALGORITHM").is_some() {
-        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+
+    // Buckets with Object Lock need a checksum, but not all imitations know it.
+    let algorithm = variable("AWS_CHECKSUM_ALGORITHM");
+    if address.contains(".amazonaws.com") || algorithm.is_some() {
+        let checksum = algorithm.and_then(|name| name.parse().ok());
+        builder = builder.with_checksum_algorithm(checksum.unwrap_or(Checksum::SHA256));
     }
+    builder = with_variables(builder, &AWS_OPTIONS)?;
+
     if !settings.uses_role {
         let keys = S3Keys(settings.credentials_file.clone());
         keys.read()?;
         return Ok(builder.with_credentials(Arc::new(keys)).build()?);
     }
-    for (name, value) in AWS_ROLE.into_iter().filter_map(|name| Some((name, variable(name)?))) {
-        builder = builder.with_config(name.to_ascii_lowercase().parse()?, value);
-    }
+
+    builder = with_variables(builder, &AWS_ROLE)?;
     if let Some(service) = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
         builder = builder.with_metadata_endpoint(service.trim_end_matches('/'));
     }
     Ok(builder.build()?)
+}
+
+fn with_variables(mut builder: AmazonS3Builder, names: &[&str]) -> Built<AmazonS3Builder> {
+    for name in names {
+        if let Some(value) = variable(name) {
+            builder = builder.with_config(name.to_ascii_lowercase().parse()?, value);
+        }
+    }
+    Ok(builder)
 }
 
 /// Returns the region and the URL of a bucket.

@@ -27,6 +27,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How long requests are repeated if the storage has never responded, because its address is then probably wrong.
 const FIRST_CONTACT_WITHIN: Duration = Duration::from_secs(3);
 
+const PROBE_WITHIN: Duration = Duration::from_secs(5);
+
 /// How long a request may fail before that is reported.
 const QUIET_FOR: Duration = Duration::from_secs(10);
 
@@ -134,42 +136,82 @@ impl Client {
         .map(drop)
     }
 
+    /// Writes an object that does not exist yet.
+    pub(super) fn put_new(&self, name: &str, body: &Bytes) -> Result<(), RequestError> {
+        let is_stored = || self.find(name).is_ok_and(|found| found.is_some_and(|object| object.body == body));
+        match self.put(name, &PutMode::Overwrite, body) {
+            // If the response to the first attempt was lost, a bucket that forbids overwriting refuses the second.
+            Err(error) if error.failure.is_final_refusal() && is_stored() => Ok(()),
+            written => written,
+        }
+    }
+
     pub(super) fn delete(&self, name: &str) -> Result<(), RequestError> {
         let deleted = self.send("DELETE", name, async |path| self.storage.delete(path).await);
         deleted.or_else(|error| if error.failure.is_missing() { Ok(()) } else { Err(error) })
     }
 
-    /// Calls `each` with the rest of the name and the size of every object in the directory `start`.
-    pub(super) fn list(&self, start: &str, each: &mut dyn FnMut(&str, u64)) -> Result<(), String> {
-        let (prefix, mut page_token, mut count) = (format!("{}{start}", self.url.prefix), None, 0);
+    /// Calls `each` with the rest of the name and the description of every object in the directory `start`.
+    pub(super) fn list(&self, start: &str, each: &mut dyn FnMut(&str, &ObjectMeta)) -> Result<(), String> {
+        let mut page_token = None;
+        let mut count = 0;
         while count < OBJECTS_MAX {
-            let page = self.send("GET", start, async |_| {
-                let options = PaginatedListOptions {
-                    page_token: page_token.clone(),
-                    ..PaginatedListOptions::default()
-                };
-                self.storage.list_paginated(Some(&prefix), options).await
+            // Empty pages count too, so that the listing ends.
+            count += 1;
+            page_token = self.list_page(start, page_token.as_deref(), &mut |name, object| {
+                count += 1;
+                each(name, object);
             })?;
-            for object in &page.result.objects {
-                match object.location.as_ref().strip_prefix(&prefix) {
-                    Some(name) => each(name, object.size),
-                    // This is a marker for the directory itself.
-                    None if object.location.as_ref() == prefix.trim_end_matches('/') => {}
-                    None => {
-                        return Err(format!(
-                            "the listing of {}/{start} has an object with another prefix",
-                            self.url
-                        ));
-                    }
-                }
-            }
-            count += page.result.objects.len().max(1);
-            page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
                 return Ok(());
             }
         }
         Err(format!("{}/{start} has more than {OBJECTS_MAX} objects: use a new prefix", self.url))
+    }
+
+    /// Like [`Client::list`], for one page of the listing. Returns the token of the next page, if there is one.
+    pub(super) fn list_page(
+        &self,
+        start: &str,
+        page_token: Option<&str>,
+        each: &mut dyn FnMut(&str, &ObjectMeta),
+    ) -> Result<Option<String>, String> {
+        let prefix = format!("{}{start}", self.url.prefix);
+        let page = self.send("GET", start, async |_| {
+            let page_token = page_token.map(str::to_owned);
+            let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+            self.storage.list_paginated(Some(&prefix), options).await
+        })?;
+
+        for object in &page.result.objects {
+            match object.location.as_ref().strip_prefix(&prefix) {
+                Some(name) => each(name, object),
+                // This is a marker for the directory itself.
+                None if object.location.as_ref() == prefix.trim_end_matches('/') => {}
+                None => {
+                    return Err(format!(
+                        "the listing of {}/{start} has an object with another prefix",
+                        self.url
+                    ));
+                }
+            }
+        }
+        Ok(page.page_token.filter(|token| !token.is_empty()))
+    }
+
+    /// Returns whether the storage serves other requests, so that a lasting failure of one concerns its object. A storage
+    /// that has checksums of its own reports damage in this way.
+    pub(super) fn is_available(&self) -> bool {
+        !self.supervisor.is_cancelled()
+            && self.limited_to(PROBE_WITHIN).list_page("backups/", None, &mut |_, _| {}).is_ok()
+    }
+
+    /// Returns the error for a request whose response is of no use.
+    pub(super) fn broken(&self, method: &str, name: &str, reason: &str) -> RequestError {
+        RequestError {
+            request: format!("{method} {}/{name}", self.url),
+            failure: Failure::Broken(reason.to_owned()),
+        }
     }
 
     /// Runs `attempt` with the path of an object until it succeeds, fails for good, or is cancelled.

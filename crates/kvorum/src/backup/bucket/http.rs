@@ -1,15 +1,13 @@
 //! Sends the requests of `object_store` with the HTTP client that the program has anyway, and classifies their failures.
 
+use super::dialect::Dialect;
 use async_trait::async_trait;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use http_body_util::BodyExt as _;
-use md5::{Digest as _, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use ureq::http::{HeaderMap, Method, Request};
@@ -24,6 +22,32 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limits of one attempt, without and with a part of a file.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(75);
 const LONG_TIMEOUT: Duration = Duration::from_secs(200);
+
+/// The error codes after which a request is repeated whatever its status. Most are those that the providers' clients retry.
+const TRANSIENT_CODES: [&str; 22] = [
+    "BadDigest",
+    "BandwidthLimitExceeded",
+    "ConditionalRequestConflict",
+    "ExpiredToken",
+    "IncompleteBody",
+    "InternalError",
+    "LimitExceededException",
+    "OperationAborted",
+    "OperationTimedOut",
+    "PriorRequestNotComplete",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestThrottledException",
+    "RequestTimeout",
+    "RequestTimeoutException",
+    "SlowDown",
+    "ThrottledException",
+    "Throttling",
+    "ThrottlingException",
+    "TokenRefreshRequired",
+    "TooManyRequestsException",
+    "XAmzContentSHA256Mismatch",
+];
 
 /// Why a request has failed. The storage's own message is left out, because it may quote the signed request.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -53,6 +77,9 @@ impl Failure {
             object_store::Error::NotFound { .. } => {
                 Failure::Refused { status: 404, code: "NotFound".to_owned() }
             }
+            object_store::Error::NotImplemented { .. } => {
+                Failure::Refused { status: 501, code: "NotImplemented".to_owned() }
+            }
             error => Failure::Broken(error.to_string().escape_debug().take(300).collect()),
         })
     }
@@ -62,18 +89,16 @@ impl Failure {
         matches!(self, Failure::Refused { status: 404, code } if advice(404, code).is_empty())
     }
 
+    /// Returns whether the storage has refused the request, and would do so again.
+    pub(super) fn is_final_refusal(&self) -> bool {
+        matches!(self, Failure::Refused { .. }) && !self.is_transient()
+    }
+
     pub(super) fn is_transient(&self) -> bool {
-        const CODES: [&str; 6] = [
-            "RequestTimeout",
-            "BadDigest",
-            "XAmzContentSHA256Mismatch",
-            "ConditionalRequestConflict",
-            "ExpiredToken",
-            "TokenRefreshRequired",
-        ];
         match self {
+            Failure::Refused { status: 501 | 505, .. } => false,
             Failure::Refused { status, code } => {
-                matches!(status, 200 | 408 | 429 | 500 | 502..=504) || CODES.contains(&&**code)
+                matches!(status, 200 | 408 | 429 | 500..) || TRANSIENT_CODES.contains(&&**code)
             }
             Failure::Broken(_) => true,
             Failure::Cancelled => false,
@@ -89,6 +114,7 @@ pub(super) struct StorageTime(pub(super) i64);
 pub(super) struct Connector {
     direct: Agent,
     proxied: Agent,
+    dialect: Arc<Mutex<Dialect>>,
 }
 
 impl Connector {
@@ -106,11 +132,36 @@ impl Connector {
             configuration.http_status_as_error(false).max_redirects(0).proxy(proxy).build().into()
         };
         let proxy = proxy.map(Proxy::new).transpose().map_err(|_| "backup_proxy is not valid")?;
-        Ok(Connector { direct: agent(None), proxied: agent(proxy) })
+        Ok(Connector { direct: agent(None), proxied: agent(proxy), dialect: Arc::default() })
     }
 
-    fn exchange(&self, mut request: Request<&[u8]>) -> Result<HttpResponse, Failure> {
-        add_digest(&mut request);
+    /// Sends a request in each dialect until the storage has no objection to its form.
+    fn negotiate(&self, request: &Request<&[u8]>) -> Result<HttpResponse, Failure> {
+        let current = || self.dialect.lock().unwrap_or_else(PoisonError::into_inner);
+        let choices = current().choices(request);
+
+        let mut first_objection = None;
+        for (position, dialect) in choices.into_iter().enumerate() {
+            let mut request = request.clone();
+            dialect.apply(&mut request);
+            match self.exchange(request) {
+                Err(failure @ Failure::Refused { status: 400 | 401 | 403 | 501, .. })
+                    if !failure.is_transient() =>
+                {
+                    first_objection.get_or_insert(failure);
+                }
+                outcome => {
+                    if position > 0 && outcome.is_ok() {
+                        *current() = dialect;
+                    }
+                    return outcome;
+                }
+            }
+        }
+        Err(first_objection.unwrap_or(Failure::Cancelled))
+    }
+
+    fn exchange(&self, request: Request<&[u8]>) -> Result<HttpResponse, Failure> {
         let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let agent = if is_metadata_service(&host) { &self.direct } else { &self.proxied };
         let broken = |error| match error {
@@ -137,19 +188,6 @@ impl Connector {
             head.extensions.insert(time);
         }
         Ok(HttpResponse::from_parts(head, body.into()))
-    }
-}
-
-/// Lets the storage refuse a damaged upload, because some imitations of S3 do not verify the signed hash. Amazon, which
-/// gets a checksum, and Azure would require the header to be signed.
-fn add_digest(request: &mut Request<&[u8]>) {
-    let needs_signature =
-        ["x-amz-checksum-sha256", "x-ms-version"].iter().any(|name| request.headers().contains_key(*name));
-    if request.method() == Method::PUT
-        && !needs_signature
-        && let Ok(digest) = STANDARD.encode(Md5::digest(request.body())).parse()
-    {
-        request.headers_mut().insert("content-md5", digest);
     }
 }
 
@@ -184,7 +222,7 @@ impl HttpService for Connector {
         let (connector, (head, body)) = (self.clone(), request.into_parts());
         let body = body.collect().await?.to_bytes();
         let sent =
-            tokio::task::spawn_blocking(move || connector.exchange(Request::from_parts(head, &body))).await;
+            tokio::task::spawn_blocking(move || connector.negotiate(&Request::from_parts(head, &body))).await;
         let response = sent.unwrap_or_else(|error| Err(Failure::Broken(error.to_string())));
         // The library repeats no request after an error of this kind. `Client` does, with a new signature.
         response.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))

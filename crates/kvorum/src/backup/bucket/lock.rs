@@ -5,15 +5,22 @@
 //!
 //! While a run only adds files, losing the lock does no harm, so it expires soon. Before the run writes its manifest
 //! or deletes anything, it makes the lock outlast any request.
+//!
+//! In a bucket that refuses to overwrite or delete the lock, a series of objects takes its place from then on.
 
 use super::client::{Client, Object};
-use super::http::Failure;
+use super::series::Series;
+use bytes::Bytes;
 use object_store::{PutMode, UpdateVersion};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 const LOCK: &str = "lock";
+const LOCKS: Series = Series("locks/");
+
+/// The start of a lock that has been released but cannot be deleted.
+const FREE: &str = "free";
 
 /// The end of a lock that expires soon. Release 0.3.0 takes every lock for a lasting one.
 const BRIEF: &str = " brief\n";
@@ -27,6 +34,8 @@ const SETTLE_FOR: Duration = Duration::from_secs(2);
 /// A held lock, which is released when it is dropped.
 pub(super) struct PrefixLock {
     owner: Owner,
+    /// The storage's time at which the lock was acquired, in Unix milliseconds.
+    pub(super) acquired_ms: u64,
     /// The thread that renews the lock while it is brief.
     renewal: Option<(Sender<()>, JoinHandle<()>)>,
 }
@@ -37,21 +46,31 @@ struct Owner {
     token: String,
 }
 
+/// The object that is the lock at present.
+struct Found {
+    object: Object,
+    /// Its number, if it is in the series.
+    number: Option<u64>,
+}
+
 impl PrefixLock {
     pub(super) fn acquire(client: &Client) -> Result<PrefixLock, String> {
-        let found = client.find(LOCK)?;
-        if let Some(found) = &found {
-            let lifetime_ms = if is_brief(found) { BRIEF_MS } else { LASTING_MS };
-            if let left_ms @ 1.. = lifetime_ms.saturating_sub(age_ms(found)?) {
-                let (url, seconds) = (&client.url, left_ms / 1000);
-                return Err(format!(
-                    "another backup holds {url}/{LOCK}; if it was killed, the lock expires in {seconds} s"
-                ));
-            }
+        let found = Found::read(client)?;
+        if let Some(found) = found.as_ref().filter(|found| !found.object.body.starts_with(FREE.as_bytes()))
+            && let left_ms @ 1.. = found.lifetime_ms().saturating_sub(found.age_ms()?)
+        {
+            return Err(format!(
+                "another backup holds {}/{}; if it was killed, the lock expires in {} s",
+                client.url,
+                found.name(),
+                left_ms / 1000
+            ));
         }
+
         let owner = Owner { client: client.clone(), token: format!("{:032x}", rand::random::<u128>()) };
-        let mut lock = PrefixLock { owner: owner.clone(), renewal: None };
-        owner.replace(found.as_ref(), BRIEF)?;
+        let mut lock = PrefixLock { owner: owner.clone(), acquired_ms: 0, renewal: None };
+        lock.acquired_ms = owner.replace(found.as_ref(), BRIEF)?.now_ms()?;
+
         let (stop, stopping) = mpsc::channel();
         let renew = move || {
             while stopping.recv_timeout(RENEW_AFTER) == Err(RecvTimeoutError::Timeout) {
@@ -70,10 +89,10 @@ impl PrefixLock {
     pub(super) fn confirm(&mut self) -> Result<u64, String> {
         self.stop_renewal();
         let mut found = self.owner.read_own()?;
-        if is_brief(&found) || age_ms(&found)? >= BRIEF_MS {
+        if found.lifetime_ms() == BRIEF_MS || found.age_ms()? >= BRIEF_MS {
             found = self.owner.replace(Some(&found), "\n")?;
         }
-        now_ms(&found)
+        found.now_ms()
     }
 
     fn stop_renewal(&mut self) {
@@ -87,14 +106,8 @@ impl PrefixLock {
 impl Drop for PrefixLock {
     fn drop(&mut self) {
         self.stop_renewal();
-        // A lock that cannot be deleted expires. One that is about to may soon belong to another run.
-        let owner = self.owner.limited_to(RENEW_AFTER);
-        let is_safe = |found: Object| {
-            age_ms(&found).is_ok_and(|age| age < if is_brief(&found) { BRIEF_MS } else { LASTING_MS } / 2)
-        };
-        if owner.read_own().is_ok_and(is_safe) {
-            _ = owner.client.delete(LOCK);
-        }
+        // A lock that cannot be released expires.
+        _ = self.owner.limited_to(RENEW_AFTER).release();
     }
 }
 
@@ -103,37 +116,48 @@ impl Owner {
         Owner { client: self.client.limited_to(time), token: self.token.clone() }
     }
 
-    /// Writes the lock unless it differs from `expected`. A status says little, so only a read shows who has succeeded.
-    #[expect(clippy::disallowed_methods, reason = "nothing signals that no other write is on its way")]
-    fn replace(&self, expected: Option<&Object>, ending: &str) -> Result<Object, String> {
-        // The second word changes the ETag, so that a takeover fails if the lock was renewed meanwhile.
-        let body = format!("{} {:016x}{ending}", self.token, rand::random::<u64>()).into();
-        for mode in modes(expected) {
-            match self.client.put(LOCK, &mode, &body) {
-                Ok(()) if mode == PutMode::Overwrite => std::thread::sleep(SETTLE_FOR),
-                Err(error)
-                    if mode != PutMode::Overwrite
-                        && matches!(
-                            error.failure,
-                            Failure::Refused { status: 304 | 400 | 404 | 409 | 412 | 501, .. }
-                        ) => {}
-                written => written?,
-            }
-            match self.client.find(LOCK)? {
-                Some(found) if found.body == body => return Ok(found),
-                // The condition held, so the storage does not understand it.
-                found if found.as_ref().map(|lock| &lock.body) == expected.map(|lock| &lock.body) => {}
-                _ => break,
-            }
+    fn release(&self) -> Result<(), String> {
+        let found = self.read_own()?;
+        // A lock that is about to expire may soon belong to another run.
+        if found.age_ms()? >= found.lifetime_ms() / 2 {
+            return Ok(());
         }
-        Err(self.taken())
+        if found.number.is_none() && self.client.delete(LOCK).is_ok() {
+            return Ok(());
+        }
+
+        let released = Owner { client: self.client.clone(), token: FREE.to_owned() };
+        released.replace(Some(&found), BRIEF)?;
+        LOCKS.prune(&self.client)
     }
 
-    fn read_own(&self) -> Result<Object, String> {
-        self.client
-            .find(LOCK)?
-            .filter(|found| found.body.starts_with(self.token.as_bytes()))
-            .ok_or_else(|| self.taken())
+    /// Writes the lock unless it differs from `expected`. A status says little, so only a read shows who has succeeded.
+    #[expect(clippy::disallowed_methods, reason = "nothing signals that no other write is on its way")]
+    fn replace(&self, expected: Option<&Found>, ending: &str) -> Result<Found, String> {
+        // The second word changes the ETag, so that a takeover fails if the lock was renewed meanwhile.
+        let body = Bytes::from(format!("{} {:016x}{ending}", self.token, rand::random::<u64>()));
+        let expected_body = expected.map(|found| &found.object.body);
+
+        let mut refusal = None;
+        for (name, mode) in ways_to_replace(expected) {
+            match self.client.put(&name, &mode, &body) {
+                Ok(()) if mode == PutMode::Overwrite => std::thread::sleep(SETTLE_FOR),
+                Err(error) if error.failure.is_final_refusal() => refusal = Some(error),
+                written => written?,
+            }
+            match Found::read(&self.client)? {
+                Some(found) if found.object.body == body => return Ok(found),
+                // The condition held, so the storage does not understand or allow this way.
+                found if found.as_ref().map(|found| &found.object.body) == expected_body => {}
+                _ => return Err(self.taken()),
+            }
+        }
+        Err(refusal.map_or_else(|| self.taken(), String::from))
+    }
+
+    fn read_own(&self) -> Result<Found, String> {
+        let found = Found::read(&self.client)?;
+        found.filter(|found| found.object.body.starts_with(self.token.as_bytes())).ok_or_else(|| self.taken())
     }
 
     fn taken(&self) -> String {
@@ -141,25 +165,52 @@ impl Owner {
     }
 }
 
-/// Returns the ways to replace a lock, the safest first. Ceph wants an ETag without quotes, and Backblaze no condition.
-fn modes(expected: Option<&Object>) -> Vec<PutMode> {
-    let Some(Object { meta, .. }) = expected else { return vec![PutMode::Create, PutMode::Overwrite] };
-    let tags = meta.e_tag.iter().flat_map(|tag| [tag, tag.trim_matches('"')]);
-    let update = |tag: &str| {
-        PutMode::Update(UpdateVersion { e_tag: Some(tag.to_owned()), version: meta.version.clone() })
-    };
-    tags.map(update).chain([PutMode::Overwrite]).collect()
+/// Returns the writes that can replace a lock, the safest first. Ceph wants an ETag without quotes, and Backblaze no
+/// condition.
+fn ways_to_replace(expected: Option<&Found>) -> Vec<(String, PutMode)> {
+    let create = |name: String| [(name.clone(), PutMode::Create), (name, PutMode::Overwrite)];
+    let Some(Found { object, number }) = expected else { return create(LOCK.to_owned()).into() };
+
+    let mut ways = Vec::new();
+    if number.is_none() {
+        for tag in object.meta.e_tag.iter().flat_map(|tag| [tag, tag.trim_matches('"')]) {
+            let version = UpdateVersion { e_tag: Some(tag.to_owned()), version: object.meta.version.clone() };
+            ways.push((LOCK.to_owned(), PutMode::Update(version)));
+        }
+        ways.push((LOCK.to_owned(), PutMode::Overwrite));
+    }
+    ways.extend(create(LOCKS.next_name(*number)));
+    ways
 }
 
-fn is_brief(lock: &Object) -> bool {
-    lock.body.ends_with(BRIEF.as_bytes())
-}
+impl Found {
+    fn read(client: &Client) -> Result<Option<Found>, String> {
+        let single = client.find(LOCK)?;
+        match LOCKS.newest(client)? {
+            None => Ok(single.map(|object| Found { object, number: None })),
+            Some(number) => {
+                Ok(Some(Found { object: client.get(&LOCKS.name(number), None)?, number: Some(number) }))
+            }
+        }
+    }
 
-fn now_ms(lock: &Object) -> Result<u64, String> {
-    Ok(lock.read_at.and_then(|time| time.0.try_into().ok()).ok_or("the storage sends no header Date")?)
-}
+    fn name(&self) -> String {
+        self.number.map_or_else(|| LOCK.to_owned(), |number| LOCKS.name(number))
+    }
 
-fn age_ms(lock: &Object) -> Result<u64, String> {
-    let written_ms = u64::try_from(lock.meta.last_modified.timestamp_millis()).ok().filter(|time| *time > 0);
-    Ok(now_ms(lock)?.saturating_sub(written_ms.ok_or("the storage sends no header Last-Modified")?))
+    fn lifetime_ms(&self) -> u64 {
+        if self.object.body.ends_with(BRIEF.as_bytes()) { BRIEF_MS } else { LASTING_MS }
+    }
+
+    fn now_ms(&self) -> Result<u64, String> {
+        let time_ms = self.object.read_at.and_then(|time| time.0.try_into().ok());
+        Ok(time_ms.ok_or("the storage sends no header Date")?)
+    }
+
+    fn age_ms(&self) -> Result<u64, String> {
+        let written_ms = u64::try_from(self.object.meta.last_modified.timestamp_millis()).ok();
+        let written_ms =
+            written_ms.filter(|time| *time > 0).ok_or("the storage sends no header Last-Modified")?;
+        Ok(self.now_ms()?.saturating_sub(written_ms))
+    }
 }

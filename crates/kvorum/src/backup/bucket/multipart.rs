@@ -2,7 +2,7 @@
 
 use super::client::{Client, PART_BYTES, PARTS_AT_ONCE, RequestError};
 use bytes::Bytes;
-use object_store::PutMode;
+use kvorum_node::backup::Hasher;
 use object_store::multipart::PartId;
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -15,10 +15,17 @@ pub(super) struct ObjectWriter<'a> {
     name: &'a str,
     buffer: Vec<u8>,
     written: u64,
+    hasher: Hasher,
     /// The id of the multipart upload, while there is one.
     upload: Option<String>,
     sending: VecDeque<JoinHandle<Result<PartId, RequestError>>>,
     parts: Vec<PartId>,
+}
+
+/// The length and the hash of what has been stored.
+pub(super) struct Written {
+    pub(super) bytes: u64,
+    pub(super) digest: u128,
 }
 
 impl<'a> ObjectWriter<'a> {
@@ -28,6 +35,7 @@ impl<'a> ObjectWriter<'a> {
             name,
             buffer: Vec::new(),
             written: 0,
+            hasher: Hasher::new(),
             upload: None,
             sending: VecDeque::new(),
             parts: Vec::new(),
@@ -63,24 +71,31 @@ impl<'a> ObjectWriter<'a> {
         Ok(())
     }
 
-    /// Makes the object appear, and returns its length.
-    pub(super) fn complete(mut self) -> Result<u64, String> {
-        let (client, name) = (self.client, self.name);
+    /// Makes the object appear.
+    pub(super) fn complete(mut self) -> Result<Written, String> {
+        let client = self.client;
+        let written = Written { bytes: self.written, digest: self.hasher.finish() };
         let Some(id) = self.upload.clone() else {
-            client.put(name, &PutMode::Overwrite, &std::mem::take(&mut self.buffer).into())?;
-            return Ok(self.written);
+            client.put_new(self.name, &std::mem::take(&mut self.buffer).into())?;
+            return Ok(written);
         };
+
         self.send_part()?;
         self.wait_for_parts(0)?;
-        match client.send("POST", name, async |path| {
+        let completed = client.send("POST", self.name, async |path| {
             client.storage.complete_multipart(path, &id, self.parts.clone()).await
-        }) {
-            // The upload is unknown if an earlier attempt completed it and only the response was lost.
-            Err(error) if error.failure.is_missing() => drop(client.get(name, Some(&(0..1)))?),
-            completed => drop(completed?),
+        });
+
+        // If only the response to an earlier attempt was lost, each provider refuses the next one in its own way.
+        let is_stored =
+            || client.get(self.name, Some(&(0..1))).is_ok_and(|found| found.meta.size == written.bytes);
+        if let Err(error) = completed
+            && !(error.failure.is_final_refusal() && is_stored())
+        {
+            return Err(error.into());
         }
         self.upload = None;
-        Ok(self.written)
+        Ok(written)
     }
 }
 
@@ -93,6 +108,7 @@ impl Write for ObjectWriter<'_> {
         let taken = bytes.get(..room).unwrap_or(bytes);
         self.buffer.reserve_exact(room);
         self.buffer.extend_from_slice(taken);
+        self.hasher.update(taken);
         self.written += taken.len() as u64;
         Ok(taken.len())
     }

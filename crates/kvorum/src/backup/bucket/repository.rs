@@ -1,15 +1,16 @@
-//! Names, lists and reads the manifests and files under a prefix.
+//! Names, lists and reads the manifests under a prefix.
 
 use super::client::{Client, Supervisor};
+use super::files::FileId;
+use super::ledger::Ledger;
 use crate::backup::encryption::MAGIC;
 use crate::settings::backup::{BackupSettings, BucketUrl, show_time};
 use jiff::Timestamp;
-use kvorum_node::backup::Page;
-use std::collections::{BTreeMap, BTreeSet};
+use kvorum_node::backup::{Page, Verification};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const BACKUPS: &str = "backups/";
-const FILES: &str = "files/";
 
 /// The backups of one node or cluster in a bucket.
 pub(crate) struct Repository {
@@ -27,6 +28,15 @@ pub(crate) struct Manifest {
     pub(crate) sealed: Option<Vec<u8>>,
 }
 
+/// What the next backup needs to know of the earlier ones.
+pub(crate) struct Previous {
+    /// The id of their store or cluster.
+    pub(crate) owner: String,
+    pub(super) is_encrypted: bool,
+    /// The index of the newest intact manifest, if there is one.
+    pub(crate) index: Option<Page>,
+}
+
 /// A listing of the manifests.
 #[derive(Default)]
 pub(crate) struct BackupList {
@@ -39,10 +49,6 @@ pub(crate) struct BackupList {
 /// Returns the name of a manifest. It has no colons, which some tools and file systems cannot copy.
 pub(super) fn page_name(taken_ms: u64) -> String {
     format!("{BACKUPS}{}", show_time(taken_ms).replace(['-', ':'], ""))
-}
-
-pub(super) fn file_name(hash: u128) -> String {
-    format!("{FILES}{hash:032x}")
 }
 
 impl Repository {
@@ -73,14 +79,13 @@ impl Repository {
         Ok(list)
     }
 
-    /// Returns the length of each stored file, by hash.
-    pub(super) fn files(&self) -> Result<BTreeMap<u128, u64>, String> {
-        let mut files = BTreeMap::new();
-        self.client.list(FILES, &mut |name, bytes| {
-            let hash = u128::from_str_radix(name, 16).ok().filter(|hash| format!("{hash:032x}") == name);
-            files.extend(hash.map(|hash| (hash, bytes)));
-        })?;
-        Ok(files)
+    pub(super) fn url_of(&self, id: FileId) -> String {
+        format!("{}/{}", self.url(), id.name())
+    }
+
+    /// Returns what the last backup has recorded about the state of the objects.
+    pub(crate) fn verification(&self, is_verifying: bool) -> Result<Option<Verification>, String> {
+        Ok(Ledger::load(&self.client)?.map(|ledger| ledger.summary(is_verifying)))
     }
 
     /// Reads a manifest. The outer error is a failed request, and the inner one a missing or damaged manifest.
@@ -100,22 +105,36 @@ impl Repository {
         })
     }
 
-    /// Returns the newest intact manifest, so that a damaged one does not stop further backups. Fails if
-    /// there are only damaged ones, because the owner of the prefix is then unknown.
-    pub(crate) fn newest_readable(&self, times: &BTreeSet<u64>) -> Result<Option<Manifest>, String> {
-        let mut outcome = Ok(None);
+    /// Describes the backups that were taken at `times`, if there are any. A damaged manifest does not stop further backups,
+    /// unless none shows the owner of the prefix any more.
+    pub(crate) fn previous(&self, times: &BTreeSet<u64>) -> Result<Option<Previous>, String> {
+        let mut damage = String::new();
         for taken_ms in times.iter().rev() {
-            outcome = self.manifest(*taken_ms)?.map(Some);
-            if outcome.is_ok() {
-                break;
+            match self.manifest(*taken_ms)? {
+                Ok(Manifest { index, sealed }) => {
+                    let owner = index.store_id.clone();
+                    return Ok(Some(Previous { owner, is_encrypted: sealed.is_some(), index: Some(index) }));
+                }
+                Err(reason) => damage = reason,
             }
         }
-        outcome
+
+        let Some(newest_ms) = times.last() else { return Ok(None) };
+        let body = self.client.find(&page_name(*newest_ms))?.map(|object| object.body).unwrap_or_default();
+        let text = String::from_utf8_lossy(&body);
+        let Some(owner) = text.lines().find_map(|line| line.strip_prefix("store ")) else {
+            return Err(format!(
+                "{damage}, so the owner of the prefix is unknown: delete that object, or choose another prefix"
+            ));
+        };
+
+        let is_encrypted = body.windows(MAGIC.len()).any(|part| part == MAGIC);
+        Ok(Some(Previous { owner: owner.escape_debug().take(100).collect(), is_encrypted, index: None }))
     }
 
-    /// Fails unless a stored backup belongs to the store or cluster `id`.
-    pub(crate) fn require_owner(&self, stored: &Page, id: &str) -> Result<(), String> {
-        let (url, owner) = (self.url(), &stored.store_id);
+    /// Fails unless the `owner` of a stored backup is the store or cluster `id`.
+    pub(crate) fn require_owner(&self, owner: &str, id: &str) -> Result<(), String> {
+        let url = self.url();
         if owner != id {
             return Err(format!(
                 "{url} holds backups of {owner}, but this one is of {id}: choose another prefix"

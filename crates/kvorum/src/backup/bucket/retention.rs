@@ -1,6 +1,7 @@
 //! Deletes old backups, and then the files that no remaining backup contains.
 
-use super::repository::{Repository, file_name, page_name};
+use super::files::FileList;
+use super::repository::{Repository, page_name};
 use std::collections::BTreeSet;
 
 /// The numbers of objects that retention has deleted.
@@ -25,21 +26,40 @@ pub(super) fn delete_before(
     if listed.times != *expected {
         return Err("two listings of the backups differ".to_owned());
     }
-    let (mut unused, mut owner) = (repository.files()?, None);
+
+    let FileList { current: mut unused, superseded } = FileList::read(&repository.client)?;
+    let mut owner = None;
     for taken_ms in expected.iter().rev() {
         let page = repository.manifest(*taken_ms)??.index;
-        repository.require_owner(&page, owner.get_or_insert_with(|| page.store_id.clone()))?;
+        repository.require_owner(&page.store_id, owner.get_or_insert_with(|| page.store_id.clone()))?;
         if *taken_ms >= cutoff_ms {
             for file in &page.files {
                 unused.remove(&file.hash);
             }
         }
     }
-    let expired = expected.range(..cutoff_ms).copied();
+
     // The manifests go first, so that every listed backup is complete wherever the run stops.
-    for name in expired.clone().map(page_name).chain(unused.keys().copied().map(file_name)) {
+    let mut deleted = Deleted { backups: 0, files: 0 };
+    for taken_ms in expected.range(..cutoff_ms) {
         may_continue()?;
-        repository.client.delete(&name)?;
+        repository.client.delete(&page_name(*taken_ms))?;
+        deleted.backups += 1;
     }
-    Ok(Deleted { backups: expired.count(), files: unused.len() })
+
+    // A bucket that protects new objects for some time must not keep the old ones with them, and may keep the new ones.
+    let mut refusal = None;
+    let due: BTreeSet<_> =
+        unused.values().filter(|file| file.written_ms < cutoff_ms).map(|file| file.id).collect();
+    for id in superseded.into_iter().chain(unused.values().map(|file| file.id)) {
+        may_continue()?;
+        match repository.client.delete(&id.name()) {
+            Ok(()) => deleted.files += 1,
+            Err(error) if error.failure.is_final_refusal() => {
+                refusal = refusal.or(due.contains(&id).then_some(error));
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    refusal.map_or(Ok(deleted), |error| Err(error.into()))
 }

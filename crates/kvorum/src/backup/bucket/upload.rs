@@ -1,17 +1,22 @@
 //! Stores a backup stream in a bucket, without using the local disk.
 
+use super::files::{FileId, FileList};
+use super::ledger::{State, digest_of};
 use super::lock::PrefixLock;
 use super::multipart::ObjectWriter;
-use super::repository::{Repository, SEALED, file_name, page_name};
+use super::repository::{Previous, Repository, SEALED, page_name};
 use super::retention::{Deleted, delete_before};
+use super::verification::{ReadBack, Verifier};
 use crate::backup::encryption::Recipients;
 use crate::backup::stream::{ShowProgress, expect_end, read_file};
 use crate::settings::backup::BackupSettings;
-use kvorum_node::backup::{BackupFile, Held, Page};
-use object_store::PutMode;
+use kvorum_node::backup::{BackupFile, Held, Page, Verification};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Write};
 use std::time::Duration;
+
+/// The time that a failed run spends on recording what it has verified.
+const RECORD_WITHIN: Duration = Duration::from_secs(2);
 
 /// One run that adds a backup, and holds the lock of the prefix meanwhile.
 pub(crate) struct Upload<'a> {
@@ -19,46 +24,91 @@ pub(crate) struct Upload<'a> {
     recipients: Recipients,
     lock: PrefixLock,
     times: BTreeSet<u64>,
-    previous: Option<Page>,
-    /// The length of each object in the bucket, by name.
-    objects: BTreeMap<u128, u64>,
+    previous: Option<Previous>,
+    /// The objects at the start of the run.
+    files: FileList,
+    /// The length of each object that this run has stored, by the hash in its name.
+    uploaded: BTreeMap<u128, u64>,
+    verifier: Verifier<'a>,
+    /// Whether the ledger has results that the next run would have to obtain again.
+    has_unsaved_results: bool,
+}
+
+/// The outcome of the steps after a backup has been stored.
+pub(crate) struct Finished {
+    pub(crate) deleted: Option<Deleted>,
+    pub(crate) verification: Verification,
+    /// The first of those steps that has failed.
+    pub(crate) failure: Option<String>,
 }
 
 impl<'a> Upload<'a> {
     /// Locks the prefix and lists its contents.
     pub(crate) fn begin(repository: &'a Repository, settings: &BackupSettings) -> Result<Upload<'a>, String> {
-        let (recipients, lock) = (Recipients::of(settings), PrefixLock::acquire(&repository.client)?);
+        let recipients = Recipients::of(settings);
+        let lock = PrefixLock::acquire(&repository.client)?;
         let times = repository.backups()?.times;
-        let previous = repository.newest_readable(&times)?;
-        if recipients.is_empty() && previous.as_ref().is_some_and(|manifest| manifest.sealed.is_some()) {
+        let previous = repository.previous(&times)?;
+        if recipients.is_empty() && previous.as_ref().is_some_and(|previous| previous.is_encrypted) {
             return Err(format!(
                 "the backups in {} are encrypted: set backup_recipients, or choose another prefix",
                 repository.url()
             ));
         }
-        let (previous, mut objects) = (previous.map(|manifest| manifest.index), repository.files()?);
-        for file in previous.iter().flat_map(|index| &index.files) {
-            // A truncated file is transferred again.
-            if objects.get(&file.hash) != Some(&file.bytes) {
-                objects.remove(&file.hash);
+
+        let files = FileList::read(&repository.client)?;
+        let newest_ms = times.last().copied();
+        let mut verifier =
+            Verifier::load(repository, &files, settings.verify_every, newest_ms, lock.acquired_ms)?;
+        for file in previous.iter().flat_map(|previous| &previous.index).flat_map(|index| &index.files) {
+            if let Some(truncated) = files.current.get(&file.hash).filter(|stored| stored.bytes != file.bytes)
+            {
+                verifier.note_damage(truncated.id);
             }
         }
-        Ok(Upload { repository, recipients, lock, times, previous, objects })
+
+        let uploaded = BTreeMap::new();
+        Ok(Upload {
+            repository,
+            recipients,
+            lock,
+            times,
+            previous,
+            files,
+            uploaded,
+            verifier,
+            has_unsaved_results: false,
+        })
+    }
+
+    /// Reads a share of the stored objects back. This backup replaces the damaged ones that it contains.
+    pub(crate) fn verify(&mut self, bytes_per_second: u64) -> ReadBack {
+        let result = self.verifier.read_share(&self.files, bytes_per_second);
+        self.has_unsaved_results |= result.objects > 0;
+        result
     }
 
     /// Returns the hashes of the files that the node need not send.
     pub(crate) fn held(&self) -> String {
-        Held::text_of(
-            self.objects.iter().map(|(name, bytes)| (*bytes, self.recipients.mask(*name))).collect(),
-        )
+        let usable = |hash: &u128| Some((self.usable_bytes(*hash)?, self.recipients.mask(*hash)));
+        Held::text_of(self.files.current.keys().filter_map(usable).collect())
+    }
+
+    /// Returns the length of the object with this hash in its name, unless it is missing, damaged or unproven.
+    fn usable_bytes(&self, hash: u128) -> Option<u64> {
+        let earlier = self
+            .files
+            .current
+            .get(&hash)
+            .filter(|file| self.verifier.ledger.state_of(file.id) == State::Intact);
+        self.uploaded.get(&hash).copied().or(earlier.map(|file| file.bytes))
     }
 
     /// Returns the length of the object for a file, if there is one and that length is plausible.
     fn stored_bytes(&self, file: &BackupFile) -> Option<u64> {
-        let bytes = self.objects.get(&self.recipients.mask(file.hash)).copied();
-        bytes.filter(
-            |bytes| if self.recipients.is_empty() { *bytes == file.bytes } else { *bytes > file.bytes },
-        )
+        let bytes = self.usable_bytes(self.recipients.mask(file.hash))?;
+        let is_plausible = if self.recipients.is_empty() { bytes == file.bytes } else { bytes > file.bytes };
+        is_plausible.then_some(bytes)
     }
 
     /// Stores the files that follow `page` in a stream, and then the manifest. Returns the bytes uploaded.
@@ -69,9 +119,12 @@ impl<'a> Upload<'a> {
         show: ShowProgress<'_>,
     ) -> Result<u64, String> {
         if let Some(previous) = &self.previous {
-            self.repository.require_owner(previous, &page.store_id)?;
+            self.repository.require_owner(&previous.owner, &page.store_id)?;
         }
-        let (client, mut done, mut uploaded, total) = (&self.repository.client, 0, 0, page.sent_bytes());
+
+        let client = &self.repository.client;
+        let total = page.sent_bytes();
+        let mut done = 0;
         let mut copy = |file, output: &mut dyn Write| {
             read_file(input, file, &mut |chunk| {
                 if client.supervisor.is_cancelled() {
@@ -82,19 +135,27 @@ impl<'a> Upload<'a> {
                 output.write_all(chunk).map_err(|error| error.to_string())
             })
         };
+
+        let mut uploaded = 0;
         for file in page.files.iter().filter(|file| !file.held) {
             if self.stored_bytes(file).is_some() {
                 copy(file, &mut io::sink())?;
                 continue;
             }
-            let object = self.recipients.mask(file.hash);
-            let name = file_name(object);
-            let mut sealing =
-                self.recipients.seal(ObjectWriter::new(client, &name)).map_err(|error| error.to_string())?;
+
+            let id = self.files.unused_id(self.recipients.mask(file.hash));
+            let name = id.name();
+            let sealing = self.recipients.seal(ObjectWriter::new(client, &name));
+            let mut sealing = sealing.map_err(|error| error.to_string())?;
             copy(file, sealing.writer())?;
-            self.objects.insert(object, sealing.finish().map_err(|error| error.to_string())?.complete()?);
+            let written = sealing.finish().map_err(|error| error.to_string())?.complete()?;
+
+            self.uploaded.insert(id.hash, written.bytes);
+            self.verifier.note_upload(id, written.digest);
+            self.has_unsaved_results = true;
             uploaded += file.bytes;
         }
+
         expect_end(input)?;
         self.publish(page.clone())?;
         Ok(uploaded)
@@ -103,41 +164,81 @@ impl<'a> Upload<'a> {
     /// Writes the manifest, which makes the backup visible, if all its files are in the bucket.
     fn publish(&mut self, mut page: Page) -> Result<(), String> {
         page.files.iter_mut().for_each(|file| file.held = false);
-        let (listed, mut index) = (self.repository.files()?, page.clone());
+        let listed = FileList::read(&self.repository.client)?;
+
+        let mut index = page.clone();
+        index.parts = None;
+        index.program = SEALED.to_owned();
         for (position, file) in index.files.iter_mut().enumerate() {
             let hash = self.recipients.mask(file.hash);
-            let bytes = self.stored_bytes(file).filter(|bytes| listed.get(&hash) == Some(bytes)).ok_or_else(
-                || {
-                    format!(
-                        "{}/{} is missing or truncated: delete it and repeat the backup",
-                        self.repository.url(),
-                        file_name(hash)
-                    )
-                },
-            )?;
-            *file = BackupFile { name: format!("{position:07}"), bytes, hash, held: false };
+            let object = listed.current.get(&hash);
+            let Some(object) = object.filter(|object| self.stored_bytes(file) == Some(object.bytes)) else {
+                let id = object.map_or(FileId::first(hash), |object| object.id);
+                self.verifier.note_damage(id);
+                self.has_unsaved_results = true;
+                return Err(format!(
+                    "{} is missing or truncated: repeat the backup",
+                    self.repository.url_of(id)
+                ));
+            };
+            *file = BackupFile { name: format!("{position:07}"), bytes: object.bytes, hash, held: false };
         }
-        (index.parts, index.program) = (None, SEALED.to_owned());
+
         let start = if self.recipients.is_empty() { String::new() } else { index.text() };
+        let sealed_from = start.len();
         let manifest = self.recipients.seal(start.into_bytes()).and_then(|mut sealing| {
             sealing.writer().write_all(page.text().as_bytes())?;
             sealing.finish()
         });
-        let manifest = manifest.map_err(|error| error.to_string())?.into();
+        let manifest = bytes::Bytes::from(manifest.map_err(|error| error.to_string())?);
+
         self.lock.confirm()?;
-        self.repository.client.put(&page_name(page.taken_ms), &PutMode::Overwrite, &manifest)?;
+        self.repository.client.put_new(&page_name(page.taken_ms), &manifest)?;
         self.times.insert(page.taken_ms);
+        if !self.recipients.is_empty() {
+            self.verifier.ledger.manifests.insert(page.taken_ms, digest_of(&manifest[sealed_from..]));
+        }
         Ok(())
     }
 
-    /// Deletes the backups that are more than `keep` older than the one just stored, and releases the lock.
-    pub(crate) fn finish(mut self, taken_ms: u64, keep: Option<Duration>) -> Result<Option<Deleted>, String> {
-        let apply = |keep: Duration| {
-            // With the earlier of two clocks, one that is ahead cannot make backups expire.
-            let cutoff_ms = taken_ms.min(self.lock.confirm()?).saturating_sub(keep.as_secs() * 1000);
-            delete_before(self.repository, &self.times, cutoff_ms, &mut || self.lock.confirm().map(drop))
-        };
-        let deleted = keep.map(apply).transpose();
-        deleted.map_err(|error| format!("the backup is stored, but old backups cannot be deleted: {error}"))
+    /// Deletes the backups that are more than `keep` older than the one just stored, records the state of the objects,
+    /// and releases the lock.
+    pub(crate) fn finish(mut self, taken_ms: u64, keep: Option<Duration>) -> Finished {
+        let mut failures = Vec::new();
+        let deleted =
+            keep.map(|keep| self.delete_expired(taken_ms, keep)).transpose().unwrap_or_else(|error| {
+                failures.push(format!("old backups cannot be deleted: {error}"));
+                None
+            });
+
+        if let Err(error) = self.verifier.conclude() {
+            failures.push(format!("the earlier backups cannot be examined: {error}"));
+        }
+        let is_verifying = self.verifier.period.is_some();
+        if let Err(error) = self.verifier.ledger.save(&self.repository.client)
+            && is_verifying
+        {
+            failures.push(format!("the results of the verification cannot be recorded: {error}"));
+        }
+        self.has_unsaved_results = false;
+
+        let failure = failures.first().map(|failure| format!("the backup is stored, but {failure}"));
+        Finished { deleted, verification: self.verifier.ledger.summary(is_verifying), failure }
+    }
+
+    fn delete_expired(&mut self, taken_ms: u64, keep: Duration) -> Result<Deleted, String> {
+        // With the earlier of two clocks, one that is ahead cannot make backups expire.
+        let cutoff_ms = taken_ms.min(self.lock.confirm()?).saturating_sub(keep.as_secs() * 1000);
+        delete_before(self.repository, &self.times, cutoff_ms, &mut || self.lock.confirm().map(drop))
+    }
+}
+
+impl Drop for Upload<'_> {
+    fn drop(&mut self) {
+        if self.has_unsaved_results {
+            self.verifier.postpone_survey();
+            // The caller already reports an error, and the next run can read the objects again.
+            _ = self.verifier.ledger.save(&self.repository.client.limited_to(RECORD_WITHIN));
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks for problems of the cluster, as one of its nodes sees it.
 
 use super::finding::FAILOVER_WITHIN;
-use super::{Finding, available};
+use super::{Finding, available, divergence};
 use crate::node::Inner;
 use crate::runtime::{ClusterStatus, GroupStatus, NodeStatus, ShardStatus};
 use kvorum_catalog::problem::Severity;
@@ -89,20 +89,6 @@ fn no_cluster(status: &ClusterStatus) -> Option<Finding> {
     Some(finding.log_after(FOUND_WITHIN))
 }
 
-/// Reports that the other nodes have lost writes that this node knows to be committed.
-pub(super) fn diverged(status: &ClusterStatus) -> Option<Finding> {
-    if !status.diverged {
-        return None;
-    }
-    let others = status.nodes.iter().filter(|node| node.id != status.me).map(|node| node.name.as_str());
-    let text = "this node has acknowledged writes that the other nodes have forgotten, as after a rollback of their disks; it keeps its data and does not participate in the cluster";
-    let remedy = format!(
-        "to continue from this node's data, stop the others and run here: kvorum cluster recover --dry-run {}. To continue from theirs, restart this node with an empty data directory. Either way, the writes that only the other side has are lost",
-        others.collect::<Vec<_>>().join(" ")
-    );
-    Some(Finding::new("diverged", Severity::Critical, text, remedy))
-}
-
 /// Reports that another cluster expects one of its nodes at this node's name and address.
 pub(super) fn second_cluster(status: &ClusterStatus) -> Option<Finding> {
     let caller = status.claimed_by.as_ref()?;
@@ -178,6 +164,7 @@ fn first_shards(status: &ClusterStatus) -> impl Iterator<Item = &ShardStatus> {
 /// Returns the remedy for a lost majority.
 fn regain_majority(status: &ClusterStatus) -> String {
     match names_of_down(status, " ") {
+        _ if divergence::prevents_majority(status) && down(status).next().is_none() => divergence::CHOOSE_ONE.to_owned(),
         _ if down(status).next().is_none() && !status.broken_links.is_empty() => "repair the network between the nodes".to_owned(),
         _ if can_elect(status) => "wait: a majority is running, and elects a leader within seconds".to_owned(),
         lost if lost.is_empty() => {

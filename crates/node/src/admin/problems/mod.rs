@@ -6,9 +6,11 @@
 //! [`cluster::look`], and add a row to `docs/reference/problems.md`.
 
 mod available;
+mod backups;
 mod certificates;
 mod cluster;
 mod credentials;
+mod divergence;
 mod finding;
 mod first_elections;
 mod ledger;
@@ -60,7 +62,9 @@ fn of_node(node: &Inner) -> Vec<Finding> {
     found.extend(store::damaged(node));
     found.extend(replica_failed(node));
     found.extend(transactions::unresolved(node));
-    found.extend(store::backup_old(node));
+    found.extend(backups::failing(node));
+    found.extend(backups::damaged(node));
+    found.extend(backups::restore_skipped(node));
     found.extend(certificates::look(node));
     found.extend(node.settings.cluster.as_ref().and_then(cluster::no_secret));
     found.extend(node.settings.cluster.as_ref().and_then(cluster::old_credentials));
@@ -146,12 +150,8 @@ impl Node {
         self.inner.script_aborts.note(limit, request, self.inner.clock.monotonic(), &self.inner.settings);
     }
 
-    /// Like [`Nodes::may_stop`](crate::Nodes::may_stop), and also checks that the node could come back.
-    ///
-    /// # Errors
-    /// [`Error::NoNode`]; [`Error::NotNow`] with the reasons why it may not stop.
-    pub async fn may_restart(&self, name: &str) -> Result<()> {
-        self.nodes().may_stop(name).await?;
+    /// Fails if a node could not come back after a stop.
+    pub(crate) fn check_could_return(&self, name: &str) -> Result<()> {
         let is_obstacle = |problem: &Problem| {
             certificates::prevents_restart(problem, problem.node.as_deref().or(self.name()) == Some(name))
         };
@@ -175,7 +175,7 @@ impl Inner {
     pub(crate) fn problems(&self) -> (Vec<Problem>, Option<ClusterStatus>) {
         let mut found = of_node(self);
         let cluster = self.cluster.get().map(|cluster| (cluster, cluster.summary()));
-        found.extend(cluster.as_ref().and_then(|(_, status)| cluster::diverged(status)));
+        found.extend(cluster.as_ref().and_then(|(_, status)| divergence::look(status)));
         found.extend(cluster.as_ref().and_then(|(_, status)| cluster::second_cluster(status)));
         let own = found.len();
         found.extend(standbys::look(&self.links.lock()));

@@ -63,13 +63,6 @@ pub(super) fn copy_too_large(node: &Inner) -> Option<Finding> {
     Some(Finding::new("copy_too_large", Severity::Error, text, remedy))
 }
 
-/// Reports that scheduled backups are failing.
-pub(super) fn backup_old(node: &Inner) -> Option<Finding> {
-    let text = node.saves.schedule_problem.lock().clone()?;
-    let remedy = "remove the cause; the node retries automatically";
-    Some(Finding::new("backup_old", Severity::Warning, text, remedy))
-}
-
 /// Reports that the store makes no progress with writes.
 pub(super) fn stalled(node: &Inner) -> Option<Finding> {
     let waits = [

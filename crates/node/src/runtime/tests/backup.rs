@@ -45,7 +45,14 @@ async fn restored(world: &World, source: &Path, name: &str) -> Node {
     let open = move || {
         let (_, damages) = backup::inspect(&StdFs, &source, &mut |_| ()).unwrap();
         assert!(damages.is_empty(), "{damages:?}");
-        backup::restore(&NodeParts::real().unwrap(), &source, &data, None, &mut |_| ()).unwrap();
+        backup::restore(
+            &NodeParts::real().unwrap(),
+            &source,
+            &data,
+            &backup::RestoreOptions::default(),
+            &mut |_| (),
+        )
+        .unwrap();
         let mut settings = NodeSettings::new(data);
         settings.memory_bytes = 16 << 20;
         Node::open(settings).unwrap()

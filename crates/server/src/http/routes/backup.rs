@@ -21,11 +21,7 @@ pub(crate) async fn take(
     query: &Query,
     body: Upload,
 ) -> Result<Response<Body>, ShortResponse> {
-    let allow_partial = match query.get("partial") {
-        None | Some(b"false") => false,
-        Some(b"true") => true,
-        Some(_) => return Err(ShortResponse::text(StatusCode::BAD_REQUEST, "partial must be true or false")),
-    };
+    let allow_partial = query.flag("partial")?;
     let held = collect_long(shared, body).await?;
     let held = Held::parse(&String::from_utf8_lossy(&held)).map_err(|error| ShortResponse::of(&error))?;
     let node = shared.node.clone();

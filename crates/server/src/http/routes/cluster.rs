@@ -58,6 +58,25 @@ pub(crate) async fn may_stop(shared: &Shared, name: &[u8]) -> Result<Response<Bo
     json(Ok(serde_json::json!({ "may_stop": true })))
 }
 
+/// `/v1/cluster/nodes/{name}/stop-permit`: `POST` requests the permission to stop, and `DELETE` gives it back.
+pub(crate) async fn stop_permit(
+    caller: &Caller<'_>,
+    name: &[u8],
+    query: &Query,
+    method: &Method,
+) -> Result<Response<Body>, ShortResponse> {
+    let node = &caller.shared.node;
+    let name = name_of(caller.shared, name)?;
+    if method == Method::DELETE {
+        node.nodes().cancel_stop(&name).await.map_err(|error| ShortResponse::of(&error))?;
+        return json(Ok(serde_json::json!({ "lease_seconds": null, "note": null })));
+    }
+
+    let is_terminating = query.flag("terminating")?;
+    let requested = audited(caller, "stop_permitted", &name, node.request_stop(&name, is_terminating)).await;
+    json(serde_json::to_value(requested.map_err(|error| ShortResponse::of(&error))?))
+}
+
 /// `/v1/cluster/recover`: `GET` describes the recovery, and `POST` carries it out.
 pub(crate) async fn recover(
     caller: &Caller<'_>,

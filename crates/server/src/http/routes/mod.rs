@@ -135,6 +135,7 @@ static ROUTES: &[Route] = &[
     route("/v1/cluster/nodes/{name}/force", &["DELETE"], &[], Handler::RemoveLost),
     route("/v1/cluster/nodes/{name}/drain", &["POST", "DELETE"], &[], Handler::Drain),
     route("/v1/cluster/nodes/{name}/may-stop", &["GET"], &[], Handler::MayStop),
+    route("/v1/cluster/nodes/{name}/stop-permit", &["POST", "DELETE"], &["terminating"], Handler::StopPermit),
     route("/v1/cluster/recover", &["GET", "POST"], &["lost"], Handler::Recover),
     route("/v1/cluster/upgrade", &["GET", "POST"], &[], Handler::Upgrade),
     route("/v1/backup", &["POST"], &["partial"], Handler::Backup),
@@ -263,6 +264,7 @@ async fn handle(
         Handler::RemoveLost => cluster::remove_lost(caller, name(0)).await,
         Handler::Drain => cluster::drain(caller, name(0), &head.method).await,
         Handler::MayStop => cluster::may_stop(shared, name(0)).await,
+        Handler::StopPermit => cluster::stop_permit(caller, name(0), query, &head.method).await,
         Handler::Recover => cluster::recover(caller, query, &head.method).await,
         Handler::Upgrade => cluster::upgrade(caller, &head.method).await,
         Handler::Backup => {

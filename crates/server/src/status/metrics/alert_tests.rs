@@ -131,6 +131,7 @@ const EXAMPLES: &[Example] = &[
         "2h",
         &[("kvorum_backup_last_success_timestamp_seconds", "", "0+0", "-200000+0")],
     ),
+    ("backup_unverified", "", "2h", &[("kvorum_backup_unverified_age_seconds", "", "600000+0", "1300000+0")]),
 ];
 
 /// Generates `ops/alerts_test.yml`, the `promtool` tests of the alerting rules.

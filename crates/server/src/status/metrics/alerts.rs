@@ -209,6 +209,14 @@ pub(super) const ALERTS: &[Alert] = &[
         "the last backup is older than 2 days; does not fire before the first backup",
         "run `kvorum backup TARGET`, or set `backup_to`",
     ),
+    alert(
+        "backup_unverified",
+        "warning",
+        "max by (job) (kvorum_backup_unverified_age_seconds) > 14 * 86400",
+        "1h",
+        "a stored object of the scheduled backups has not been read back for 14 days",
+        "check `backup_verify_every` and the log, or run `kvorum backup TARGET --verify`",
+    ),
 ];
 
 /// Generates `ops/alerts.yml`, the Prometheus alerting rules.

@@ -145,4 +145,14 @@ pub(super) const METRICS: &[Metric] = &[
             }
         },
     ),
+    gauge(
+        "backup_unverified_age_seconds",
+        &[],
+        "Longest time for which an object in `backup_to` has not been read back; only at the node that takes the backups",
+        |from, to| {
+            if let Some(age_ms) = from.node.saves.unverified_ms {
+                to.one(age_ms as f64 / 1000.0);
+            }
+        },
+    ),
 ];
