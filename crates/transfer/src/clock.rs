@@ -1,10 +1,14 @@
 //! The real clock, for timeouts and periodic work.
 #![expect(clippy::disallowed_methods, reason = "a client waits for real servers and is never simulated")]
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 pub(crate) fn now() -> Instant {
     Instant::now()
+}
+
+pub(crate) fn age_of(time: SystemTime) -> Duration {
+    SystemTime::now().duration_since(time).unwrap_or_default()
 }
 
 pub(crate) fn pause(duration: Duration) {

@@ -38,5 +38,6 @@ pub use migrate::options::MigrateOptions;
 pub use moment::{Moment, When};
 pub use namespaces::{NamespaceState, call_once, create_namespace, is_ready, namespace_state};
 pub use remote::connection::{Endpoint, Handshake, Stream};
+pub use remote::pace::Pace;
 pub use report::{Counts, Observer, Progress, Silent};
 pub use rewind::{KeyOutcome, KeySelection, Rewind, RewindOptions, export_changes};

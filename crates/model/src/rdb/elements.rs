@@ -5,7 +5,9 @@ use super::load::{collection, tag_of};
 use super::reader::Reader;
 use super::save::{length, string};
 use super::stream::{self, DumpedStream, StreamEntry};
-use super::{Read, Unreadable, VERSION, VERSION_WITH_TIMES, foreign, kind, seal_as, unseal_with_version};
+use super::{
+    Read, Unreadable, VERSION, VERSION_WITH_TIMES, foreign, kind, seal_as, unseal_any_version, wrong_footer,
+};
 use crate::float::score;
 use crate::view::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
 use bytes::Bytes;
@@ -34,9 +36,10 @@ pub enum Decoded {
     Unsupported(String),
 }
 
-/// Returns the format version and the body of a `DUMP` payload whose checksum is correct.
+/// Returns the format version and the body of a `DUMP` payload whose checksum is correct. Any version is accepted,
+/// because a new one adds types, and leaves the encodings of the known ones as they are.
 pub fn open_payload(payload: &[u8]) -> Read<(u16, &[u8])> {
-    unseal_with_version(payload).map_err(Unreadable::Refused)
+    unseal_any_version(payload).ok_or_else(|| Unreadable::Refused(wrong_footer()))
 }
 
 /// Completes a `DUMP` payload with the lowest format version that has the type of `body`.

@@ -1,14 +1,14 @@
 //! Skips the values that Kvorum cannot store, so that the rest of a file can be read.
 
 use super::reader::Reader;
-use super::{Read, Unreadable, VERSION_OF_VALKEY, kind};
+use super::{Read, Unreadable, is_of_valkey, kind};
 use crate::error::ErrorReply;
 
 /// Skips a value, and returns the name of its type.
 pub(super) fn skip(kind: u8, version: u16, from: &mut Reader<'_>) -> Read<String> {
     match kind {
         kind::MODULE => skip_module_data(from),
-        kind::ARRAY if version != VERSION_OF_VALKEY => skip_array(from).map(|()| "array".to_owned()),
+        kind::ARRAY if !is_of_valkey(version) => skip_array(from).map(|()| "array".to_owned()),
         _ => Err(Unreadable::Refused(ErrorReply::new(format!("ERR unknown value type {kind}")))),
     }
 }

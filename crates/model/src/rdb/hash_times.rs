@@ -11,7 +11,7 @@ use super::blobs::listpack;
 use super::listpack::Listpack;
 use super::reader::Reader;
 use super::save::{is_small_hash, length, string};
-use super::{Read, Unreadable, VERSION_OF_VALKEY, VERSION_WITH_TIMES, kind, room_for, seal_as};
+use super::{Read, Unreadable, VERSION_WITH_TIMES, is_of_valkey, kind, room_for, seal_as};
 use crate::element::{DueTimes, FIELD_TIME_MAX};
 use crate::number::parse_u64;
 use crate::packed::Packed;
@@ -49,10 +49,10 @@ pub(crate) fn save_hash_with_times(all: &Packed, times: &DueTimes) -> Bytes {
 
 /// Returns whether `kind` is a hash with expiry times in format `version`.
 pub(super) fn has_times(kind: u8, version: u16) -> bool {
-    match version {
-        VERSION_OF_VALKEY => kind == kind::HASH_OF_VALKEY,
-        _ => matches!(kind, kind::EARLY_HASH_WITH_TIMES..=kind::HASH_LISTPACK_WITH_TIMES),
+    if is_of_valkey(version) {
+        return kind == kind::HASH_OF_VALKEY;
     }
+    matches!(kind, kind::EARLY_HASH_WITH_TIMES..=kind::HASH_LISTPACK_WITH_TIMES)
 }
 
 /// A callback that receives a field, its value and its expiry time.
@@ -60,7 +60,7 @@ type EachField<'e> = &'e mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Read<()>;
 
 /// Reads the fields of a hash.
 pub(super) fn with_times(kind: u8, version: u16, from: &mut Reader<'_>, each: EachField<'_>) -> Read<()> {
-    if version == VERSION_OF_VALKEY {
+    if is_of_valkey(version) {
         for _ in 0..from.length()? {
             let (field, value) = (from.string()?, from.string()?);
             // Valkey allows times after the year 4199, which is the limit in Redis and in Kvorum.

@@ -50,11 +50,16 @@ const VERSION: u16 = 10;
 /// The RDB version of Redis 7.4, the first with expiry times for hash fields.
 const VERSION_WITH_TIMES: u16 = 12;
 
-/// The newest accepted RDB version, that of Redis 8.10.
-pub const VERSION_READ_MAX: u16 = 15;
+/// The newest RDB version of Redis that `RESTORE` accepts, that of Redis 8.10.
+const VERSION_READ_MAX: u16 = 15;
 
 /// The RDB version of Valkey 9, whose value types from 22 on differ from those of Redis.
-pub const VERSION_OF_VALKEY: u16 = 80;
+const VERSION_OF_VALKEY: u16 = 80;
+
+/// Returns whether a format version has the value types and opcodes of Valkey.
+pub fn is_of_valkey(version: u16) -> bool {
+    version >= VERSION_OF_VALKEY
+}
 
 /// The size of the footer: version and checksum.
 const FOOTER_BYTES: usize = 10;
@@ -149,13 +154,20 @@ pub(crate) fn unseal(payload: &[u8]) -> Result<&[u8], ErrorReply> {
 }
 
 fn unseal_with_version(payload: &[u8]) -> Result<(u16, &[u8]), ErrorReply> {
-    let wrong = || ErrorReply::new("ERR DUMP payload version or checksum are wrong");
-    let (summed, checksum) = payload.split_last_chunk::<8>().ok_or_else(wrong)?;
-    let (body, version) = summed.split_last_chunk::<2>().ok_or_else(wrong)?;
-    let version = u16::from_le_bytes(*version);
-    let is_right = (version <= VERSION_READ_MAX || version == VERSION_OF_VALKEY)
-        && u64::from_le_bytes(*checksum) == CHECKSUM.checksum(summed);
-    if is_right { Ok((version, body)) } else { Err(wrong()) }
+    let is_known =
+        |(version, _): &(u16, &[u8])| *version <= VERSION_READ_MAX || *version == VERSION_OF_VALKEY;
+    unseal_any_version(payload).filter(is_known).ok_or_else(wrong_footer)
+}
+
+fn unseal_any_version(payload: &[u8]) -> Option<(u16, &[u8])> {
+    let (summed, checksum) = payload.split_last_chunk::<8>()?;
+    let (body, version) = summed.split_last_chunk::<2>()?;
+    let is_intact = u64::from_le_bytes(*checksum) == CHECKSUM.checksum(summed);
+    is_intact.then_some((u16::from_le_bytes(*version), body))
+}
+
+fn wrong_footer() -> ErrorReply {
+    ErrorReply::new("ERR DUMP payload version or checksum are wrong")
 }
 
 /// Allocates a buffer for a body of `bytes` bytes and its footer.

@@ -18,7 +18,7 @@ use super::blobs::listpack;
 use super::listpack::Listpack;
 use super::reader::Reader;
 use super::save::{length, string};
-use super::{Read, Unreadable, VERSION_OF_VALKEY, kind, room_for, seal};
+use super::{Read, Unreadable, is_of_valkey, kind, room_for, seal};
 use crate::number::parse_i64;
 use bytes::Bytes;
 
@@ -219,7 +219,7 @@ fn piece(entries: &[StreamEntry]) -> Vec<u8> {
 /// Returns whether `kind` is a stream in format `version`.
 pub(super) fn is_stream(kind: u8, version: u16) -> bool {
     matches!(kind, kind::STREAM_OF_5 | kind::STREAM | kind::STREAM_OF_7_2)
-        || version != VERSION_OF_VALKEY && matches!(kind, kind::STREAM_OF_8_6 | kind::STREAM_OF_8_8)
+        || !is_of_valkey(version) && matches!(kind, kind::STREAM_OF_8_6 | kind::STREAM_OF_8_8)
 }
 
 /// Reads a stream whose type byte has already been consumed.

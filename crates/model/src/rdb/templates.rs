@@ -9,7 +9,7 @@
 use super::blobs::listpack;
 use super::elements::{Decoded, Element};
 use super::reader::Reader;
-use super::{Read, Unreadable, VERSION_OF_VALKEY, kind, too_large};
+use super::{Read, Unreadable, is_of_valkey, kind, too_large};
 use crate::number::parse_u64;
 use crate::view::TAG_HASH;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub struct Templates {
 impl Templates {
     /// Returns whether values of this type refer to a template.
     pub fn is_used_by(kind: u8, version: u16) -> bool {
-        matches!(kind, kind::TEMPLATE_LISTPACK | kind::TEMPLATE_ARRAY) && version != VERSION_OF_VALKEY
+        matches!(kind, kind::TEMPLATE_LISTPACK | kind::TEMPLATE_ARRAY) && !is_of_valkey(version)
     }
 
     /// Reads a template.

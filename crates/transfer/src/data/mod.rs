@@ -4,6 +4,7 @@ pub(crate) mod batch;
 pub(crate) mod digest;
 pub(crate) mod payload;
 pub(crate) mod rebuild;
+mod rebuild_stream;
 pub(crate) mod recent;
 pub(crate) mod record;
 pub(crate) mod split;

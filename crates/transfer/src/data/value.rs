@@ -71,12 +71,16 @@ impl Value {
 
     /// Returns whether the value is a collection that is too large for one `RESTORE`.
     pub(crate) fn is_large(&self) -> bool {
-        self.spilled.is_some() || self.tag != TAG_STRING && self.piece.len() > PIECE_BYTES
+        self.spilled.is_some() || self.tag != TAG_STRING && self.payload_bytes() > PIECE_BYTES as u64
     }
 
     /// Returns whether a server whose arguments have at most `value_bytes_max` must get the value in pieces.
     pub(crate) fn needs_pieces(&self, value_bytes_max: usize) -> bool {
-        self.tag != TAG_STRING && (self.is_large() || self.bytes() > value_bytes_max as u64 / 2)
+        self.tag != TAG_STRING && (self.is_large() || self.payload_bytes() > value_bytes_max as u64 / 2)
+    }
+
+    fn payload_bytes(&self) -> u64 {
+        self.bytes() + self.stream.as_deref().map_or(0, state_bytes)
     }
 
     /// Returns the size of the part that is not in the temporary file.
@@ -175,6 +179,19 @@ impl Value {
         elements.extend(entries.iter().map(|(id, words)| Element::Entry(*id, words)));
         elements
     }
+}
+
+/// Returns an upper bound for the size of the consumer groups in a payload.
+pub(super) fn state_bytes(state: &DumpedStream) -> u64 {
+    /// The ids, times and counts of a group, a consumer or a pending entry.
+    const FIXED_BYTES: usize = 56;
+
+    let mut bytes = 0;
+    for group in &state.groups {
+        bytes += group.name.len() + group.consumers.iter().map(|consumer| consumer.name.len()).sum::<usize>();
+        bytes += (1 + group.consumers.len() + group.pending.len()) * FIXED_BYTES;
+    }
+    bytes as u64
 }
 
 /// The unread part of a piece. Only this module writes pieces, so they are well formed.

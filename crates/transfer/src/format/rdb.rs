@@ -6,8 +6,8 @@ use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::input_limit::{self, within_memory};
 use kvorum_model::rdb::{
-    CHECKSUM, Reader, Templates, VERSION_OF_VALKEY, VERSION_READ_MAX, skip_key_metadata, skip_module_data,
-    version_for, write_length, write_string,
+    CHECKSUM, Reader, Templates, is_of_valkey, skip_key_metadata, skip_module_data, version_for,
+    write_length, write_string,
 };
 use kvorum_model::{SLOTS, slot};
 use std::collections::BTreeSet;
@@ -109,14 +109,12 @@ pub(crate) fn read_within(input: &mut dyn BufRead, value_bytes_max: usize, sink:
 fn read_header(input: &mut impl Read) -> Result<u16> {
     let mut header = [0; 9];
     input.read_exact(&mut header).context("the file is truncated in its header")?;
-    let number = header.strip_prefix(b"REDIS0").and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
-    match number {
-        Some(version @ 1..=VERSION_READ_MAX) => Ok(version),
-        _ if header == *b"VALKEY080" => Ok(VERSION_OF_VALKEY),
-        _ if is_rdb(&header) => fail!(
-            "the format {} is not supported: the newest are those of Redis 8.10 and Valkey 9",
-            printable(&header)
-        ),
+
+    // A new version only adds types and opcodes, which are refused where they occur.
+    let digits = header.strip_prefix(b"REDIS0").or(header.strip_prefix(b"VALKEY0"));
+    match digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok()) {
+        Some(version @ 1..) if is_of_valkey(version) == header.starts_with(b"VALKEY") => Ok(version),
+        _ if is_rdb(&header) => fail!("the format {} is not supported", printable(&header)),
         _ => fail!("this is not an RDB file: it does not start with REDIS or VALKEY"),
     }
 }
@@ -167,8 +165,8 @@ fn next_item(from: &mut Reader<'_>, file: &mut FileState) -> Result<Option<Item>
             METADATA => _ = (from.string()?, from.string()?),
             TABLE_SIZES => _ = (from.length()?, from.length()?),
             SLOT_INFO => _ = (from.length()?, from.length()?, from.length()?),
-            HASH_TEMPLATE if file.version != VERSION_OF_VALKEY => file.templates.define(from)?,
-            KEY_METADATA if file.version == VERSION_OF_VALKEY => file.note_slot_import(from)?,
+            HASH_TEMPLATE if !is_of_valkey(file.version) => file.templates.define(from)?,
+            KEY_METADATA if is_of_valkey(file.version) => file.note_slot_import(from)?,
             KEY_METADATA => skip_key_metadata(from)?,
             IDLE_TIME | MEMORY_RANK => _ = from.length()?,
             FREQUENCY => _ = from.byte()?,

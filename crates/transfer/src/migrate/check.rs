@@ -30,11 +30,7 @@ pub(super) fn check(
     }
     check_permissions(source, options)?;
     if options.scan {
-        match notifies_of_all_writes(source)? {
-Some(true) => {}
-Some(false) => fail!("--scan needs the setting notify-keyspace-events EA at {} and its replicas", source.endpoint.address),
-None => observer.note("warning: the source hides notify-keyspace-events, which must be EA; the switch therefore compares all keys during its pause"),
-}
+        check_notifications(source, observer)?;
     }
     if !options.no_pause && options.sentinels.is_empty() && has_sentinels(source)? {
         observer.note(&format!("warning: {NAME_SENTINELS}"));
@@ -45,13 +41,19 @@ None => observer.note("warning: the source hides notify-keyspace-events, which m
             target.endpoint.address
         );
     }
+
+    let databases = if options.from.is_some() { info.listed_databases() } else { source.databases()? };
     let (selected, others): (Vec<_>, Vec<_>) =
-        info.databases().into_keys().partition(|database| options.selects(database));
+        databases.into_keys().partition(|database| options.selects(database));
     selected
         .iter()
         .filter(|_| !options.recopy)
         .try_for_each(|database| require_empty(target, options.namespace_of(database)))?;
-    if options.from.is_some() {
+    if let Some(database) = &options.from {
+        if selected.is_empty() {
+            observer
+                .note(&format!("warning: {} lists no keys in database {database}", source.endpoint.address));
+        }
         observer.note(&format!(
             "--from leaves out the function libraries and {} other databases with keys",
             others.len()
@@ -70,7 +72,14 @@ None => observer.note("warning: the source hides notify-keyspace-events, which m
     if let Some(bytes @ 1..OUTPUT_BUFFER_BYTES_MIN) = limit {
         observer.note(&format!("warning: the source buffers only {bytes} bytes for a replica; raise client-output-buffer-limit if the copy restarts"));
     }
-    let missing = missing_commands(source)?.join(", ");
+
+    let missing = refusable(missing_commands(source))?.unwrap_or_else(|why| {
+        observer.note(&format!(
+            "warning: it is not known whether the source's clients use commands that Kvorum lacks: {why}"
+        ));
+        Vec::new()
+    });
+    let missing = missing.join(", ");
     match (missing.is_empty(), options.ignore_commands || options.recopy) {
         (true, _) => {}
         (_, true) => observer.note(&format!("warning: Kvorum lacks {missing}")),
@@ -81,16 +90,21 @@ None => observer.note("warning: the source hides notify-keyspace-events, which m
     Ok(())
 }
 
+fn check_notifications(source: &mut Client, observer: &dyn Observer) -> Result<()> {
+    let address = source.endpoint.address.clone();
+    match notifies_of_all_writes(source)? {
+        Some(true) => {}
+        Some(false) => fail!("--scan needs the setting notify-keyspace-events EA at {address} and its replicas"),
+        None => observer.note(
+            "warning: the source hides notify-keyspace-events, which must be EA; the switch therefore compares all keys during its pause",
+        ),
+    }
+    Ok(())
+}
+
 /// Tries the commands of the switch with arguments that have no effect.
 fn check_permissions(source: &mut Client, options: &MigrateOptions) -> Result<()> {
-    let reads = [
-        "TIME",
-        "COMMAND INFO get",
-        "SCAN x",
-        "DUMP kvorum-migrate",
-        "EXISTS kvorum-migrate",
-        "TYPE kvorum-migrate",
-    ];
+    let reads = ["TIME", "SCAN x", "DUMP kvorum-migrate", "EXISTS kvorum-migrate", "TYPE kvorum-migrate"];
     let pauses = ["CLIENT PAUSE x WRITE", "PUBSUB NUMSUB"].into_iter().filter(|_| !options.no_pause);
     let optional =
         ["PEXPIRETIME kvorum-migrate"].into_iter().chain(options.from.is_none().then_some("FUNCTION DUMP"));
@@ -126,7 +140,12 @@ pub(super) fn notifies_of_all_writes(source: &mut Client) -> Result<Option<bool>
 
 /// Returns the data commands in the source's statistics that the command table does not have.
 fn missing_commands(source: &mut Client) -> Result<Vec<String>> {
-    let (statistics, mut missing) = (source.info("commandstats")?, Vec::new());
+    let statistics = source.info("commandstats")?;
+    if !statistics.0.keys().any(|name| name.starts_with("cmdstat_")) {
+        return Err(Error::Refused("its INFO has no statistics of commands".to_owned()));
+    }
+
+    let mut missing = Vec::new();
     for name in statistics.0.keys().filter_map(|name| name.strip_prefix("cmdstat_")) {
         if kvorum_model::find(name.as_bytes()).is_none() {
             let spec = source.ask(&[b"COMMAND", b"INFO", name.as_bytes()])?;

@@ -1,7 +1,7 @@
 //! Measures how far the target is behind the streams.
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// One for each second of lag.
 const ARRIVALS_MAX: usize = 86_400;
@@ -27,8 +27,13 @@ impl Lag {
         self.bytes = received.saturating_sub(applied);
     }
 
-    pub(super) fn report(&mut self, now: Instant) -> String {
+    /// `silence` is the longest time for which a primary has been out of reach.
+    pub(super) fn report(&mut self, now: Instant, silence: Duration) -> String {
         let seconds = self.arrivals.front().map_or(0, |(_, time)| (now - *time).as_secs());
+        if !silence.is_zero() {
+            return format!("lag {} s, because a primary cannot be reached", seconds.max(silence.as_secs()));
+        }
+
         let has_grown = std::mem::replace(&mut self.reported_bytes, self.bytes) < self.bytes && seconds > 0;
         self.growing_reports = if has_grown { self.growing_reports + 1 } else { 0 };
         let warning = "\nwarning: the lag is growing, so no switch is possible: wait for a quieter time, or make the target faster";
@@ -48,9 +53,9 @@ mod tests {
     fn only_a_lag_that_keeps_growing_causes_a_warning() {
         let (mut lag, mut now) = (Lag::default(), crate::clock::now());
         let warnings = [(0, 100), (10, 200), (20, 300), (250, 400)].map(|(applied, received)| {
-            now += std::time::Duration::from_secs(10);
+            now += Duration::from_secs(10);
             lag.sample(applied, received, now);
-            lag.report(now).contains("warning")
+            lag.report(now, Duration::ZERO).contains("warning")
         });
         assert_eq!(warnings, [false, false, true, false]);
     }

@@ -15,10 +15,11 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A primary sends something at least every ten seconds by default.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+const SILENCE_USUAL_MAX: Duration = Duration::from_secs(15);
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// A connection on which the source has announced a snapshot.
@@ -98,6 +99,21 @@ pub(super) struct Link {
     locator: Arc<Locator>,
     /// The replication id of the stream, and the address from which it last came.
     pub(super) origin: Mutex<(String, String)>,
+    contact: Mutex<Contact>,
+}
+
+struct Contact {
+    is_connected: bool,
+    last_at: Instant,
+}
+
+impl Contact {
+    /// `segment` is the file to which the stream was last appended, possibly by an earlier run.
+    fn before(segment: &File) -> Contact {
+        let age = segment.metadata().and_then(|metadata| metadata.modified()).map(clock::age_of);
+        let last_at = age.ok().and_then(|age| clock::now().checked_sub(age));
+        Contact { is_connected: false, last_at: last_at.unwrap_or_else(clock::now) }
+    }
 }
 
 impl Link {
@@ -113,6 +129,7 @@ impl Link {
             spool,
             locator: Arc::clone(locator),
             origin: Mutex::new((copy.replication_id.clone(), copy.address.clone())),
+            contact: Mutex::new(Contact::before(&segment)),
         });
         let (shared, locator) = (Arc::clone(&link), Arc::clone(locator));
         let worker = Worker::start(move |signals| {
@@ -147,17 +164,34 @@ impl Link {
         self.receive(connection, segment, signals).map(|()| None)
     }
 
+    /// Returns the time since the last contact with the primary, or zero if the link works.
+    pub(super) fn silence(&self) -> Duration {
+        let contact = locked(&self.contact);
+        let elapsed = contact.last_at.elapsed();
+        if contact.is_connected && elapsed < SILENCE_USUAL_MAX { Duration::ZERO } else { elapsed }
+    }
+
     fn is_source_stopping(&self) -> bool {
         let address = locked(&self.origin).1.clone();
         let info = self.locator.connect(&address).and_then(|mut client| client.info("server"));
         info.is_ok_and(|info| info.number("shutdown_in_milliseconds") > 0)
     }
 
-    fn receive(&self, mut connection: Connection, segment: &mut File, signals: &Signals) -> Result<()> {
+    fn receive(&self, connection: Connection, segment: &mut File, signals: &Signals) -> Result<()> {
+        *locked(&self.contact) = Contact { is_connected: true, last_at: clock::now() };
+        let ended = self.read_stream(connection, segment, signals);
+        locked(&self.contact).is_connected = false;
+        ended
+    }
+
+    fn read_stream(&self, mut connection: Connection, segment: &mut File, signals: &Signals) -> Result<()> {
         connection.socket.set_read_timeout(Some(POLL_EVERY))?;
-        let (mut buffer, mut interval, mut last_data, mut owes_ack) =
-            (vec![0; 256 << 10], Interval::of_seconds(1), clock::now(), true);
-        let (mut is_asked, mut is_stopping) = (false, false);
+        let mut buffer = vec![0; 256 << 10];
+        let mut interval = Interval::of_seconds(1);
+        let mut owes_ack = true;
+        let mut is_asked = false;
+        let mut is_stopping = false;
+
         while signals.is_wanted() {
             // The source starts the stream only after an acknowledgement, and drops a replica that sends none.
             if std::mem::take(&mut owes_ack) || interval.is_due() {
@@ -171,12 +205,12 @@ impl Link {
                 Ok(0) => return Err(connection.lost(&ErrorKind::UnexpectedEof.into())),
                 Ok(read) => {
                     self.spool.append(segment, &buffer[..read])?;
-                    last_data = clock::now();
+                    locked(&self.contact).last_at = clock::now();
                     // A client is waiting in `WAIT`. A value with this text causes only a needless acknowledgement.
                     is_asked = buffer[..read].windows(6).any(|bytes| bytes == b"GETACK");
                     (owes_ack, is_stopping) = (is_asked, false);
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock && last_data.elapsed() < SILENCE_MAX => {
+                Err(error) if error.kind() == ErrorKind::WouldBlock && self.silence() < SILENCE_MAX => {
                     owes_ack = true;
                     is_stopping |= std::mem::take(&mut is_asked) && self.is_source_stopping();
                 }
@@ -204,8 +238,13 @@ mod tests {
         );
         Spool::reset(directory.path(), 0).unwrap();
         let (spool, mut segment) = Spool::open(directory.path()).unwrap();
-        let link =
-            Link { spool, origin: Mutex::default(), locator: Arc::new(Locator::new(&primary, &[], None)) };
+        let contact = Mutex::new(Contact::before(&segment));
+        let link = Link {
+            spool,
+            origin: Mutex::default(),
+            contact,
+            locator: Arc::new(Locator::new(&primary, &[], None)),
+        };
         std::thread::spawn(move || {
             link.receive(Connection::open(&primary)?, &mut segment, &Signals::default())
         });

@@ -24,6 +24,8 @@ pub(super) struct Locator {
     slot: Option<u16>,
     /// The servers that have been this primary or its replicas.
     servers: Mutex<BTreeSet<String>>,
+    /// Other nodes of the cluster, which know the primary if the named node has failed.
+    peers: Vec<String>,
     /// After the switch, any of them may take late writes, however it was promoted.
     pub(super) is_switched: AtomicBool,
 }
@@ -31,7 +33,18 @@ pub(super) struct Locator {
 impl Locator {
     pub(super) fn new(seed: &Endpoint, sentinels: &[Endpoint], slot: Option<u16>) -> Locator {
         let sentinels = Sentinels::of(seed, sentinels);
-        Locator { seed: seed.clone(), sentinels, slot, servers: Mutex::default(), is_switched: false.into() }
+        Locator {
+            seed: seed.clone(),
+            sentinels,
+            slot,
+            servers: Mutex::default(),
+            peers: Vec::new(),
+            is_switched: false.into(),
+        }
+    }
+
+    pub(super) fn with_peers(self, peers: Vec<String>) -> Locator {
+        Locator { peers, ..self }
     }
 
     pub(super) fn connect(&self, address: &str) -> Result<Client> {
@@ -46,8 +59,8 @@ impl Locator {
         };
         if self.slot.is_some() || self.is_switched.load(SeqCst) {
             let servers = locked(&self.servers).clone();
-            for address in servers {
-                found = found.or_else(|error| self.primary_known_to(&address).map_err(|_| error));
+            for address in servers.iter().chain(&self.peers) {
+                found = found.or_else(|error| self.primary_known_to(address).map_err(|_| error));
             }
         }
         found
@@ -105,9 +118,10 @@ pub(super) fn continues(info: &Info, id: &str) -> bool {
 }
 
 /// Returns whether a server has this history, or has taken it over as a replica. One that has restarted from a file
-/// continues it too, but possibly from long ago.
+/// continues it too, but possibly from long ago. Redis 6.2 lacks the counter that tells them apart, but there a restart ends
+/// the history.
 pub(super) fn has_kept(info: &Info, id: &str) -> bool {
-    continues(info, id) && (info.get("master_replid") == id || info.number("total_net_repl_input_bytes") > 0)
+    continues(info, id) && (info.get("master_replid") == id || info.get("total_net_repl_input_bytes") != "0")
 }
 
 /// The target may now have the only copy of the data, so nothing is deleted there without being asked.

@@ -7,6 +7,7 @@ use super::target::Target;
 use crate::clock::{self, Interval};
 use crate::data::record::Namespace;
 use crate::error::Result;
+use crate::remote::client::{Client, Databases};
 use crate::remote::scan::KeyCursor;
 use crate::remote::sizes::ask_each;
 use crate::reply::Reply;
@@ -59,18 +60,26 @@ impl<'m> Migration<'m> {
     fn checkpoint(&mut self) -> Result<()> {
         self.target.check_still_held()?;
         self.target.confirm_and_save()?;
+
         let mut commands = 0;
+        let mut silence = Duration::ZERO;
         for primary in &mut self.primaries {
-            if let Feed::Stream(follower) = &mut primary.feed {
-                commands += follower.applied();
-                follower.trim(&mut self.target)?;
+            match &mut primary.feed {
+                Feed::Stream(follower) => {
+                    commands += follower.applied();
+                    silence = silence.max(follower.link.silence());
+                    follower.trim(&mut self.target)?;
+                }
+                Feed::Notifications(subscription) => silence = silence.max(subscription.silence()),
             }
         }
-        let (keys, lag) = (self.pending_keys(), self.lag.report(clock::now()));
-        let stream = if self.target.options.scan {
-            String::new()
-        } else {
-            format!(", {commands} commands applied, {lag}")
+
+        let keys = self.pending_keys();
+        let lag = self.lag.report(clock::now(), silence);
+        let stream = match self.target.options.scan {
+            true if silence.is_zero() => String::new(),
+            true => format!(", {lag}"),
+            false => format!(", {commands} commands applied, {lag}"),
         };
         self.target.observer.note(&format!("following: {keys} keys to read again{stream}"));
         Ok(())
@@ -82,6 +91,14 @@ impl<'m> Migration<'m> {
 
     pub(super) fn has_gap(&self) -> bool {
         self.primaries.iter().any(|primary| primary.pending.has_gap)
+    }
+
+    /// Valkey also reports a write such as `EXPIRE key 0` as an expiration, so these can be ignored only after all writes
+    /// have been taken in.
+    pub(super) fn set_ignores_expirations(&mut self, ignores: bool) {
+        for primary in &mut self.primaries {
+            primary.pending.ignores_expirations = ignores;
+        }
     }
 
     fn deadline(&self) -> Instant {
@@ -159,8 +176,11 @@ impl<'m> Migration<'m> {
     fn compare_source_keys(&mut self, check: Check<'_>) -> Attempt<()> {
         let options = self.target.options;
         for index in 0..self.primaries.len() {
-            let databases = self.primaries[index].ask(|client| client.info("keyspace"))?.databases();
-            for database in databases.keys().filter(|database| options.selects(database)) {
+            let databases = match &options.from {
+                Some(only) => Databases::from([(only.clone(), None)]),
+                None => self.primaries[index].ask(Client::databases)?,
+            };
+            for database in databases.keys() {
                 let mut cursor = KeyCursor::default();
                 while let Some(mut keys) =
                     self.primaries[index].ask(|client| cursor.next(client, database))?

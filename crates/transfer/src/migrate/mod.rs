@@ -27,7 +27,7 @@ mod worker;
 
 use crate::clock;
 use crate::error::{Context as _, Result, fail};
-use crate::remote::cluster::owners;
+use crate::remote::cluster::{is_in_cluster, owners};
 use crate::remote::connection::Endpoint;
 use crate::report::Observer;
 use control::Control;
@@ -67,14 +67,7 @@ pub fn migrate(
     if !target.state.is_switched() {
         prepare(source, &mut target)?;
     }
-    let first_slot = |copy: &CopyState| copy.slots.as_ref()?.first().copied();
-    let locators = Vec::from_iter(
-        target
-            .state
-            .copies
-            .iter()
-            .map(|copy| Arc::new(Locator::new(source, &options.sentinels, first_slot(copy)))),
-    );
+    let locators = locators_of(source, options, &target.state.copies);
     let witnesses = if target.state.is_switched() {
         resume_after_switch(&mut target, &locators)?
     } else {
@@ -104,6 +97,17 @@ pub fn migrate(
     Ok(late? + target.state.uncompared)
 }
 
+fn locators_of(source: &Endpoint, options: &MigrateOptions, copies: &[CopyState]) -> Vec<Arc<Locator>> {
+    let in_cluster = copies.iter().filter(|copy| copy.slots.is_some());
+    let peers: Vec<String> = in_cluster.map(|copy| copy.address.clone()).collect();
+
+    let locator_of = |copy: &CopyState| {
+        let slot = copy.slots.as_ref().and_then(|slots| slots.first().copied());
+        Arc::new(Locator::new(source, &options.sentinels, slot).with_peers(peers.clone()))
+    };
+    copies.iter().map(locator_of).collect()
+}
+
 /// Confirms what earlier runs have done, or finds and checks the primaries.
 fn prepare(source: &Endpoint, target: &mut Target<'_>) -> Result<()> {
     let options = target.options;
@@ -116,7 +120,7 @@ fn prepare(source: &Endpoint, target: &mut Target<'_>) -> Result<()> {
     let locator = Locator::new(source, &options.sentinels, None);
     let (mut client, info) = locator.find()?;
     let mut copies = vec![CopyState { address: client.endpoint.address.clone(), ..CopyState::default() }];
-    if info.get("cluster_enabled") == "1" {
+    if is_in_cluster(&mut client, &info)? {
         let owners = owners(&mut client)?;
         if owners.values().map(|slots| slots.len()).sum::<usize>() != usize::from(SLOTS) {
             fail!("some slots of the cluster have no primary; see `redis-cli --cluster check`");
@@ -178,6 +182,7 @@ fn follow(migration: &mut Migration<'_>, control: &Control, sentinels: Option<&S
             Err(Failure::Fatal(error)) => return Err(error),
         };
         migration.final_deadline = None;
+        migration.set_ignores_expirations(false);
         observer.note(&report);
         request.reply(&migration.target.state, &report);
     }

@@ -2,7 +2,7 @@
 
 use super::locator::{Locator, locked};
 use super::worker::{Signals, Worker};
-use crate::clock::Interval;
+use crate::clock::{self, Interval};
 use crate::data::batch::Batch;
 use crate::error::{Context as _, Result, printable};
 use crate::remote::connection::{Connection, Endpoint, refusable};
@@ -10,11 +10,12 @@ use crate::reply::Reply;
 use std::collections::HashMap;
 use std::io::{BufRead as _, ErrorKind};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES: usize = 128;
 const POLL_EVERY: Duration = Duration::from_millis(1);
+const KEEP_ALIVE_SECONDS: u64 = 5;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -31,6 +32,8 @@ struct Inbox {
     events: Events,
     /// The address of the server while the subscription exists.
     server: Option<String>,
+    /// When the server last sent something, or else when the migration started.
+    contact_at: Option<Instant>,
     /// The numbers of the last barrier that was requested, and of the last that has come back.
     requested: u64,
     passed: u64,
@@ -45,6 +48,8 @@ impl Subscription {
     pub(super) fn start(locator: &Arc<Locator>, database: Option<&str>) -> Result<Subscription> {
         let (inbox, pattern) =
             (Arc::<Mutex<Inbox>>::default(), format!("__keyevent@{}__:*", database.unwrap_or("*")));
+        locked(&inbox).contact_at = Some(clock::now());
+
         let (shared, locator) = (Arc::clone(&inbox), Arc::clone(locator));
         let worker = Worker::start(move |signals| {
             signals.repeat(&locator, |primary, _| {
@@ -58,6 +63,12 @@ impl Subscription {
 
     pub(super) fn take(&self) -> Events {
         std::mem::take(&mut locked(&self.inbox).events)
+    }
+
+    /// Returns the time since the last contact with the primary, or zero if that is usual.
+    pub(super) fn silence(&self) -> Duration {
+        let elapsed = locked(&self.inbox).contact_at.map(|time| time.elapsed());
+        elapsed.filter(|elapsed| elapsed.as_secs() > 2 * KEEP_ALIVE_SECONDS).unwrap_or_default()
     }
 
     /// Requests a barrier, which arrives after the notifications of all writes so far.
@@ -80,7 +91,8 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
         .context("cannot subscribe to the keyspace notifications")?;
     locked(inbox).events.has_gap = true;
     locked(inbox).server = Some(primary.address.clone());
-    let (mut sent, mut awaited, mut keep_alive) = (0, 0u32, Interval::of_seconds(5));
+    let (mut sent, mut awaited, mut keep_alive) = (0, 0u32, Interval::of_seconds(KEEP_ALIVE_SECONDS));
+    let mut previous = Reply::Nil;
     while signals.is_wanted() {
         let Inbox { requested, server: Some(_), .. } = *locked(inbox) else {
             return Err(connection.lost(&std::io::Error::other("it is no longer the primary")));
@@ -93,12 +105,14 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
             continue;
         }
         let message = connection.read()?;
+        locked(inbox).contact_at = Some(clock::now());
         if message.at(0).bytes() == b"pong" {
             (locked(inbox).passed, awaited) =
                 (message.at(1).text().parse().unwrap_or(0), awaited.saturating_sub(1));
         } else {
-            locked(inbox).events.add(&message);
+            locked(inbox).events.add(&message, &previous);
         }
+        previous = message;
     }
     Ok(())
 }
@@ -115,7 +129,7 @@ fn has_data(connection: &mut Connection) -> Result<bool> {
 }
 
 impl Events {
-    fn add(&mut self, message: &Reply) {
+    fn add(&mut self, message: &Reply, previous: &Reply) {
         let (channel, key) = (printable(message.at(2).bytes()), message.at(3).bytes());
         let parts = channel.strip_prefix("__keyevent@").and_then(|rest| rest.split_once("__:"));
         // The migration's own reads cause misses.
@@ -124,12 +138,18 @@ impl Events {
         else {
             return;
         };
+
+        // The expiration of the last field of a hash is followed by the deletion of the key.
+        let has_lost_fields = previous.at(2).bytes().ends_with(b":hexpired") && previous.at(3).bytes() == key;
+        let is_expiration =
+            matches!(event, "expired" | "hexpired" | "evicted") || event == "del" && has_lost_fields;
+
         if self.bytes > BYTES_MAX {
             *self = Events { has_gap: true, ..Events::default() };
         }
         *self.keys.entry((database.to_owned(), key.to_vec())).or_insert_with(|| {
             self.bytes += key.len() + ENTRY_BYTES;
             false
-        }) |= !matches!(event, "expired" | "hexpired" | "evicted");
+        }) |= !is_expiration;
     }
 }

@@ -39,6 +39,8 @@ pub(super) struct Pending {
     pub(super) has_gap: bool,
     /// Whether all keys are being compared. A scan can miss a key that is written meanwhile, so such keys are listed.
     pub(super) is_comparing: bool,
+    /// Whether the last write has arrived. The target lets keys and fields expire too, so they must not keep the switch from ending.
+    pub(super) ignores_expirations: bool,
     /// The number of writes that cannot have been expirations.
     pub(super) writes: u64,
 }

@@ -119,7 +119,9 @@ impl Primary {
                 }
                 for ((database, key), is_write) in events.keys {
                     self.pending.writes += u64::from(is_write);
-                    self.pending.add(&database.into(), &key, true);
+                    if is_write || !self.pending.ignores_expirations {
+                        self.pending.add(&database.into(), &key, true);
+                    }
                 }
                 Ok(false)
             }
@@ -192,8 +194,11 @@ impl Primary {
         // A primary that has failed over has lost its slots too.
         let (_, address) = self.inspect(target)?;
         let both = found.as_ref().zip(target.state.copies[self.index].slots.as_ref());
-        both.and_then(|(found, known)| found.symmetric_difference(known).next()).map_or(Ok(()), |slot| {
-Err(Error::Failed(format!("slot {slot} is moving from or to {address}, which a migration cannot follow: move it back and repeat this command, or wait until the cluster has settled\n{RECOPY}")).into())
-})
+        if let Some(slot) = both.and_then(|(found, known)| found.symmetric_difference(known).next()) {
+            let advice = "move it back and repeat this command, or wait until the cluster has settled";
+            let why = format!("slot {slot} is moving from or to {address}, which a migration cannot follow");
+            return Err(Error::Failed(format!("{why}: {advice}\n{RECOPY}")).into());
+        }
+        Ok(())
     }
 }

@@ -95,6 +95,8 @@ fn conclude(
     };
     migration.final_deadline = Some(began + pause / 2);
     migration.catch_up()?;
+    migration.set_ignores_expirations(true);
+
     let writes = |migration: &Migration<'_>| {
         migration.primaries.iter().map(|primary| primary.pending.writes).sum::<u64>()
     };
@@ -163,6 +165,9 @@ fn summarize(migration: &Migration<'_>, uncompared: &[String]) -> Attempt<String
     let noun = if keys == 1 { "key" } else { "keys" };
     let mut text =
         format!("compared {keys} {noun}, and corrected {differences}\n{}", describe_unsupported(migration)?);
+    if keys == 0 {
+        text += "warning: no keys were copied; check the source's address and --from before you move the clients\n";
+    }
     if !uncompared.is_empty() {
         text += &format!(
             "too large and busy to compare: {}\n",

@@ -2,6 +2,7 @@
 
 use super::connection::{Connection, Endpoint, refusable};
 use super::own_keys::is_own_key;
+use super::pace::limit_in;
 use crate::clock;
 use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Context as _, Error, Result, fail, printable};
@@ -12,6 +13,18 @@ use std::time::Duration;
 
 /// How long a server may be unavailable before the transfer stops.
 const RETRY_FOR: Duration = Duration::from_secs(60);
+
+/// How often an attempt may exceed the user's rate of requests. Each time slows the next one down, so time is no measure.
+const LIMITED_ATTEMPTS_MAX: u32 = 20;
+
+/// The number of databases that are tried at a server that does not list them.
+const PROBED_DATABASES_MAX: u32 = 1024;
+
+/// The heading of a section of `INFO`, which [`Info`] keeps as a field without a value.
+const KEYSPACE: &str = "# Keyspace";
+
+/// The databases that have keys, each with their number if it is known.
+pub(crate) type Databases = BTreeMap<String, Option<u64>>;
 
 pub(crate) struct Client {
     pub(crate) endpoint: Endpoint,
@@ -36,14 +49,14 @@ impl Info {
 
     fn parse(reply: &Reply) -> Info {
         let text = reply.text();
-        let pairs = text.lines().filter_map(|line| line.split_once(':'));
+        let pairs =
+            text.lines().filter_map(|line| line.split_once(':').or((line == KEYSPACE).then_some((line, ""))));
         Info(pairs.map(|(name, value)| (printable(name.as_bytes()), printable(value.as_bytes()))).collect())
     }
 
-    /// Returns the number of keys of each database that has any.
-    pub(crate) fn databases(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn listed_databases(&self) -> Databases {
         let parse = |(name, value): (&String, &String)| {
-            let keys = value.strip_prefix("keys=")?.split(',').next()?.parse().ok()?;
+            let keys = value.strip_prefix("keys=")?.split(',').next()?.parse().ok();
             Some((name.strip_prefix("db")?.to_owned(), keys))
         };
         self.0.iter().filter_map(parse).collect()
@@ -88,7 +101,10 @@ impl Client {
         if let Some((other, _)) = self.past.as_ref().filter(|(past, _)| past != namespace) {
             fail!("cannot use namespace {namespace} while reading the past of namespace {other}");
         }
-        let (mut first_failure, mut pause) = (None, Duration::from_millis(100));
+
+        let mut first_failure = None;
+        let mut limited_attempts = 0;
+        let mut pause = Duration::from_millis(100);
         loop {
             // An error drops the connection, because it may have unread replies.
             let connection = self.connection.take().map_or_else(|| Connection::open(&self.endpoint), Ok);
@@ -100,6 +116,12 @@ impl Client {
             let Err(Error::Transient(why)) = result else { return result };
             if !self.retries {
                 return Err(Error::Transient(why));
+            }
+
+            if limit_in(&why).is_some() && limited_attempts < LIMITED_ATTEMPTS_MAX {
+                limited_attempts += 1;
+                first_failure = None;
+                continue;
             }
             if first_failure.get_or_insert_with(clock::now).elapsed() > RETRY_FOR {
                 fail!("{why} (retried for {} s)", RETRY_FOR.as_secs());
@@ -130,6 +152,32 @@ impl Client {
 
     pub(crate) fn info(&mut self, section: &str) -> Result<Info> {
         Ok(Info::parse(&self.ask(&[b"INFO", section.as_bytes()])?))
+    }
+
+    /// Returns the databases of a Redis. If `INFO` lists none, the server may be hiding them, so each is tried.
+    pub(crate) fn databases(&mut self) -> Result<Databases> {
+        let info = refusable(self.info("keyspace"))?.or_else(|_| self.info("default"))?;
+        let listed = info.listed_databases();
+        if !listed.is_empty() {
+            return Ok(listed);
+        }
+
+        self.retry("0", |connection| {
+            let mut found = Databases::new();
+            for database in (0..PROBED_DATABASES_MAX).map(|number| number.to_string()) {
+                match connection.try_select(&database)? {
+                    Err(why) if why.starts_with("NOPERM") && !info.0.contains_key(KEYSPACE) => {
+                        fail!("the source hides its databases in INFO, and refuses SELECT {database} ({why}): allow that, or pass --from")
+                    }
+                    Err(_) => break,
+                    Ok(()) => {}
+                }
+                if scan_finds(&mut |words| connection.call(words), |_| true)? {
+                    found.insert(database, None);
+                }
+            }
+            Ok(found)
+        })
     }
 
     /// Returns the size and the limit of a Kvorum namespace, or `None` if it has no limit or does not reveal it.
@@ -163,14 +211,19 @@ impl Client {
     }
 
     fn has_key(&mut self, namespace: &str, matches: fn(&[u8]) -> bool) -> Result<bool> {
-        let mut cursor = "0".to_owned();
-        loop {
-            let page = self.call(namespace, &[b"SCAN", cursor.as_bytes()])?;
-            let has_key = page.at(1).items().iter().any(|key| matches(key.bytes()));
-            cursor = page.at(0).text();
-            if cursor == "0" || has_key {
-                return Ok(has_key);
-            }
+        scan_finds(&mut |words| self.call(namespace, words), matches)
+    }
+}
+
+/// Sends `SCAN` through `call` until it lists a key that matches, or ends.
+fn scan_finds(call: &mut dyn FnMut(&[&[u8]]) -> Result<Reply>, matches: fn(&[u8]) -> bool) -> Result<bool> {
+    let mut cursor = "0".to_owned();
+    loop {
+        let page = call(&[b"SCAN", cursor.as_bytes()])?;
+        let has_key = page.at(1).items().iter().any(|key| matches(key.bytes()));
+        cursor = page.at(0).text();
+        if cursor == "0" || has_key {
+            return Ok(has_key);
         }
     }
 }

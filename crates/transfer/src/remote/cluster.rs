@@ -4,7 +4,7 @@
 //! the scan and was not migrating it. Other slots are read again wherever they are then. Redirects are never
 //! followed, because the keys that have already left a node would not be listed there.
 
-use super::client::Client;
+use super::client::{Client, Info};
 use super::connection::{Endpoint, refusable};
 use crate::clock;
 use crate::error::{Context as _, Error, Result, fail, printable};
@@ -106,6 +106,14 @@ pub(crate) fn owners(client: &mut Client) -> Result<BTreeMap<String, Slots>> {
 /// Returns whether `client` is connected to one of several nodes that each serve only their own slots.
 pub(crate) fn serves_only_some_slots(client: &mut Client) -> Result<bool> {
     Ok(refusable(owners(client))?.is_ok_and(|owners| owners.len() > 1))
+}
+
+/// Returns whether a server is a node of a cluster, also if its `INFO` does not say.
+pub(crate) fn is_in_cluster(client: &mut Client, info: &Info) -> Result<bool> {
+    match info.get("cluster_enabled") {
+        "" => serves_only_some_slots(client),
+        enabled => Ok(enabled == "1"),
+    }
 }
 
 /// The progress of a scan through a cluster.

@@ -1,5 +1,7 @@
 //! One connection to a server.
 
+use super::pace::{Pace, limit_in};
+use crate::clock;
 use crate::data::batch::Batch;
 use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Error, Result, fail, printable};
@@ -36,12 +38,14 @@ pub struct Endpoint {
     pub password: Option<String>,
     /// The handshake, if the server uses TLS.
     pub tls: Option<Handshake>,
+    /// The rate of requests, which the clones of this endpoint share.
+    pub pace: Pace,
 }
 
 impl Endpoint {
     /// Describes a server without a password or TLS.
     pub fn new(address: impl Into<String>) -> Endpoint {
-        Endpoint { address: address.into(), user: None, password: None, tls: None }
+        Endpoint { address: address.into(), user: None, password: None, tls: None, pace: Pace::default() }
     }
 
     /// Opens a stream without logging in, and also returns the socket under it. `timeout` applies to each step.
@@ -68,6 +72,7 @@ pub(crate) struct Connection {
     /// The socket under `stream`, for setting its timeouts.
     pub(crate) socket: TcpStream,
     address: String,
+    pace: Pace,
     namespace: String,
     /// The moment that `ASOF` has set, or `None` for the present.
     moment: Option<Moment>,
@@ -86,7 +91,14 @@ impl Connection {
             .map_err(|error| Error::Transient(format!("cannot connect to {address}: {error}")))?;
         socket.set_read_timeout(Some(timeout))?;
         let stream = BufReader::with_capacity(64 << 10, stream);
-        Ok(Connection { stream, socket, address, namespace: "0".to_owned(), moment: None })
+        Ok(Connection {
+            stream,
+            socket,
+            address,
+            pace: endpoint.pace.clone(),
+            namespace: "0".to_owned(),
+            moment: None,
+        })
     }
 
     pub(crate) fn with_timeout(endpoint: &Endpoint, timeout: Duration) -> Result<Connection> {
@@ -138,6 +150,15 @@ impl Connection {
         }
     }
 
+    /// Selects a database of a Redis, or returns the server's refusal.
+    pub(crate) fn try_select(&mut self, database: &str) -> Result<Result<(), String>> {
+        if self.namespace == database {
+            return Ok(Ok(()));
+        }
+        let selected = refusable(self.call(&[b"SELECT", database.as_bytes()]))?;
+        Ok(selected.map(|_| database.clone_into(&mut self.namespace)))
+    }
+
     /// Makes later commands read a moment of the selected namespace, or the present. This waits for the reply,
     /// so that no command can read the wrong state.
     pub(crate) fn read_as_of(&mut self, moment: Option<&Moment>) -> Result<()> {
@@ -153,8 +174,27 @@ impl Connection {
     }
 
     pub(crate) fn send(&mut self, batch: &Batch) -> Result<()> {
-        let stream = self.stream.get_mut();
-        stream.write_all(&batch.bytes).and_then(|()| stream.flush()).map_err(|error| self.lost(&error))
+        let offset_of = |command: usize| batch.starts.get(command).copied().unwrap_or(batch.bytes.len());
+        let mut sent = 0;
+        while sent < batch.len() {
+            let end = sent + self.pace.admit(batch.len() - sent);
+            let stream = self.stream.get_mut();
+            let written = stream.write_all(&batch.bytes[offset_of(sent)..offset_of(end)]);
+            written.and_then(|()| stream.flush()).map_err(|error| self.lost(&error))?;
+            sent = end;
+        }
+        Ok(())
+    }
+
+    /// Classifies an error reply, and slows down if it asks for that.
+    fn refusal(&self, text: &[u8]) -> Error {
+        match str::from_utf8(text).ok().and_then(limit_in) {
+            Some(limit) => {
+                self.pace.note_refusal(limit, clock::now());
+                Error::Transient(printable(text))
+            }
+            None => Error::of_reply(text),
+        }
     }
 
     /// Reads a reply, and converts an error reply to an error. `OK` is returned as true.
@@ -165,7 +205,7 @@ impl Connection {
             return Ok(Reply::Boolean(true));
         }
         match Reply::read(&mut (&mut self.stream).take(STRING_BYTES_MAX as u64 + LINE_BYTES_MAX)) {
-            Ok(Reply::Error(text)) => Err(Error::of_reply(&text)),
+            Ok(Reply::Error(text)) => Err(self.refusal(&text)),
             Ok(Reply::Status(text)) if text == b"OK" => Ok(Reply::Boolean(true)),
             reply => reply.map_err(|error| self.lost(&error)),
         }
@@ -186,7 +226,7 @@ impl Connection {
             }
         }
         match line.trim_ascii() {
-            [b'-', text @ ..] => Err(Error::of_reply(text)),
+            [b'-', text @ ..] => Err(self.refusal(text)),
             line => Ok(printable(line)),
         }
     }

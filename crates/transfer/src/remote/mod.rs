@@ -13,6 +13,7 @@ pub(crate) mod hold;
 pub(crate) mod load_large;
 pub(crate) mod loader;
 pub(crate) mod own_keys;
+pub(crate) mod pace;
 pub(crate) mod replay;
 pub(crate) mod scan;
 pub(crate) mod sizes;

@@ -1,7 +1,7 @@
 //! Reads all keys of a running server, in pages between which a transfer can be resumed.
 
-use super::client::{Client, Info};
-use super::cluster::{ClusterScan, node_at, node_id, owners};
+use super::client::{Client, Databases, Info};
+use super::cluster::{ClusterScan, is_in_cluster, node_at, node_id, owners};
 use super::connection::{Endpoint, refusable};
 use super::fetch::Fetcher;
 use super::history::{history_settings, resolve_all};
@@ -13,6 +13,7 @@ use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Context as _, Error, Result, fail};
 use crate::moment::{Moment, When};
 use crate::reply::Reply;
+use kvorum_model::rdb::{open_payload, seal_payload};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -71,8 +72,16 @@ impl Scanner {
         let (client, ScanOptions { only, prefix, .. }) = (&mut fetcher.client, *options);
         let (info, listed) = (client.info("default")?, refusable(client.ask(&[b"NAMESPACE", b"LIST"]))?);
         let is_redis = listed.as_ref().is_err_and(|why| why.contains("unknown command"));
-        let is_cluster = info.get("cluster_enabled") == "1" && !options.single_node;
-        let sizes = if is_cluster { cluster_sizes(client, &mut notes)? } else { info.databases() };
+        let is_cluster_node = is_in_cluster(client, &info)?;
+        let is_cluster = is_cluster_node && !options.single_node;
+
+        let sizes = if is_cluster {
+            cluster_sizes(client, &mut notes)?
+        } else if is_redis && only.is_none() {
+            client.databases()?
+        } else {
+            info.listed_databases()
+        };
         let mut names = match only {
             Some(name) => vec![name.to_owned()],
             None if is_redis => sizes.keys().cloned().collect(),
@@ -81,7 +90,7 @@ impl Scanner {
                 listed.items().iter().map(|row| row.field("name").text()).collect()
             }
         };
-        if info.get("cluster_enabled") == "1" && !is_redis && only.is_none() {
+        if is_cluster_node && !is_redis && only.is_none() {
             keep_database_zero(&mut names, &sizes)?;
         }
         let mut position =
@@ -92,7 +101,11 @@ impl Scanner {
                 position.namespaces.push_back(name);
             }
         }
-        let total = position.namespaces.iter().map(|name| sizes.get(name)).sum::<Option<u64>>();
+        if let Some(name) = only.filter(|_| position.namespaces.is_empty()) {
+            notes.push(format!("warning: database {name} has no keys"));
+        }
+
+        let total = position.namespaces.iter().map(|name| *sizes.get(name)?).sum::<Option<u64>>();
         let id = if is_cluster { node_id(client)? } else { server_id(&info, is_redis).to_owned() };
         Ok(Scanner {
             seed: endpoint.clone(),
@@ -239,8 +252,12 @@ pub(crate) fn libraries(client: &mut Client) -> Result<Vec<Vec<u8>>> {
         Err(why) if why.contains("unknown command") => return Ok(Vec::new()),
         other => other.context("cannot read the function libraries (--from leaves them out)")?,
     };
-    let libraries = kvorum_model::restored_libraries(payload.bytes(), STRING_BYTES_MAX)
-        .context("cannot decode the function libraries")?;
+
+    // Unlike `FUNCTION RESTORE`, a transfer accepts any version of the format.
+    let undecodable = "cannot decode the function libraries";
+    let (_, body) = open_payload(payload.bytes()).map_err(Error::from).context(undecodable)?;
+    let libraries = kvorum_model::restored_libraries(&seal_payload(body.to_vec()), STRING_BYTES_MAX)
+        .context(undecodable)?;
     Ok(libraries.into_iter().map(Vec::from).collect())
 }
 
@@ -278,27 +295,31 @@ pub(crate) fn server_id(info: &Info, is_redis: bool) -> &str {
 }
 
 /// Returns the number of keys in each database of a cluster. There is at least one database.
-fn cluster_sizes(client: &mut Client, notes: &mut Vec<String>) -> Result<BTreeMap<String, u64>> {
+fn cluster_sizes(client: &mut Client, notes: &mut Vec<String>) -> Result<Databases> {
     let advice =
         "cannot read all primaries of the cluster (`import --single-node` reads only the named node)";
-    let (owners, mut sizes) = (owners(client).context(advice)?, BTreeMap::new());
+    let owners = owners(client).context(advice)?;
+
+    let mut sizes = Databases::new();
     for address in owners.keys() {
-        let info =
-            Client::connect(&node_at(&client.endpoint, address)).and_then(|mut node| node.info("keyspace"));
-        for (database, keys) in info.context(advice)?.databases() {
-            *sizes.entry(database).or_default() += keys;
+        let databases =
+            Client::connect(&node_at(&client.endpoint, address)).and_then(|mut node| node.databases());
+        for (database, keys) in databases.context(advice)? {
+            let sum = sizes.entry(database).or_insert(Some(0));
+            *sum = sum.zip(keys).map(|(sum, keys)| sum + keys);
         }
     }
     if sizes.is_empty() {
-        sizes.insert("0".to_owned(), 0);
+        sizes.insert("0".to_owned(), Some(0));
     }
+
     notes.push(format!("the source is a cluster with {} primaries", owners.len()));
     Ok(sizes)
 }
 
 /// Restricts a scan to database 0, which is all that Kvorum serves to Redis Cluster clients. Fails if another
 /// namespace may have keys.
-fn keep_database_zero(names: &mut Vec<String>, sizes: &BTreeMap<String, u64>) -> Result<()> {
+fn keep_database_zero(names: &mut Vec<String>, sizes: &Databases) -> Result<()> {
     let may_have_keys = |name: &&String| name.parse::<u64>().is_err() || sizes.contains_key(*name);
     if let Some(name) = names.iter().filter(|name| *name != "0").find(may_have_keys) {
         fail!(
