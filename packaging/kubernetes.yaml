@@ -5,11 +5,11 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: kvorum
-  labels: { app.kubernetes.io/name: kvorum }
+  labels: {"app.kubernetes.io/instance":"kvorum","app.kubernetes.io/managed-by":"Helm","app.kubernetes.io/name":"kvorum","app.kubernetes.io/version":"0.5.0","helm.sh/chart":"kvorum-0.5.0"}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: { app.kubernetes.io/name: kvorum }
+    matchLabels: {"app.kubernetes.io/name":"kvorum"}
 
 ---
 # Source: kvorum/templates/service-account.yaml
@@ -17,7 +17,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: kvorum
-  labels: { app.kubernetes.io/name: kvorum }
+  labels: {"app.kubernetes.io/instance":"kvorum","app.kubernetes.io/managed-by":"Helm","app.kubernetes.io/name":"kvorum","app.kubernetes.io/version":"0.5.0","helm.sh/chart":"kvorum-0.5.0"}
   annotations: {}
 
 ---
@@ -27,12 +27,12 @@ apiVersion: v1
 kind: Service
 metadata:
   name: kvorum-nodes
-  labels: { app.kubernetes.io/name: kvorum }
+  labels: {"app.kubernetes.io/instance":"kvorum","app.kubernetes.io/managed-by":"Helm","app.kubernetes.io/name":"kvorum","app.kubernetes.io/version":"0.5.0","helm.sh/chart":"kvorum-0.5.0"}
 spec:
   clusterIP: None
   # A node becomes ready only after it has found the others.
   publishNotReadyAddresses: true
-  selector: { app.kubernetes.io/name: kvorum }
+  selector: {"app.kubernetes.io/name":"kvorum"}
   ports:
     - { name: peer, port: 7379, targetPort: peer }
     - { name: resp, port: 6379, targetPort: resp }
@@ -44,9 +44,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: kvorum
-  labels: { app.kubernetes.io/name: kvorum }
+  labels: {"app.kubernetes.io/instance":"kvorum","app.kubernetes.io/managed-by":"Helm","app.kubernetes.io/name":"kvorum","app.kubernetes.io/version":"0.5.0","helm.sh/chart":"kvorum-0.5.0"}
 spec:
-  selector: { app.kubernetes.io/name: kvorum }
+  selector: {"app.kubernetes.io/name":"kvorum"}
   ports:
     - { name: resp, port: 6379, targetPort: resp }
     - { name: http, port: 8379, targetPort: http }
@@ -57,19 +57,20 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: kvorum
-  labels: { app.kubernetes.io/name: kvorum }
+  labels: {"app.kubernetes.io/instance":"kvorum","app.kubernetes.io/managed-by":"Helm","app.kubernetes.io/name":"kvorum","app.kubernetes.io/version":"0.5.0","helm.sh/chart":"kvorum-0.5.0"}
 spec:
   serviceName: kvorum-nodes
   replicas: 3
   # The default policy would wait for the first pod, which cannot become ready without the others.
   podManagementPolicy: Parallel
   minReadySeconds: 10
-  updateStrategy: { type: RollingUpdate }
+  # Without a partition, a pod that is deleted during a stalled update would come back with the former settings.
+  updateStrategy: { type: RollingUpdate, rollingUpdate: { partition: 0 } }
   selector:
-    matchLabels: { app.kubernetes.io/name: kvorum }
+    matchLabels: {"app.kubernetes.io/name":"kvorum"}
   template:
     metadata:
-      labels: {"app.kubernetes.io/name":"kvorum"}
+      labels: {"app.kubernetes.io/instance":"kvorum","app.kubernetes.io/managed-by":"Helm","app.kubernetes.io/name":"kvorum","app.kubernetes.io/version":"0.5.0","helm.sh/chart":"kvorum-0.5.0"}
       annotations: {}
     spec:
       serviceAccountName: kvorum
@@ -80,25 +81,14 @@ spec:
       enableServiceLinks: false
       # After the preStop hook, a node transfers the leadership of its groups and flushes its store.
       terminationGracePeriodSeconds: 1920
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: { app.kubernetes.io/name: kvorum }
+      securityContext: {"fsGroup":65532,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":65532,"runAsNonRoot":true,"runAsUser":65532,"seccompProfile":{"type":"RuntimeDefault"}}
+      affinity: {"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[{"labelSelector":{"matchLabels":{"app.kubernetes.io/name":"kvorum"}},"topologyKey":"kubernetes.io/hostname"}]}}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
-            matchLabels: { app.kubernetes.io/name: kvorum }
+            matchLabels: {"app.kubernetes.io/name":"kvorum"}
       containers:
         - name: kvorum
           image: registry.example.com/kvorum:0.5.0
@@ -135,7 +125,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [kvorum, cluster, may-stop, --http, "localhost:8379", --wait, "1800"]
+                command: ["kvorum","cluster","request-stop","--terminating","--http","localhost:8379","--wait","1800"]
           # A node does not answer while it replays its log or restores a backup.
           startupProbe:
             httpGet: { path: /healthz, port: http, scheme: HTTP }
@@ -162,8 +152,11 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
+            - { name: tmp, mountPath: /tmp }
             - { name: secrets, mountPath: /secrets, readOnly: true }
       volumes:
+        # Imports and exports keep large values here.
+        - { name: tmp, emptyDir: {} }
         - name: secrets
           secret: { secretName: kvorum }
   volumeClaimTemplates:

@@ -1,9 +1,56 @@
-{{- define "kvorum.labels" -}}
-{ app.kubernetes.io/name: {{ .Release.Name }} }
-{{- end }}
+{{/* With `helm upgrade --reuse-values`, the values that an earlier chart lacked are missing, so each use of one has a default. */}}
 
 {{- define "kvorum.secret" -}}
-{{ .Values.secret | default .Release.Name }}
+{{ .Values.secret | default (include "kvorum.fullname" .) }}
+{{- end }}
+
+{{- define "kvorum.serviceAccount" -}}
+{{ .Values.serviceAccount.name | default (include "kvorum.fullname" .) }}
+{{- end }}
+
+{{- define "kvorum.tag" -}}
+{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* The command that delays the end of a pod until the cluster can do without it. */}}
+{{- define "kvorum.preStop" -}}
+{{- $command := list "request-stop" "--terminating" }}
+{{- if .Values.tls.secret }}
+{{- /* The connection does not leave the pod, and public authorities do not certify localhost. */}}
+{{- $command = append $command "--insecure" }}
+{{- end }}
+{{- if regexMatch `^v?0\.[0-4]\.` (include "kvorum.tag" .) }}
+{{- $command = list "may-stop" }}
+{{- end }}
+{{- concat (list "kvorum" "cluster") $command (list "--http" "localhost:8379" "--wait" (toString (int .Values.stopWaitSeconds))) | toJson }}
+{{- end }}
+
+{{- define "kvorum.podSecurityContext" -}}
+runAsNonRoot: true
+{{- $id := .Values.userId | default 65532 }}
+{{- if not (kindIs "string" $id) }}
+runAsUser: {{ int $id }}
+runAsGroup: {{ int $id }}
+fsGroup: {{ int $id }}
+{{- end }}
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile: { type: RuntimeDefault }
+{{- end }}
+
+{{- define "kvorum.affinity" -}}
+podAntiAffinity:
+  requiredDuringSchedulingIgnoredDuringExecution:
+    - topologyKey: kubernetes.io/hostname
+      labelSelector:
+        matchLabels: {{ include "kvorum.selector" . }}
+{{- end }}
+
+{{- define "kvorum.podLabels" -}}
+{{- $labels := merge (include "kvorum.selector" . | fromJson) (.Values.podLabels | default dict) (include "kvorum.labels" . | fromJson) }}
+{{- if and .Values.backup.role (or (hasPrefix "az://" .Values.backup.to) (hasPrefix "az://" .Values.restore.from)) }}
+{{- $labels = merge $labels (dict "azure.workload.identity/use" "true") }}
+{{- end }}
+{{- toJson $labels }}
 {{- end }}
 
 {{- define "kvorum.scheme" -}}
@@ -12,10 +59,11 @@
 
 {{/* The settings of a node that follow from the values. */}}
 {{- define "kvorum.settings" -}}
-{{- $domain := printf "%s-nodes.$(POD_NAMESPACE).svc" .Release.Name }}
+{{- $name := include "kvorum.fullname" . }}
+{{- $domain := printf "%s-nodes.$(POD_NAMESPACE).svc" $name }}
 {{- $peers := list }}
 {{- range until (int .Values.founders) }}
-{{- $peers = append $peers (printf "%s-%d=%s-%d.%s:7379" $.Release.Name . $.Release.Name . $domain) }}
+{{- $peers = append $peers (printf "%s-%d=%s-%d.%s:7379" $name . $name . $domain) }}
 {{- end }}
 peers: {{ join "," $peers | quote }}
 advertise: $(KVORUM_NAME).{{ $domain }}
@@ -61,6 +109,9 @@ backup_role: "yes"
 {{- if .from }}
 restore_from: {{ .from | quote }}
 restore_to: {{ .to | quote }}
+{{- end }}
+{{- if .damaged }}
+restore_damaged: {{ .damaged | quote }}
 {{- end }}
 {{- if .identitySecret }}
 backup_identity_file: /identity/identity

@@ -1,9 +1,10 @@
+{{- $name := include "kvorum.fullname" . -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels: {{ include "kvorum.labels" . }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{ include "kvorum.labels" . }}
+    matchLabels: {{ include "kvorum.selector" . }}

@@ -1,14 +1,15 @@
+{{- $name := include "kvorum.fullname" . -}}
 {{- if .Values.monitoring.enabled }}
-{{- $labels := merge (include "kvorum.labels" . | fromYaml) .Values.monitoring.labels }}
-{{- $job := print .Release.Namespace "/" .Release.Name }}
+{{- $labels := merge (include "kvorum.labels" . | fromJson) .Values.monitoring.labels }}
+{{- $job := print .Release.Namespace "/" $name }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels: {{ toJson $labels }}
 spec:
   selector:
-    matchLabels: {{ include "kvorum.labels" . }}
+    matchLabels: {{ include "kvorum.selector" . }}
   podMetricsEndpoints:
     - port: http
       interval: 15s
@@ -22,7 +23,7 @@ spec:
       {{- with .Values.tls.secret }}
       scheme: https
       tlsConfig:
-        serverName: {{ $.Release.Name }}.{{ $.Release.Namespace }}.svc
+        serverName: {{ $name }}.{{ $.Release.Namespace }}.svc
         ca:
           secret: { name: {{ . }}, key: ca.crt }
       {{- end }}
@@ -30,8 +31,17 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels: {{ toJson $labels }}
 spec:
-  {{- .Files.Get "alerts.yml" | replace `job=\"kvorum\"` (printf `job=\"%s\"` $job) | nindent 2 }}
+  {{- $rules := .Files.Get "alerts.yml" | fromYaml }}
+  {{- range $rules.groups }}
+  {{- range .rules }}
+  {{- /* Each metric gets a selector, and each selector the job, so that the rules ignore other releases. */}}
+  {{- $expression := regexReplaceAll `(kvorum_[a-z_]+)([^a-z_{]|$)` .expr "${1}{}${2}" }}
+  {{- $expression = regexReplaceAll `(kvorum_[a-z_]+)\{` $expression `${1}{job="kvorum", ` | replace ", }" "}" }}
+  {{- $_ := set . "expr" (replace `job="kvorum"` (printf "job=%q" $job) $expression) }}
+  {{- end }}
+  {{- end }}
+  {{- toYaml $rules | nindent 2 }}
 {{- end }}

@@ -1,6 +1,8 @@
+{{- if dig "create" true .Values.serviceAccount -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "kvorum.serviceAccount" . }}
   labels: {{ include "kvorum.labels" . }}
   annotations: {{ toJson .Values.serviceAccount.annotations }}
+{{- end }}

@@ -1,26 +1,29 @@
-{{- if and .Values.replicas (lt (int .Values.replicas) (int .Values.founders)) }}
-{{- fail "replicas is less than founders: lower founders too" }}
-{{- end }}
+{{- $name := include "kvorum.fullname" . -}}
+{{- include "kvorum.check" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ $name }}
   labels: {{ include "kvorum.labels" . }}
 spec:
-  serviceName: {{ .Release.Name }}-nodes
+  serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
   # The default policy would wait for the first pod, which cannot become ready without the others.
   podManagementPolicy: Parallel
   minReadySeconds: 10
-  updateStrategy: { type: RollingUpdate }
+  # Without a partition, a pod that is deleted during a stalled update would come back with the former settings.
+  updateStrategy: { type: RollingUpdate, rollingUpdate: { partition: 0 } }
   selector:
-    matchLabels: {{ include "kvorum.labels" . }}
+    matchLabels: {{ include "kvorum.selector" . }}
   template:
     metadata:
-      labels: {{ merge (include "kvorum.labels" . | fromYaml) .Values.podLabels | toJson }}
+      labels: {{ include "kvorum.podLabels" . }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
-      serviceAccountName: {{ .Release.Name }}
+      serviceAccountName: {{ include "kvorum.serviceAccount" . }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . }}
+      {{- end }}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
@@ -28,30 +31,24 @@ spec:
       enableServiceLinks: false
       # After the preStop hook, a node transfers the leadership of its groups and flushes its store.
       terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds 120 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{ include "kvorum.labels" . }}
+      securityContext: {{ mergeOverwrite (include "kvorum.podSecurityContext" . | fromYaml) (.Values.podSecurityContext | default dict) | toJson }}
+      {{- $affinity := include "kvorum.affinity" . | fromYaml }}
+      {{- range $kind, $terms := .Values.affinity }}{{ $_ := set $affinity $kind $terms }}{{ end }}
+      affinity: {{ toJson $affinity }}
       {{- if .Values.zones }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
-            matchLabels: {{ include "kvorum.labels" . }}
+            matchLabels: {{ include "kvorum.selector" . }}
       {{- end }}
       containers:
         - name: kvorum
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          image: {{ .Values.image.repository }}:{{ include "kvorum.tag" . }}
+          {{- with .Values.image.pullPolicy }}
+          imagePullPolicy: {{ . }}
+          {{- end }}
           args: [serve]
           env:
             - name: KVORUM_NAME
@@ -64,11 +61,14 @@ spec:
             - name: KVORUM_ZONE
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
             {{- range $name, $value := mergeOverwrite (include "kvorum.settings" . | fromYaml) .Values.settings }}
             - { name: KVORUM_{{ upper $name }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }} }
             {{- end }}
           envFrom:
-            - secretRef: { name: {{ .Values.backup.secret | default (print .Release.Name "-backup") }}, optional: {{ empty .Values.backup.secret }} }
+            - secretRef: { name: {{ .Values.backup.secret | default (print $name "-backup") }}, optional: {{ empty .Values.backup.secret }} }
           ports:
             - { name: resp, containerPort: 6379 }
             - { name: http, containerPort: 8379 }
@@ -81,7 +81,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [kvorum, cluster, may-stop, --http, "localhost:8379", --wait, "{{ int .Values.stopWaitSeconds }}"]
+                command: {{ include "kvorum.preStop" . }}
           {{- end }}
           # A node does not answer while it replays its log or restores a backup.
           startupProbe:
@@ -109,11 +109,20 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
+            - { name: tmp, mountPath: /tmp }
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
             {{- $secrets := dict "secrets" (include "kvorum.secret" .) "tls" .Values.tls.secret "identity" .Values.restore.identitySecret }}
             {{- range $name, $secret := $secrets }}{{ if $secret }}
             - { name: {{ $name }}, mountPath: /{{ $name }}, readOnly: true }
             {{- end }}{{ end }}
       volumes:
+        # Imports and exports keep large values here.
+        - { name: tmp, emptyDir: {} }
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         {{- range $name, $secret := $secrets }}{{ if $secret }}
         - name: {{ $name }}
           secret: { secretName: {{ $secret }} }
