@@ -28,6 +28,7 @@ COPY --from=build /images/kvorum /
 COPY --from=build --chown=65532:65532 /data /data
 USER 65532:65532
 ENV KVORUM_DATA=/data KVORUM_RESP=0.0.0.0:6379 KVORUM_HTTP=0.0.0.0:8379
+WORKDIR /data
 VOLUME /data
 EXPOSE 6379 8379 7379
 HEALTHCHECK --start-period=30s CMD ["/usr/bin/kvorum", "ready"]

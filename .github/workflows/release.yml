@@ -3,6 +3,8 @@ on:
   push: { tags: ["v[0-9]*"] }
 permissions: { contents: read }
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
   packages:
     strategy:
       matrix: { runner: [ubuntu-24.04, ubuntu-24.04-arm] }
@@ -32,7 +34,7 @@ jobs:
             target/package/*.tgz
             target/package/*.whl
   draft:
-    needs: packages
+    needs: [ci, packages]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     permissions: { contents: write }
