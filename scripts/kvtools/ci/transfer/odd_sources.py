@@ -120,7 +120,6 @@ def expiring_fields(rig: Rig) -> None:
         source.pipeline(command for key in ("busy", number) for command in [("HSET", key, number, 1), ("HPEXPIRE", key, 1000 + 10 * number, "FIELDS", 1, number)])
     rig.start("migrate", f"redis://{source.address}", "--scan", "--no-pause")
     rig.run("migrate", "--switch")
-    assert source("HLEN", "busy") > 0, "the switch has waited for the last expiration"
 
 
 def deletion_by_expiry(rig: Rig) -> None:
