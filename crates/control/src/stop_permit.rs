@@ -25,8 +25,8 @@ impl StopPermit {
         self.holder.filter(|holder| *holder != store && !is_mutated!("stop-permit-shared"))
     }
 
-    /// Grants or renews the permission, unless another grant has followed the one numbered `after`. The proposer's
-    /// check would not have allowed for that. Returns whether it was granted.
+    /// Grants or renews the permission, unless there has been a grant since the one numbered `after`, which
+    /// would make the proposer's safety check outdated. Returns whether it was granted.
     pub(crate) fn grant(&mut self, store: StoreId, boot: Option<u64>, after: u64) -> bool {
         if self.serial != after || self.holder_other_than(store).is_some() {
             return false;

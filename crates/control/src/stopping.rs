@@ -49,8 +49,8 @@ impl PermitTimer {
     }
 }
 
-/// Returns the last run of a node that the map has, unless the heartbeats come from another. Only the map shows which of two
-/// runs is the later one.
+/// Returns the boot id that a node has last registered in the map, or `None` if its heartbeats carry a different one.
+/// Boot ids have no order, so only the map shows which of two is the later one.
 fn registered_boot(map: &Map, view: &View, store: StoreId) -> Option<u64> {
     let registered = map.nodes.get(&store)?.info.life.number;
     view.boots.get(&store).is_none_or(|heard| *heard == registered).then_some(registered)
@@ -91,7 +91,7 @@ impl Control {
                 return Ok(StopDecision::Refused(obstacles));
             }
 
-            // The grant depends on the number in this map, so the heartbeats must be read after it.
+            // The grant is conditional on this map's serial number, so the check must use heartbeats that are no older.
             let map = self.map();
             let view = self.view();
             let obstacles = safety::obstacles_to_stopping(&map, &view, store);

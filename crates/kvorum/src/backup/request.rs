@@ -10,7 +10,8 @@ use kvorum_node::backup::RequestedRestore;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The file in the data directory. It is emptied at the first start without a request, so the same one counts as new later.
+/// The file in the data directory. A start without `restore_from` empties it, so that setting the same source again later
+/// counts as a new request.
 const RECORD: &str = "RESTORED_FROM";
 
 /// The end of the record of a node that had no store when it first got the request.
@@ -33,7 +34,7 @@ pub(super) fn record(data: &Path, request: &str) -> Result<(), String> {
     replace_file(&StdFs, &data.join(RECORD), request.as_bytes()).map_err(|error| error.to_string())
 }
 
-/// Keeps a store that has a new identity for another reason from being taken for a restored one.
+/// Marks a salvaged or rebuilt store as not restored. Its epoch jumps as that of a restored store does.
 pub(crate) fn record_no_restore(data: &Path) -> Result<(), String> {
     record(data, "")
 }

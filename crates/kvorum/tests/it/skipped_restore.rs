@@ -77,7 +77,7 @@ fn nodes_are_not_ready_if_their_founder_has_not_restored_the_backup() {
     assert!(nodes.iter().all(|node| severity(node).is_none()));
 }
 
-/// Regression test: the command succeeded, and `kvorum check` found no damage in its result.
+/// Regression test: `backup --partial` exited with status 0 although it had reached no shard.
 #[test]
 fn a_partial_backup_that_reaches_no_data_fails() {
     let cluster = Cluster::new(3);

@@ -24,7 +24,7 @@ pub(super) struct Damage {
     pub(super) has_system: bool,
 }
 
-/// Adds the way forward to the error for a damaged file.
+/// Returns the error for a damaged file, with advice on how to restore the rest.
 pub(super) fn refusal(damage: &dyn std::fmt::Display) -> Error {
     Error::Storage(format!("{damage}; {ADVICE}"))
 }
@@ -39,7 +39,7 @@ pub(super) fn remove_damage(
     on_damage: OnDamage,
 ) -> Result<Option<Vec<String>>> {
     let fs = &*parts.storage.fs;
-    // A wrong digit in one of these would be believed, whereas the engine can do without them.
+    // These files have no checksum, so the engine would trust a damaged one. It can recreate a missing one.
     for name in ["FORMAT", "CURRENT"].into_iter().filter(|name| damaged.contains(name)) {
         let path = dir.join(name);
         fs.remove(&path).map_err(|error| failed("remove", &path, error))?;
@@ -87,7 +87,7 @@ pub(super) fn namespace_name(rows: &BTreeMap<u16, Row>, id: u16) -> Option<Strin
 }
 
 impl Damage {
-    /// Describes the wanted data that is affected. Fails if there is any, unless the options accept that.
+    /// Describes the damaged parts of the requested namespaces. Fails if there are any, unless the options accept damage.
     pub(super) fn losses(&self, rows: &BTreeMap<u16, Row>, options: &RestoreOptions) -> Result<Vec<String>> {
         let mut indexes: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for shard in &self.shards {

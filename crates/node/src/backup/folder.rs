@@ -23,7 +23,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Reports the start of work on `of_bytes`, and returns a function that reports each further number of bytes.
+    /// Reports that 0 of `of_bytes` are done. The returned function adds its argument to that count, and reports it.
     pub(super) fn counter(of_bytes: u64, report: &mut dyn FnMut(Progress)) -> impl FnMut(u64) {
         let mut done = Progress { bytes: 0, of_bytes };
         report(done);

@@ -26,7 +26,8 @@ pub(super) fn go_back(
         return Err(Error::Invalid(format!("the backup ends earlier, at {}", time_text(taken_ms))));
     }
     let mut filling = Filling::open(parts, dir)?;
-    let (stamp, mut unchanged) = (Stamp::last_of(time_ms), Vec::new());
+    let stamp = Stamp::last_of(time_ms);
+    let mut unchanged = Vec::new();
     let mut namespaces = trees_by_namespace(&filling, damaged)?;
     namespaces.retain(|name, _| options.is_wanted(name));
     let mut has_history = false;

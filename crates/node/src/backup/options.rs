@@ -17,14 +17,14 @@ pub enum OnDamage {
 pub struct RestoreOptions {
     /// The moment to go back to, in Unix milliseconds.
     pub time_ms: Option<u64>,
-    /// The only namespace that matters, if there is one. The others may be incomplete or in a later state.
+    /// The only namespace that is requested, if there is one. The others may be incomplete or in a later state.
     pub namespace: Option<String>,
-    /// The treatment of damage to what matters.
+    /// What to do if the requested namespaces are damaged.
     pub on_damage: OnDamage,
 }
 
 impl RestoreOptions {
-    /// Returns whether the restore goes on after a damaged file, at least until it knows whose data that has.
+    /// Returns whether the restore continues after a damaged file, at least until it knows which shard the file belongs to.
     pub(super) fn reads_past_damage(&self) -> bool {
         self.on_damage != OnDamage::Refuse || self.namespace.is_some()
     }

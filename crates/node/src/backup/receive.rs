@@ -136,7 +136,7 @@ pub trait FileSource {
     /// Returns the contents of a file, which the caller verifies.
     fn open(&self, position: usize) -> Result<Box<dyn Read + '_>, String>;
 
-    /// Returns whether the last error concerns the whole source, and so says nothing about the state of the file.
+    /// Returns whether the last read failed because the source is unavailable. The file itself may then be intact.
     fn has_failed(&self) -> bool;
 
     /// Returns the place at which a file is stored.

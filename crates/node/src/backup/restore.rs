@@ -51,7 +51,7 @@ pub struct Restored {
     pub without_history: Option<Vec<String>>,
     /// The files of the backup that are damaged or missing.
     pub damaged_files: Vec<BackupFile>,
-    /// Descriptions of the wanted data that those files have a part of.
+    /// Descriptions of the requested shards that have lost data because of those files.
     pub losses: Vec<String>,
 }
 

@@ -163,7 +163,7 @@ impl Builder<'_> {
         self.push(&words)
     }
 
-    /// This comes last, because Redis lowers the number of read entries to that of the added ones.
+    /// This must follow `XSETID`, because Redis caps a group's `ENTRIESREAD` at the stream's `ENTRIESADDED`.
     fn set_position(&mut self, group: &DumpedGroup) -> Result<()> {
         let id = stream_id_text(group.last_id);
         let read = group.entries_read.map_or("-1".to_owned(), |count| count.to_string());

@@ -91,7 +91,10 @@ fn listen(primary: &Endpoint, pattern: &str, inbox: &Mutex<Inbox>, signals: &Sig
         .context("cannot subscribe to the keyspace notifications")?;
     locked(inbox).events.has_gap = true;
     locked(inbox).server = Some(primary.address.clone());
-    let (mut sent, mut awaited, mut keep_alive) = (0, 0u32, Interval::of_seconds(KEEP_ALIVE_SECONDS));
+
+    let mut sent = 0;
+    let mut awaited = 0u32;
+    let mut keep_alive = Interval::of_seconds(KEEP_ALIVE_SECONDS);
     let mut previous = Reply::Nil;
     while signals.is_wanted() {
         let Inbox { requested, server: Some(_), .. } = *locked(inbox) else {

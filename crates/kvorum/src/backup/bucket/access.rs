@@ -75,7 +75,7 @@ fn s3(settings: &BackupSettings, bucket: &str, connector: Connector) -> Built<Am
         .with_virtual_hosted_style_request(true)
         .with_disable_bulk_delete(true);
 
-    // Buckets with Object Lock need a checksum, but not all imitations know it.
+    // Buckets with Object Lock need a checksum, but not every S3-compatible storage supports it.
     let algorithm = variable("AWS_CHECKSUM_ALGORITHM");
     if address.contains(".amazonaws.com") || algorithm.is_some() {
         let checksum = algorithm.and_then(|name| name.parse().ok());

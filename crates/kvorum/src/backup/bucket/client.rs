@@ -199,8 +199,8 @@ impl Client {
         Ok(page.page_token.filter(|token| !token.is_empty()))
     }
 
-    /// Returns whether the storage serves other requests, so that a lasting failure of one concerns its object. A storage
-    /// that has checksums of its own reports damage in this way.
+    /// Returns whether the storage serves a listing. If so, a read that keeps failing indicates a damaged object: storages
+    /// that have their own checksums report damage as an error.
     pub(super) fn is_available(&self) -> bool {
         !self.supervisor.is_cancelled()
             && self.limited_to(PROBE_WITHIN).list_page("backups/", None, &mut |_, _| {}).is_ok()

@@ -15,7 +15,7 @@ pub(super) struct Dialect {
 }
 
 impl Dialect {
-    /// Returns the dialects in which a request differs, beginning with this one.
+    /// Returns this dialect, followed by the alternatives that would change the headers of `request`.
     pub(super) fn choices(self, request: &Request<&[u8]>) -> Vec<Dialect> {
         let mut choices = vec![self];
         if takes_digest(request) && !self.omits_digest {
@@ -41,14 +41,14 @@ impl Dialect {
     }
 }
 
-/// A digest lets the storage refuse a damaged upload, because some imitations of S3 do not verify the signed hash. Amazon,
+/// A digest lets the storage refuse a damaged upload, because some S3-compatible storages do not verify the signed hash. Amazon,
 /// which gets a checksum, and Azure would require the header to be signed.
 fn takes_digest(request: &Request<&[u8]>) -> bool {
     let signed = ["x-amz-checksum-sha256", "x-amz-checksum-crc64nvme", "x-ms-version"];
     request.method() == Method::PUT && !has_any(request, &signed)
 }
 
-/// Returns whether a request makes an object appear in S3, and has no condition yet.
+/// Returns whether a request creates an object in S3, and has no precondition yet.
 fn takes_condition(request: &Request<&[u8]>) -> bool {
     let is_multipart = request.uri().query().is_some_and(|query| query.contains("uploadId="));
     let creates = if is_multipart { Method::POST } else { Method::PUT };

@@ -52,8 +52,8 @@ impl Download {
         })
     }
 
-    /// Returns the name and the length of the object for a file. The listed length counts, because the header of age
-    /// has a random one, which changes with each upload. An object that is not listed is requested all the same.
+    /// Returns the name and the length of the object for a file. The length comes from the listing, because age's
+    /// header has a random length at each upload. An object that is not listed is requested all the same.
     fn locate(&self, position: usize) -> Option<(FileId, u64)> {
         let object = self.objects.get(position)?;
         let listed = self.stored.current.get(&object.hash);

@@ -21,7 +21,7 @@ impl FileId {
         FileId { hash, generation: 0 }
     }
 
-    /// Accepts only the spelling that this program writes, so that it never takes the object of another for its own.
+    /// Accepts only names in the exact form that Kvorum writes, so that retention never deletes another program's objects.
     pub(super) fn parse(text: &str) -> Option<FileId> {
         let (hash, generation) = text.split_once('.').unwrap_or((text, "0"));
         let id = FileId { hash: u128::from_str_radix(hash, 16).ok()?, generation: generation.parse().ok()? };

@@ -39,9 +39,9 @@ pub(super) struct Check {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// Nothing speaks against the object.
+    /// No damage has been found in the object.
     Intact,
-    /// It is encrypted, and its digest comes from a reading instead of its upload. It may have been damaged before that, so
+    /// The object is encrypted, and its digest was taken at its first read, not at its upload. It may have been damaged by then, so
     /// new backups do not rely on it.
     Unproven,
     Damaged,

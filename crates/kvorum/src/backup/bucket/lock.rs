@@ -19,7 +19,7 @@ use std::time::Duration;
 const LOCK: &str = "lock";
 const LOCKS: Series = Series("locks/");
 
-/// The start of a lock that has been released but cannot be deleted.
+/// The token in a lock object that has been released but cannot be deleted.
 const FREE: &str = "free";
 
 /// The end of a lock that expires soon. Release 0.3.0 takes every lock for a lasting one.
@@ -49,7 +49,7 @@ struct Owner {
 /// The object that is the lock at present.
 struct Found {
     object: Object,
-    /// Its number, if it is in the series.
+    /// The number of the object in `locks/`, or `None` if it is the object `lock`.
     number: Option<u64>,
 }
 
@@ -147,7 +147,7 @@ impl Owner {
             }
             match Found::read(&self.client)? {
                 Some(found) if found.object.body == body => return Ok(found),
-                // The condition held, so the storage does not understand or allow this way.
+                // The lock is unchanged, so the storage does not support or allow this kind of write.
                 found if found.as_ref().map(|found| &found.object.body) == expected_body => {}
                 _ => return Err(self.taken()),
             }

@@ -47,7 +47,8 @@ pub(super) fn delete_before(
         deleted.backups += 1;
     }
 
-    // A bucket that protects new objects for some time must not keep the old ones with them, and may keep the new ones.
+    // A bucket may protect recent objects from deletion. So a refusal does not stop the loop, and is an error only for an
+    // unused object that is older than the cutoff.
     let mut refusal = None;
     let due: BTreeSet<_> =
         unused.values().filter(|file| file.written_ms < cutoff_ms).map(|file| file.id).collect();

@@ -82,8 +82,8 @@ impl<'a> Verifier<'a> {
         self.has_suspects = true;
     }
 
-    /// Reads the objects that have been unread for longest: as large a share of all bytes as the share of the period that has
-    /// passed since the last time.
+    /// Reads the least recently verified objects. If a tenth of the period has passed since the last run, for example, it
+    /// reads a tenth of all bytes.
     pub(super) fn read_share(&mut self, files: &FileList, bytes_per_second: u64) -> ReadBack {
         let mut result = ReadBack::default();
         let Some(period) = self.period else { return result };
@@ -163,7 +163,7 @@ impl<'a> Verifier<'a> {
         Ok(state != State::Damaged)
     }
 
-    /// Leaves a survey that is due to the next backup, because this one has failed.
+    /// Makes the next backup examine all manifests, if this one has found damage and failed before it could.
     pub(super) fn postpone_survey(&mut self) {
         if self.has_suspects {
             self.ledger.surveyed_ms = 0;
@@ -217,7 +217,7 @@ impl<'a> Verifier<'a> {
         Ok(Some(format!("{backups} incomplete: {example}").replace(char::is_control, " ")))
     }
 
-    /// The plain part of a manifest has a checksum of its own.
+    /// Returns whether the encrypted part of a manifest differs from its upload. The plain part has its own checksum.
     fn has_changed(&self, manifest: &Manifest) -> bool {
         let recorded = self.ledger.manifests.get(&manifest.index.taken_ms);
         recorded.is_some_and(|digest| manifest.sealed.as_deref().map(digest_of) != Some(*digest))
