@@ -62,6 +62,9 @@ pub enum Error {
     /// the reason.
     #[error("{0}")]
     NotNow(String),
+    /// The cluster is a standby, so the change has to be made at its primary.
+    #[error("You can't write against a read only replica. {0}")]
+    Standby(String),
     /// The control plane could not be reached in time, and nothing was executed.
     #[error("{0}")]
     TryAgain(String),
@@ -93,6 +96,7 @@ impl Error {
             Error::DiskFull(_) => format!("ERR {self}"),
             Error::NamespaceFull(_) => format!("OOM {self}"),
             Error::ReadOnly(_) => format!("MISCONF {self}"),
+            Error::Standby(_) => format!("READONLY {self}"),
             Error::TooFew { .. } => format!("NOREPLICAS {self}"),
             Error::Unknown(_) => format!("UNKNOWN {self}"),
             Error::TryAgain(_) | Error::Replaced => format!("TRYAGAIN {self}"),
@@ -118,6 +122,7 @@ impl Error {
         let cause = match self {
             Error::TooLarge(_) => Cause::TooLarge,
             Error::DiskFull(_) => Cause::DiskFull,
+            Error::Standby(_) => Cause::Role,
             Error::NamespaceFull(_) => Cause::NamespaceFull,
             Error::Storage(_) | Error::Unusable(_) => Cause::Storage,
             Error::Busy { .. } | Error::ReadOnly(_) | Error::Replaced => Cause::NotWritable,

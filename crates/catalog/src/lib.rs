@@ -12,6 +12,7 @@ pub mod full_disk;
 pub mod functions;
 pub mod keys;
 pub mod link;
+mod linked_settings;
 pub mod namespace;
 pub mod namespace_row;
 pub mod offload;

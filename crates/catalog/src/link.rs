@@ -1,8 +1,16 @@
 //! The part of a namespace's settings that connects it with its standbys or its source. Each step of a switch or a
 //! promotion is one change of it, so any node can continue after a crash.
 
+use crate::users::Text;
+use crate::version::Feature;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+/// The name of the namespace whose link [covers the cluster](Link::covers_cluster).
+pub const CLUSTER_LINK_NAME: &str = "_cluster";
+
+/// The history that a namespace gets for its standby if it has none, in milliseconds.
+pub const HISTORY_MS_DEFAULT: u64 = 3_600_000;
 
 /// A state of a namespace in some cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +60,8 @@ pub enum Role {
     HandingOver { to: String, successor: u64 },
     /// Has stopped following, and is about to become a primary.
     Promoting,
-    /// Has taken the name of its source, and waits until the source can no longer serve reads.
+    /// Has taken the name of its source, and waits until the source can no longer serve reads. A new namespace of a
+    /// linked cluster also begins in this role, because its history must start before its first write.
     Replacing,
     /// Was a primary until it learned that `by` has been promoted.
     Superseded { by: String, fork: Fork },
@@ -78,10 +87,16 @@ pub struct Link {
     /// The id of the first of the namespaces whose name and clients this one has taken over. It is not stored as a
     /// [lineage](Point::lineage), because a restored backup must get another one.
     pub first_id: Option<u16>,
+    /// Whether this is the link of the whole cluster. Its role then also restricts all other namespaces.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub covers_cluster: bool,
+    /// The user who has linked this cluster, and whom the users of a source never replace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub administrator: Option<Text>,
 }
 
-/// What clients may do with a namespace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What clients may do with a namespace, in the order of increasing restriction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
     /// They may read and write.
     Full,
@@ -139,6 +154,11 @@ impl Role {
         }
     }
 
+    /// Returns whether the namespace is the primary, or takes part in a switch. Otherwise another one is the primary.
+    pub fn is_primary_or_switching(&self) -> bool {
+        self.access() <= Access::Switching
+    }
+
     /// Returns what clients may do in this role.
     pub fn access(&self) -> Access {
         match self {
@@ -162,6 +182,11 @@ impl Link {
     /// Returns whether the namespace with this lineage is one of the standbys.
     pub fn has_standby(&self, lineage: u64) -> bool {
         self.standbys.values().any(|known| *known == lineage)
+    }
+
+    /// Returns the feature that the cluster version must include before this link may be stored.
+    pub(crate) fn feature(&self) -> Feature {
+        if self.covers_cluster { Feature::ClusterLinks } else { Feature::Standby }
     }
 
     /// Returns the next revision, with this role.

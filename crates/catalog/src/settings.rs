@@ -254,12 +254,6 @@ impl NamespaceSettings {
         }
     }
 
-    /// Returns the namespace's link, which is that of a primary without standbys unless it has been set.
-    pub fn link(&self) -> &Link {
-        static NONE: std::sync::LazyLock<Link> = std::sync::LazyLock::new(Link::default);
-        self.link.as_deref().unwrap_or(&NONE)
-    }
-
     /// Returns the settings that apply to the mode, as pairs of name and value.
     pub fn pairs(&self) -> Vec<(&'static str, String)> {
         let copies = self.replication.map_or_else(|| "default".to_owned(), |copies| copies.to_string());
@@ -309,7 +303,7 @@ impl NamespaceSettings {
             .or((!self.eviction.is_off()).then_some(Feature::Eviction))
             .max(self.leader_zone.as_ref().map(|_| Feature::LeaderZone))
             .max(self.history_bytes_max.map(|_| Feature::HistorySize))
-            .max(self.link.as_ref().map(|_| Feature::Standby))
+            .max(self.link.as_deref().map(Link::feature))
     }
 }
 
@@ -323,7 +317,7 @@ impl NamespaceChange {
             NamespaceChange::ExpiryHeldSince(_) => Some(Feature::HeldExpiry),
             NamespaceChange::LeaderZone(_) => Some(Feature::LeaderZone),
             NamespaceChange::HistoryBytesMax(_) => Some(Feature::HistorySize),
-            NamespaceChange::Link(_) => Some(Feature::Standby),
+            NamespaceChange::Link(link) => Some(link.feature()),
             NamespaceChange::Eviction(_) => Some(Feature::Eviction),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)

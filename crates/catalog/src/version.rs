@@ -71,6 +71,12 @@ pub enum Feature {
     ShardAdvice,
     /// The permission to stop a node, in the cluster map.
     StopPermits,
+    /// The link of a whole cluster, and the requests with which its source reads a cut through all namespaces.
+    ClusterLinks,
+    /// The requests that read and store idempotency records during a switch.
+    CopiedRequestIds,
+    /// Renewals of locks that let the history advance while a transaction across groups is evaluated.
+    RisingLockStamps,
 }
 
 impl Feature {
@@ -104,6 +110,9 @@ impl Feature {
             Feature::ScriptDigests => (6, "forwarding a script by its digest"),
             Feature::ShardAdvice => (6, "advice about the number of shards"),
             Feature::StopPermits => (6, "reserving the permission to stop"),
+            Feature::ClusterLinks => (6, "the standby of a whole cluster"),
+            Feature::CopiedRequestIds => (6, "keeping request ids across a switch"),
+            Feature::RisingLockStamps => (6, "replicating during a long transaction"),
         }
     }
 

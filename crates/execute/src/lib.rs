@@ -89,7 +89,7 @@ pub use evaluate::{
 };
 pub use functions::SentTo;
 pub use history::answer::{ClosedShards, gone, no_history};
-pub use history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
+pub use history::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork, RequestPage, RequestRecord};
 pub use history::moment::PastMoment;
 pub use history::standalone;
 pub use history::standalone::{AWAIT_MAX, adjust_windows};

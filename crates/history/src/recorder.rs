@@ -114,6 +114,13 @@ impl Recorder {
         self.locks.push((lock, stamp));
     }
 
+    /// Reports that the transaction with `lock` will exceed `stamp`, so that the stamps up to it can be closed.
+    pub fn raise(&mut self, lock: u64, stamp: Stamp) {
+        for (_, held) in self.locks.iter_mut().filter(|(other, _)| *other == lock) {
+            *held = stamp.max(*held);
+        }
+    }
+
     /// Forgets the locks that no longer exist.
     pub fn retain_locks(&mut self, exists: impl Fn(u64) -> bool) {
         self.locks.retain(|(lock, _)| exists(*lock));

@@ -90,6 +90,7 @@ pub use node::{Node, NodeParts};
 pub use route::history::pages::{
     ChangeFields, ChangeOptions, ChangePage, FeedRequest, KeyFilter, ReplyMemory,
 };
+pub use route::history::patches::HistoryActivity;
 pub use route::history::points::HistoryPoint;
 pub use route::history::tail::{FeedWait, SharedPage};
 pub use route::long_read::LongRead;

@@ -62,6 +62,13 @@ impl ShardReplica {
         self.history.as_mut().map_or(Stamp::default(), |history| history.grant(lock.version(), now_ms))
     }
 
+    /// Reports that the transaction with the granted `lock` will exceed `stamp`.
+    pub fn raise_stamp_of_lock(&mut self, lock: GrantId, stamp: Stamp) {
+        if let Some(history) = &mut self.history {
+            history.raise(lock.version(), stamp);
+        }
+    }
+
     /// Sets the limits for compaction that the history needed at an applied index. Until the first call, a replica
     /// whose trees may have a history drops no versions.
     pub fn retain_history(&mut self, retention: Retention) {

@@ -163,6 +163,7 @@ impl LiveSettings {
 pub(crate) struct Shared {
     pub(crate) sentinel_events: crate::sentinel::Events,
     pub(crate) sentinel_failover: crate::sentinel::Failover,
+    standby_observations: Arc<kvorum_standby::Observations>,
     pub(crate) node: Node,
     pub(crate) clients: Clients,
     pub(crate) counters: Arc<Counters>,
@@ -224,6 +225,7 @@ impl Shared {
         Shared {
             sentinel_events: crate::sentinel::Events::default(),
             sentinel_failover: crate::sentinel::Failover::default(),
+            standby_observations: Arc::default(),
             node,
             clients: Clients::default(),
             counters,
@@ -359,11 +361,11 @@ impl Shared {
 
     /// Returns the node as its standbys and sources see it.
     pub(crate) fn site(self: &Arc<Self>) -> kvorum_standby::Site {
-        let (shared, credentials) = (Arc::clone(self), self.settings().standby_credentials.clone());
         kvorum_standby::Site {
             node: self.node.clone(),
-            credentials,
-            publish: Arc::new(move |message| Shared::publish(&shared, message, None)),
+            credentials: self.settings().standby_credentials.clone(),
+            server: Arc::clone(self) as _,
+            observations: Arc::clone(&self.standby_observations),
         }
     }
 

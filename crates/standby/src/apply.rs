@@ -1,20 +1,45 @@
 //! Turns whole transactions of the source into one transaction of the standby.
 
-use crate::messages::{Change, KEYS_MAX, PAGE_BYTES, Request};
+use crate::members::{MemberRecord, Members, Roster, record_name};
+use crate::messages::{Change, KEYS_MAX, MemberChange, PAGE_BYTES, Request};
 use crate::peer::Peer;
 use crate::site::{Result, failure};
-use crate::target::{Target, Write};
+use crate::target::{Target, Write, internal_key};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
 use kvorum_history::{Stamp, StoredPage};
 use kvorum_model::{Cause, Code, ErrorReply, Patch, PatchKind, Reply};
-use kvorum_node::reach;
-use std::collections::{BTreeSet, HashSet};
+use kvorum_node::{NamespaceId, is_mutated, reach};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// The time to live of a staged value, in case no task returns to it.
 const STAGED_MS: u64 = 24 * 3600 * 1000;
-/// A collection counts as missing if it expires this soon, because the clocks of the leaders differ.
-const EXPIRY_MARGIN_MS: u64 = 2_000;
+
+/// An advance of the standby.
+#[derive(Clone, Copy)]
+pub(crate) struct Step<'c> {
+    pub(crate) changes: &'c [MemberChange],
+    /// The stamp up to which `changes` are complete.
+    pub(crate) end: Stamp,
+    /// See [`StoredPosition::current_ms`](crate::target::StoredPosition::current_ms).
+    pub(crate) current_ms: u64,
+    /// The barrier that a cluster reaches with this step.
+    pub(crate) barrier: Option<Stamp>,
+    /// The members that end with this step.
+    pub(crate) retired: &'c [u16],
+}
+
+/// What a step does to one member.
+struct MemberStep<'c> {
+    index: usize,
+    namespace: NamespaceId,
+    /// The state of the source after the step.
+    at: Point,
+    changes: Vec<(&'c Bytes, &'c Change)>,
+    is_flushed: bool,
+    /// The keys that are read whole instead of being patched.
+    whole: BTreeSet<Bytes>,
+}
 
 /// Returns the error for a transaction that cannot be repeated atomically.
 pub(crate) fn too_large() -> ErrorReply {
@@ -29,48 +54,92 @@ fn is_update(change: &Change) -> bool {
     patch_of(change).is_some_and(|patch| patch.kind == PatchKind::Update)
 }
 
+pub(crate) fn bytes_of(changes: &[MemberChange]) -> usize {
+    changes.iter().map(|entry| entry.change.bytes()).sum()
+}
+
 /// Returns the changes that no later one overwrites, and whether a flush precedes them.
-fn remaining(changes: &[Change]) -> (Vec<(&Bytes, &Change)>, bool) {
-    let (mut kept, mut overwritten) =
-        (Vec::with_capacity(changes.len()), HashSet::with_capacity(changes.len()));
+fn remaining<'c>(changes: &[&'c Change]) -> (Vec<(&'c Bytes, &'c Change)>, bool) {
+    let mut kept = Vec::with_capacity(changes.len());
+    let mut overwritten = HashSet::with_capacity(changes.len());
     for change in changes.iter().rev() {
         let Some(key) = &change.key else { break };
         let is_needed = if is_update(change) { !overwritten.contains(key) } else { overwritten.insert(key) };
-        kept.extend(is_needed.then_some((key, change)));
+        kept.extend(is_needed.then_some((key, *change)));
     }
     kept.reverse();
     (kept, changes.iter().any(|change| change.key.is_none()))
 }
 
-/// Returns the index nearest to the middle at which one transaction ends and another begins.
-fn middle_boundary(changes: &[Change]) -> Option<usize> {
-    let boundaries = (1..changes.len()).filter(|at| changes[at - 1].stamp != changes[*at].stamp);
-    boundaries.min_by_key(|at| at.abs_diff(changes.len() / 2))
+impl<'c> Step<'c> {
+    /// Divides the step between two transactions near its middle. It prefers the end of a millisecond, because the stamps
+    /// within one are not in the order of time.
+    fn halves(self) -> Option<[Step<'c>; 2]> {
+        let stamp = |at: usize| self.changes[at].change.stamp;
+        let boundaries = (1..self.changes.len()).filter(|at| stamp(at - 1) != stamp(*at));
+        let middle = boundaries.min_by_key(|at| {
+            (stamp(at - 1).time_ms() == stamp(*at).time_ms(), at.abs_diff(self.changes.len() / 2))
+        })?;
+
+        let (earlier, later) = self.changes.split_at(middle);
+        let end = stamp(middle - 1);
+        let current_ms = self.current_ms.saturating_sub(self.end.time_ms() - end.time_ms());
+        Some([
+            Step { changes: earlier, end, current_ms, barrier: None, retired: &[] },
+            Step { changes: later, ..self },
+        ])
+    }
+
+    /// Returns the parts for the members that the step changes or advances.
+    fn by_member(self, members: &Members) -> Vec<MemberStep<'c>> {
+        let mut all_changes = BTreeMap::<usize, Vec<&Change>>::new();
+        for MemberChange { member, change } in self.changes {
+            all_changes.entry((*member).into()).or_default().push(change);
+        }
+
+        let mut steps = Vec::new();
+        for (index, member) in members.list.iter().enumerate() {
+            let before = member.record.source;
+            let own = all_changes.remove(&index).unwrap_or_default();
+            let stamp = before.stamp.max(self.end.min(member.read).0);
+            if own.is_empty() && stamp == before.stamp || self.retires(index) {
+                continue;
+            }
+
+            let last_change = own.last().map(|last| last.stamp.0).or(before.last_change);
+            let (changes, is_flushed) = remaining(&own);
+            let without_patch = changes.iter().filter(|(_, change)| change.patch.is_none());
+            let whole = without_patch.map(|(key, _)| Bytes::clone(key)).collect();
+            let at = Point { stamp, last_change, ..before };
+            steps.push(MemberStep { index, namespace: member.namespace, at, changes, is_flushed, whole });
+        }
+        steps
+    }
+
+    fn retires(self, index: usize) -> bool {
+        self.retired.iter().any(|retired| usize::from(*retired) == index)
+    }
 }
 
 impl Target<'_> {
-    /// Advances to the stamp `end`, up to which `changes` are complete. Uses several transactions if one is too large.
+    /// Takes a step. Uses several transactions if one is too large.
     pub(crate) async fn apply(
         &mut self,
         source: &mut Peer<'_>,
-        changes: &[Change],
-        end: Stamp,
-        current_ms: u64,
+        members: &mut Members,
+        step: Step<'_>,
     ) -> Result<()> {
-        let mut parts = vec![(changes, end)];
-        while let Some((part, upto)) = parts.pop() {
-            let current_ms = current_ms.saturating_sub(end.time_ms() - upto.time_ms());
-            let is_long = part.iter().map(Change::bytes).sum::<usize>() > PAGE_BYTES as usize;
-            let middle = match middle_boundary(part) {
-                Some(middle) if is_long => middle,
-                middle => {
-                    let Err(error) = self.apply_at_once(source, part, upto, current_ms).await else {
-                        continue;
-                    };
-                    middle.filter(|_| error.cause() == Cause::TooLarge).ok_or(error)?
+        let mut steps = vec![step];
+        while let Some(step) = steps.pop() {
+            let is_long = bytes_of(step.changes) > PAGE_BYTES as usize;
+            let [earlier, later] = match step.halves() {
+                Some(halves) if is_long => halves,
+                halves => {
+                    let Err(error) = self.apply_at_once(source, members, step).await else { continue };
+                    halves.filter(|_| error.cause() == Cause::TooLarge).ok_or(error)?
                 }
             };
-            parts.extend([(&part[middle..], upto), (&part[..middle], part[middle - 1].stamp)]);
+            steps.extend([later, earlier]);
         }
         Ok(())
     }
@@ -78,58 +147,125 @@ impl Target<'_> {
     async fn apply_at_once(
         &mut self,
         source: &mut Peer<'_>,
-        changes: &[Change],
-        end: Stamp,
-        current_ms: u64,
+        members: &mut Members,
+        step: Step<'_>,
     ) -> Result<()> {
-        let last_change = changes.last().map(|last| last.stamp.0).or(self.position.source.last_change);
-        let at = Point { stamp: end.0, last_change, ..self.position.source };
-        let (changes, is_flushed) = remaining(changes);
-        source.seen = at;
-        let mut whole = BTreeSet::new();
-        whole.extend(
-            changes.iter().filter(|(_, change)| change.patch.is_none()).map(|(key, _)| Bytes::clone(key)),
-        );
+        let mut parts = step.by_member(members);
+        let points = parts.iter().map(|part| part.at).chain([source.seen]);
+        source.seen = points.max_by_key(|point| point.last_change).unwrap_or_default();
+
         loop {
-            let mut writes = Vec::from_iter(is_flushed.then_some(Write::Flush));
-            // A flush would delete the staged values too.
-            writes.extend(self.fetch_whole(source, at, &whole, !is_flushed).await?);
-            for (key, change) in changes.iter().filter(|(key, _)| !whole.contains(*key)) {
-                writes
-                    .extend(change.patch.clone().map(|patch| Write::Patch { key: Bytes::clone(key), patch }));
+            let mut writes = Vec::new();
+            for part in &parts {
+                let own = self.writes_of(source, part).await?;
+                if is_mutated!("members-advance-separately") && members.roster.is_some() {
+                    self.commit_in(part.namespace, own).await?;
+                    continue;
+                }
+                writes.extend(own.into_iter().map(|write| (part.namespace, write)));
             }
-            let before = self.position.clone();
-            (self.position.source, self.position.current_ms) = (at, current_ms);
-            let Err(error) = self.commit(writes).await else { return Ok(()) };
-            self.position = before;
-            let known = whole.len();
-            if error.code() == Code::NoBase {
-                reach!("standby/collection-missing");
-                whole.extend(self.expired_collections(&changes).await?);
-            }
-            if whole.len() == known {
+
+            let Err(error) = self.commit_step(members, step, &parts, writes).await else { return Ok(()) };
+            if error.code() != Code::NoBase || !self.add_missing_collections(&mut parts).await? {
                 return Err(error);
             }
         }
     }
 
-    /// Returns the updated collections that have expired here, although the source has renewed them in time.
-    async fn expired_collections(&self, changes: &[(&Bytes, &Change)]) -> Result<Vec<Bytes>> {
-        let soon = self.site.node.now_ms() + EXPIRY_MARGIN_MS;
-        let (mut updated, mut expiring) = (BTreeSet::new(), BTreeSet::new());
-        for (key, change) in changes {
-            updated.extend(is_update(change).then_some(*key));
-            expiring.extend(
-                patch_of(change).and_then(|patch| patch.expires_at).filter(|time| *time < soon).map(|_| *key),
-            );
+    async fn writes_of(&mut self, source: &mut Peer<'_>, part: &MemberStep<'_>) -> Result<Vec<Write>> {
+        let mut writes = Vec::from_iter(part.is_flushed.then_some(Write::Flush));
+        // A flush would delete the staged values too.
+        writes
+            .extend(self.fetch_whole(source, part.namespace, part.at, &part.whole, !part.is_flushed).await?);
+
+        for (key, change) in part.changes.iter().filter(|(key, _)| !part.whole.contains(*key)) {
+            writes.extend(change.patch.clone().map(|patch| Write::Patch { key: Bytes::clone(key), patch }));
         }
-        let commands: Vec<_> = updated.iter().map(|key| vec![&b"EXISTS"[..], key]).collect();
-        let replies = self.site.transact(self.namespace, &commands).await?;
-        let missing = updated
-            .into_iter()
-            .zip(replies)
-            .filter(|(key, exists)| *exists != Reply::Integer(1) || expiring.contains(key));
-        Ok(missing.map(|(key, _)| key.clone()).collect())
+        Ok(writes)
+    }
+
+    /// Commits the writes of a step together with the states that its members then have.
+    async fn commit_step(
+        &mut self,
+        members: &mut Members,
+        step: Step<'_>,
+        parts: &[MemberStep<'_>],
+        mut writes: Vec<(NamespaceId, Write)>,
+    ) -> Result<()> {
+        let before = self.position.clone();
+        self.position.current_ms = step.current_ms;
+
+        let mut roster = None;
+        match &members.roster {
+            None => {
+                // Only the stamps advance. The other fields may be newer in the position than in the member.
+                if let Some(MemberStep { at, .. }) = parts.first() {
+                    self.position.source =
+                        Point { stamp: at.stamp, last_change: at.last_change, ..before.source };
+                }
+            }
+            Some(known) => {
+                self.position.source.stamp = before.source.stamp.max(step.barrier.unwrap_or_default().0);
+                for part in parts {
+                    let record = MemberRecord { source: part.at, ..members.list[part.index].record.clone() };
+                    writes.push((self.namespace, record.write()));
+                }
+                roster = (!step.retired.is_empty()).then(|| self.retire(members, known, step, &mut writes));
+            }
+        }
+
+        if let Err(error) = self.commit_across(writes).await {
+            self.position = before;
+            return Err(error);
+        }
+        for part in parts {
+            members.list[part.index].record.source = part.at;
+        }
+        if roster.is_some() {
+            members.roster = roster;
+        }
+        Ok(())
+    }
+
+    /// Adds the writes that empty the members which end with a step, and returns the roster without them.
+    fn retire(
+        &self,
+        members: &Members,
+        roster: &Roster,
+        step: Step<'_>,
+        writes: &mut Vec<(NamespaceId, Write)>,
+    ) -> Roster {
+        let mut roster = roster.clone();
+        for (_, member) in members.list.iter().enumerate().filter(|(index, _)| step.retires(*index)) {
+            let name = &member.record.name;
+            roster.members.retain(|other| other != name);
+            roster.retired.insert(name.clone());
+            writes.push((member.namespace, Write::Flush));
+            writes.push((self.namespace, Write::delete(internal_key(&record_name(name)))));
+        }
+        writes.push((self.namespace, roster.write()));
+        roster
+    }
+
+    /// Marks the updated collections that do not exist here to be read whole, and returns whether there are new ones. A
+    /// collection can have been discarded as expired while the source held its expiry, or before this side was a standby.
+    async fn add_missing_collections(&self, parts: &mut [MemberStep<'_>]) -> Result<bool> {
+        reach!("standby/collection-missing");
+        let mut has_added = false;
+        for part in parts {
+            let updates = part.changes.iter().filter(|(_, change)| is_update(change));
+            let updated: BTreeSet<&Bytes> = updates.map(|(key, _)| *key).collect();
+            if updated.is_empty() {
+                continue;
+            }
+
+            let commands = updated.iter().map(|key| vec![&b"EXISTS"[..], key]).collect();
+            let replies = self.site.transact(part.namespace, commands).await?;
+            for (key, exists) in updated.into_iter().zip(replies) {
+                has_added |= exists != Reply::Integer(1) && part.whole.insert(key.clone());
+            }
+        }
+        Ok(has_added)
     }
 
     /// Returns the writes that give `keys` their values at a state of the source. Large values are first staged under
@@ -137,6 +273,7 @@ impl Target<'_> {
     pub(crate) async fn fetch_whole(
         &mut self,
         source: &mut Peer<'_>,
+        namespace: NamespaceId,
         at: Point,
         keys: &BTreeSet<Bytes>,
         may_stage: bool,
@@ -162,11 +299,11 @@ impl Target<'_> {
                 }
                 reach!("standby/staging");
                 let (staged, head) = (
-                    self.staging_key(&key, writes.len()),
+                    self.staging_key(namespace, &key, writes.len()),
                     Patch::read(&patch).filter(|_| may_stage).ok_or_else(too_large)?,
                 );
                 let patch = head.expiring_at(self.site.node.now_ms() + STAGED_MS).to_bytes();
-                self.commit(vec![Write::Patch { key: staged.clone(), patch }]).await?;
+                self.commit_in(namespace, vec![Write::Patch { key: staged.clone(), patch }]).await?;
                 entry = page.next.and_then(|next| next.entry).map(Vec::from);
                 if entry.is_none() {
                     writes.push(Write::Publish {

@@ -1,32 +1,37 @@
 //! The commands of an operator. Each checks its preconditions and stores a role, whose task does the rest.
 
-use crate::address::is_remote;
+use crate::address::{Address, is_remote};
 use crate::messages::Description;
 use crate::peer::Peer;
-use crate::site::{Result, Site, failure};
+use crate::site::{Result, Site, failure, subject_of};
 use crate::watch::last_fork;
-use kvorum_catalog::link::{Access, Link, Role};
+use kvorum_catalog::link::{Access, HISTORY_MS_DEFAULT, Link, Role};
 use kvorum_catalog::namespace::database_number;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_model::{ErrorReply, Reply};
-use kvorum_node::{NamespaceId, NamespaceInfo, NamespaceSettings};
+use kvorum_node::{NamespaceId, NamespaceInfo, NamespaceSettings, Text};
 use std::time::Duration;
 
-/// The history that a source gets if it has none.
-const HISTORY_MS_DEFAULT: u64 = 3_600_000;
 /// The lag beyond which a switch is refused, because writes would stop for about as long.
 const SWITCH_LAG_MS_MAX: u64 = 5_000;
 const ROLE_WITHIN: Duration = Duration::from_secs(30);
 
 fn wrong_role(info: &NamespaceInfo, advice: &str) -> ErrorReply {
-    failure(format!("namespace {} has the role {}: {advice}", info.name, info.settings.link().role.name()))
+    failure(format!("{} has the role {}: {advice}", subject_of(info), info.settings.link().role.name()))
 }
 
 fn not_registered(info: &NamespaceInfo) -> ErrorReply {
     match &Vec::from_iter(info.settings.link().standbys.keys().cloned())[..] {
-        [] => failure(format!("namespace {} has no standby", info.name)),
-        all => failure(format!("name one of the standbys of namespace {}: {}", info.name, all.join(" "))),
+        [] => failure(format!("{} has no standby", subject_of(info))),
+        all => failure(format!("name one of the standbys of {}: {}", subject_of(info), all.join(" "))),
     }
+}
+
+/// Returns the standby that a command names, which it need not if there is only one.
+pub(crate) fn chosen_standby<'i>(info: &'i NamespaceInfo, named: Option<&str>) -> Result<&'i String> {
+    let standbys = &info.settings.link().standbys;
+    let is_chosen = |known: &&String| named.map_or(standbys.len() == 1, |named| named == *known);
+    standbys.keys().find(is_chosen).ok_or_else(|| not_registered(info))
 }
 
 /// Removes the standby with this address or lineage from a link. Fails if the link would get a second remote or a second
@@ -35,26 +40,65 @@ fn make_room(link: &mut Link, address: &str, lineage: u64) -> Result<()> {
     link.standbys.retain(|known, its_lineage| known != address && *its_lineage != lineage);
     link.standbys.keys().find(|known| is_remote(known) == is_remote(address)).map_or(Ok(()), |known| {
         Err(failure(format!(
-            "a namespace can be linked with one in another cluster and one in its own: first remove {known}"
+            "there can be one standby in another cluster, and one in the same: first remove {known}"
         )))
     })
 }
 
 impl Site {
     async fn describe_other(&self, info: &NamespaceInfo, address: &str) -> Result<Description> {
-        let other = Peer::new(self, info.id, address)?.describe().await?;
-        if other.history.origin == self.node.origin(info.id) {
-            return Err(failure(
-                "a namespace cannot be its own standby, nor that of a copied data directory",
-            ));
+        let other = Peer::new(self, info, address)?.describe().await?;
+        if other.history.origin == self.point(info, 0).origin {
+            return Err(failure(format!(
+                "{} cannot be its own standby, nor that of a copied data directory",
+                subject_of(info)
+            )));
         }
         Ok(other)
     }
 
-    /// Executes `STANDBY ADD`.
-    pub fn add<'f>(&'f self, namespace: NamespaceId, standby: &'f str) -> Boxed<'f, Result<()>> {
+    /// Fails unless a link with `address` is of the right kind, and can exist beside the other links of this cluster.
+    fn check_new_link(&self, info: &NamespaceInfo, address: &str) -> Result<()> {
+        let names_cluster = Address::parse(address)?.namespace.is_none();
+        if info.settings.link().covers_cluster {
+            if !names_cluster {
+                return Err(failure(
+                    "the link of a cluster needs a URL without a namespace, such as rediss://host:6379",
+                ));
+            }
+            return self.check_no_remote_namespace_links();
+        }
+
+        if names_cluster {
+            return Err(failure(
+                "the URL names no namespace: add one, or link the whole cluster with STANDBY CLUSTER",
+            ));
+        }
+        let Some(holder) =
+            self.namespaces().cluster_link().filter(|holder| holder.settings.link().is_active())
+        else {
+            return Ok(());
+        };
+        if is_remote(address) {
+            return Err(failure(
+                "this cluster is linked as a whole, which includes all of its strong namespaces",
+            ));
+        } else if holder.settings.link().role != Role::Primary {
+            return Err(wrong_role(&holder, "namespaces are changed at the primary"));
+        }
+        Ok(())
+    }
+
+    /// Executes `STANDBY ADD` for the user `caller`.
+    pub fn add<'f>(
+        &'f self,
+        namespace: NamespaceId,
+        standby: &'f str,
+        caller: &'f [u8],
+    ) -> Boxed<'f, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;
+            self.check_new_link(&info, standby)?;
             // Test the connection now: after a disaster, this namespace needs it to learn that it has been superseded.
             let other = self.describe_other(&info, standby).await?;
             let (known, lineage) = (info.settings.link(), other.history.lineage);
@@ -71,42 +115,53 @@ impl Site {
             }
             make_room(&mut link, standby, lineage)?;
             link.standbys.insert(standby.to_owned(), lineage);
-            Ok(self.node.namespaces().set_link(&info, link, HISTORY_MS_DEFAULT).await?)
+            link.administrator = link.covers_cluster.then(|| Text::of(caller));
+            self.node.namespaces().set_link(&info, link, HISTORY_MS_DEFAULT).await?;
+
+            if known.covers_cluster && known.role == Role::Primary {
+                self.give_members_histories().await?;
+            }
+            Ok(())
         })
     }
 
     /// Executes `STANDBY REMOVE`.
-    pub fn remove<'f>(&'f self, namespace: NamespaceId, standby: &'f str) -> Boxed<'f, Result<()>> {
+    pub fn remove<'f>(&'f self, namespace: NamespaceId, standby: Option<&'f str>) -> Boxed<'f, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;
             let mut link = info.settings.link().next(info.settings.link().role.clone());
             if link.role.access().delays_writes() {
                 return Err(wrong_role(&info, "wait for the end of the switch"));
             }
-            link.standbys.remove(standby).ok_or_else(|| not_registered(&info))?;
+            link.standbys.remove(chosen_standby(&info, standby)?);
             self.set_link(&info, link).await
         })
     }
 
-    /// Executes `STANDBY FOLLOW`.
+    /// Executes `STANDBY FOLLOW` for the user `caller`.
     pub fn follow<'f>(
         &'f self,
         namespace: NamespaceId,
         source: &'f str,
         may_replace: bool,
+        caller: &'f [u8],
     ) -> Boxed<'f, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;
-            let (other, position) =
-                (self.describe_other(&info, source).await?, self.position_of_standby(&info).await?);
+            self.check_new_link(&info, source)?;
+            let other = self.describe_other(&info, source).await?;
+            let position = self.position_of_standby(&info).await?;
+
             let lineage = self.point(&info, 0).lineage;
             if other.follows.is_some_and(|(point, _)| point.lineage == lineage) {
                 return Err(failure(format!(
-                    "{source} follows this namespace: exchange their roles with STANDBY SWITCH"
+                    "{source} follows this {}: exchange their roles with STANDBY SWITCH",
+                    if other.link.covers_cluster { "cluster" } else { "namespace" }
                 )));
             } else if !other.link.has_standby(lineage) {
                 return Err(failure(format!("register this standby at {source} first, with STANDBY ADD")));
             }
+
             let copying = Role::Copying {
                 source: source.to_owned(),
                 seen: other.history,
@@ -120,18 +175,30 @@ impl Site {
                 _ if position.is_some_and(|position| position.source.has_history_of(other.history)) => {
                     Role::Standby { source: source.to_owned() }
                 }
-                _ if self.transact(info.id, &[vec![b"RANDOMKEY"]]).await? == [Reply::Nil] => copying,
-                _ => {
-                    return Err(failure(format!(
-                        "namespace {} has keys, which a copy of {source} would replace: to discard them, add REPLACE",
-                        info.name
-                    )));
-                }
+                _ => self.check_is_empty(&info, source).await.map(|()| copying)?,
             };
+
             let mut link = info.settings.link().next(role);
+            link.administrator = link.covers_cluster.then(|| Text::of(caller));
             make_room(&mut link, source, other.history.lineage)?;
             self.set_link(&info, link).await
         })
+    }
+
+    pub(crate) async fn has_keys(&self, namespace: NamespaceId) -> Result<bool> {
+        Ok(self.transact(namespace, vec![vec![b"RANDOMKEY"]]).await? != [Reply::Nil])
+    }
+
+    async fn check_is_empty(&self, holder: &NamespaceInfo, source: &str) -> Result<()> {
+        for member in self.members_of(holder) {
+            if self.has_keys(member.id).await? {
+                return Err(failure(format!(
+                    "namespace {} has keys, which a copy of {source} would replace: to discard them, add REPLACE",
+                    member.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Executes `STANDBY SWITCH`.
@@ -142,10 +209,13 @@ impl Site {
             if link.role != Role::Primary {
                 return Err(wrong_role(&info, "a switch begins at the primary"));
             }
-            let is_chosen =
-                |known: &&String| standby.map_or(link.standbys.len() == 1, |standby| standby == *known);
-            let to = link.standbys.keys().find(is_chosen).ok_or_else(|| not_registered(&info))?;
-            let successor = self.check_successor(&info, to).await?;
+            let to = chosen_standby(&info, standby)?;
+            self.check_new_link(&info, to)?;
+            let successor = self
+                .check_successor(&info, to)
+                .await?
+                .map_err(|obstacle| failure(format!("nothing was switched, because {obstacle}")))?;
+
             self.set_role(&info, Role::Pausing { to: to.clone(), successor }).await?;
             let after = self
                 .wait_for_role(&info, |role| matches!(role, Role::Primary | Role::Standby { .. }))
@@ -164,8 +234,12 @@ impl Site {
         })
     }
 
-    /// Returns the origin of a standby that is ready to take over.
-    async fn check_successor(&self, info: &NamespaceInfo, address: &str) -> Result<u64> {
+    /// Returns the origin of a standby that is ready to take over, or else why it is not.
+    pub(crate) async fn check_successor(
+        &self,
+        info: &NamespaceInfo,
+        address: &str,
+    ) -> Result<std::result::Result<u64, String>> {
         let other = self.describe_other(info, address).await?;
         let is_local = !is_remote(address);
         let obstacle = match (&other.link.role, other.follows) {
@@ -190,10 +264,10 @@ impl Site {
             _ if is_local && !self.node.namespaces().is_map_known_to_replicas(&info.settings) => {
                 "needs more running nodes".to_owned()
             }
-            (Role::Standby { .. }, _) => return Ok(other.history.origin),
+            (Role::Standby { .. }, _) => return Ok(Ok(other.history.origin)),
             (role, _) => format!("has the role {}", role.name()),
         };
-        Err(failure(format!("nothing was switched, because {address} {obstacle}")))
+        Ok(Err(format!("{address} {obstacle}")))
     }
 
     /// After a switch within the cluster, creates the standby `name` with the settings of `old`, to allow switching back.
@@ -207,11 +281,11 @@ impl Site {
             .namespaces()
             .create(name, NamespaceSettings { link, history_ms: 0, ..old.settings.clone() })
             .await?;
-        self.add(old.id, name).await
+        self.add(old.id, name, b"").await
     }
 
-    /// Executes `STANDBY PROMOTE`.
-    pub fn promote(&self, namespace: NamespaceId) -> Boxed<'_, Result<()>> {
+    /// Executes `STANDBY PROMOTE`. `is_forced` allows it although the data is known to be outdated or incomplete.
+    pub fn promote(&self, namespace: NamespaceId, is_forced: bool) -> Boxed<'_, Result<()>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;
             let link = info.settings.link();
@@ -230,19 +304,31 @@ impl Site {
                     }
                     self.begin_promotion(&info, source, &position).await?;
                 }
+                (Role::Superseded { by, .. }, _) if !is_forced => {
+                    let advice = format!(
+                        "{by} has been promoted, and would lose its role and have to discard its writes since then. To do that, add FORCE"
+                    );
+                    return Err(wrong_role(&info, &advice));
+                }
                 // The standby may have taken the next term already.
                 (Role::Pausing { .. } | Role::HandingOver { .. } | Role::Superseded { .. }, _) => {
-                    self.set_link(
-                        &info,
-                        Link { term: self.new_term(link.term + 2), ..link.next(Role::Primary) },
-                    )
-                    .await?;
+                    let term = self.new_term(link.term + 2);
+                    self.set_link(&info, Link { term, ..link.next(Role::Primary) }).await?;
+                }
+                // This role stops the running task before it accepts writes.
+                (Role::Rewinding { .. } | Role::Copying { .. }, _) if is_forced => {
+                    let term = self.new_term(link.term + 2);
+                    self.set_link(&info, Link { term, fork: None, ..link.next(Role::Replacing) }).await?;
+                }
+                (Role::Rewinding { .. }, _) => {
+                    let advice =
+                        "wait until it has undone its changes, or add FORCE to keep those that are left";
+                    return Err(wrong_role(&info, advice));
                 }
                 _ => {
-                    return Err(wrong_role(
-                        &info,
-                        "it has no complete copy of its source. NAMESPACE DROP gives up the copy, and deletes all keys",
-                    ));
+                    let advice =
+                        "it has no complete copy of its source. To accept writes all the same, add FORCE";
+                    return Err(wrong_role(&info, advice));
                 }
             }
             self.wait_for_role(&info, |role| *role == Role::Primary).await.map(drop)

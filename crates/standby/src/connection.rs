@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node may send nothing. It exceeds the time after which a node refuses a request by itself.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 const LINE_BYTES_MAX: u64 = 4 << 10;
-const REPLY_BYTES_MAX: usize = STRING_BYTES_MAX + (1 << 20);
+pub(crate) const REPLY_BYTES_MAX: usize = STRING_BYTES_MAX + (1 << 20);
 
 /// How this cluster identifies itself to another, and verifies it.
 #[derive(Default)]
@@ -49,7 +49,11 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for S {}
 
-pub(crate) struct Connection(BufReader<Box<dyn Stream>>);
+pub(crate) struct Connection {
+    stream: BufReader<Box<dyn Stream>>,
+    /// Whether to ask for compressed replies, which a node of release 0.4.0 refuses.
+    pub(crate) compresses: bool,
+}
 
 impl Connection {
     /// Connects, logs in, and selects a namespace.
@@ -81,7 +85,7 @@ impl Connection {
         } else {
             Box::new(socket)
         };
-        let mut connection = Connection(BufReader::new(stream));
+        let mut connection = Connection { stream: BufReader::new(stream), compresses: true };
         if login.user.is_some() || login.password.is_some() {
             let (user, password) =
                 (login.user.as_deref().unwrap_or("default"), login.password.unwrap_or_default());
@@ -107,9 +111,9 @@ impl Connection {
         }
         let mut line = Vec::new();
         let exchange = async {
-            self.0.write_all(&command).await?;
-            self.0.flush().await?;
-            (&mut self.0).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await
+            self.stream.write_all(&command).await?;
+            self.stream.flush().await?;
+            (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await
         };
         timeout(SILENCE_MAX, exchange).await??;
         let foreign = || io::Error::other("the reply is not from Kvorum");
@@ -128,7 +132,7 @@ impl Connection {
     }
 
     async fn read_string(&mut self, length: usize) -> io::Result<Bytes> {
-        let mut rest = (&mut self.0).take(length as u64 + 2);
+        let mut rest = (&mut self.stream).take(length as u64 + 2);
         let mut bytes = Vec::with_capacity(length + 2);
         while rest.limit() > 0 {
             if timeout(SILENCE_MAX, rest.read_buf(&mut bytes)).await?? == 0 {

@@ -1,14 +1,14 @@
 //! Copies one state of the source into a new namespace, which then replaces the standby.
 
-use crate::messages::{CopyPlace, Description, Request};
+use crate::messages::{CopyPlace, Description, Request, ShardPages};
 use crate::peer::{Peer, is_gone};
 use crate::site::{Result, failure, text_of};
-use crate::target::{Target, Write};
+use crate::target::{ClusterCopy, POSITION, Target, Write, decode_position};
 use crate::task::Task;
 use kvorum_catalog::link::{Link, Point, Role};
 use kvorum_history::{Stamp, StoredPage};
-use kvorum_model::{Cause, Code};
-use kvorum_node::{NamespaceInfo, NamespaceSettings, reach};
+use kvorum_model::{Cause, Code, ErrorReply};
+use kvorum_node::{NamespaceId, NamespaceInfo, NamespaceSettings, reach};
 use std::time::Duration;
 
 /// How long a copy that has met an oversized value waits before it tries a newer state.
@@ -18,42 +18,60 @@ impl Task<'_> {
     pub(crate) async fn copy(&self, address: &str, seen: Point) -> Result<()> {
         let mut peer = self.peer(address)?;
         peer.seen = seen;
-        let (source, copy) = (peer.describe().await?, self.namespace_for_copy().await?);
+        let source = peer.describe().await?;
+        let copy = self.namespace_for_copy(self.info, self.info.id.shards()).await?;
         self.check_source(address, &source, seen)?;
+
         let mut target = Target::claim(self.site, copy.id, self.link().revision).await?;
-        target.stay_above(source.epoch).await?;
+        self.site.stay_above(vec![copy.id], source.epoch).await?;
         if !target.position.source.has_history_of(source.history)
             || target.position.recoveries != self.link().recoveries
         {
             self.begin_copy(&mut target, &mut peer, &source).await?;
         }
-        if let Err(error) = self.continue_copy(&mut target, &mut peer, source.shards).await {
-            let is_too_large = error.cause() == Cause::TooLarge;
-            if is_too_large {
-                let advice = "raise the setting memory of the standby, or delete the key at the source";
-                self.report_at_once(&failure(format!("{}: {advice}", text_of(&error)))).await;
-                tokio::time::sleep(TOO_LARGE_PAUSE).await;
-            }
-            if is_too_large || is_gone(&error) || error.code() == Code::NoBase {
+
+        let at = target.position.source;
+        if let Err(error) = self.copy_keys(&mut target, &mut peer, copy.id, at, &source).await {
+            if self.must_begin_again(&error).await {
                 self.begin_copy(&mut target, &mut peer, &source).await?;
             }
             return Err(error);
         }
+
         reach!("standby/copied");
         let link = self.link().next(Role::Standby { source: address.to_owned() });
-        Ok(self.site.node.namespaces().replace(self.info, &copy, link).await?)
+        Ok(self.site.namespaces().replace(self.info, &copy, link).await?)
     }
 
-    async fn namespace_for_copy(&self) -> Result<NamespaceInfo> {
-        let (namespaces, of) = (self.site.node.namespaces(), self.info.id.id());
-        let (name, role) = (format!("_copy.{of}"), Role::Copy { of });
+    /// Returns whether a copy that has failed with `error` can succeed only from a newer state of the source.
+    pub(crate) async fn must_begin_again(&self, error: &ErrorReply) -> bool {
+        let is_too_large = error.cause() == Cause::TooLarge;
+        if is_too_large {
+            let advice = "raise the setting memory of the standby, or delete the key at the source";
+            self.report_at_once(&failure(format!("{}: {advice}", text_of(error)))).await;
+            tokio::time::sleep(TOO_LARGE_PAUSE).await;
+        }
+        is_too_large || is_gone(error) || error.code() == Code::NoBase
+    }
+
+    /// Returns the namespace in which the replacement of `replaced` is built.
+    pub(crate) async fn namespace_for_copy(
+        &self,
+        replaced: &NamespaceInfo,
+        shards: u16,
+    ) -> Result<NamespaceInfo> {
+        let namespaces = self.site.namespaces();
+        let of = replaced.id.id();
+        let name = format!("_copy.{of}");
+        let role = Role::Copy { of };
         if let Some(copy) = namespaces.get(name.as_bytes()).filter(|copy| copy.settings.link().role == role) {
             return Ok(copy);
         }
+
         let link = Some(Box::new(Link::default().next(role)));
-        Ok(namespaces
-            .create(&name, NamespaceSettings { link, history_ms: 0, ..self.info.settings.clone() })
-            .await?)
+        let groups = replaced.settings.groups.map(|groups| groups.min(shards));
+        let settings = NamespaceSettings { link, shards, groups, history_ms: 0, ..replaced.settings.clone() };
+        Ok(namespaces.create(&name, settings).await?)
     }
 
     async fn begin_copy(
@@ -71,43 +89,71 @@ impl Task<'_> {
         target.commit(vec![Write::Flush]).await
     }
 
-    async fn continue_copy(&self, target: &mut Target<'_>, peer: &mut Peer<'_>, shards: u16) -> Result<()> {
-        let (at, mut writes) = (target.position.source, Vec::new());
+    /// Copies the state `at` into a namespace, from the place in the position on.
+    pub(crate) async fn copy_keys(
+        &self,
+        target: &mut Target<'_>,
+        peer: &mut Peer<'_>,
+        namespace: NamespaceId,
+        at: Point,
+        source: &Description,
+    ) -> Result<()> {
+        let mut writes = Vec::new();
         while let Some(from) = target.position.copy.clone() {
-            let shard = from.shard;
+            let first_shard = from.shard;
             let is_progress = !writes.is_empty();
-            let (page, written) =
-                tokio::join!(peer.ask::<StoredPage>(Request::Copy { at, from }), target.commit(writes));
-            let page = written.and(page)?;
+            let (pages, written) =
+                tokio::join!(read_for_copy(peer, at, from, source), target.commit_in(namespace, writes));
+            let pages = written.and(pages)?;
             reach!("standby/page-copied");
-            target.position.copy = match page.next {
-                Some(next) => {
-                    Some(CopyPlace { shard, key: next.key.into(), entry: next.entry.map(Vec::from) })
-                }
-                None => (shard + 1 < shards).then(|| CopyPlace { shard: shard + 1, ..CopyPlace::default() }),
-            };
-            writes = page.patches.into_iter().map(|(key, patch)| Write::Patch { key, patch }).collect();
+
+            target.position.copy = pages.next(first_shard);
+            // The source has dropped the namespace, so no part of it may remain.
+            writes = Vec::from_iter((pages.shards == 0).then_some(Write::Flush));
+            let patches = pages.pages.into_iter().flat_map(|page| page.patches);
+            writes.extend(patches.map(|(key, patch)| Write::Patch { key, patch }));
             if is_progress {
                 self.report(None).await;
             }
         }
-        target.commit(writes).await
+        target.commit_in(namespace, writes).await
     }
 
-    /// Drops an unfinished copy once the namespace with the id `of` no longer waits for it.
+    /// Drops an unfinished copy once neither the namespace with the id `of` nor the cluster waits for it.
     pub(crate) async fn drop_when_abandoned(&self, of: u16) -> Result<()> {
-        let namespaces = self.site.node.namespaces();
-        let is_wanted = || {
-            namespaces
-                .list()
-                .iter()
-                .any(|info| info.id.id() == of && matches!(info.settings.link().role, Role::Copying { .. }))
+        let namespaces = self.site.namespaces();
+        let waits_for_copy = |info: &NamespaceInfo| {
+            let link = info.settings.link();
+            (info.id.id() == of || link.covers_cluster) && matches!(link.role, Role::Copying { .. })
         };
+        let is_wanted = || namespaces.list().iter().any(waits_for_copy);
+
         let mut changes = namespaces.changes();
         while is_wanted() && changes.changed().await.is_ok() {}
+
+        if let Some(holder) = namespaces.cluster_link() {
+            let position = decode_position(&self.site.read_internal(holder.id, POSITION).await?);
+            if position.cluster_copy == Some(ClusterCopy::Complete) {
+                return Ok(());
+            }
+        }
         if self.site.latest(self.info.id).await?.name == self.info.name && !is_wanted() {
             namespaces.drop(&self.info.name).await?;
         }
         Ok(())
     }
+}
+
+async fn read_for_copy(
+    peer: &mut Peer<'_>,
+    at: Point,
+    from: CopyPlace,
+    source: &Description,
+) -> Result<ShardPages> {
+    if source.link.covers_cluster {
+        return peer.ask(Request::Shards { at, from, digests_at_ms: None }).await;
+    }
+    // The source of a namespace may run release 0.4.0.
+    let page: StoredPage = peer.ask(Request::Copy { at, from }).await?;
+    Ok(ShardPages { shards: source.shards, pages: vec![page] })
 }

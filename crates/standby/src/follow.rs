@@ -1,16 +1,17 @@
 //! The task of a standby: it reads the next changes of its source while it applies the previous ones.
 
-use crate::apply::too_large;
-use crate::messages::{Change, Changes, Description, PAGE_BYTES, Request};
+use crate::apply::{Step, bytes_of, too_large};
+use crate::members::Members;
+use crate::messages::{Changes, Cut, Description, MemberChange, PAGE_BYTES, Request};
 use crate::page_size;
-use crate::peer::{Peer, is_gone};
-use crate::site::{Result, failure, text_of};
+use crate::peer::{Peer, is_gone, unreadable};
+use crate::site::{Result, failure, subject_of, text_of};
 use crate::source::WAIT;
 use crate::target::Target;
 use crate::task::Task;
-use kvorum_catalog::link::Role;
+use kvorum_catalog::link::{Point, Role};
 use kvorum_history::{Position, Stamp};
-use kvorum_model::{Cause, Code};
+use kvorum_model::{Cause, Code, ErrorReply};
 use kvorum_node::{is_mutated, reach};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -18,6 +19,60 @@ use tokio::time::Instant;
 
 /// The least time between two requests, so that a nearby standby does not commit each transaction by itself.
 const REQUEST_EVERY: Duration = Duration::from_millis(10);
+/// The least time for each member, because the source examines all of them for each request.
+const REQUEST_EVERY_MEMBER: Duration = Duration::from_micros(400);
+
+/// The connections to the source: one reads pages, while the other fetches what the previous page lacks.
+struct Peers<'s> {
+    reader: Peer<'s>,
+    fetcher: Peer<'s>,
+}
+
+/// A page, with the time of this cluster up to which it is complete.
+struct Arrival {
+    cut: Cut,
+    current_ms: u64,
+}
+
+/// The changes that have arrived and have not been applied yet.
+#[derive(Default)]
+struct Backlog {
+    changes: Vec<MemberChange>,
+    /// The oldest barrier that has not been reached, with the stamp that reaches it. A standby that stays behind never
+    /// gets a page that reaches its own barrier.
+    goal: Option<(Stamp, Stamp)>,
+}
+
+impl Backlog {
+    /// Adds a page. Returns the changes that can be applied, and the stamp up to which they are complete.
+    fn add(&mut self, cut: &mut Cut) -> (Vec<MemberChange>, Stamp) {
+        self.changes.append(&mut cut.changes);
+        // A member that was idle can get a change below the stamps of the others.
+        self.changes.sort_by_key(|entry| entry.change.stamp);
+        let count_until = |end: Stamp| self.changes.partition_point(|entry| entry.change.stamp <= end);
+
+        // The stamps within a millisecond are not in the order of time, so its changes should be applied together.
+        let mut end = cut.end.completed();
+        let whole_ms = Stamp::first_of(end.next().time_ms()).previous();
+        let is_cut_short = end < cut.present && !cut.changes_members();
+        if is_cut_short && bytes_of(&self.changes[count_until(whole_ms)..]) < PAGE_BYTES as usize {
+            end = whole_ms;
+        }
+
+        let later = self.changes.split_off(count_until(end));
+        (std::mem::replace(&mut self.changes, later), end)
+    }
+
+    /// Returns the barrier that is reached by applying the changes up to `end`, which `cut` has brought.
+    fn barrier_at(&mut self, cut: &Cut, end: Stamp) -> Option<Stamp> {
+        let offered = cut.barrier.map(|barrier| (barrier, cut.present));
+        let is_reached = |(_, present): &(Stamp, Stamp)| *present <= end;
+        let reached = offered.filter(is_reached).or(self.goal.filter(is_reached));
+
+        self.goal = self.goal.filter(|_| reached.is_none()).or(offered.filter(|goal| !is_reached(goal)));
+        reached.map(|(barrier, _)| barrier)
+    }
+}
 
 impl Task<'_> {
     pub(crate) async fn follow(&self, address: &str) -> Result<()> {
@@ -33,117 +88,218 @@ impl Task<'_> {
     }
 
     async fn follow_history(&self, address: &str) -> Result<()> {
-        let (site, link) = (self.site, self.link());
-        let mut peers = [self.peer(address)?, self.peer(address)?];
-        peers[0].seen = site.position_of_standby(self.info).await?.unwrap_or_default().source;
-        let mut source = peers[0].describe().await?;
         let mut target = self.claim().await?;
+        let mut peers = Peers { reader: self.peer(address)?, fetcher: self.peer(address)? };
         let reason = loop {
-            let known = target.position.source;
-            self.check_source(address, &source, known)?;
-            if !source.history.has_history_of(known) {
-                break failure("the source has been replaced by a copy");
-            } else if target.position.recoveries != link.recoveries {
-                break failure("this cluster has been recovered from a disaster");
-            }
-            (target.position.term, target.position.history_ms) = (source.link.term, source.history_ms);
-            target.position.source.revision = source.link.revision;
-            target.stay_above(source.epoch).await?;
-            match self.stream(&mut target, &mut peers, &source).await {
+            match self.follow_until_change(address, &mut target, &mut peers).await {
+                Ok(Outcome::Changed) => {}
+                Ok(Outcome::TookOver) => return Ok(()),
+                Ok(Outcome::MustCopy(reason)) => break reason,
                 Err(error) if is_gone(&error) || error.cause() == Cause::TooLarge => break error,
-                other => other?,
+                Err(error) => return Err(error),
             }
-            if has_all(&target, &source) {
-                reach!("standby/caught-up-for-switch");
-                return self.take_over(address, &source, &target.position).await;
-            }
-            source = peers[0].describe().await?;
         };
-        let (namespace, reason) = (&self.info.name, text_of(&reason));
+
+        let namespace = &self.info.name;
         tracing::warn!(
             event = "standby_copies_again",
             namespace,
-            "the standby {namespace} must copy {address} again: {reason}"
+            "{} must copy {address} again: {}",
+            subject_of(self.info),
+            text_of(&reason)
         );
-        site.set_role(
-            self.info,
-            Role::Copying { source: address.to_owned(), seen: target.position.source, has_state: true },
-        )
-        .await
+        let role =
+            Role::Copying { source: address.to_owned(), seen: target.position.source, has_state: true };
+        self.site.set_role(self.info, role).await
     }
 
-    /// Applies changes until the source's link or epoch changes, or until the last write before a switch is applied.
+    /// Follows the source for as long as its description and the members stay the same.
+    async fn follow_until_change(
+        &self,
+        address: &str,
+        target: &mut Target<'_>,
+        peers: &mut Peers<'_>,
+    ) -> Result<Outcome> {
+        let mut members = self.site.load_members(self.info, &target.position).await?;
+        peers.reader.seen = members.newest();
+        peers.fetcher.seen = members.newest();
+
+        let source = peers.reader.describe().await?;
+        let known = target.position.source;
+        self.check_source(address, &source, known)?;
+        if !source.history.has_history_of(known) {
+            return Ok(Outcome::MustCopy(failure("the source has been replaced by a copy")));
+        } else if target.position.recoveries != self.link().recoveries {
+            return Ok(Outcome::MustCopy(failure("this cluster has been recovered from a disaster")));
+        }
+
+        target.position.term = source.link.term;
+        target.position.history_ms = source.history_ms;
+        target.position.source.revision = source.link.revision;
+        self.drop_retired(target, &mut members.roster).await?;
+        self.site.stay_above(members.namespaces(), source.epoch).await?;
+
+        if !has_all(target, &source) {
+            self.stream(target, &mut members, peers, &source).await?;
+        }
+        if !has_all(target, &source) {
+            return Ok(Outcome::Changed);
+        }
+
+        reach!("standby/caught-up-for-switch");
+        self.site.copy_request_ids(&mut peers.fetcher, &members, &source).await?;
+        self.take_over(address, &source, &target.position).await.map(|()| Outcome::TookOver)
+    }
+
+    /// Applies changes until the source's link, epoch or members change, or until the last write before a switch is applied.
     async fn stream(
         &self,
         target: &mut Target<'_>,
-        [reader, fetcher]: &mut [Peer<'_>; 2],
+        members: &mut Members,
+        Peers { reader, fetcher }: &mut Peers<'_>,
         source: &Description,
     ) -> Result<()> {
-        let (node, (sender, mut pages)) = (&self.site.node, mpsc::channel(1));
-        let after = Position::end_of(Stamp(target.position.source.stamp));
-        if has_all(target, source) {
-            return Ok(());
-        }
-        let read = self.read_pages(reader, source, after, sender);
+        let (sender, mut arrivals) = mpsc::channel(1);
+        let points = members.list.iter().map(|member| member.record.source).collect();
+        let read = self.read_pages(reader, source, points, sender);
+
         let write = async move {
-            let mut pending: Vec<Change> = Vec::new();
-            while let Some((current_ms, page)) = pages.recv().await {
-                pending.extend(page.changes);
-                let end = page.end.completed();
-                let unfinished = pending.split_off(pending.partition_point(|change| change.stamp <= end));
-                let is_due = current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
-                if !pending.is_empty() || is_due || source.last_stamp.is_some() {
-                    if is_mutated!("standby-splits-transactions") {
-                        let half: Vec<_> = pending.drain(..pending.len() / 2).collect();
-                        target.apply(fetcher, &half, end, current_ms).await?;
-                    }
-                    target.apply(fetcher, &pending, end, current_ms).await?;
-                }
-                pending = unfinished;
-                if pending.iter().map(Change::bytes).sum::<usize>() as u64 > node.settings().memory_bytes / 8
-                {
-                    return Err(too_large());
-                }
+            let mut backlog = Backlog::default();
+            while let Some(arrival) = arrivals.recv().await {
+                self.apply_page(target, members, fetcher, &mut backlog, arrival, source).await?;
                 self.report(None).await;
             }
             Ok(())
         };
+
         // What has arrived is applied even if the source is then lost.
         let (read, written) = tokio::join!(read, write);
         written.and(read)
     }
 
-    /// Sends the pages after a position, each with the time of this cluster up to which it is complete.
+    async fn apply_page(
+        &self,
+        target: &mut Target<'_>,
+        members: &mut Members,
+        fetcher: &mut Peer<'_>,
+        backlog: &mut Backlog,
+        Arrival { mut cut, current_ms }: Arrival,
+        source: &Description,
+    ) -> Result<()> {
+        if cut.has_new_definitions {
+            Box::pin(self.copy_definitions(target, members, fetcher)).await?;
+        }
+        for index in &cut.read {
+            let member = members.list.get_mut(usize::from(*index)).ok_or_else(unreadable)?;
+            member.read = member.read.max(cut.end.completed());
+        }
+
+        let (mut changes, end) = backlog.add(&mut cut);
+        retire_namesakes(&mut cut, members);
+        let barrier =
+            backlog.barrier_at(&cut, end).filter(|barrier| barrier.0 > target.position.source.stamp);
+        let is_due = current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
+        if !changes.is_empty()
+            || is_due
+            || barrier.is_some()
+            || cut.changes_members()
+            || source.last_stamp.is_some()
+        {
+            if is_mutated!("standby-splits-transactions") {
+                let half: Vec<_> = changes.drain(..changes.len() / 2).collect();
+                let step = Step { changes: &half, end, current_ms, barrier: None, retired: &[] };
+                target.apply(fetcher, members, step).await?;
+            }
+            let step = Step { changes: &changes, end, current_ms, barrier, retired: &cut.retired };
+            target.apply(fetcher, members, step).await?;
+        }
+
+        if cut.changes_members() {
+            Box::pin(self.admit_members(target, members, fetcher, &cut.joined, source)).await?;
+        }
+        if bytes_of(&backlog.changes) as u64 > self.site.node.settings().memory_bytes / 8 {
+            return Err(too_large());
+        }
+        Ok(())
+    }
+
+    /// Sends the pages after the states `points` of the members.
     async fn read_pages(
         &self,
         reader: &mut Peer<'_>,
         source: &Description,
-        mut after: Position,
-        sender: mpsc::Sender<(u64, Changes)>,
+        points: Vec<Point>,
+        sender: mpsc::Sender<Arrival>,
     ) -> Result<()> {
         let node = &self.site.node;
+        let revision = source.link.revision;
+        let pause = REQUEST_EVERY.max(REQUEST_EVERY_MEMBER * points.len() as u32);
+        let mut after = None;
         let mut bytes = PAGE_BYTES;
+
         while let Ok(slot) = sender.reserve().await {
-            let (sent_ms, sent) = (node.now_ms(), Instant::now());
-            let page: Changes =
-                reader.ask(Request::changes(source.history, after, source.link.revision, bytes)).await?;
-            after = page.end;
-            let is_behind = after.completed() < page.present;
-            bytes = page_size::next(bytes, is_behind, sent.elapsed(), node.settings().memory_bytes);
-            reader.seen.last_change =
-                page.changes.last().map(|last| last.stamp.0).or(reader.seen.last_change);
-            let is_last = page.epoch > source.epoch
-                || page.revision > source.link.revision
-                || source.last_stamp.is_some_and(|last| after.completed().0 >= last);
-            let behind_ms = page.present.time_ms().saturating_sub(after.completed().time_ms());
-            slot.send(((sent_ms + page.waited_ms).saturating_sub(behind_ms), page));
+            let sent_ms = node.now_ms();
+            let sent = Instant::now();
+            let cut: Cut = if self.link().covers_cluster {
+                reader
+                    .ask(Request::Cut { members: after.is_none().then(|| points.clone()), revision, bytes })
+                    .await?
+            } else {
+                let after = after.unwrap_or(Position::end_of(Stamp(points[0].stamp)));
+                reader.ask::<Changes>(Request::changes(source.history, after, revision, bytes)).await?.into()
+            };
+            after = Some(cut.end);
+
+            let end = cut.end.completed();
+            bytes = page_size::next(bytes, end < cut.present, sent.elapsed(), node.settings().memory_bytes);
+            if cut.changes.iter().any(|entry| usize::from(entry.member) >= points.len()) {
+                return Err(unreadable());
+            } else if let Some(MemberChange { member, change }) = cut.changes.last() {
+                reader.seen = Point { last_change: Some(change.stamp.0), ..points[usize::from(*member)] };
+            }
+
+            let is_last = is_last_page(&cut, source);
+            let behind_ms = cut.present.time_ms().saturating_sub(end.time_ms());
+            slot.send(Arrival { current_ms: (sent_ms + cut.waited_ms).saturating_sub(behind_ms), cut });
             if is_last {
                 break;
             }
-            tokio::time::sleep_until(sent + REQUEST_EVERY).await;
+            tokio::time::sleep_until(sent + pause).await;
         }
         Ok(())
     }
+}
+
+/// How [`Task::follow_until_change`] has ended.
+enum Outcome {
+    Changed,
+    TookOver,
+    MustCopy(ErrorReply),
+}
+
+/// Ends each member whose name a newcomer has. If the cut has not reached that newcomer yet, leaves it for a later one.
+fn retire_namesakes(cut: &mut Cut, members: &Members) {
+    let end = cut.end.completed();
+    cut.joined.retain(|newcomer| {
+        let namesake = (0..).zip(&members.list).find(|(_, member)| member.record.name == newcomer.name);
+        let Some((index, _)) = namesake.filter(|(index, _)| !cut.retired.contains(index)) else {
+            return true;
+        };
+
+        let is_reached = newcomer.limit() <= end;
+        cut.retired.extend(is_reached.then_some(index));
+        is_reached
+    });
+}
+
+/// Returns whether the standby must stop streaming after a page.
+fn is_last_page(cut: &Cut, source: &Description) -> bool {
+    let end = cut.end.completed();
+    let reached =
+        if source.link.covers_cluster { cut.barrier.filter(|_| end >= cut.present) } else { Some(end) };
+    let has_last_write = source.last_stamp.zip(reached).is_some_and(|(last, reached)| reached.0 >= last);
+
+    has_last_write || cut.epoch > source.epoch || cut.revision > source.link.revision || cut.changes_members()
 }
 
 fn has_all(target: &Target<'_>, source: &Description) -> bool {

@@ -4,7 +4,7 @@
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::link::{Link, Point};
 use kvorum_execute::{DecodeError, Field, Reader, fields};
-use kvorum_history::{Position, Stamp, StoredPlace};
+use kvorum_history::{Position, Stamp, StoredPage, StoredPlace};
 use serde::{Deserialize, Serialize};
 
 /// The usual size of a reply with data, in bytes.
@@ -12,10 +12,19 @@ pub(crate) const PAGE_BYTES: u32 = 4 << 20;
 /// The most keys that one request names.
 pub(crate) const KEYS_MAX: usize = 128;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Returns a [`Description`]. `asker` is the origin of the namespace that asks.
-    Describe { asker: u64 },
+    /// Returns the reply to another request in [compressed](crate::compression) form.
+    Compressed(Box<Request>),
+    /// Sends another request to the link of the cluster. Its points can then be those of any member.
+    Cluster(Box<Request>),
+    /// Returns a [`Description`]. `asker` is the origin of the namespace that asks. A standby first waits briefly for its
+    /// position to reach the stamp `awaited`.
+    Describe {
+        asker: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        awaited: Option<u64>,
+    },
     /// Returns whether the history lacks the last change of a state, although it should have it.
     Lacks { state: Point },
     /// Returns a stamp that includes all acknowledged writes.
@@ -33,6 +42,20 @@ pub(crate) enum Request {
     Copy { at: Point, from: CopyPlace },
     /// Returns a page for each of the first keys. The first continues at `entry`, and only the last can be incomplete.
     Keys { at: Point, keys: Vec<Vec<u8>>, entry: Option<Vec<u8>> },
+    /// Returns [`ShardPages`]. With `digests_at_ms`, they have the digests of the keys that exist at that time instead of
+    /// their patches.
+    Shards { at: Point, from: CopyPlace, digests_at_ms: Option<u64> },
+    /// Returns a page of request ids for each of the first states, with its number of shards. The first page continues at
+    /// `from`, and only the last can be incomplete.
+    IdempotencyRecords { at: Vec<Point>, from: CopyPlace },
+    /// Returns the catalog of the cluster. With `closes`, its members are at one stamp that
+    /// can be copied.
+    Catalog { closes: bool },
+    /// Returns about `bytes` of the next [`Cut`]. A request without `members` continues after the previous reply on its
+    /// connection. Waits briefly for a change, unless the link has a higher revision.
+    Cut { members: Option<Vec<Point>>, revision: u64, bytes: u32 },
+    /// Returns the forks of the cluster's last promotion.
+    Forks,
 }
 
 /// A place among all keys of the source.
@@ -50,7 +73,7 @@ impl CopyPlace {
 }
 
 /// What a namespace tells its source and its standbys about itself.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Description {
     /// The namespace's own history. The stamp has no meaning.
     pub(crate) history: Point,
@@ -63,6 +86,43 @@ pub(crate) struct Description {
     pub(crate) follows: Option<(Point, u64)>,
     /// The stamp after the last write, if the namespace has stopped its writes for a switch to the caller.
     pub(crate) last_stamp: Option<u64>,
+    /// `host:port` of the node that a sentinel of this cluster would name, if the cluster knows how clients reach it.
+    #[serde(default)]
+    pub(crate) address: Option<String>,
+    /// Whether the cluster answers [`Request::IdempotencyRecords`].
+    #[serde(default)]
+    pub(crate) has_request_ids: bool,
+    /// Why a standby cluster lacks the users of its source.
+    #[serde(default)]
+    pub(crate) users_error: Option<String>,
+}
+
+/// Keys of consecutive shards. Only the last page can be incomplete.
+#[derive(Debug, Default)]
+pub(crate) struct ShardPages {
+    /// The number of shards of the namespace, or 0 if it has been dropped.
+    pub(crate) shards: u16,
+    pub(crate) pages: Vec<StoredPage>,
+}
+
+fields!(struct ShardPages { shards, pages });
+
+impl ShardPages {
+    /// Returns the place after the pages, which begin in the shard `first`.
+    pub(crate) fn next(&self, first: u16) -> Option<CopyPlace> {
+        let last = self.pages.last()?;
+        let next_shard = first.saturating_add(u16::try_from(self.pages.len()).ok()?);
+        match &last.next {
+            Some(StoredPlace { key, entry }) => Some(CopyPlace {
+                shard: next_shard - 1,
+                key: key.to_vec(),
+                entry: entry.as_deref().map(Vec::from),
+            }),
+            None => {
+                (next_shard < self.shards).then(|| CopyPlace { shard: next_shard, ..CopyPlace::default() })
+            }
+        }
+    }
 }
 
 /// The change of one key in one transaction.
@@ -99,6 +159,87 @@ pub(crate) struct Changes {
 }
 
 fields!(struct Changes { changes, end, present, waited_ms, revision, epoch });
+
+/// A change in the member with this index.
+#[derive(Debug, Clone)]
+pub(crate) struct MemberChange {
+    pub(crate) member: u16,
+    pub(crate) change: Change,
+}
+
+fields!(struct MemberChange { member, change });
+
+/// Consecutive changes of all members of a link, in the order of their stamps.
+#[derive(Debug)]
+pub(crate) struct Cut {
+    pub(crate) changes: Vec<MemberChange>,
+    /// The members that were read up to `end`. The others have no changes up to there.
+    pub(crate) read: Vec<u16>,
+    pub(crate) end: Position,
+    /// See [`Changes`] for these four.
+    pub(crate) present: Stamp,
+    pub(crate) waited_ms: u64,
+    pub(crate) revision: u64,
+    pub(crate) epoch: u64,
+    /// A stamp of the namespace that holds the link. Whatever was acknowledged before it is at or before `present`.
+    pub(crate) barrier: Option<Stamp>,
+    /// Whether the users, the libraries or the settings of namespaces may have changed.
+    pub(crate) has_new_definitions: bool,
+    /// The members that have ended by `end`.
+    pub(crate) retired: Vec<u16>,
+    /// The namespaces that become members after `end`.
+    pub(crate) joined: Vec<Newcomer>,
+}
+
+/// A member of the source that its standby does not know.
+#[derive(Debug)]
+pub(crate) struct Newcomer {
+    pub(crate) name: String,
+    pub(crate) origin: u64,
+    /// A stamp at which it was empty, and after which its history is complete.
+    pub(crate) first: Stamp,
+}
+
+fields!(struct Newcomer { name, origin, first });
+
+impl Newcomer {
+    /// Returns the last stamp that a cut without this member may reach.
+    pub(crate) fn limit(&self) -> Stamp {
+        Stamp::first_of(self.first.time_ms()).previous()
+    }
+}
+
+fields!(struct Cut { changes, read, end, present, waited_ms, revision, epoch, barrier, has_new_definitions, retired, joined });
+
+impl Cut {
+    pub(crate) fn changes_members(&self) -> bool {
+        !self.retired.is_empty() || !self.joined.is_empty()
+    }
+}
+
+impl From<Changes> for Cut {
+    fn from(Changes { changes, end, present, waited_ms, revision, epoch }: Changes) -> Cut {
+        Cut {
+            changes: changes.into_iter().map(|change| MemberChange { member: 0, change }).collect(),
+            read: vec![0],
+            end,
+            present,
+            waited_ms,
+            revision,
+            epoch,
+            barrier: None,
+            has_new_definitions: false,
+            retired: Vec::new(),
+            joined: Vec::new(),
+        }
+    }
+}
+
+impl From<kvorum_history::Change> for Change {
+    fn from(change: kvorum_history::Change) -> Change {
+        Change { stamp: change.position.stamp, key: change.key, patch: change.value }
+    }
+}
 
 impl Request {
     pub(crate) fn changes(history: Point, after: Position, revision: u64, bytes: u32) -> Request {

@@ -1,24 +1,44 @@
-//! Sends requests to another namespace, wherever it is.
+//! Sends requests to another namespace or cluster, wherever it is.
 
 use crate::address::Address;
+use crate::compression::decompress;
 use crate::connection::Connection;
 use crate::messages::{Description, Request, to_json};
-use crate::site::{Result, Site, failure, text_of};
+use crate::site::{Result, Site, UNKNOWN_REQUEST, failure, text_of};
 use bytes::Bytes;
 use kvorum_catalog::link::Point;
 use kvorum_execute::Field;
 use kvorum_model::{Code, ErrorReply};
-use kvorum_node::NamespaceId;
+use kvorum_node::{NamespaceId, NamespaceInfo};
+use serde::de::DeserializeOwned;
+use std::io;
 
-/// The source or a standby of the namespace `own`.
+/// The source or a standby of the link that `own` holds.
 pub(crate) struct Peer<'s> {
     site: &'s Site,
     own: NamespaceId,
-    address: Address,
+    own_origin: u64,
+    pub(crate) address: Address,
     /// A connection to the first node of the address, unless a request is using it.
     connection: Option<Connection>,
-    /// A state that the other namespace has had. Each new connection first checks that it has not been rolled back since.
+    /// A state that the other side has had. Each new connection first checks that it has not been rolled back since.
     pub(crate) seen: Point,
+}
+
+#[derive(Clone, Copy)]
+enum Command<'r> {
+    Read(&'r Request),
+    Users,
+}
+
+impl Command<'_> {
+    /// Returns whether every other node would give the same error.
+    fn is_answered_by(self, error: &ErrorReply) -> bool {
+        match self {
+            Command::Read(_) => is_gone(error) || error.code() == Code::RolledBack,
+            Command::Users => error.code() == Code::NoPerm,
+        }
+    }
 }
 
 /// Returns whether the error says that a position has left the history.
@@ -26,76 +46,116 @@ pub(crate) fn is_gone(error: &ErrorReply) -> bool {
     error.code() == Code::HistoryGone
 }
 
-fn unreadable() -> ErrorReply {
+pub(crate) fn unreadable() -> ErrorReply {
     failure("the reply of the other cluster cannot be read: upgrade this one")
 }
 
+fn from_json<T: DeserializeOwned>(reply: &[u8]) -> Result<T> {
+    serde_json::from_slice(reply).map_err(|_| unreadable())
+}
+
 impl<'s> Peer<'s> {
-    pub(crate) fn new(site: &'s Site, own: NamespaceId, address: &str) -> Result<Peer<'s>> {
-        Ok(Peer { site, own, address: Address::parse(address)?, connection: None, seen: Point::default() })
+    pub(crate) fn new(site: &'s Site, own: &NamespaceInfo, address: &str) -> Result<Peer<'s>> {
+        Ok(Peer {
+            site,
+            own: own.id,
+            own_origin: site.point(own, 0).origin,
+            address: Address::parse(address)?,
+            connection: None,
+            seen: Point::default(),
+        })
     }
 
     pub(crate) async fn describe(&mut self) -> Result<Description> {
-        let reply = self.send(Request::Describe { asker: self.site.node.origin(self.own) }).await?;
-        serde_json::from_slice(&reply).map_err(|_| unreadable())
+        self.ask_json(Request::Describe { asker: self.own_origin, awaited: None }).await
     }
 
     pub(crate) async fn ask<T: Field>(&mut self, request: Request) -> Result<T> {
-        T::decode(self.send(request).await?).map_err(|_| unreadable())
+        T::decode(self.read(request).await?).map_err(|_| unreadable())
     }
 
-    async fn send(&mut self, request: Request) -> Result<Bytes> {
-        if self.address.nodes.is_empty() {
-            let name = &self.address.namespace;
-            let id = self
-                .site
-                .node
-                .namespace(name.as_bytes())
-                .ok_or_else(|| failure(format!("there is no namespace {name}")))?;
-            return Box::pin(self.site.answer(id, request, id == self.own, &mut ())).await;
+    pub(crate) async fn ask_json<T: DeserializeOwned>(&mut self, request: Request) -> Result<T> {
+        from_json(&self.read(request).await?)
+    }
+
+    /// Returns the reply to `STANDBY USERS`, or `None` if this cluster's login lacks the permission for it.
+    pub(crate) async fn users<T: DeserializeOwned>(&mut self) -> Result<Option<T>> {
+        match self.send(Command::Users).await {
+            Err(error) if error.code() == Code::NoPerm => Ok(None),
+            reply => from_json(&reply?).map(Some),
         }
-        let (request, mut last) = (to_json(&request), String::new());
+    }
+
+    async fn read(&mut self, request: Request) -> Result<Bytes> {
+        let Some(name) = self.address.namespace.as_ref().filter(|_| self.address.nodes.is_empty()) else {
+            return self.send(Command::Read(&request)).await;
+        };
+        let id = self.site.node.namespace(name.as_bytes());
+        let id = id.ok_or_else(|| failure(format!("there is no namespace {name}")))?;
+        Box::pin(self.site.answer(id, request, id == self.own, &mut ())).await
+    }
+
+    async fn send(&mut self, command: Command<'_>) -> Result<Bytes> {
+        let mut last = String::new();
         // An idle connection may have been closed, so its node gets a second attempt.
         for _ in 0..self.address.nodes.len() + usize::from(self.connection.is_some()) {
-            let why = match self.call(&request).await {
-                Ok(Err(error)) if !is_gone(&error) && error.code() != Code::RolledBack => {
-                    text_of(&error).to_owned()
-                }
+            let why = match self.call(command).await {
+                Ok(Err(error)) if !command.is_answered_by(&error) => text_of(&error).to_owned(),
                 Ok(reply) => return reply,
                 Err(error) => error.to_string(),
             };
-            let (host, port) = &self.address.nodes[0];
-            (last, self.connection) = (format!("cannot read from {host}:{port}: {why}"), None);
+
+            last = format!("cannot read from {}: {why}", self.address.first_node().unwrap_or_default());
+            self.connection = None;
             self.address.nodes.rotate_left(1);
         }
         Err(failure(last))
     }
 
-    async fn call(&mut self, request: &[u8]) -> std::io::Result<Result<Bytes>> {
-        let Address { nodes, uses_tls, namespace } = &self.address;
+    async fn call(&mut self, command: Command<'_>) -> io::Result<Result<Bytes>> {
         let needs_check = self.connection.is_none() && self.seen.last_change.is_some();
         // The connection is taken out, so that an abandoned request cannot leave its reply to the next.
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => {
-                Box::pin(Connection::open(&nodes[0], *uses_tls, namespace, self.site.credentials.clone()))
-                    .await?
-            }
+            None => Box::pin(self.connect()).await?,
         };
+
         if needs_check {
-            match connection
-                .call(&[b"STANDBY", b"READ", &to_json(&Request::Lacks { state: self.seen })])
-                .await?
-            {
+            match self.read_from(&mut connection, &Request::Lacks { state: self.seen }).await? {
                 Ok(lacks) if lacks == "false" => {}
-                Ok(_) => {
-                    return Ok(Err(ErrorReply::new("ROLLEDBACK the source has lost changes")));
-                }
+                Ok(_) => return Ok(Err(ErrorReply::new("ROLLEDBACK the source has lost changes"))),
                 Err(error) => return Ok(Err(error)),
             }
         }
-        let reply = connection.call(&[b"STANDBY", b"READ", request]).await?;
+
+        let reply = match command {
+            Command::Read(request) => self.read_from(&mut connection, request).await?,
+            Command::Users => connection.call(&[b"STANDBY", b"USERS"]).await?,
+        };
         self.connection = Some(connection);
         Ok(reply)
+    }
+
+    async fn connect(&self) -> io::Result<Connection> {
+        let Address { nodes, uses_tls, namespace } = &self.address;
+        let namespace = namespace.as_deref().unwrap_or("0");
+        Connection::open(&nodes[0], *uses_tls, namespace, self.site.credentials.clone()).await
+    }
+
+    async fn read_from(&self, connection: &mut Connection, request: &Request) -> io::Result<Result<Bytes>> {
+        let mut request = request.clone();
+        if self.address.namespace.is_none() {
+            request = Request::Cluster(Box::new(request));
+        }
+
+        if connection.compresses {
+            let compressed = to_json(&Request::Compressed(Box::new(request.clone())));
+            match connection.call(&[b"STANDBY", b"READ", &compressed]).await? {
+                Ok(reply) => return Ok(decompress(reply).await.ok_or_else(unreadable)),
+                Err(error) if text_of(&error) == UNKNOWN_REQUEST => connection.compresses = false,
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        connection.call(&[b"STANDBY", b"READ", &to_json(&request)]).await
     }
 }

@@ -49,13 +49,17 @@ impl Task<'_> {
 
     pub(crate) async fn finish_promotion(&self) -> Result<()> {
         // After the claim, no transaction of the previous task can commit, so the position is final.
-        let position = self.claim().await?.position;
+        let mut target = self.claim().await?;
+        let position = target.position.clone();
         reach!("standby/sealed");
+
+        let term = self.site.new_term(self.link().term.max(position.term) + 1);
+        if self.link().covers_cluster {
+            Box::pin(self.record_forks(&mut target, term)).await?;
+        }
+
         let present = self.site.node.past_moment(self.info.id, HistoryPoint::Now).await?.stamp;
-        let (mut own, term) = (
-            self.site.point(self.info, present.0),
-            self.site.new_term(self.link().term.max(position.term) + 1),
-        );
+        let mut own = self.site.point(self.info, present.0);
         // If this cluster has been recovered since, the former source must not rely on having the same data.
         own.recoveries = position.recoveries;
         let fork = Some(Fork { own, other: position.source, term });
@@ -69,6 +73,10 @@ impl Task<'_> {
             // This starts the history before the first write.
             self.site.node.past_moment(self.info.id, HistoryPoint::Now).await?;
         }
+        if self.link().covers_cluster {
+            self.site.give_members_histories().await?;
+        }
+
         // Writes must wait, because a replica with an older map could serve the former namespace and miss them.
         while !self.site.node.namespaces().is_map_known_to_replicas(&self.info.settings) {
             tokio::time::sleep(CHECK_EVERY).await;

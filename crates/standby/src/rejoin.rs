@@ -1,104 +1,210 @@
 //! The steps by which a former primary becomes a standby of its successor.
 
+use crate::concurrency::for_each;
 use crate::messages::PAGE_BYTES;
 use crate::peer::is_gone;
 use crate::site::Result;
 use crate::target::Target;
 use crate::task::Task;
 use bytes::Bytes;
-use kvorum_catalog::link::{Fork, Role};
-use kvorum_history::{Position, Stamp};
+use kvorum_catalog::link::{Fork, Point, Role};
+use kvorum_history::{ChangeKind, Position, Stamp};
 use kvorum_model::{Cause, ErrorReply};
-use kvorum_node::{is_mutated, reach};
+use kvorum_node::{ChangeFields, ChangeOptions, FeedRequest, HistoryPoint, NamespaceInfo, is_mutated, reach};
 use std::collections::BTreeSet;
 
-/// The keys that a namespace has changed after a fork, in pages.
-struct ChangedKeys {
-    after: Position,
-    last: Stamp,
+/// The number of changes that one read examines.
+const CHANGES_PER_PAGE: usize = 1_000;
+
+/// A member of the link, and its state at the fork.
+pub(crate) struct ForkedMember {
+    pub(crate) info: NamespaceInfo,
+    pub(crate) own: Point,
 }
 
-fn cannot_rewind() -> ErrorReply {
+/// What has happened since the fork, in the order of increasing weight.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Divergence {
+    #[default]
+    None,
+    /// The server has removed expired data, which no client misses.
+    Expiry,
+    /// Clients have changed something.
+    Writes,
+    /// The history does not tell how to undo the changes.
+    Irreversible,
+}
+
+pub(crate) fn cannot_rewind() -> ErrorReply {
     ErrorReply::new("HISTORYGONE the history does not list the changed keys")
 }
 
 impl Task<'_> {
-    async fn changed_after(&self, fork: Fork) -> Result<ChangedKeys> {
-        if !fork.own.has_history_of(self.site.point(self.info, 0))
-            || self.site.lacks(self.info, fork.own).await?
-        {
+    /// Returns the members, and the divergence of whatever else the link covers.
+    async fn forked_members(
+        &self,
+        target: &mut Target<'_>,
+        successor: &str,
+        fork: Fork,
+    ) -> Result<(Vec<ForkedMember>, Divergence)> {
+        if !fork.own.has_history_of(self.site.point(self.info, 0)) {
             return Err(cannot_rewind());
         }
-        let last = self.site.node.fence(self.info.id, self.link().revision).await?;
-        Ok(ChangedKeys { after: Position::end_of(Stamp(fork.own.stamp)), last })
+        if self.link().covers_cluster {
+            return Box::pin(self.forked_members_of_cluster(target, successor, fork)).await;
+        }
+        Ok((vec![ForkedMember { info: self.info.clone(), own: fork.own }], Divergence::None))
     }
 
-    async fn next_keys(&self, changed: &mut ChangedKeys) -> Result<Option<BTreeSet<Bytes>>> {
-        while changed.after.completed() < changed.last {
-            let (page, _) = self.site.node.patches(self.info.id, changed.after, PAGE_BYTES / 16).await?;
-            changed.after = page.end;
-            if !page.changes.is_empty() {
-                return page
-                    .changes
-                    .into_iter()
-                    .map(|change| change.key)
-                    .collect::<Option<_>>()
-                    .map(Some)
-                    .ok_or_else(cannot_rewind);
+    /// Returns a stamp after which a member has no writes of clients.
+    pub(crate) async fn fence(&self, member: &NamespaceInfo) -> Result<Stamp> {
+        self.site.node.fence(member.id, self.info.id, self.link().revision).await
+    }
+
+    /// Examines the changes of a member, until it has found a divergence of at least `enough`.
+    async fn divergence_of(
+        &self,
+        ForkedMember { info, own }: &ForkedMember,
+        enough: Divergence,
+    ) -> Result<Divergence> {
+        if !own.has_history_of(self.site.point(info, 0)) || self.site.lacks(info, *own).await? {
+            return Err(cannot_rewind());
+        }
+
+        let fields = ChangeFields { cause: true, ..ChangeFields::default() };
+        let options = ChangeOptions { count: CHANGES_PER_PAGE, fields, transactions: false };
+        let request =
+            FeedRequest { namespace: info.id, prefixes: &[Bytes::new()], is_visible: None, options };
+        let last = self.fence(info).await?;
+
+        let mut after = Position::end_of(Stamp(own.stamp));
+        let mut found = Divergence::None;
+        while after.completed() < last && found < enough {
+            let page = self.site.node.changes(request, HistoryPoint::Position(after), &mut ()).await?;
+            after = page.end;
+            for change in page.changes {
+                found = found.max(match change.kind {
+                    ChangeKind::Flush => Divergence::Irreversible,
+                    _ if change.details.is_expiry => Divergence::Expiry,
+                    _ => Divergence::Writes,
+                });
             }
         }
-        Ok(None)
+        Ok(found)
+    }
+
+    /// Returns the members, and the highest divergence.
+    async fn examine(
+        &self,
+        target: &mut Target<'_>,
+        successor: &str,
+        fork: Fork,
+        enough: Divergence,
+    ) -> Result<(Vec<ForkedMember>, Divergence)> {
+        let examined = async {
+            let (members, other) = self.forked_members(target, successor, fork).await?;
+            let all = for_each(&members, |member| Box::pin(self.divergence_of(member, enough))).await?;
+            let highest = all.into_iter().fold(other, Divergence::max);
+            Ok((members, highest))
+        };
+        match examined.await {
+            Err(error) if is_gone(&error) => Ok((Vec::new(), Divergence::Irreversible)),
+            other => other,
+        }
     }
 
     /// Follows the successor if that discards nothing, as after a planned switch. Otherwise waits for the operator.
     pub(crate) async fn rejoin_if_unchanged(&self, successor: &str, fork: Fork) -> Result<()> {
-        let keys = async { self.next_keys(&mut self.changed_after(fork).await?).await };
-        match keys.await {
-            Ok(None) => self.follow_from(self.claim().await?, successor, fork).await,
-            Err(error) if !is_gone(&error) => Err(error),
-            _ => {
+        let mut target = self.claim().await?;
+        match self.examine(&mut target, successor, fork, Divergence::Writes).await?.1 {
+            Divergence::None => self.follow_from(target, successor, fork).await,
+            // The successor may have renewed what has expired here.
+            Divergence::Expiry => {
+                self.site.set_role(self.info, Role::Rewinding { source: successor.to_owned(), fork }).await
+            }
+            Divergence::Writes | Divergence::Irreversible => {
                 self.report(None).await;
                 std::future::pending().await
             }
         }
     }
 
-    /// Returns the namespace to its state at the fork, or has it copied if its history does not allow that.
+    /// Returns the members to their states at the fork, or has them copied if their histories do not allow that.
     pub(crate) async fn rewind(&self, successor: &str, fork: Fork) -> Result<()> {
         let mut target = self.claim().await?;
-        match self.undo_changes(&mut target, fork).await {
-            Ok(()) => self.follow_from(target, successor, fork).await,
-            Err(error) if is_gone(&error) || error.cause() == Cause::TooLarge => {
-                self.become_standby(Role::Copying {
-                    source: successor.to_owned(),
-                    seen: fork.other,
-                    has_state: false,
-                })
-                .await
-            }
-            Err(error) => Err(error),
+        let (members, divergence) =
+            self.examine(&mut target, successor, fork, Divergence::Irreversible).await?;
+        if divergence == Divergence::Irreversible {
+            return self.copy_instead(target, successor, fork).await;
         }
+
+        for member in members.iter().filter(|_| !is_mutated!("rejoin-keeps-changes")) {
+            match self.undo_changes(&mut target, member).await {
+                Err(error) if is_gone(&error) || error.cause() == Cause::TooLarge => {
+                    return self.copy_instead(self.claim().await?, successor, fork).await;
+                }
+                undone => undone?,
+            }
+        }
+        self.follow_from(target, successor, fork).await
     }
 
-    async fn undo_changes(&self, target: &mut Target<'_>, fork: Fork) -> Result<()> {
-        let (mut own_past, mut changed) = (self.peer(&self.info.name)?, self.changed_after(fork).await?);
-        while let Some(keys) =
-            self.next_keys(&mut changed).await?.filter(|_| !is_mutated!("rejoin-keeps-changes"))
-        {
-            let writes = target.fetch_whole(&mut own_past, fork.own, &keys, true).await?;
-            target.commit(writes).await?;
+    async fn undo_changes(
+        &self,
+        target: &mut Target<'_>,
+        ForkedMember { info, own }: &ForkedMember,
+    ) -> Result<()> {
+        let mut own_past = self.peer(&self.info.name)?;
+        let last = self.fence(info).await?;
+
+        let mut after = Position::end_of(Stamp(own.stamp));
+        while after.completed() < last {
+            let (page, _) = self.site.node.patches(info.id, after, PAGE_BYTES / 16).await?;
+            after = page.end;
+            let keys: Option<BTreeSet<Bytes>> = page.changes.into_iter().map(|change| change.key).collect();
+            let keys = keys.ok_or_else(cannot_rewind)?;
+            if keys.is_empty() {
+                continue;
+            }
+
+            let writes = target.fetch_whole(&mut own_past, info.id, *own, &keys, true).await?;
+            target.commit_in(info.id, writes).await?;
             reach!("standby/keys-rewound");
         }
         Ok(())
     }
 
     async fn follow_from(&self, mut target: Target<'_>, successor: &str, fork: Fork) -> Result<()> {
-        let position = &mut target.position;
-        (position.source, position.current_ms) = (fork.other, Stamp(fork.own.stamp).time_ms());
-        (position.recoveries, position.history_ms) = (self.link().recoveries, self.info.settings.history_ms);
-        target.commit(Vec::new()).await?;
+        if self.link().covers_cluster {
+            Box::pin(self.drop_members_after_fork()).await?;
+        }
+        self.store_position(&mut target, fork.other, fork).await?;
         reach!("standby/rejoining");
         self.become_standby(Role::Standby { source: successor.to_owned() }).await
+    }
+
+    /// Has the successor copied. The data stays until that is done, so that it can be promoted if the successor is lost.
+    async fn copy_instead(&self, mut target: Target<'_>, successor: &str, fork: Fork) -> Result<()> {
+        // The successor never had this state, so the position must match no history.
+        self.store_position(&mut target, Point { recoveries: u64::MAX, ..fork.other }, fork).await?;
+        self.become_standby(Role::Copying { source: successor.to_owned(), seen: fork.other, has_state: true })
+            .await
+    }
+
+    async fn store_position(&self, target: &mut Target<'_>, source: Point, fork: Fork) -> Result<()> {
+        let position = &mut target.position;
+        position.source = source;
+        position.current_ms = Stamp(fork.own.stamp).time_ms();
+        position.recoveries = self.link().recoveries;
+        position.history_ms = self.info.settings.history_ms;
+
+        let mut writes = Vec::new();
+        if self.link().covers_cluster {
+            let mut roster = self.site.roster(self.info.id).await?;
+            roster.inherits_users = true;
+            writes.push(roster.write());
+        }
+        target.commit(writes).await
     }
 
     async fn become_standby(&self, role: Role) -> Result<()> {

@@ -1,12 +1,44 @@
 //! The interface between the standby tasks and their node.
 
 use crate::connection::Credentials;
+use crate::observations::Observations;
 use kvorum_catalog::link::{Link, Point, Role};
+use kvorum_catalog::tasks::Boxed;
 use kvorum_model::{ErrorReply, Publication};
-use kvorum_node::{NamespaceId, NamespaceInfo, Node};
+use kvorum_node::{NamespaceId, NamespaceInfo, Namespaces, Node, Text};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) type Result<T> = std::result::Result<T, ErrorReply>;
+
+/// The error for a request that a release does not know. Later releases recognise it, so it must not change.
+pub(crate) const UNKNOWN_REQUEST: &str = "this node does not know the request of the standby: upgrade it";
+
+/// A user of this cluster.
+pub struct UserRules {
+    /// The rules, as `ACL LIST` shows them.
+    pub rules: Text,
+    /// Whether the user may change users.
+    pub is_administrator: bool,
+}
+
+/// What the standby tasks need from the server of their node.
+pub trait Server: Send + Sync {
+    /// Delivers a notification to the node's clients.
+    fn notify(&self, message: Publication);
+
+    /// Returns all users by name, including `default`.
+    fn users(&self) -> BTreeMap<Text, UserRules>;
+
+    /// Gives users new rules, or deletes them.
+    fn change_users(&self, rows: BTreeMap<Text, Option<Text>>) -> Boxed<'_, Result<()>>;
+
+    /// Returns `host:port` at which clients reach this node, if it knows that.
+    fn advertised_address(&self) -> Option<String>;
+
+    /// Returns the node's settings whose difference an application would notice after a switch.
+    fn settings_for_clients(&self) -> BTreeMap<String, String>;
+}
 
 /// One node of a cluster that has standbys or sources.
 #[derive(Clone)]
@@ -15,8 +47,19 @@ pub struct Site {
     pub node: Node,
     /// The credentials for other clusters.
     pub credentials: Credentials,
-    /// Delivers a notification to the node's clients.
-    pub publish: Arc<dyn Fn(Publication) + Send + Sync>,
+    /// The node's server.
+    pub server: Arc<dyn Server>,
+    /// What the node has last heard from the other sides of its links.
+    pub observations: Arc<Observations>,
+}
+
+/// Returns what a link belongs to, for messages.
+pub(crate) fn subject_of(info: &NamespaceInfo) -> String {
+    if info.settings.link().covers_cluster {
+        "this cluster".to_owned()
+    } else {
+        format!("namespace {}", info.name)
+    }
 }
 
 /// Returns a general error with this text.
@@ -30,6 +73,29 @@ pub(crate) fn text_of(error: &ErrorReply) -> &str {
 }
 
 impl Site {
+    /// Returns the handle with which tasks change namespaces.
+    pub(crate) fn namespaces(&self) -> Namespaces {
+        self.node.namespaces().as_follower()
+    }
+
+    /// Returns the namespaces whose keys the link of `holder` replicates.
+    pub(crate) fn members_of(&self, holder: &NamespaceInfo) -> Vec<NamespaceInfo> {
+        if holder.settings.link().covers_cluster { self.namespaces().members() } else { vec![holder.clone()] }
+    }
+
+    /// Returns the highest epoch of the versions in the members of a link.
+    pub(crate) fn highest_epoch(&self, holder: &NamespaceInfo) -> u64 {
+        let namespaces = self.namespaces();
+        self.members_of(holder).iter().map(|member| namespaces.highest_epoch(member.id)).max().unwrap_or(0)
+    }
+
+    /// Returns the state of this cluster before it has a link. The identity of a cluster must not depend on the namespace
+    /// that holds its link, because a source registers its standby before the standby has that namespace.
+    pub(crate) fn cluster_point(&self) -> Point {
+        let origin = self.node.origin(NamespaceId::ENTITY);
+        Point { origin, lineage: origin, ..Point::default() }
+    }
+
     pub(crate) async fn latest(&self, id: NamespaceId) -> Result<NamespaceInfo> {
         Ok(self.node.namespaces().latest(id).await?)
     }
@@ -49,7 +115,9 @@ impl Site {
 
     /// Returns the state of a namespace of this cluster at a stamp.
     pub(crate) fn point(&self, info: &NamespaceInfo, stamp: u64) -> Point {
-        let (origin, link) = (self.node.origin(info.id), info.settings.link());
+        let link = info.settings.link();
+        let origin =
+            if link.covers_cluster { self.cluster_point().origin } else { self.node.origin(info.id) };
         Point {
             origin,
             lineage: link.first_id.map_or(origin, |id| self.node.origin_of_id(id)),

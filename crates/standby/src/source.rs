@@ -1,11 +1,17 @@
-//! Answers the requests of other namespaces. None of them changes anything.
+//! Answers the requests of other namespaces and clusters. None of them changes a key of a client.
 
-use crate::messages::{Change, Changes, Description, KEYS_MAX, PAGE_BYTES, Request, encode, to_json};
+use crate::cluster::CutReader;
+use crate::compression::compress;
+use crate::messages::{
+    Change, Changes, Description, KEYS_MAX, PAGE_BYTES, Request, ShardPages, encode, to_json,
+};
 use crate::page_size;
 use crate::peer::is_gone;
-use crate::site::{Result, Site, failure};
+use crate::site::{Result, Site, UNKNOWN_REQUEST, failure};
+use crate::target::StoredPosition;
 use bytes::Bytes;
 use kvorum_catalog::link::{Access, Point, Role};
+use kvorum_catalog::version::Feature;
 use kvorum_history::{Position, Stamp, StoredPage, StoredPlace};
 use kvorum_model::ErrorReply;
 use kvorum_node::ReplyMemory;
@@ -15,86 +21,155 @@ use tokio::time::Instant;
 
 /// How long a request waits for a change. The lag of an idle standby stays below this and a round trip.
 pub(crate) const WAIT: Duration = Duration::from_millis(300);
+/// How often a standby reads its position while its source waits for it.
+const POSITION_EVERY: Duration = Duration::from_millis(3);
+
+/// The argument of `STANDBY READ`.
+pub struct ReadRequest {
+    request: Request,
+    is_compressed: bool,
+    /// Whether the request concerns the whole cluster instead of the selected namespace.
+    pub is_for_cluster: bool,
+}
+
+/// What a connection remembers between two `STANDBY READ` commands.
+#[derive(Default)]
+pub struct ReadState {
+    cut: Option<Box<CutReader>>,
+}
+
+impl ReadRequest {
+    /// Parses a request.
+    pub fn parse(text: &[u8]) -> Result<ReadRequest> {
+        let request = serde_json::from_slice(text).map_err(|_| failure(UNKNOWN_REQUEST))?;
+        let mut parsed = ReadRequest { request, is_compressed: false, is_for_cluster: false };
+        if let Request::Compressed(inner) = parsed.request {
+            parsed = ReadRequest { request: *inner, is_compressed: true, ..parsed };
+        }
+        if let Request::Cluster(inner) = parsed.request {
+            parsed = ReadRequest { request: *inner, is_for_cluster: true, ..parsed };
+        }
+        Ok(parsed)
+    }
+}
+
+fn replaced() -> ErrorReply {
+    ErrorReply::new("TRYAGAIN the source has been replaced")
+}
 
 impl Site {
     /// Executes `STANDBY READ`.
     pub async fn read(
         &self,
         namespace: NamespaceId,
-        request: &[u8],
+        ReadRequest { request, is_compressed, is_for_cluster }: ReadRequest,
+        state: &mut ReadState,
         memory: &mut impl ReplyMemory,
     ) -> Result<Bytes> {
-        let unknown = |_| failure("this node does not know the request of the standby: upgrade it");
-        self.answer(namespace, serde_json::from_slice(request).map_err(unknown)?, false, memory).await
+        let reply = if is_for_cluster {
+            Box::pin(self.answer_for_cluster(request, &mut state.cut, memory)).await?
+        } else if self.namespaces().cluster_link().is_some_and(|holder| holder.id == namespace) {
+            return Err(failure("a URL without a namespace names a whole cluster"));
+        } else {
+            Box::pin(self.answer(namespace, request, false, memory)).await?
+        };
+
+        if !is_compressed {
+            return Ok(reply);
+        }
+        compress(reply).await.ok_or_else(|| ErrorReply::new("TRYAGAIN the node is stopping"))
     }
 
-    /// `is_own` is set if a namespace reads its own past, which is complete even while its present is not.
+    /// Answers a request to the link of `holder`. `is_own` is set if that link reads its own past, which is complete even
+    /// while its present is not.
     pub(crate) async fn answer(
         &self,
-        namespace: NamespaceId,
+        holder: NamespaceId,
         request: Request,
         is_own: bool,
         memory: &mut impl ReplyMemory,
     ) -> Result<Bytes> {
-        let check = |point| self.check_history(namespace, point, is_own);
-        // Reading at a future stamp would advance the clocks of the groups, so the standby's stamp is validated first.
-        let closed = async |point: Point| {
-            check(point)?;
-            let position = HistoryPoint::Position(Position::end_of(Stamp(point.stamp)));
-            self.node.past_moment(namespace, position).await.map(|moment| moment.stamp)
-        };
-        if matches!(request, Request::Copy { .. } | Request::Keys { .. }) {
+        if !matches!(request, Request::Describe { .. } | Request::Lacks { .. } | Request::Changes { .. }) {
             memory.reserve(PAGE_BYTES as usize).await;
         }
+
         Ok(match request {
-            Request::Describe { asker } => to_json(&self.describe(namespace, asker).await?),
-            Request::Lacks { state } => to_json(&self.lacks(&self.latest(namespace).await?, state).await?),
+            Request::Describe { asker, awaited } => to_json(&self.describe(holder, asker, awaited).await?),
+            Request::Lacks { state } => to_json(&self.lacks(&self.latest(holder).await?, state).await?),
             Request::Present { history } => {
-                check(history)?;
-                encode(&self.node.past_moment(namespace, HistoryPoint::Now).await?.stamp)
+                let member = self.member_with(holder, history, is_own).await?.ok_or_else(replaced)?;
+                encode(&self.node.past_moment(member.id, HistoryPoint::Now).await?.stamp)
             }
             Request::Changes { after, shard, index, revision, bytes } => {
-                let (begun, mut namespaces) = (Instant::now(), self.node.namespaces().changes());
                 let position = Position { stamp: Stamp(after.stamp), shard, index };
-                if check(after)?.settings.link().revision <= revision {
-                    tokio::select! {
-                        biased;
-                        _ = tokio::time::timeout(WAIT, self.node.await_changes(namespace, position)) => {}
-                        _ = namespaces.changed() => {}
-                    }
-                }
-                let bytes = page_size::allowed(bytes, self.node.settings().memory_bytes);
-                memory.reserve(bytes as usize).await;
-                let waited_ms = begun.elapsed().as_millis() as u64;
-                let (page, present) = self.node.patches(namespace, position, bytes).await?;
-                let changes = page.changes.into_iter().map(|change| Change {
-                    stamp: change.position.stamp,
-                    key: change.key,
-                    patch: change.value,
-                });
-                let revision = check(after)?.settings.link().revision;
-                let epoch = self.node.namespaces().highest_epoch(namespace);
-                encode(&Changes {
-                    changes: changes.collect(),
-                    end: page.end,
-                    present,
-                    waited_ms,
-                    revision,
-                    epoch,
-                })
+                encode(&self.read_changes(holder, after, position, revision, bytes, memory).await?)
             }
-            Request::Copy { from, .. } if from.shard >= namespace.shards() => {
-                return Err(ErrorReply::syntax());
+            Request::Copy { at, from } => {
+                let (namespace, stamp) = self.closed_state(holder, at, is_own).await?;
+                let shard = Some(from.shard).filter(|shard| *shard < namespace.shards());
+                let shard = shard.ok_or_else(ErrorReply::syntax)?;
+                encode(
+                    &self.node.stored(namespace, stamp, Some(shard), &from.into_stored(), PAGE_BYTES).await?,
+                )
             }
-            Request::Copy { at, from } => encode(
-                &self
-                    .node
-                    .stored(namespace, closed(at).await?, Some(from.shard), &from.into_stored(), PAGE_BYTES)
-                    .await?,
-            ),
             Request::Keys { at, keys, entry } => {
-                encode(&self.whole_keys(namespace, closed(at).await?, keys, entry).await?)
+                let (namespace, stamp) = self.closed_state(holder, at, is_own).await?;
+                encode(&self.whole_keys(namespace, stamp, keys, entry).await?)
             }
+            Request::Shards { at, .. } if self.member_with(holder, at, is_own).await?.is_none() => {
+                encode(&ShardPages::default())
+            }
+            Request::Shards { at, from, digests_at_ms } => {
+                let (namespace, stamp) = self.closed_state(holder, at, is_own).await?;
+                encode(&self.read_shards(namespace, stamp, from, digests_at_ms).await?)
+            }
+            Request::IdempotencyRecords { at, from } if self.node.has_feature(Feature::CopiedRequestIds) => {
+                encode(&self.read_request_ids(holder, at, from).await?)
+            }
+            Request::Compressed(_)
+            | Request::Cluster(_)
+            | Request::IdempotencyRecords { .. }
+            | Request::Catalog { .. }
+            | Request::Cut { .. }
+            | Request::Forks => return Err(ErrorReply::syntax()),
+        })
+    }
+
+    async fn read_changes(
+        &self,
+        namespace: NamespaceId,
+        history: Point,
+        after: Position,
+        known_revision: u64,
+        bytes: u32,
+        memory: &mut impl ReplyMemory,
+    ) -> Result<Changes> {
+        let begun = Instant::now();
+        let mut namespaces = self.node.namespaces().changes();
+        let revision = async || {
+            let info = self.member_with(namespace, history, false).await?.filter(|info| info.id == namespace);
+            Result::Ok(info.ok_or_else(replaced)?.settings.link().revision)
+        };
+        if revision().await? <= known_revision {
+            tokio::select! {
+                biased;
+                _ = tokio::time::timeout(WAIT, self.node.await_changes(namespace, after)) => {}
+                _ = namespaces.changed() => {}
+            }
+        }
+
+        let bytes = page_size::allowed(bytes, self.node.settings().memory_bytes);
+        memory.reserve(bytes as usize).await;
+        let waited_ms = begun.elapsed().as_millis() as u64;
+        let (page, present) = self.node.patches(namespace, after, bytes).await?;
+
+        Ok(Changes {
+            changes: page.changes.into_iter().map(Change::from).collect(),
+            end: page.end,
+            present,
+            waited_ms,
+            revision: revision().await?,
+            epoch: self.node.namespaces().highest_epoch(namespace),
         })
     }
 
@@ -121,40 +196,109 @@ impl Site {
         Ok(true)
     }
 
-    fn check_history(&self, namespace: NamespaceId, point: Point, is_own: bool) -> Result<NamespaceInfo> {
-        let info = self.node.namespaces().by_id(namespace).filter(|info| info.settings.link.is_some());
-        let info = info.filter(|info| self.point(info, 0).has_history_of(point));
-        match info.ok_or_else(|| ErrorReply::new("TRYAGAIN the source has been replaced"))? {
-            info if !is_own && info.settings.link().role.access() == Access::Loading => {
-                Err(failure("the source has no complete data itself"))
-            }
-            info => Ok(info),
+    /// Returns the member of a link that has the history of `point`, or `None` if a cluster has dropped it.
+    async fn member_with(
+        &self,
+        holder: NamespaceId,
+        point: Point,
+        is_own: bool,
+    ) -> Result<Option<NamespaceInfo>> {
+        let info = self
+            .namespaces()
+            .by_id(holder)
+            .filter(|info| info.settings.link.is_some())
+            .ok_or_else(replaced)?;
+        let link = info.settings.link();
+        if !is_own && link.role.access() == Access::Loading {
+            return Err(failure("the source has no complete data itself"));
         }
+
+        if link.covers_cluster {
+            return Ok(self.find_members(&[point]).await?.pop().flatten());
+        }
+        if self.point(&info, 0).has_history_of(point) { Ok(Some(info)) } else { Err(replaced()) }
     }
 
-    async fn describe(&self, namespace: NamespaceId, asker: u64) -> Result<Description> {
-        let info = self.latest(namespace).await?;
-        let (link, history) = (info.settings.link().clone(), self.point(&info, 0));
+    /// Returns the namespace and the stamp of a state that can be read.
+    pub(crate) async fn closed_state(
+        &self,
+        holder: NamespaceId,
+        at: Point,
+        is_own: bool,
+    ) -> Result<(NamespaceId, Stamp)> {
+        let member = self.member_with(holder, at, is_own).await?.ok_or_else(replaced)?;
+        // Reading at a future stamp would advance the clocks of the groups, so the standby's stamp is validated first.
+        let position = HistoryPoint::Position(Position::end_of(Stamp(at.stamp)));
+        Ok((member.id, self.node.past_moment(member.id, position).await?.stamp))
+    }
+
+    pub(crate) async fn describe(
+        &self,
+        holder: NamespaceId,
+        asker: u64,
+        awaited: Option<u64>,
+    ) -> Result<Description> {
+        let info = self.latest(holder).await?;
+        let link = info.settings.link().clone();
         let last_stamp = match link.role {
             Role::HandingOver { .. } if is_mutated!("switch-does-not-wait") => Some(0),
             Role::HandingOver { successor, .. } if successor == asker => {
-                Some(self.node.fence(info.id, link.revision).await?.0)
+                Some(self.last_stamp(&info).await?.0)
             }
             _ => None,
         };
-        let follows = self
-            .position_of_standby(&info)
-            .await?
-            .map(|position| (position.source, position.lag_ms(&self.node)));
+
+        let position = self.await_position(&info, awaited.unwrap_or(0)).await?;
+        let has_roster = link.covers_cluster && position.is_some();
         Ok(Description {
-            history,
-            link,
+            history: self.point(&info, 0),
             shards: info.id.shards(),
-            epoch: self.node.namespaces().highest_epoch(info.id),
+            epoch: self.highest_epoch(&info),
             history_ms: info.settings.history_ms,
-            follows,
+            follows: position.map(|position| (position.source, position.lag_ms(&self.node))),
             last_stamp,
+            address: self.address_for_clients(&info),
+            has_request_ids: self.node.has_feature(Feature::CopiedRequestIds),
+            users_error: if has_roster { self.users_error(&info) } else { None },
+            link,
         })
+    }
+
+    /// Returns a stamp of a link that has stopped its writes. A standby at that stamp has all of them.
+    async fn last_stamp(&self, holder: &NamespaceInfo) -> Result<Stamp> {
+        let link = holder.settings.link();
+        if link.covers_cluster {
+            return self.fence_cluster(holder).await;
+        }
+        self.node.fence(holder.id, holder.id, link.revision).await
+    }
+
+    /// Returns the position of a standby once it has reached a stamp, or after a short time.
+    async fn await_position(&self, info: &NamespaceInfo, stamp: u64) -> Result<Option<StoredPosition>> {
+        let begun = Instant::now();
+        loop {
+            let position = self.position_of_standby(info).await?;
+            if position.as_ref().is_none_or(|position| position.source.stamp >= stamp)
+                || begun.elapsed() >= WAIT
+            {
+                return Ok(position);
+            }
+            tokio::time::sleep(POSITION_EVERY).await;
+        }
+    }
+
+    fn address_for_clients(&self, holder: &NamespaceInfo) -> Option<String> {
+        let link = holder.settings.link();
+        if !link.role.is_primary_or_switching() {
+            return None;
+        }
+
+        let name = if link.covers_cluster { "0" } else { &holder.name };
+        let state = self.node.primaries();
+        let primary = state.primaries.iter().find(|primary| primary.namespace == name)?;
+        // The first node is this one, and it forwards commands while the leader is unreachable.
+        let node = state.nodes.get(primary.node).filter(|node| node.is_connected).or(state.nodes.first())?;
+        node.resp.clone().or_else(|| self.server.advertised_address())
     }
 
     async fn whole_keys(

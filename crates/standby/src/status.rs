@@ -1,5 +1,7 @@
 //! The role and the lag of a namespace, which every node reads from the namespace itself.
 
+use crate::members::{MemberRecord, record_name};
+use crate::observations::Observed;
 use crate::site::{Result, Site, text_of};
 use crate::task::{ERROR, error_prefix};
 use kvorum_catalog::link::{Point, Role};
@@ -8,14 +10,61 @@ use kvorum_history::{Position, Stamp, time_text};
 use kvorum_node::{LinkStatus, NamespaceId, NamespaceInfo};
 use std::time::Duration;
 
+/// The beginning of the note that says why a standby cluster lacks the users of its source.
+pub(crate) const USERS_NOTE: &str = "users are not copied: ";
+
 fn time_of(point: Point) -> String {
     time_text(Stamp(point.stamp).time_ms())
 }
 
+fn lag_of(observed: &Observed) -> Option<f64> {
+    Some((Duration::from_millis(observed.lag_ms?) + observed.asked_at.elapsed()).as_secs_f64())
+}
+
+fn users_note(error: &str) -> String {
+    format!("{USERS_NOTE}{}", error.replace(char::is_control, " "))
+}
+
 impl Site {
-    /// Executes `STANDBY STATUS`.
+    /// Executes `STANDBY STATUS`. A namespace without a link of its own reports that of the cluster.
     pub fn status(&self, namespace: NamespaceId) -> Boxed<'_, Result<LinkStatus>> {
-        Box::pin(async move { self.read_status(&self.latest(namespace).await?).await })
+        Box::pin(async move {
+            let info = self.latest(namespace).await?;
+            let active = self.links_of(info.id).find(|holder| holder.settings.link().is_active());
+            let Some(holder) = active.filter(|holder| holder.id != info.id) else {
+                return self.read_status(&info).await;
+            };
+
+            let mut status = self.read_status(&holder).await?;
+            status.unreplicated_after = self.unreplicated_in_member(&holder, &info).await?;
+            Ok(status)
+        })
+    }
+
+    /// Returns the cursor after which a member of a superseded cluster has changes that the successor lacks.
+    async fn unreplicated_in_member(
+        &self,
+        holder: &NamespaceInfo,
+        member: &NamespaceInfo,
+    ) -> Result<Option<String>> {
+        let Role::Superseded { fork, .. } = holder.settings.link().role else { return Ok(None) };
+        let roster = self.roster(holder.id).await?;
+        if roster.fork_term != fork.term || !member.settings.is_replicated_with_cluster() {
+            return Ok(None);
+        }
+
+        let stored = self.read_internal(holder.id, &record_name(&member.name)).await?;
+        let record = MemberRecord::decode(&member.name, &stored)
+            .ok()
+            .filter(|_| roster.members.contains(&member.name));
+        let own =
+            record.and_then(|record| record.fork).filter(|own| own.has_history_of(self.point(member, 0)));
+        let stamp = match own {
+            Some(own) => Stamp(own.stamp),
+            // The namespace was created after the fork.
+            None => self.node.history_activity(member.id).await?.extent.horizon,
+        };
+        Ok(Some(self.node.cursors_of(member.id)(Position::end_of(stamp))))
     }
 
     fn status_of_role(&self, info: &NamespaceInfo) -> LinkStatus {
@@ -25,29 +74,55 @@ impl Site {
             Role::Superseded { fork, .. } => (Some(fork.own), Some(Position::end_of(Stamp(fork.own.stamp)))),
             _ => (None, None),
         };
-        LinkStatus {
+        let mut status = LinkStatus {
             namespace: info.name.clone(),
+            covers_cluster: link.covers_cluster,
             role: link.role.name(),
             source: link.role.source().map(str::to_owned),
             standbys: link.standbys.keys().cloned().collect(),
             complete_until: until.filter(|point| point.stamp > 0).map(time_of),
-            unreplicated_after: unreplicated.map(self.node.cursors_of(info.id)),
+            unreplicated_after: unreplicated
+                .filter(|_| !link.covers_cluster)
+                .map(self.node.cursors_of(info.id)),
             ..LinkStatus::default()
+        };
+
+        if link.covers_cluster && link.is_active() {
+            status.notes = self.unreplicated_namespaces();
         }
+        if link.role.is_primary_or_switching() {
+            for observed in self.observed_standbys(info).into_iter().flatten() {
+                status.lag_seconds = status.lag_seconds.into_iter().chain(lag_of(&observed)).reduce(f64::max);
+                status.notes.extend(observed.users_error.map(|error| users_note(&error)));
+            }
+        }
+        status
     }
 
-    async fn read_status(&self, info: &NamespaceInfo) -> Result<LinkStatus> {
-        let (mut status, link) = (self.status_of_role(info), info.settings.link());
+    pub(crate) async fn read_status(&self, info: &NamespaceInfo) -> Result<LinkStatus> {
+        let mut status = self.status_of_role(info);
+        let link = info.settings.link();
         if link.is_active() {
             let error = String::from_utf8_lossy(&self.read_internal(info.id, ERROR).await?)
                 .replace(char::is_control, " ");
             status.error = error.strip_prefix(&error_prefix(link)).map(str::to_owned);
         }
+
         if let Some(position) = self.position_of_standby(info).await? {
             status.lag_seconds = Some(position.lag_ms(&self.node) as f64 / 1000.0);
             status.complete_until = Some(time_of(position.source));
+            self.node.set_source_time(info.id, Stamp(position.source.stamp).time_ms());
+            if link.covers_cluster {
+                status.notes.extend(self.roster(info.id).await?.users_error.map(|error| users_note(&error)));
+            }
         }
         Ok(status)
+    }
+
+    /// Returns why a standby cluster lacks the users of its source, as of the last update of the statuses.
+    pub(crate) fn users_error(&self, holder: &NamespaceInfo) -> Option<String> {
+        let status = self.node.links().into_iter().find(|status| status.namespace == holder.name)?;
+        status.notes.iter().find_map(|note| note.strip_prefix(USERS_NOTE)).map(str::to_owned)
     }
 
     /// Updates the states that the node's problems and metrics show. The previous update began `elapsed` earlier.

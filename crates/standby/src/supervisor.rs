@@ -1,13 +1,14 @@
 //! Runs the task that the role of each namespace calls for, while this node is responsible for them.
 
 use crate::address::is_remote;
-use crate::site::{Result, Site};
+use crate::observer::observed_addresses;
+use crate::site::{Result, Site, subject_of};
 use crate::task::Task;
 use kvorum_catalog::link::Role;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_model::Publication;
 use kvorum_node::{NamespaceId, NamespaceInfo};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -57,8 +58,24 @@ impl Site {
 
     async fn observe(&self) {
         let (mut changes, mut last) = (self.node.namespaces().changes(), Instant::now());
+        // Dropping a set aborts its task.
+        let mut observers = BTreeMap::<_, JoinSet<()>>::new();
         loop {
             let linked = self.linked();
+            let mut sides = BTreeSet::new();
+            let mut kept = BTreeMap::new();
+            for info in &linked {
+                for address in observed_addresses(info.settings.link()).map(str::to_owned) {
+                    let key = (key_of(info), address.clone());
+                    let start =
+                        || JoinSet::from_iter([self.clone().observe_side(info.clone(), address.clone())]);
+                    kept.insert(key.clone(), observers.remove(&key).unwrap_or_else(start));
+                    sides.insert((info.id.id(), address));
+                }
+            }
+            observers = kept;
+            self.observations.retain(|side| sides.contains(side));
+
             self.update_statuses(&linked, std::mem::replace(&mut last, Instant::now()).elapsed()).await;
             pause(&mut changes, &linked, STATUS_EVERY).await;
         }
@@ -73,7 +90,7 @@ impl Site {
             let keys: Vec<_> = linked.iter().map(key_of).collect();
             if keys != known && self.node.pubsub().publishes_writes() {
                 // Blocked clients must learn of a new role, and caches of a new copy.
-                (self.publish)(Publication::any_written());
+                self.server.notify(Publication::any_written());
             }
             let is_responsible = !linked.is_empty() && self.node.runs_cluster_tasks();
             tasks.retain(|key, task| is_responsible && keys.contains(key) && task.try_join_next().is_none());
@@ -90,7 +107,7 @@ impl Site {
     async fn repeat(self, info: NamespaceInfo) {
         let (task, mut delay) = (Task::new(&self, &info), RETRY_MIN);
         let (namespace, role) = (&info.name, task.link().role.name());
-        tracing::info!(event = "standby_role", namespace, "namespace {namespace} has the role {role}");
+        tracing::info!(event = "standby_role", namespace, "{} has the role {role}", subject_of(&info));
         loop {
             let begun = Instant::now();
             if let Err(error) = Box::pin(task.attempt()).await {
@@ -110,8 +127,16 @@ impl Task<'_> {
             return Ok(());
         }
         match &self.link().role {
+            Role::Primary if self.link().covers_cluster => tokio::select! {
+                biased;
+                result = self.watch() => result,
+                result = self.site.keep_histories_of_members() => result,
+            },
             Role::Primary | Role::HandingOver { .. } => self.watch().await,
             Role::Standby { source } => self.follow(source).await,
+            Role::Copying { source, seen, has_state } if self.link().covers_cluster => {
+                Box::pin(self.copy_cluster(source, *seen, *has_state)).await
+            }
             Role::Copying { source, seen, .. } => self.copy(source, *seen).await,
             Role::Copy { of } => self.drop_when_abandoned(*of).await,
             Role::Pausing { to, successor } => {

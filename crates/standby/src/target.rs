@@ -3,6 +3,7 @@
 //! Every transaction checks the stored position and replaces it. So a transaction of an earlier task, or one whose outcome
 //! was unknown, can no longer take effect once another task has claimed the namespace.
 
+use crate::concurrency::for_each;
 use crate::messages::{CopyPlace, to_json};
 use crate::site::{Result, Site, failure};
 use bytes::Bytes;
@@ -18,7 +19,7 @@ use kvorum_node::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-const POSITION: &str = "position";
+pub(crate) const POSITION: &str = "position";
 /// The least distance between the epochs of a standby and the last known one of its source. It covers the elections and
 /// restarts of a source that cannot be reached.
 const EPOCH_GAP: u64 = 64;
@@ -41,6 +42,18 @@ pub(crate) struct StoredPosition {
     pub(crate) history_ms: u64,
     /// The place at which an unfinished copy continues.
     pub(crate) copy: Option<CopyPlace>,
+    /// How far the copy of a whole cluster has come.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_copy: Option<ClusterCopy>,
+}
+
+/// The progress of the copy of a whole cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ClusterCopy {
+    /// The members before this index have been copied.
+    At(usize),
+    /// All members have been copied, and some may already have replaced their namespaces.
+    Complete,
 }
 
 impl StoredPosition {
@@ -67,30 +80,43 @@ impl Write {
         }
     }
 
-    fn string(key: Bytes, value: &[u8]) -> Write {
-        Write::Patch { key, patch: Patch::of_string(value).to_bytes() }
+    /// Returns the write that stores a string under an internal key.
+    pub(crate) fn internal(name: &str, value: &[u8]) -> Write {
+        Write::Patch { key: internal_key(name), patch: Patch::of_string(value).to_bytes() }
+    }
+
+    pub(crate) fn delete(key: Bytes) -> Write {
+        Write::Patch { key, patch: Bytes::from_static(Patch::DELETE) }
     }
 }
 
-fn internal_key(name: &str) -> Bytes {
+pub(crate) fn internal_key(name: &str) -> Bytes {
     [INTERNAL_PREFIX, name.as_bytes()].concat().into()
 }
 
 /// A client of a primary may have overwritten the key. The default matches no source, so nothing is applied on top of it.
-fn decode(stored: &[u8]) -> StoredPosition {
+pub(crate) fn decode_position(stored: &[u8]) -> StoredPosition {
     serde_json::from_slice(stored).unwrap_or_default()
 }
 
 impl Site {
-    /// Executes commands durably, either all or none.
+    /// Executes commands in one namespace durably, either all or none.
     pub(crate) async fn transact(
         &self,
         namespace: NamespaceId,
-        commands: &[Vec<&[u8]>],
+        commands: Vec<Vec<&[u8]>>,
     ) -> Result<Vec<Reply>> {
-        let request = |args| Ok(Request { namespace, spec: resolve_forwarded(args)?, args });
-        let requests: Vec<_> =
-            commands.iter().map(|words| Args::new(words)).map(request).collect::<Result<_>>()?;
+        let commands: Vec<_> = commands.into_iter().map(|words| (namespace, words)).collect();
+        self.transact_across(&commands).await
+    }
+
+    async fn transact_across(&self, commands: &[(NamespaceId, Vec<&[u8]>)]) -> Result<Vec<Reply>> {
+        let mut requests = Vec::with_capacity(commands.len());
+        for (namespace, words) in commands {
+            let args = Args::new(words);
+            requests.push(Request { namespace: *namespace, spec: resolve_forwarded(args)?, args });
+        }
+
         let mut session = Session::new();
         session.transaction_mode = TransactionMode::AllOrNothing;
         session.consistency.durability = Some(Durability::Synced);
@@ -109,7 +135,8 @@ impl Site {
         messages.extend(
             (has_unnamed_writes && self.node.pubsub().publishes_writes()).then(Publication::any_written),
         );
-        messages.into_iter().for_each(&*self.publish);
+        messages.into_iter().for_each(|message| self.server.notify(message));
+
         match outcome {
             TransactionOutcome::Done(replies) => {
                 replies.iter().find_map(Reply::error).cloned().map_or(Ok(replies), Err)
@@ -121,101 +148,139 @@ impl Site {
         }
     }
 
-    /// Returns the string under an internal key, which is empty if the key is missing.
-    pub(crate) async fn read_internal(&self, namespace: NamespaceId, name: &str) -> Result<Bytes> {
-        match self.transact(namespace, &[vec![READ_POSITION.as_bytes(), &internal_key(name)]]).await?.pop() {
-            Some(Reply::Bulk(value)) => Ok(value),
-            _ => Err(failure("an internal key of the standby cannot be read")),
-        }
-    }
-
-    pub(crate) async fn write_internal(
+    /// Returns the strings under internal keys. That of a missing key is empty.
+    pub(crate) async fn read_internals(
         &self,
         namespace: NamespaceId,
-        name: &str,
-        value: &[u8],
-    ) -> Result<()> {
-        self.transact(namespace, &[Write::string(internal_key(name), value).words()]).await.map(drop)
+        names: &[String],
+    ) -> Result<Vec<Bytes>> {
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let keys: Vec<_> = names.iter().map(|name| internal_key(name)).collect();
+        let commands = keys.iter().map(|key| vec![READ_POSITION.as_bytes(), key]).collect();
+        self.transact(namespace, commands).await?.into_iter().map(string_of).collect()
+    }
+
+    /// Returns the string under an internal key, which is empty if the key is missing.
+    pub(crate) async fn read_internal(&self, namespace: NamespaceId, name: &str) -> Result<Bytes> {
+        Ok(self.read_internals(namespace, &[name.to_owned()]).await?.pop().unwrap_or_default())
+    }
+
+    /// Writes an internal key, whichever task has claimed the namespace.
+    pub(crate) async fn write_internal(&self, namespace: NamespaceId, write: Write) -> Result<()> {
+        self.transact(namespace, vec![write.words()]).await.map(drop)
     }
 
     /// Returns the position of a namespace that holds a state of its source.
     pub(crate) async fn position_of_standby(&self, info: &NamespaceInfo) -> Result<Option<StoredPosition>> {
         match info.settings.link().role {
             Role::Standby { .. } | Role::Copying { has_state: true, .. } => {
-                Ok(Some(decode(&self.read_internal(info.id, POSITION).await?)))
+                Ok(Some(decode_position(&self.read_internal(info.id, POSITION).await?)))
             }
             _ => Ok(None),
         }
     }
+
+    /// Makes the versions of further writes exceed all that a source in this epoch has given out.
+    pub(crate) async fn stay_above(&self, namespaces: Vec<NamespaceId>, epoch: u64) -> Result<()> {
+        let least = epoch.saturating_add(EPOCH_GAP);
+        let raised = for_each(namespaces, |id| {
+            Box::pin(async move { Ok(self.namespaces().raise_epochs(id, least, EPOCH_GAP).await?) })
+        });
+        raised.await.map(drop)
+    }
 }
 
-/// A namespace that this task has claimed.
+/// Returns the value in a reply to [`READ_POSITION`].
+pub(crate) fn string_of(reply: Reply) -> Result<Bytes> {
+    match reply {
+        Reply::Bulk(value) => Ok(value),
+        Reply::Error(error) => Err(error),
+        _ => Err(failure("an internal key of the standby cannot be read")),
+    }
+}
+
+/// Returns an internal key in each shard of a namespace, whose hash tag also places longer keys there.
+fn marks_of(namespace: NamespaceId) -> Vec<Bytes> {
+    let mut marks = BTreeMap::new();
+    let mut keys = (0_u32..).map(|tag| internal_key(&format!("{{{tag}}}")));
+    while marks.len() < namespace.shards().into()
+        && let Some(key) = keys.next()
+    {
+        marks.entry(namespace.index_of(&key)).or_insert(key);
+    }
+    marks.into_values().collect()
+}
+
+/// A namespace that this task has claimed. If it holds the link of the cluster, the claim covers all members.
 pub(crate) struct Target<'s> {
     pub(crate) site: &'s Site,
     pub(crate) namespace: NamespaceId,
     /// The position that the next transaction stores.
     pub(crate) position: StoredPosition,
     stored: Bytes,
-    /// An internal key in each shard, whose hash tag also places longer keys there.
-    marks: BTreeMap<u16, Bytes>,
+    /// The results of [`marks_of`], by the number of shards.
+    marks: BTreeMap<u16, Vec<Bytes>>,
 }
 
 impl<'s> Target<'s> {
     /// Claims a namespace for the task of a link with this revision.
     pub(crate) async fn claim(site: &'s Site, namespace: NamespaceId, revision: u64) -> Result<Target<'s>> {
         let stored = site.read_internal(namespace, POSITION).await?;
-        let position = decode(&stored);
+        let position = decode_position(&stored);
         if position.revision > revision {
             return Err(ErrorReply::new("TRYAGAIN the role of the namespace has changed"));
         }
-        let (mut marks, mut keys) =
-            (BTreeMap::new(), (0_u32..).map(|tag| internal_key(&format!("{{{tag}}}"))));
-        while marks.len() < namespace.shards().into()
-            && let Some(key) = keys.next()
-        {
-            marks.entry(namespace.index_of(&key)).or_insert(key);
-        }
-        let mut target =
-            Target { site, namespace, position: StoredPosition { revision, ..position }, stored, marks };
+
+        let position = StoredPosition { revision, ..position };
+        let mut target = Target { site, namespace, position, stored, marks: BTreeMap::new() };
         target.commit(Vec::new()).await.map(|()| target)
     }
 
-    /// Makes the versions of further writes exceed all that a source in this epoch has given out.
-    pub(crate) async fn stay_above(&self, epoch: u64) -> Result<()> {
-        Ok(self
-            .site
-            .node
-            .namespaces()
-            .raise_epochs(self.namespace, epoch.saturating_add(EPOCH_GAP), EPOCH_GAP)
-            .await?)
+    fn mark(&mut self, namespace: NamespaceId, shard: u16) -> &Bytes {
+        &self.marks.entry(namespace.shards()).or_insert_with(|| marks_of(namespace))[usize::from(shard)]
     }
 
     /// Returns an internal key in the shard of `key`.
-    pub(crate) fn staging_key(&self, key: &[u8], number: usize) -> Bytes {
-        [&self.marks[&self.namespace.index_of(key)], number.to_string().as_bytes()].concat().into()
+    pub(crate) fn staging_key(&mut self, namespace: NamespaceId, key: &[u8], number: usize) -> Bytes {
+        [self.mark(namespace, namespace.index_of(key)), number.to_string().as_bytes()].concat().into()
     }
 
-    /// Executes `writes` and stores the position, atomically.
-    pub(crate) async fn commit(&mut self, mut writes: Vec<Write>) -> Result<()> {
+    /// Executes `writes` in the claimed namespace and stores the position, atomically.
+    pub(crate) async fn commit(&mut self, writes: Vec<Write>) -> Result<()> {
+        self.commit_in(self.namespace, writes).await
+    }
+
+    /// Like [`Target::commit`], for writes in one member.
+    pub(crate) async fn commit_in(&mut self, namespace: NamespaceId, writes: Vec<Write>) -> Result<()> {
+        self.commit_across(writes.into_iter().map(|write| (namespace, write)).collect()).await
+    }
+
+    /// Like [`Target::commit`], for writes in several members.
+    pub(crate) async fn commit_across(&mut self, mut writes: Vec<(NamespaceId, Write)>) -> Result<()> {
         // A leader recognises the writes of its standby by an internal key in each shard.
         let mut shards = BTreeSet::new();
-        for write in &writes {
+        for (namespace, write) in &writes {
             match write {
-                Write::Flush => shards.extend(0..self.namespace.shards()),
+                Write::Flush => shards.extend((0..namespace.shards()).map(|shard| (*namespace, shard))),
                 Write::Patch { key, .. } | Write::Publish { key, .. } => {
-                    _ = shards.insert(self.namespace.index_of(key));
+                    shards.insert((*namespace, namespace.index_of(key)));
                 }
             }
         }
-        let mark =
-            |shard| Write::Patch { key: self.marks[shard].clone(), patch: Bytes::from_static(Patch::DELETE) };
-        writes.extend(shards.iter().map(mark));
+        for (namespace, shard) in shards {
+            writes.push((namespace, Write::delete(self.mark(namespace, shard).clone())));
+        }
+
         self.position.sequence += 1;
-        let (key, position) = (internal_key(POSITION), to_json(&self.position));
-        writes.push(Write::string(key.clone(), &position));
-        let check = vec![CHECK_POSITION.as_bytes(), &key, &self.stored];
-        let commands: Vec<_> = [check].into_iter().chain(writes.iter().map(Write::words)).collect();
-        self.site.transact(self.namespace, &commands).await?;
+        let position = to_json(&self.position);
+        writes.push((self.namespace, Write::internal(POSITION, &position)));
+
+        let key = internal_key(POSITION);
+        let mut commands = vec![(self.namespace, vec![CHECK_POSITION.as_bytes(), &key, &self.stored])];
+        commands.extend(writes.iter().map(|(namespace, write)| (*namespace, write.words())));
+        self.site.transact_across(&commands).await?;
         self.stored = position;
         Ok(())
     }

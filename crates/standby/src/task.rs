@@ -3,7 +3,7 @@
 use crate::messages::Description;
 use crate::peer::Peer;
 use crate::site::{Result, Site, failure, text_of};
-use crate::target::Target;
+use crate::target::{ClusterCopy, Target, Write};
 use kvorum_catalog::link::{Link, Point};
 use kvorum_model::ErrorReply;
 use kvorum_node::NamespaceInfo;
@@ -43,11 +43,16 @@ impl<'t> Task<'t> {
     }
 
     pub(crate) fn peer(&self, address: &str) -> Result<Peer<'t>> {
-        Peer::new(self.site, self.info.id, address)
+        Peer::new(self.site, self.info, address)
     }
 
     pub(crate) async fn claim(&self) -> Result<Target<'t>> {
-        Target::claim(self.site, self.info.id, self.link().revision).await
+        let mut target = Target::claim(self.site, self.info.id, self.link().revision).await?;
+        // The members may be from two different states until this is done, so every role does it first.
+        if target.position.cluster_copy == Some(ClusterCopy::Complete) {
+            Box::pin(self.install_cluster_copy(&mut target)).await?;
+        }
+        Ok(target)
     }
 
     /// Fails unless this namespace may take data from `source`. `seen` is the last known state of that source.
@@ -84,7 +89,8 @@ impl<'t> Task<'t> {
             && reported.stored.as_ref() != Some(&text)
         {
             // If the namespace cannot be written, the cluster lists that problem by itself.
-            let written = self.site.write_internal(self.info.id, ERROR, text.as_bytes()).await;
+            let written =
+                self.site.write_internal(self.info.id, Write::internal(ERROR, text.as_bytes())).await;
             reported.stored = written.is_ok().then_some(text);
         }
     }

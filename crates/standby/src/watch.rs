@@ -41,9 +41,7 @@ impl Task<'_> {
                 return self.step_down(address, other, fork).await;
             }
             let checked = other.and_then(|other| match (other.link.role, other.follows) {
-                (Role::Primary, _) => {
-                    Err(failure(format!("{address} accepts writes instead of following this namespace")))
-                }
+                (Role::Primary, _) => Err(failure(format!("{address} accepts writes instead of following"))),
                 (Role::Superseded { .. }, _) => {
                     Err(failure(format!("{address} has not rejoined as a standby yet")))
                 }

@@ -1,4 +1,4 @@
-"""Connects a namespace with its standby, over links that delay their data and can be cut."""
+"""Connects a namespace or a cluster with its standby, over links that delay their data and can be cut."""
 
 import socket
 import threading
@@ -20,6 +20,9 @@ class Relay:
         self._node, self._delay, self._listener = node, round_trip / 2, socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.is_cut, self.bytes = False, 0
+        # The relay replaces the first of these with the second, and delays its data to stay below this rate.
+        self.corruption: Sequence[Any] = ()
+        self.bytes_per_second = float("inf")
         threading.Thread(target=self._accept, daemon=True).start()
 
     def _accept(self) -> None:
@@ -40,7 +43,8 @@ class Relay:
         with suppress(OSError):
             while (data := sender.recv(1 << 20)) and not self.is_cut:
                 self.bytes += len(data)
-                queue.put((time.monotonic() + self._delay, data))
+                time.sleep(len(data) / self.bytes_per_second)
+                queue.put((time.monotonic() + self._delay, data.replace(*self.corruption) if self.corruption else data))
         queue.put((0, b""))
 
     def _write(self, receiver: socket.socket, queue: SimpleQueue[tuple[float, bytes]]) -> None:
@@ -52,11 +56,17 @@ class Relay:
 
 
 class Site:
-    """Database 0 of some nodes."""
+    """Some nodes. Their link is that of database 0, or with `is_whole` that of their cluster."""
 
-    def __init__(self, nodes: Sequence[Node], round_trip: float = 0) -> None:
-        self.nodes, self.relays = nodes, [Relay(node, round_trip) for node in nodes]
-        self.url = f"redis://{','.join(relay.address for relay in self.relays)}/0"
+    def __init__(self, nodes: Sequence[Node], round_trip: float = 0, is_whole: bool = False) -> None:
+        self.nodes = nodes
+        self.relays = [Relay(node, round_trip) for node in nodes]
+        self.is_whole = is_whole
+        self.url = f"redis://{','.join(relay.address for relay in self.relays)}{'' if is_whole else '/0'}"
+
+    @property
+    def traffic(self) -> int:
+        return sum(relay.bytes for relay in self.relays)
 
     @property
     def node(self) -> Node:
@@ -64,6 +74,10 @@ class Site:
 
     def call(self, *words: Word) -> Any:
         return self.node.call(*words)
+
+    def act(self, *words: Word) -> Any:
+        """Sends a subcommand of STANDBY for the link of this site."""
+        return self.call("STANDBY", *(["CLUSTER"] if self.is_whole else []), *words)
 
     def cut(self, is_cut: bool = True) -> None:
         for relay in self.relays:
@@ -77,8 +91,8 @@ class Site:
         until(f"the role is {role}", 120, lambda: self.status()["role"] == role, explain=self.status)
 
     def follow(self, source: "Site") -> None:
-        source.call("STANDBY", "ADD", self.url)
-        self.call("STANDBY", "FOLLOW", source.url)
+        source.act("ADD", self.url)
+        self.act("FOLLOW", source.url)
         self.await_role("standby")
 
     def catch_up(self) -> None:

@@ -84,6 +84,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     ) -> Result<Reply, Obstacle> {
         let view = &mut self.view;
         (view.namespace, view.index, view.is_write) = (request.namespace, at, request.spec.is_write());
+        view.ignores_expiry = request.spec.ignores_expiry();
         view.has_next_command = !last;
         view.now_ms = view.site.begin(request, at);
         let is_apart = view.isolation == Isolation::Each;

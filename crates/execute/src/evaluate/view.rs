@@ -43,6 +43,8 @@ pub(crate) struct BufferView<'f, 'r, S> {
     pub(super) now_ms: u64,
     /// Whether the command may write the keys that it reads.
     pub(super) is_write: bool,
+    /// Whether the command [treats no key as expired](CommandSpec::ignores_expiry).
+    pub(super) ignores_expiry: bool,
     /// The command's index among the requests.
     pub(super) index: usize,
     pub(super) lacks: RefCell<MissingData>,
@@ -367,7 +369,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn expiry_time(&self, now_ms: u64) -> u64 {
-        self.local.namespaces.expiry_time(self.namespace.id(), now_ms)
+        if self.ignores_expiry { 0 } else { self.local.namespaces.expiry_time(self.namespace.id(), now_ms) }
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {

@@ -1,6 +1,7 @@
 //! Answers a request from a snapshot in which its stamp is closed.
 
 use super::messages::{HistoryReply, HistoryRequest, HistoryWork};
+use super::request_records;
 use crate::evaluate::across::query::{LockedTree, Query, scan_group};
 use crate::evaluate::keyspace::walk::PastTrees;
 use crate::local_store::LocalStore;
@@ -119,7 +120,16 @@ impl ClosedShards {
             HistoryWork::Stored { from, is_single, bytes_max } => {
                 HistoryReply::Stored { page: first.stored(stamp, from, *is_single, *bytes_max as usize)? }
             }
+            HistoryWork::ReadRequests { from, bytes_max } => {
+                let trees = request.shards.iter().map(|shard| shard.index).zip(&self.trees);
+                let view = View::newest().of(&self.snapshot);
+                let page = request_records::read(trees, &view, from, *bytes_max as usize, local.time.now())?;
+                HistoryReply::Requests { page }
+            }
             HistoryWork::Fence { .. }
+            | HistoryWork::FenceByCluster { .. }
+            | HistoryWork::Activity
+            | HistoryWork::StoreRequests { .. }
             | HistoryWork::Extent { .. }
             | HistoryWork::Start
             | HistoryWork::Stop

@@ -39,6 +39,14 @@ pub enum HistoryWork {
     /// Returns the [`Extent`] once no further write of a client can be committed. The namespace's link must have this
     /// revision, and must not allow writes.
     Fence { revision: u64 },
+    /// Like [`HistoryWork::Fence`], for the link of the cluster, which the namespace with the id `holder` has.
+    FenceByCluster { holder: u16, revision: u64 },
+    /// Returns the current [`Extent`], and whether a transaction across groups holds a lock.
+    Activity,
+    /// Reads about `bytes_max` of the records of clients' request ids. In the first shard, it begins at the key `from`.
+    ReadRequests { from: Bytes, bytes_max: u32 },
+    /// Stores records of request ids in the first shard.
+    StoreRequests { records: Vec<RequestRecord> },
 }
 fields!(enum HistoryWork {
     1 => Extent { max_age_ms },
@@ -50,7 +58,50 @@ fields!(enum HistoryWork {
     7 => Start {},
     8 => Stored { from, is_single, bytes_max },
     9 => Fence { revision },
+    10 => FenceByCluster { holder, revision },
+    11 => Activity {},
+    12 => ReadRequests { from, bytes_max },
+    13 => StoreRequests { records },
 });
+
+impl HistoryWork {
+    /// Returns whether the reply describes the present, instead of the state at the request's stamp.
+    pub fn asks_for_extent(&self) -> bool {
+        matches!(
+            self,
+            HistoryWork::Extent { .. }
+                | HistoryWork::Fence { .. }
+                | HistoryWork::FenceByCluster { .. }
+                | HistoryWork::Activity
+        )
+    }
+
+    /// Returns whether the request also works in a namespace without a history.
+    pub fn needs_no_history(&self) -> bool {
+        matches!(self, HistoryWork::Stop | HistoryWork::StoreRequests { .. })
+    }
+}
+
+/// The idempotency record of a client's request, as it is stored.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RequestRecord {
+    /// The index of the shard that it was read from.
+    pub shard: u16,
+    /// The record's key in the tree.
+    pub key: Bytes,
+    pub value: Bytes,
+    pub expires_at: u64,
+}
+fields!(struct RequestRecord { shard, key, value, expires_at });
+
+/// Consecutive idempotency records.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct RequestPage {
+    pub records: Vec<RequestRecord>,
+    /// The shard and the key at which the next page begins, if there is one.
+    pub next: Option<(u16, Bytes)>,
+}
+fields!(struct RequestPage { records, next });
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum HistoryReply {
@@ -60,6 +111,8 @@ pub enum HistoryReply {
     Versions { changes: Vec<Change> },
     Read { result: QueryResult },
     Stored { page: StoredPage },
+    Activity { extent: Extent, has_locks: bool },
+    Requests { page: RequestPage },
 }
 fields!(enum HistoryReply {
     1 => Extent { extent },
@@ -68,6 +121,8 @@ fields!(enum HistoryReply {
     4 => Versions { changes },
     5 => Read { result },
     6 => Stored { page },
+    7 => Activity { extent, has_locks },
+    8 => Requests { page },
 });
 
 /// The stamps between which the history of some shards lies.

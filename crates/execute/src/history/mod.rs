@@ -4,4 +4,5 @@
 pub(crate) mod answer;
 pub(crate) mod messages;
 pub(crate) mod moment;
+mod request_records;
 pub mod standalone;

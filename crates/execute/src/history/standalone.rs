@@ -3,6 +3,7 @@
 
 use super::answer::ClosedShards;
 use super::messages::{Extent, HistoryReply, HistoryRequest, HistoryWork};
+use super::request_records;
 use crate::evaluate::disk::prefetch::make_trees;
 use crate::local_store::LocalStore;
 use crate::namespaces::Namespace;
@@ -25,30 +26,34 @@ pub async fn answer(
     namespace: &Namespace,
     request: HistoryRequest,
 ) -> Result<Option<HistoryReply>> {
-    let (id, own) = (namespace.id(), Arc::clone(local));
+    let id = namespace.id();
+    let own = Arc::clone(local);
+    let has_revision = |holder: u16, revision: u64| {
+        local.namespaces.get(holder).is_some_and(|known| known.settings().link().revision == revision)
+    };
+
     match request.work {
-        HistoryWork::Extent { max_age_ms } => {
-            let is_old = |(extent, _): (Extent, _)| extent.clock.is_older_than(max_age_ms, local.time.now());
-            if extent(local, namespace).is_some_and(is_old) && local.store.admission().is_ok() {
-                let own = Arc::clone(local);
-                blocking(move || advance(&own, id)).await?;
-            }
-            let Some((extent, sequence)) = extent(local, namespace) else {
-                return blocking(move || start(&own, id)).await.map(|()| None);
-            };
-            // Whatever the durability class, a cursor must not name commits that a crash can take back.
-            Commit::new(&local.store, sequence, Durability::Synced).durable().await?;
-            Ok(Some(HistoryReply::Extent { extent }))
-        }
         // Writers check the role under their latches, all of which the extent takes.
-        HistoryWork::Fence { revision } if namespace.settings().link().revision != revision => Ok(None),
-        HistoryWork::Fence { .. } => {
-            Box::pin(answer(
-                local,
-                namespace,
-                HistoryRequest { work: HistoryWork::Extent { max_age_ms: u64::MAX }, ..request },
-            ))
-            .await
+        HistoryWork::Fence { revision } if !has_revision(id.id(), revision) => Ok(None),
+        HistoryWork::FenceByCluster { holder, revision } if !has_revision(holder, revision) => Ok(None),
+        HistoryWork::Fence { .. } | HistoryWork::FenceByCluster { .. } => {
+            let extent = durable_extent(local, namespace, request.stamp, u64::MAX).await?;
+            Ok(extent.map(|extent| HistoryReply::Extent { extent }))
+        }
+        HistoryWork::Extent { max_age_ms } => {
+            let extent = durable_extent(local, namespace, request.stamp, max_age_ms).await?;
+            Ok(extent.map(|extent| HistoryReply::Extent { extent }))
+        }
+        HistoryWork::Activity => {
+            let extent = durable_extent(local, namespace, request.stamp, u64::MAX).await?;
+            Ok(extent.map(|extent| HistoryReply::Activity { extent, has_locks: false }))
+        }
+        HistoryWork::StoreRequests { records } => {
+            let store = move || {
+                make_trees(&own, id)?;
+                request_records::store(&own, request.shards.first, &records)
+            };
+            Ok(blocking(store).await?.then_some(HistoryReply::Done))
         }
         HistoryWork::Await => {
             let changed = namespace.changed.notified();
@@ -75,6 +80,34 @@ pub async fn answer(
             shards.answer(own, request).await.map(Some)
         }
     }
+}
+
+/// Returns the extent after the history has advanced to `least`, and to at most `max_age_ms` before the present. Starts
+/// the history and returns `None` if there is none yet.
+async fn durable_extent(
+    local: &Arc<LocalStore>,
+    namespace: &Namespace,
+    least: Stamp,
+    max_age_ms: u64,
+) -> Result<Option<Extent>> {
+    let id = namespace.id();
+    let mut found = extent(local, namespace);
+    if let Some((Extent { clock, .. }, _)) = found
+        && (clock < least
+            || clock.is_older_than(max_age_ms, local.time.now()) && local.store.admission().is_ok())
+    {
+        let own = Arc::clone(local);
+        blocking(move || advance(&own, id, least)).await?;
+        found = extent(local, namespace);
+    }
+
+    let Some((extent, sequence)) = found else {
+        let own = Arc::clone(local);
+        return blocking(move || start(&own, id)).await.map(|()| None);
+    };
+    // Whatever the durability class, a cursor must not name commits that a crash can take back.
+    Commit::new(&local.store, sequence, Durability::Synced).durable().await?;
+    Ok(Some(extent))
 }
 
 fn latch_all(local: &LocalStore, namespace: NamespaceId) -> Latches<'_> {
@@ -104,15 +137,18 @@ fn adjust(local: &LocalStore, id: NamespaceId) -> Result<()> {
         .map_or(Ok(()), |namespace| adjust_windows(local, namespace, TrustedTime::ZERO))
 }
 
-/// Advances the stamps of an idle namespace to the present.
-fn advance(local: &LocalStore, id: NamespaceId) -> Result<()> {
-    let trim_nothing = |_: &[_]| Some(WindowChange::Trim(Stamp::default()));
-    local.namespaces.get(id.id()).map_or(Ok(()), |namespace| change_windows(local, namespace, trim_nothing))
+/// Advances the stamps of an idle namespace to `least`, or without one to the present.
+fn advance(local: &LocalStore, id: NamespaceId, least: Stamp) -> Result<()> {
+    let Some(namespace) = local.namespaces.get(id.id()) else { return Ok(()) };
+
+    // A clock beyond `least` would make the next cut through all namespaces close this one again, without end.
+    let now_ms = if least == Stamp::default() { local.time.now() } else { 0 };
+    change_windows(local, namespace, least, now_ms, |_| Some(WindowChange::Trim(Stamp::default())))
 }
 
 /// Durably starts, trims or stops the history of a namespace, as its setting requires. Blocks.
 pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, passed: TrustedTime) -> Result<()> {
-    change_windows(local, namespace, |windows| {
+    change_windows(local, namespace, Stamp::default(), local.time.now(), |windows| {
         WindowChange::due(
             windows,
             namespace.settings().history_ms,
@@ -125,6 +161,8 @@ pub fn adjust_windows(local: &LocalStore, namespace: &Namespace, passed: Trusted
 fn change_windows(
     local: &LocalStore,
     namespace: &Namespace,
+    least: Stamp,
+    now_ms: u64,
     choose: impl Fn(&[Option<Window>]) -> Option<WindowChange>,
 ) -> Result<()> {
     let Some(guard) = local.standalone().filter(|guard| guard.covers(namespace) && namespace.has_trees())
@@ -136,7 +174,7 @@ fn change_windows(
     let Some(change) = choose(&windows) else {
         return Ok(());
     };
-    let clock = change.advance(&windows, namespace.last_stamp(), local.time.now());
+    let clock = change.advance(&windows, namespace.last_stamp().max(least), now_ms);
     let mut batch = Batch::new();
     for ((shard, writer), window) in latches.iter_mut().zip(&mut windows) {
         let (Some(tree), op) = (local.tree(shard), writer.write()) else { continue };

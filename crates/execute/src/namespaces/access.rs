@@ -1,25 +1,38 @@
 //! What clients may do with a namespace in its current role, readable without a lock.
 
 use kvorum_catalog::link::{Access, Link};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
-const ALL: [Access; 5] =
-    [Access::Full, Access::Pausing, Access::Switching, Access::ReadOnly, Access::Loading];
-const COUNT: u64 = ALL.len() as u64;
+/// The state holds the id of the link's namespace, the link's revision and the access, from the highest bits down.
+const ACCESS_BITS: u32 = 3;
+const ID_SHIFT: u32 = 48;
 
-/// The access of the link with the highest revision that this node has seen, in the map or in its store.
+/// The access of the newest link that this node has seen, in the map or in its store.
 #[derive(Default)]
-pub(super) struct AccessState(AtomicU64);
+pub(super) struct AccessState {
+    newest: AtomicU64,
+    /// Whether new writes wait, whatever the role.
+    pub(super) is_delayed: AtomicBool,
+}
 
 impl AccessState {
     #[inline]
     pub(super) fn get(&self) -> Access {
-        ALL[(self.0.load(SeqCst) % COUNT) as usize]
+        match self.newest.load(SeqCst) & ((1 << ACCESS_BITS) - 1) {
+            0 => Access::Full,
+            1 => Access::Pausing,
+            2 => Access::Switching,
+            3 => Access::ReadOnly,
+            _ => Access::Loading,
+        }
     }
 
-    /// Returns whether the link is new.
-    pub(super) fn advance(&self, link: &Link) -> bool {
-        self.0.fetch_max(link.revision * COUNT + link.role.access() as u64, SeqCst) / COUNT < link.revision
+    /// Adopts the link of the namespace `id`, and returns whether it is new. The id matters for the link of the cluster,
+    /// whose revisions begin anew if its namespace is recreated.
+    pub(super) fn advance(&self, id: u16, link: &Link) -> bool {
+        let order = u64::from(id) << ID_SHIFT | link.revision << ACCESS_BITS;
+        let before = self.newest.fetch_max(order | link.role.access() as u64, SeqCst);
+        before < order
     }
 }

@@ -24,6 +24,7 @@ pub use table::{Namespace, Table, replaces_namesake};
 pub use usage::LocalShare;
 
 use crate::local_store::LocalStore;
+use kvorum_catalog::link::Link;
 use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::{Error, NamespaceId, Result};
@@ -60,15 +61,20 @@ impl LocalStore {
     }
 
     /// Replaces a numbered database with an empty one. If `settings` are given, this fails for a database that
-    /// has been used.
-    pub fn create_database(&self, name: &str, settings: Option<NamespaceSettings>) -> Result<NamespaceInfo> {
+    /// has been used. Otherwise it keeps its settings, and gets `link`.
+    pub fn create_database(
+        &self,
+        name: &str,
+        settings: Option<NamespaceSettings>,
+        link: Option<Box<Link>>,
+    ) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         let before = self.find_namespace(name)?;
         // Trees are created under the same lock, so this check cannot race with the first write.
         if settings.is_some() && before.has_trees() {
             return Err(Error::NotNow(used_database(name)));
         }
-        let settings = &settings.unwrap_or_else(|| NamespaceSettings { link: None, ..before.settings() });
+        let settings = &settings.unwrap_or_else(|| NamespaceSettings { link, ..before.settings() });
         self.namespaces.check_capacity(settings.shards)?;
         self.check_version(settings)?;
         let id = self.system.next_namespace()?;

@@ -2,7 +2,7 @@
 
 use super::table::{Namespace, Table};
 use kvorum_catalog::boot_time;
-use kvorum_catalog::link::{Access, Link, Role};
+use kvorum_catalog::link::{Access, CLUSTER_LINK_NAME, Link, Role};
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_model::{Cause, CommandSpec, ErrorReply, Flags};
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,18 +11,34 @@ use std::sync::atomic::Ordering::Relaxed;
 const DELAY_MICROS_MAX: u64 = 5_000_000;
 
 impl Namespace {
+    /// Returns what both the namespace's own role and that of the cluster allow.
     #[inline]
     pub fn access(&self) -> Access {
-        self.access.get()
+        self.access.get().max(self.cluster_access.get())
+    }
+
+    /// Returns whether writes wait because this node has not confirmed the role since it started.
+    pub fn is_role_unconfirmed(&self) -> bool {
+        self.access.is_delayed.load(Relaxed) || self.cluster_access.is_delayed.load(Relaxed)
     }
 
     pub fn delays_writes(&self) -> bool {
-        self.is_delayed.load(Relaxed) || self.access().delays_writes()
+        self.is_role_unconfirmed() || self.access().delays_writes()
+    }
+
+    /// Returns whether the cluster is not the primary, so that only its source's changes are stored.
+    pub(super) fn is_in_standby_cluster(&self) -> bool {
+        !self.cluster_access.get().allows_writes()
     }
 
     #[cold]
     fn refusal(&self) -> ErrorReply {
-        let why = match self.settings().link().role {
+        let settings = self.settings();
+        let why = match settings.link().role {
+            _ if settings.link().covers_cluster => "holds only the link of this cluster",
+            _ if self.cluster_access.get() > Access::Switching => {
+                "belongs to a cluster that is not the primary"
+            }
             Role::Standby { .. } | Role::Copying { has_state: true, .. } => "is a standby",
             Role::Superseded { .. } => "has been superseded by its standby",
             Role::HandingOver { .. }
@@ -43,21 +59,49 @@ impl Namespace {
 }
 
 impl Table {
+    /// Returns the namespace that holds the link of the cluster, if there is one.
+    pub fn cluster_link(&self) -> Option<&Namespace> {
+        self.named(CLUSTER_LINK_NAME.as_bytes()).filter(|known| known.settings().link().covers_cluster)
+    }
+
     /// Gives namespace `id` the access of `link`, unless this node has seen a later link.
     pub fn set_access(&self, id: u16, link: &Link) {
-        if self.get(id).is_some_and(|known| known.access.advance(link)) && link.role.access().delays_writes()
-        {
+        let known = self.get(id);
+        let is_new = if link.covers_cluster {
+            // A write of a client could replace the position.
+            let read_only = Link { role: Role::Standby { source: String::new() }, ..link.clone() };
+            known.inspect(|known| _ = known.access.advance(id, &read_only));
+            self.cluster_access.advance(id, link)
+        } else {
+            known.is_some_and(|known| known.access.advance(0, link))
+        };
+
+        if is_new && link.role.access().delays_writes() {
             self.delays_until.store(boot_time::now().0 + DELAY_MICROS_MAX, Relaxed);
         }
     }
 
-    /// Begins or ends a delay of the writes to a namespace.
+    /// Begins or ends a delay of the writes that the link of a namespace governs.
     pub fn set_delayed(&self, id: NamespaceId, is_delayed: bool) {
-        match self.get(id.id()).map(|known| (known.is_delayed.swap(is_delayed, Relaxed), is_delayed)) {
-            Some((false, true)) => _ = self.delayed.fetch_add(1, Relaxed),
-            Some((true, false)) => _ = self.delayed.fetch_sub(1, Relaxed),
+        let Some(known) = self.get(id.id()) else { return };
+        let state = if known.settings().link().covers_cluster { &self.cluster_access } else { &known.access };
+        match (state.is_delayed.swap(is_delayed, Relaxed), is_delayed) {
+            (false, true) => _ = self.delayed.fetch_add(1, Relaxed),
+            (true, false) => _ = self.delayed.fetch_sub(1, Relaxed),
             _ => {}
         }
+    }
+
+    /// Returns the time after which the expired data of a namespace must be kept, in Unix milliseconds. A standby keeps
+    /// whatever its source may have renewed in a change that has not arrived yet.
+    pub fn discard_time(&self, id: u16, now_ms: u64) -> u64 {
+        let expiry_ms = self.expiry_time(id, now_ms);
+        let Some(known) = self.get(id).filter(|known| !known.access().allows_writes()) else {
+            return expiry_ms;
+        };
+
+        let cluster = self.cluster_link().filter(|_| known.is_in_standby_cluster());
+        expiry_ms.min(cluster.unwrap_or(known).source_time_ms.load(Relaxed))
     }
 
     /// Returns whether some namespace is delayed, or has recently taken a step of a switch.

@@ -129,7 +129,10 @@ impl Namespace {
     /// Fails unless a write may be executed although the balance `left` is used up.
     fn check_overdraft(&self, left: i64) -> Result<()> {
         let settings = self.settings();
-        let Some(bytes_max) = settings.bytes_max else { return Ok(()) };
+        // The source has enforced the same limit, and a refusal here would stop the replication of all namespaces.
+        let Some(bytes_max) = settings.bytes_max.filter(|_| !self.is_in_standby_cluster()) else {
+            return Ok(());
+        };
         let obstacle = match self.eviction.is_on() {
             false if self.has_space_after_measuring(bytes_max) => return Ok(()),
             false => "",

@@ -47,8 +47,10 @@ pub struct Table {
     pub changes: tokio::sync::watch::Sender<()>,
     /// The time of the monotonic clock until which writes wait for a switch, in microseconds, or 0.
     pub(super) delays_until: AtomicU64,
-    /// The number of namespaces with `is_delayed`.
+    /// The number of links whose writes are delayed.
     pub(super) delayed: AtomicU64,
+    /// What the role of the cluster allows.
+    pub(super) cluster_access: Arc<AccessState>,
     pub last_uses: LastUses,
     /// The number of keys that this node has evicted, including those of dropped namespaces.
     pub evicted: AtomicU64,
@@ -65,8 +67,11 @@ pub struct Namespace {
     /// Shared with each lease on the trees.
     pub(super) leases: Arc<()>,
     pub(super) access: AccessState,
-    /// Whether new writes wait, whatever the role.
-    pub(super) is_delayed: AtomicBool,
+    pub(super) cluster_access: Arc<AccessState>,
+    /// At a standby, the source's time of the state that it has, in Unix milliseconds. It is 0 until it is known.
+    pub source_time_ms: AtomicU64,
+    /// At a source, the time of the oldest state that one of its standbys has. It is 0 until it is known.
+    pub standby_time_ms: AtomicU64,
     pub history_meter: Mutex<HistoryMeter>,
     /// The size of the history in bytes and the time at which it begins, readable while the meter runs.
     pub history_extent: Mutex<Option<(u64, u64)>>,
@@ -95,14 +100,22 @@ pub struct Namespace {
 const NODE_DEFAULT: u8 = u8::MAX;
 
 impl Namespace {
-    fn new(handle: NamespaceId, name: &str, settings: &NamespaceSettings, epoch: u64) -> Namespace {
+    fn new(
+        table: &Table,
+        handle: NamespaceId,
+        name: &str,
+        settings: &NamespaceSettings,
+        epoch: u64,
+    ) -> Namespace {
         Namespace {
             first_handle: handle,
             numbered_handle: OnceLock::new(),
             successor: OnceLock::new(),
             leases: Arc::default(),
             access: AccessState::default(),
-            is_delayed: AtomicBool::new(false),
+            cluster_access: Arc::clone(&table.cluster_access),
+            source_time_ms: AtomicU64::new(0),
+            standby_time_ms: AtomicU64::new(0),
             history_meter: Mutex::default(),
             history_extent: Mutex::default(),
             shards: (0..settings.shards).map(|_| Shard::new(epoch)).collect(),
@@ -212,6 +225,11 @@ impl Namespace {
         Stamp(self.last_stamp.update(AcqRel, Acquire, |last| Stamp(last).next_at(now_ms).0)).next_at(now_ms)
     }
 
+    /// Makes further stamps exceed `stamp`, which a commit has taken from another namespace.
+    pub(crate) fn raise_last_stamp(&self, stamp: Stamp) {
+        self.last_stamp.fetch_max(stamp.0, AcqRel);
+    }
+
     /// Reads the windows of the history for standalone mode. Blocks.
     fn recover_history(&self, store: &Store) {
         let snapshot = store.snapshot();
@@ -264,6 +282,7 @@ impl Table {
             changes: tokio::sync::watch::Sender::new(()),
             delays_until: AtomicU64::new(0),
             delayed: AtomicU64::new(0),
+            cluster_access: Arc::default(),
             last_uses: LastUses::default(),
             evicted: AtomicU64::new(0),
         };
@@ -364,7 +383,7 @@ impl Table {
             return wrong("its name is already in use");
         }
         let handle = NamespaceId::named(id, name, settings.mode, settings.shards);
-        let namespace = index.get_or_init(|| Namespace::new(handle, name, settings, epoch));
+        let namespace = index.get_or_init(|| Namespace::new(self, handle, name, settings, epoch));
         if namespace.is_dropped()
             || namespace.id().mode() != settings.mode
             || namespace.id().shards() != settings.shards

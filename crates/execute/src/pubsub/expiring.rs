@@ -34,7 +34,9 @@ impl LocalStore {
         let is_tracked = |id: &NamespaceId| {
             let reports_expiry =
                 |events: EventClasses| events.reports_expired_keys() || events.reports_expired_fields();
+            // A standby cannot delete keys, so their events are due when it is promoted.
             !self.namespaces.holds_expiry(id.id())
+                && self.namespaces.get(id.id()).is_some_and(|known| known.access().allows_writes())
                 && pubsub
                     .events_of(*id)
                     .is_some_and(|(_, events)| pubsub.is_cached() || reports_expiry(events))

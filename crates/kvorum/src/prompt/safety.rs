@@ -24,6 +24,9 @@ pub(super) fn question(
         "NAMESPACE" if is(words, 1, "DROP") && words.len() == 3 => {
             return Some((word(words, 2), format!("deletes {} and all its data", word(words, 2))));
         }
+        "STANDBY" if is(words, 1, "CLUSTER") && (is(words, 2, "REJOIN") || is(words, 4, "REPLACE")) => {
+            return Some((name, "discards the data of all namespaces that their source lacks".to_owned()));
+        }
         "STANDBY" if is(words, 1, "REJOIN") || is(words, 1, "FOLLOW") && is(words, 3, "REPLACE") => {
             return Some((
                 namespace.to_owned(),

@@ -38,7 +38,7 @@ pub(crate) fn commands(flags_of: fn(&[&str]) -> Vec<Arg>) -> Vec<Command> {
     let with_node =
         |command: Command| command.next_help_heading("Kvorum node").args(&node).args_override_self(true);
     let standby = Command::new("standby")
-        .about("Keep a copy of a namespace in another cluster, and switch to it")
+        .about("Keep a copy of this cluster or of a namespace in another cluster, and switch to it")
         .subcommand_required(true)
         .subcommands(super::standby::commands().map(with_node));
     [import(), export(), migrate(), rewind()].into_iter().map(with_node).chain([standby]).collect()

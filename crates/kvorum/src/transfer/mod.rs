@@ -36,7 +36,7 @@ pub(crate) fn run(name: &str, matches: &ArgMatches, settings: &Settings) -> Resu
         "import" => import(matches, settings),
         "export" => export(matches, settings),
         "rewind" => rewind::rewind(matches, &endpoint(settings)?),
-        "standby" => standby::run(matches, &endpoint(settings)?).map(|()| 0),
+        "standby" => standby::run(matches, &endpoint(settings)?),
         _ => migrate(matches, settings),
     };
     missed

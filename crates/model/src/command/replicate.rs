@@ -65,3 +65,12 @@ fn check_position<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<R
 fn read_position<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     Ok(Reply::Bulk(context.string(args.at(1))?.map(|record| record.value).unwrap_or_default()))
 }
+
+impl CommandSpec {
+    /// Returns whether the command treats no key as expired. A standby stores what its source has stored, however late
+    /// it arrives, because the source's next change may renew it.
+    #[inline]
+    pub fn ignores_expiry(&self) -> bool {
+        self.flags.has(Flags::REPLICATES)
+    }
+}

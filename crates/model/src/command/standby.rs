@@ -1,6 +1,6 @@
-//! `STANDBY`, which makes one namespace follow another and exchanges their roles. The server executes it.
+//! `STANDBY`, which makes a namespace or a cluster follow another, and exchanges their roles. The server executes it.
 
-use super::{SINCE_0_4, help};
+use super::{SINCE_0_4, SINCE_0_5, help};
 use crate::args::Args;
 use crate::error::ErrorReply;
 use crate::reply::Reply;
@@ -24,7 +24,7 @@ const fn change(name: &'static str, arity: i32) -> CommandSpec {
 pub(crate) const SPECS: &[CommandSpec] = &[CommandSpec::new("standby", -2, Group::Server, Run::Container)
     .subcommands(SUBCOMMANDS)
     .costs("Depends on subcommand.")
-    .docs(SINCE_0_4, "A container for commands about standbys of the selected namespace.")];
+    .docs(SINCE_0_4, "A container for commands about standbys of the cluster or of the selected namespace.")];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
     change("standby|add", 3)
@@ -40,12 +40,31 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         SINCE_0_4,
         "Exchanges the roles of the selected namespace and its standby, without losing a write.",
     ),
-    change("standby|promote", 2)
+    change("standby|promote", -2)
+        .arguments(&[Argument::word("force", "FORCE").optional()])
         .docs(SINCE_0_4, "Makes the selected namespace accept writes, without waiting for its source."),
     change("standby|rejoin", 2).docs(
         SINCE_0_4,
         "Undoes the unreplicated changes of a former primary, and makes it follow its successor.",
     ),
+    change("standby|check", -2)
+        .arguments(&[STANDBY.optional()])
+        .docs(SINCE_0_5, "Lists what would be missing or different after a switch or a promotion."),
+    change("standby|cluster", -3)
+        .arguments(&[Argument::string("subcommand"), Argument::string("argument").optional().multiple()])
+        .docs(
+            SINCE_0_5,
+            "Executes ADD, REMOVE, FOLLOW, SWITCH, PROMOTE, REJOIN, CHECK, VERIFY or STATUS for the whole cluster.",
+        ),
+    change("standby|verify", -2)
+        .arguments(&[Argument::string("cursor").optional()])
+        .docs(SINCE_0_5, "Compares a part of a standby with its source, at one position."),
+    spec("standby|wait", 3)
+        .flags(WAITS.with(Flags::READONLY).with(Flags::SKIP_SLOWLOG))
+        .arguments(&[Argument::integer("timeout")])
+        .docs(SINCE_0_5, "Waits until the standby in another cluster has all acknowledged writes."),
+    change("standby|users", 2)
+        .docs(SINCE_0_5, "An internal command with which a standby reads the users of its source."),
     spec("standby|status", 2)
         .flags(WAITS.with(Flags::READONLY))
         .docs(SINCE_0_4, "Returns the role and the lag of the selected namespace."),

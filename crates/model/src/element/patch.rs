@@ -14,8 +14,9 @@ use super::{ElementKey, Expanded, INCARNATION_BYTES, Incarnation, Space, put_var
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::{ErrorReply, Stop};
-use crate::view::{Record, TAG_STRING, expired_since};
+use crate::view::{Record, TAG_STRING};
 use bytes::Bytes;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -88,6 +89,34 @@ impl<'p> Patch<'p> {
         Patch { expires_at: Some(expires_at), ..self }
     }
 
+    /// Returns a digest of a patch that was read from a key's stored form, which is the same in every cluster. With `end`,
+    /// it covers only the elements before that name. The digests of the parts of a collection add up to that of the whole.
+    pub fn digest(self, end: Option<&[u8]>) -> Option<u64> {
+        let mut digest = if self.kind == PatchKind::Replace { self.digest_of_head() } else { 0 };
+
+        let mut entries = self.entries;
+        while !entries.is_empty() {
+            entries = entries.strip_prefix(&[PUT])?;
+            let name = take_counted(&mut entries)?;
+            let value = take_counted(&mut entries)?;
+            if end.is_some_and(|end| name >= end) {
+                break;
+            }
+            digest = digest.wrapping_add(xxh3_64_with_seed(value, xxh3_64(name)));
+        }
+        Some(digest)
+    }
+
+    fn digest_of_head(self) -> u64 {
+        // Each cluster chooses its own incarnations.
+        let value = match incarnation_of_value(self.tag, self.value) {
+            Some(_) => self.value.get(1 + INCARNATION_BYTES..).unwrap_or_default(),
+            None => self.value,
+        };
+        let seed = xxh3_64_with_seed(&[self.tag], self.expires_at.unwrap_or(0));
+        xxh3_64_with_seed(value, seed)
+    }
+
     /// Returns the encoded patch.
     pub fn to_bytes(self) -> Bytes {
         self.builder().finish()
@@ -142,7 +171,7 @@ impl<'r> Context<'_, 'r> {
         if !is_blind {
             self.replace(key)?;
         }
-        if kind == PatchKind::Delete || expired_since(expires_at, self.expiry_ms()).is_some() {
+        if kind == PatchKind::Delete {
             self.delete(key);
             return Ok(());
         }

@@ -2,8 +2,6 @@
 
 use crate::node::Inner;
 use kvorum_catalog::clock::TrustedTime;
-use kvorum_catalog::link::Role;
-use kvorum_catalog::settings::NamespaceSettings;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Result, ShardId, is_mutated};
 use kvorum_execute::Namespace;
@@ -11,21 +9,7 @@ use kvorum_history::may_have_history;
 use kvorum_history::{Retention, WindowChange};
 use kvorum_replica::{Draft, ShardReplica};
 
-/// The longest time after a start for which a namespace with standbys keeps its whole history.
-const RETURN_MS_MAX: u64 = 300_000;
-
 impl Inner {
-    /// Returns whether a history must not be shortened, because it may list changes that a promoted standby lacks.
-    pub(super) fn holds_history(&self, settings: &NamespaceSettings) -> bool {
-        let uptime_ms = self.clock.monotonic().saturating_sub(self.opened_at).as_millis();
-        let has_just_returned = uptime_ms < u128::from(settings.history_ms.min(RETURN_MS_MAX));
-        match settings.link().role {
-            Role::Primary => has_just_returned && !settings.link().standbys.is_empty(),
-            Role::HandingOver { .. } | Role::Superseded { .. } | Role::Rewinding { .. } => true,
-            _ => false,
-        }
-    }
-
     /// Updates the size of a namespace's history from the shards on this node. Blocks.
     pub(super) fn measure_history(&self, namespace: &Namespace) -> Result<()> {
         let trees: Vec<_> =

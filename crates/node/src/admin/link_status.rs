@@ -7,13 +7,16 @@ use serde::Serialize;
 pub struct LinkStatus {
     /// The name of the namespace.
     pub namespace: String,
+    /// Whether the link is that of the whole cluster.
+    pub covers_cluster: bool,
     /// The name of its role.
     pub role: &'static str,
     /// The namespace that it follows, or is going to follow.
     pub source: Option<String>,
     /// Its standbys.
     pub standbys: Vec<String>,
-    /// An upper bound on the time since the source was in the state that a standby has.
+    /// An upper bound on the time since the source was in the state that a standby has. A primary reports the
+    /// highest lag of its standbys.
     pub lag_seconds: Option<f64>,
     /// The time after which the source's writes are missing here. For a superseded primary, the time after which its
     /// own are missing at its successor.
@@ -22,4 +25,6 @@ pub struct LinkStatus {
     pub unreplicated_after: Option<String>,
     /// What keeps the namespace from doing its part.
     pub error: Option<String>,
+    /// What the link of a cluster does not replicate.
+    pub notes: Vec<String>,
 }

@@ -1,5 +1,6 @@
 //! Periodic background work of a running node.
 
+use super::history_holds::HistoryHolds;
 use crate::node::{Inner, Node};
 use crate::repair::{self, Scrubber};
 use bytes::Bytes;
@@ -119,8 +120,9 @@ impl Inner {
         let synced = self.store.synced();
         // A snapshot does not keep expired data, and a long unit reads at the time of its start.
         let passed = self.time.trusted().at_most(self.long_commands.holds.earliest_time_ms());
+        let holds = HistoryHolds::new(self);
         for namespace in self.due_namespaces() {
-            self.upkeep_of(namespace, synced, passed)?;
+            self.upkeep_of(namespace, synced, passed, holds.trim_time(namespace, passed))?;
         }
         self.measure_namespaces()?;
         self.persist_clock_history()?;
@@ -168,12 +170,17 @@ impl Inner {
         }
     }
 
-    /// Raises the GC watermarks of a namespace.
-    fn upkeep_of(&self, namespace: &Namespace, synced: Sequence, passed: TrustedTime) -> Result<()> {
+    /// Raises the GC watermarks of a namespace. `trims_by` is the time by which its history is shortened.
+    fn upkeep_of(
+        &self,
+        namespace: &Namespace,
+        synced: Sequence,
+        passed: TrustedTime,
+        trims_by: TrustedTime,
+    ) -> Result<()> {
         let (settings, version) = (namespace.settings(), self.cluster_version());
         let history_ms = settings.unrecorded_history_ms(version);
-        let trims_by = if self.holds_history(&settings) { TrustedTime::ZERO } else { passed };
-        let passed = passed.at_most(self.namespaces.expiry_time(namespace.id().id(), u64::MAX));
+        let passed = passed.at_most(self.namespaces.discard_time(namespace.id().id(), u64::MAX));
         let strong = settings.mode == Mode::Strong;
         if strong && Feature::History.is_in(version) {
             self.measure_history(namespace)

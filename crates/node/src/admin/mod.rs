@@ -3,6 +3,7 @@
 pub(crate) mod answering;
 pub(crate) mod census;
 mod history;
+mod history_holds;
 pub(crate) mod hot_keys_of_nodes;
 pub(crate) mod link_status;
 pub(crate) mod maintenance;

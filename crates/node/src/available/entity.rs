@@ -144,6 +144,10 @@ impl Entity {
     async fn write(&self, id: &[u8], value: Option<&[u8]>, quorum: Quorum) -> Result<u64> {
         kvorum_catalog::reach!("path/entity");
         let (inner, service) = (&*self.node.inner, self.service());
+        if !self.node.is_writable(NamespaceId::ENTITY) {
+            return Err(Error::Standby("This cluster is not the primary.".to_owned()));
+        }
+
         let of_cluster = match service {
             Some(service) => Some((service, copies(&self.node, service, NamespaceId::ENTITY.id(), quorum)?)),
             None => {

@@ -1,6 +1,7 @@
 //! Changes namespaces in a cluster: the control plane decides, and every node applies the resulting map.
 
 use super::namespaces::Namespaces;
+use kvorum_catalog::link::Link;
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::version::Feature;
@@ -71,6 +72,7 @@ impl Namespaces {
         control: &Control,
         name: &str,
         settings: Option<NamespaceSettings>,
+        link: Option<Box<Link>>,
     ) -> Result<NamespaceInfo> {
         let also_used = settings.is_none();
         let is_used = |map: &Map| {
@@ -82,7 +84,7 @@ impl Namespaces {
         }
         let change = |_, old: &NamespaceSettings| {
             let settings =
-                settings.clone().unwrap_or_else(|| NamespaceSettings { link: None, ..old.clone() });
+                settings.clone().unwrap_or_else(|| NamespaceSettings { link: link.clone(), ..old.clone() });
             Ok(Change::NewDatabase { name: name.to_owned(), settings, also_used })
         };
         let (_, before, Applied::Namespace(id)) = self.agree_by_name(control, name, change).await? else {

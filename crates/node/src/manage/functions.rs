@@ -100,6 +100,26 @@ impl Node {
         sent_to: SentTo,
     ) -> Boxed<'_, Result<(), ErrorReply>> {
         Box::pin(async move {
+            let namespaces = self.namespaces();
+            namespaces.check_accepts_changes()?;
+            self.store_libraries(change, sent_to).await?;
+            Ok(namespaces.confirm_copied_change().await?)
+        })
+    }
+
+    /// Replaces all libraries with those of a source cluster, which has already run them.
+    pub fn copy_libraries(
+        &self,
+        libraries: BTreeMap<String, LibraryRow>,
+    ) -> Boxed<'_, Result<(), ErrorReply>> {
+        self.store_libraries(
+            FunctionsChange::Restore { libraries, policy: RestorePolicy::Flush },
+            SentTo::OneNode,
+        )
+    }
+
+    fn store_libraries(&self, change: FunctionsChange, sent_to: SentTo) -> Boxed<'_, Result<(), ErrorReply>> {
+        Box::pin(async move {
             if let Some(cluster) = self.inner.cluster.get() {
                 return self.agree_on_libraries(&cluster.control, change, sent_to).await;
             }

@@ -9,7 +9,8 @@ use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Error, Result};
 use kvorum_control::Change;
-use kvorum_execute::NamespaceInfo;
+use kvorum_execute::{Namespace, NamespaceInfo};
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::watch;
 
 fn changed_meanwhile(info: &NamespaceInfo) -> Error {
@@ -44,9 +45,33 @@ impl Node {
         self.may_delay_writes() && known().is_some_and(|known| known.delays_writes())
     }
 
+    /// Like [`Node::delays_writes`], for a command that can write to other namespaces than the selected one.
+    pub fn delays_any_writes(&self) -> bool {
+        self.may_delay_writes() && self.inner.namespaces.all().any(Namespace::delays_writes)
+    }
+
     /// Returns whether the role of a namespace allows writes.
     pub fn is_writable(&self, namespace: NamespaceId) -> bool {
-        self.inner.namespaces.check_writable(namespace).is_ok()
+        self.inner.namespaces.get(namespace.id()).is_none_or(|known| known.access().allows_writes())
+    }
+
+    /// Returns whether this node has yet to ask a standby whether it was promoted while the node was down.
+    pub fn is_role_unconfirmed(&self, namespace: NamespaceId) -> bool {
+        self.inner.namespaces.get(namespace.id()).is_some_and(Namespace::is_role_unconfirmed)
+    }
+
+    /// Reports the source's time of the state that a standby has. Only data that has expired by then may be discarded.
+    pub fn set_source_time(&self, namespace: NamespaceId, time_ms: u64) {
+        if let Some(known) = self.inner.namespaces.get(namespace.id()) {
+            known.source_time_ms.store(time_ms, Relaxed);
+        }
+    }
+
+    /// Reports the time of the oldest state that a standby of a namespace has. The history is kept from then on.
+    pub fn set_standby_time(&self, namespace: NamespaceId, time_ms: u64) {
+        if let Some(known) = self.inner.namespaces.get(namespace.id()) {
+            known.standby_time_ms.store(time_ms, Relaxed);
+        }
     }
 
     /// Returns whether this node runs the tasks of which a cluster needs one: it is alone, or leads the control plane.

@@ -1,6 +1,7 @@
 //! Changes namespaces and functions: in the store of a node without a cluster, and otherwise through the control plane.
 
 mod agreed_namespaces;
+mod cluster_link;
 mod epochs;
 mod functions;
 pub(crate) mod links;

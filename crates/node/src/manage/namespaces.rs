@@ -13,6 +13,8 @@ use std::ops::Range;
 #[derive(Clone)]
 pub struct Namespaces {
     pub(super) node: Node,
+    /// Whether the changes repeat those of a source, so that a standby cluster accepts them.
+    pub(super) is_follower: bool,
 }
 
 impl Node {
@@ -24,7 +26,7 @@ impl Node {
 
     /// Returns a handle to list, create, change and drop namespaces.
     pub fn namespaces(&self) -> Namespaces {
-        Namespaces { node: self.clone() }
+        Namespaces { node: self.clone(), is_follower: false }
     }
 
     /// Returns the effective consistency settings in a namespace for a connection that has requested `asked`.
@@ -89,8 +91,11 @@ impl Namespaces {
         settings: NamespaceSettings,
     ) -> Boxed<'f, Result<NamespaceInfo>> {
         Box::pin(async move {
-            self.refresh_for_change().await?;
-            self.follow_history(self.store_new(name, settings).await?, false).await
+            self.begin_copied_change().await?;
+            let info = self.store_new(name, self.with_link_to_cluster(settings)).await?;
+            let info = self.follow_history(info, false).await?;
+            self.await_first_role(info.id).await;
+            self.confirm_copied_change().await.map(|()| info)
         })
     }
 
@@ -130,7 +135,19 @@ impl Namespaces {
         name: &'f str,
         changes: Vec<NamespaceChange>,
     ) -> Boxed<'f, Result<NamespaceInfo>> {
-        Box::pin(async move { self.set_unless_replaced(name, None, changes).await })
+        Box::pin(async move {
+            let is_copied = changes.iter().any(NamespaceChange::is_copied_to_standby);
+            if is_copied {
+                self.begin_copied_change().await?;
+            }
+            self.check_keeps_link(name, &changes)?;
+
+            let info = self.set_unless_replaced(name, None, changes).await?;
+            if is_copied {
+                self.confirm_copied_change().await?;
+            }
+            Ok(info)
+        })
     }
 
     /// Like [`Namespaces::set`], but fails if the name no longer belongs to `expected_id`.
@@ -177,10 +194,8 @@ impl Namespaces {
             {
                 self.refresh_for_change().await?;
                 Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
-                let added = self
-                    .add(&name, NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) })
-                    .await;
-                if let Err(error) = added {
+                let settings = NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) };
+                if let Err(error) = self.add(&name, self.with_link_to_cluster(settings)).await {
                     // Another node or connection may have been faster.
                     self.refresh_for_change().await?;
                     self.get(name.as_bytes()).ok_or(error)?;
@@ -223,11 +238,14 @@ impl Namespaces {
         name: &str,
         settings: Option<NamespaceSettings>,
     ) -> Result<NamespaceInfo> {
+        let link = self
+            .get(name.as_bytes())
+            .and_then(|old| self.with_link_to_cluster(NamespaceSettings { link: None, ..old.settings }).link);
         if let Some(cluster) = self.node.inner.cluster.get() {
-            return self.agree_on_database(&cluster.control, name, settings).await;
+            return self.agree_on_database(&cluster.control, name, settings, link).await;
         }
         let (node, name) = (self.node.clone(), name.to_owned());
-        blocking(move || node.inner.create_database(&name, settings)).await
+        blocking(move || node.inner.create_database(&name, settings, link)).await
     }
 
     /// Durably drops a namespace and all its data. The name can be reused, and connections that have selected
@@ -238,16 +256,24 @@ impl Namespaces {
     /// [`Error::NoNamespace`]; [`Error::Invalid`] for the built-in available namespace.
     pub fn drop<'f>(&'f self, name: &'f str) -> Boxed<'f, Result<()>> {
         Box::pin(async move {
-            self.refresh_for_change().await?;
-            if self.get(name.as_bytes()).is_some_and(|info| info.id.number().is_some()) {
-                let emptied = self.recreate_database(name, None).await?;
-                return self.follow_history(emptied, false).await.map(drop);
-            }
-            if let Some(cluster) = self.node.inner.cluster.get() {
-                return self.agree_on_drop(&cluster.control, name).await;
-            }
-            let (node, name) = (self.node.clone(), name.to_owned());
-            blocking(move || node.inner.drop_namespace(&name)).await
+            self.begin_copied_change().await?;
+            self.check_is_not_active_link(name)?;
+            self.remove(name).await?;
+            self.confirm_copied_change().await
         })
+    }
+
+    async fn remove(&self, name: &str) -> Result<()> {
+        if self.get(name.as_bytes()).is_some_and(|info| info.id.number().is_some()) {
+            let emptied = self.recreate_database(name, None).await?;
+            let emptied = self.follow_history(emptied, false).await?;
+            self.await_first_role(emptied.id).await;
+            return Ok(());
+        }
+        if let Some(cluster) = self.node.inner.cluster.get() {
+            return self.agree_on_drop(&cluster.control, name).await;
+        }
+        let (node, name) = (self.node.clone(), name.to_owned());
+        blocking(move || node.inner.drop_namespace(&name)).await
     }
 }

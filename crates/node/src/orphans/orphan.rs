@@ -36,7 +36,7 @@ pub(super) struct Expiry {
 impl Expiry {
     /// `visible_ms` is the earliest time at which a client can still read the shard.
     pub(super) fn new(local: &LocalStore, namespace: u16, visible_ms: u64) -> Expiry {
-        let visible_ms = local.namespaces.expiry_time(namespace, visible_ms);
+        let visible_ms = local.namespaces.discard_time(namespace, visible_ms);
         let trusted = local.time.trusted();
 
         // `REAP` removes all fields that have expired by the plain clock, so that clock must be trusted right now.

@@ -238,6 +238,13 @@ impl CompiledSelector {
         if linked_address(spec, args).is_some_and(is_remote) && !self.is_administrator() {
             return Err(Denied::Command);
         }
+        // The link of a cluster replaces its users.
+        if matches!(spec.run, Run::Session(SessionCommand::Standby))
+            && args.at(1).eq_ignore_ascii_case(b"CLUSTER")
+            && !self.is_administrator()
+        {
+            return Err(Denied::Command);
+        }
         // The user could log in with that password.
         if sets_default_password(spec, args) && self.is_tenant() {
             return Err(Denied::Command);
@@ -341,6 +348,12 @@ impl Rights {
     /// Whether the user may do everything.
     pub(crate) fn is_all(&self) -> bool {
         self.is_all
+    }
+
+    /// Whether the user may change users.
+    pub(crate) fn may_change_users(&self) -> bool {
+        let may = |spec| self.selectors.iter().any(|one| one.commands.has(spec, Args::new(&[])));
+        self.is_all || find(b"acl|setuser").is_some_and(may)
     }
 
     /// The name of the user.

@@ -12,6 +12,7 @@ pub(crate) mod problems;
 pub(crate) mod progress;
 pub(crate) mod renewal;
 pub(crate) mod staleness;
+pub(crate) mod standbys;
 pub(crate) mod tracking_table;
 
 use crate::acl::{DEFAULT, Identity, Rights, UserTable};

@@ -62,7 +62,7 @@ impl ShortResponse {
             Error::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
             Error::Invalid(_) | Error::NeedsStrong => StatusCode::BAD_REQUEST,
             Error::NoNamespace(_) | Error::NoNode(_) => StatusCode::NOT_FOUND,
-            Error::Exists(_) | Error::NotNow(_) => StatusCode::CONFLICT,
+            Error::Exists(_) | Error::NotNow(_) | Error::Standby(_) => StatusCode::CONFLICT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let text = if matches!(error, Error::TooFew { .. }) { error.to_string() } else { error.resp() };

@@ -101,7 +101,7 @@ pub(super) fn admit<B>(
 ) -> Result<AuthenticatedRequest<B>, ShortResponse> {
     let (head, body) = request.into_parts();
     let access = head.extensions.get::<ConnectionAuth>().cloned().unwrap_or_default();
-    let is_health_check = matches!(head.uri.path(), "/healthz" | "/readyz");
+    let is_health_check = matches!(head.uri.path(), "/healthz" | "/readyz" | "/primaryz");
     if access.is_uncertified && !is_health_check {
         let text = "a client certificate is required: curl --cert FILE --key FILE";
         return Err(ShortResponse::text(StatusCode::FORBIDDEN, text));

@@ -1,4 +1,4 @@
-//! Connections that are reserved for `/healthz`, `/readyz` and `/metrics` once `maxclients` is reached.
+//! Connections that are reserved for the health checks and `/metrics` once `maxclients` is reached.
 //!
 //! Without them a supervisor would kill a node that is merely busy. Each connection serves one request and
 //! has short timeouts, so that other clients cannot occupy it for long.
@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for the request and its response together.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) const PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+pub(super) const PATHS: [&str; 4] = ["/healthz", "/readyz", "/primaryz", "/metrics"];
 
 /// The reserved connections, oldest first.
 #[derive(Default)]

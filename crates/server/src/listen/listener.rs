@@ -5,7 +5,7 @@ use crate::acl::audit::{Audit, AuditReopen};
 use crate::base::endpoint::Endpoint;
 use crate::base::snapshots::Snapshots;
 use crate::base::time;
-use crate::clients::{credentials, credentials_of_nodes, problems, renewal, staleness};
+use crate::clients::{credentials, credentials_of_nodes, problems, renewal, staleness, standbys};
 use crate::execute::{databases, eviction, expiry};
 use crate::http;
 use crate::listen::sockets::{Acceptor, listen_only_at};
@@ -287,6 +287,7 @@ async fn accept_all(
     let _expiry = AbortOnDrop(spawn(expiry::run(Arc::clone(shared))).abort_handle());
     let _databases = AbortOnDrop(spawn(databases::run(Arc::clone(shared))).abort_handle());
     let _standbys = AbortOnDrop(spawn(shared.site().run()).abort_handle());
+    let _roles = AbortOnDrop(spawn(standbys::disconnect_at_new_role(Arc::clone(shared))).abort_handle());
     let _eviction = AbortOnDrop(spawn(eviction::run(Arc::clone(shared))).abort_handle());
     let _history = AbortOnDrop(spawn(history::run(Arc::clone(shared))).abort_handle());
     let _staleness = AbortOnDrop(spawn(staleness::watch(Arc::clone(shared))).abort_handle());

@@ -19,7 +19,9 @@ impl Pipeline {
         // An unknown command is refused at once.
         let Ok(spec) = resolve(args) else { return Ok(()) };
         let shared = Arc::clone(&self.session.shared);
+        let mut has_met_switch = false;
         while let Some(until) = self.session.paused_until(spec, args) {
+            has_met_switch |= shared.node.delays_writes(self.session.namespace);
             self.execute(pending, wire).await?;
             self.flush(wire).await?;
             wire.finish().await?;
@@ -28,6 +30,13 @@ impl Pipeline {
             shared.pause.wait(until).await;
             self.session.client.blocked.set_paused(false);
         }
+
+        // The connection is about to be closed for its new role. Clients send an unanswered write to the new primary,
+        // but would pass a refusal on to their application.
+        if has_met_switch && shared.site().has_remote_primary(self.session.namespace) {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+
         // A switch may have replaced the namespace.
         self.session.settings();
         if shared.monitors.is_any() {

@@ -452,6 +452,9 @@ impl Pipeline {
             SessionCommand::Changes => {
                 self.session.changes(args, wire.until_ended()).await.unwrap_or_else(Reply::Error)
             }
+            SessionCommand::Standby => {
+                Box::pin(self.session.standby(args, wire.until_ended())).await.unwrap_or_else(Reply::Error)
+            }
             _ => {
                 let reply = self.session.wait_for(command, args).await;
                 if spec.is_write() {

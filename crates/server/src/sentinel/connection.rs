@@ -192,7 +192,8 @@ impl Connection {
 
     fn directory(&self, state: Primaries) -> Directory {
         let settings = self.session.shared.settings();
-        let mut services = services::list(&state, &settings, self.local_address.ip());
+        let mut services =
+            services::list(&self.session.shared.site(), &state, &settings, self.local_address.ip());
         services.retain(|service| self.session.may_discover(&service.namespace));
 
         let only_listed = (!settings.sentinel_lists_all).then(|| settings.sentinel_name.clone());

@@ -5,6 +5,7 @@ use crate::base::endpoint::Endpoint;
 use crate::base::time;
 use crate::shared::Shared;
 use kvorum_node::{Mode, Primaries, SentinelNode};
+use kvorum_standby::Server as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -82,6 +83,16 @@ impl Announced {
             events.extend(changed.map(|(node, address)| about_replica(&service, node, &address)));
             self.primaries.insert(service.name.clone(), service);
         }
+
+        // A standby's primary is unknown for a moment during a switch, and its change must still be announced.
+        let namespaces: BTreeSet<&String> =
+            state.primaries.iter().map(|primary| &primary.namespace).collect();
+        for (name, service) in
+            before.into_iter().filter(|(_, service)| namespaces.contains(&service.namespace))
+        {
+            self.primaries.entry(name).or_insert(service);
+        }
+
         self.usable = state.nodes.iter().filter(|node| is_usable(node)).map(|node| node.id.clone()).collect();
         self.down.retain(|(name, id), old| {
             let is_back = self.usable.contains(id);
@@ -112,19 +123,24 @@ fn about_replica(service: &Service, node: &SentinelNode, Address { host, port }:
     }
 }
 
-/// Runs until the server ends. Returns at once if there is no Sentinel listener or no cluster.
+/// Runs until the server ends. Returns at once if there is no Sentinel listener, or if the node does not know the address
+/// that its events would have to name.
 pub(crate) async fn watch(shared: Arc<Shared>) {
-    if shared.settings().sentinel.is_none() || !shared.node.is_clustered() {
+    let has_address = shared.node.is_clustered() || shared.advertised_address().is_some();
+    if shared.settings().sentinel.is_none() || !has_address {
         return;
     }
-    let (mut announced, mut current_at) = (Announced::default(), None);
+
+    let site = shared.site();
+    let mut announced = Announced::default();
+    let mut current_at = None;
     loop {
         let state = shared.node.primaries();
         let was_lost = shared.sentinel_failover.has_lost_primary();
         shared.sentinel_failover.observe(&state);
         if state.is_current {
             current_at = Some(time::now());
-            let services = services::list(&state, &shared.settings(), Ipv4Addr::LOCALHOST.into());
+            let services = services::list(&site, &state, &shared.settings(), Ipv4Addr::LOCALHOST.into());
             let events =
                 announced.update(services, &state, &shared.sentinel_failover.end_standing_in(&state));
             if !events.is_empty() {

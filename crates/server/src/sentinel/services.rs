@@ -3,7 +3,9 @@
 
 use crate::settings::ServerSettings;
 use kvorum_node::{Primaries, SentinelNode};
+use kvorum_standby::{PrimaryPlace, Site};
 use std::net::{IpAddr, SocketAddr};
+use xxhash_rust::xxh3::xxh3_128;
 
 /// A host and a port, which Sentinel's replies list separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,8 +52,13 @@ pub(super) fn is_usable(node: &SentinelNode) -> bool {
 
 /// Lists the master names that Sentinel clients can ask for, each with its primary. `reached_at` is the
 /// address to which the client has connected. It stands in for the host of a standalone node that listens on
-/// all addresses.
-pub(super) fn list(state: &Primaries, settings: &ServerSettings, reached_at: IpAddr) -> Vec<Service> {
+/// all addresses. A standby's name is left out while its primary is unknown, so that clients ask another sentinel.
+pub(super) fn list(
+    site: &Site,
+    state: &Primaries,
+    settings: &ServerSettings,
+    reached_at: IpAddr,
+) -> Vec<Service> {
     let own_address = || {
         let ip =
             if settings.resp.ip().is_unspecified() { reached_at.to_canonical() } else { settings.resp.ip() };
@@ -60,14 +67,27 @@ pub(super) fn list(state: &Primaries, settings: &ServerSettings, reached_at: IpA
     };
     let all = state.primaries.iter().filter_map(|primary| {
         let node = state.nodes.get(primary.node)?;
-        Some(Service {
+        let mut service = Service {
             name: primary.namespace.clone(),
             namespace: primary.namespace.clone(),
             address: node.resp.as_deref().map_or_else(own_address, Address::parse),
             primary: node.clone(),
             epoch: primary.epoch,
-        })
+        };
+
+        match site.primary_place(site.node.namespace(primary.namespace.as_bytes())?) {
+            PrimaryPlace::Here => {}
+            PrimaryPlace::Unknown => return None,
+            PrimaryPlace::Elsewhere { address, term } => {
+                // The id differs from those of this cluster's nodes, which are therefore all listed as replicas.
+                service.primary.id = format!("{:040x}", xxh3_128(address.as_bytes()));
+                service.address = Address::parse(&address);
+                service.epoch = term;
+            }
+        }
+        Some(service)
     });
+
     let mut services: Vec<Service> = all.collect();
     // Add the configured Sentinel master name as an alias of the namespace `0`, unless a namespace has that
     // name itself.

@@ -151,9 +151,26 @@ impl Session {
         self.refuse(error)
     }
 
+    /// Returns whether a command can write to a namespace other than the selected one.
+    fn uses_other_namespaces(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+        let names_others = |spec: &CommandSpec, args: Args<'_>| {
+            use SessionCommand::{Move, Select};
+            matches!(spec.run, Run::Session(Move | Select) | Run::Keyspace(Keyspace::FlushAll))
+                || cross_database_spec(spec, args).is_some()
+        };
+        match (&self.queue, spec.run) {
+            (Some(queue), Run::Session(SessionCommand::Exec)) => queue.any(names_others),
+            _ => names_others(spec, args),
+        }
+    }
+
     /// Returns the time until which `CLIENT PAUSE` delays a command, if it does.
     pub(crate) fn paused_until(&self, spec: &CommandSpec, args: Args<'_>) -> Option<Instant> {
-        let is_switching = self.shared.node.delays_writes(self.namespace_of_next_command());
+        let is_switching = if self.uses_other_namespaces(spec, args) {
+            self.shared.node.delays_any_writes()
+        } else {
+            self.shared.node.delays_writes(self.namespace_of_next_command())
+        };
         if !self.shared.pause.is_on() && !is_switching {
             return None;
         }

@@ -32,6 +32,8 @@ pub(crate) struct Session {
     pub(super) is_throttled: bool,
     /// Whether the client has sent `REPLCONF rdb-only 1`, and thus is no replica.
     pub(super) wants_only_snapshot: bool,
+    /// Where the last `STANDBY READ` has ended.
+    pub(super) standby_reads: kvorum_standby::ReadState,
     pub(super) queue: Option<Queue>,
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     pub(super) tracking: Option<Box<Tracking>>,
@@ -59,6 +61,7 @@ impl Session {
             failed_changes: Vec::new(),
             is_throttled: false,
             wants_only_snapshot: false,
+            standby_reads: kvorum_standby::ReadState::default(),
             queue: None,
             subscriptions: None,
             tracking: None,

@@ -87,7 +87,9 @@ impl Session {
                 self.kill_script_anywhere(command == SessionCommand::FunctionKill).await
             }
             SessionCommand::ScanPermitted => self.scan_permitted(args).await,
-            SessionCommand::Standby => Box::pin(self.standby(args)).await.unwrap_or_else(Reply::Error),
+            SessionCommand::Standby => {
+                Box::pin(self.standby(args, std::future::pending())).await.unwrap_or_else(Reply::Error)
+            }
             SessionCommand::AsOf => self.as_of(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::History => self.history(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::Changes => {

@@ -209,10 +209,11 @@ fn denied_commands_are_denied_on_every_entry_point() {
 }
 
 /// Routes that involve no keys, or report only keys that the user may see.
-const WITHOUT_KEYS: [&str; 28] = [
+const WITHOUT_KEYS: [&str; 29] = [
     "/healthz",
     "/metrics",
     "/readyz",
+    "/primaryz",
     "/v1/clients",
     "/v1/clients/{id}",
     "/v1/cluster",
@@ -301,7 +302,7 @@ fn a_user_without_rights_uses_no_route() {
     let server = start();
     assert_eq!(server.connect().call("ACL SETUSER u on >p"), "+OK|");
     // Routes that reveal nothing about data or the cluster.
-    let open = ["/healthz", "/readyz", "/v1/openapi.json", "/v1/commands"];
+    let open = ["/healthz", "/readyz", "/primaryz", "/v1/openapi.json", "/v1/commands"];
     let mut tried = 0;
     // Skip the login route: it serves users who have no permissions yet, and reports a user's own identity.
     for (path, method) in routes(&server).into_iter().filter(|(path, _)| path != "/v1/session") {

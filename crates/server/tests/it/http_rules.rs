@@ -34,7 +34,7 @@ fn every_route_rejects_cross_origin_writes() {
                 }
             }
             let strange = status(&server, &format!("GET {path}"), "");
-            let is_open = ["/healthz", "/readyz"].contains(&path.as_str());
+            let is_open = ["/healthz", "/readyz", "/primaryz"].contains(&path.as_str());
             assert_eq!(strange == 401, password.is_some() && !is_open, "GET {path}, {password:?}");
         }
         let own =

@@ -52,7 +52,9 @@ fn probes_are_answered_when_all_connections_are_in_use() {
     // Send more requests than there are connections reserved for health checks. Each response is read until
     // the connection ends, so the test passes only if the server closes each.
     for _ in 0..4 {
-        for (path, status) in [("/healthz", 200), ("/readyz", 200), ("/metrics", 200), ("/v1/status", 503)] {
+        for (path, status) in
+            [("/healthz", 200), ("/readyz", 200), ("/primaryz", 200), ("/metrics", 200), ("/v1/status", 503)]
+        {
             let mut probe = TestServer::connect_to(server.http);
             probe.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
             let response = probe.rest();

@@ -13,6 +13,7 @@ mod operations;
 mod processes;
 mod recovery;
 mod regions;
+mod regions_cluster_load;
 mod regions_load;
 mod repairs;
 mod reshard;
@@ -151,6 +152,7 @@ pub(crate) const FAULTS: &[Fault] = faults! {
     "isolated-founder" Finale [OUTAGE, SECOND_CLUSTER], second_cluster::isolated_founder, "Lets an emptied node found a cluster and accept writes before the others reach it.";
     "clocks-ahead" Finale [OUTAGE], clocks::all_ahead, "Sets all clocks far ahead, and corrects them.";
     "standby" Finale [OUTAGE, STALL, ROLES], regions::standby, "Follows, switches to and promotes a standby in a second cluster, with faults in both and between them.";
+    "standby-cluster" Finale [OUTAGE, STALL, ROLES], regions::standby_cluster, "The same with a link of the whole cluster, whose namespaces must stay at one moment.";
     "recover" Finale [OUTAGE], recovery::recover, "Loses a majority for good, and recovers with the survivors.";
     "stall-reads" Transient [OUTAGE], traps::stall_reads, "Suspends the threads that read without a latch.";
     "max-size" Exclusive [], max_size::reach_limit, "Keeps database 0 above its max-size for a while.";

@@ -1,6 +1,7 @@
 //! A standby in a second cluster, behind a slow link that breaks. Each step changes the roles while faults strike both.
 
 use super::network::{self, Cut};
+use super::regions_cluster_load::{ClusterLoad, DATABASES};
 use super::regions_load::Load;
 use super::targets::Reservation;
 use super::{disks, operations, processes, traps};
@@ -13,7 +14,7 @@ use crate::dice::Dice;
 use crate::node::{Node, RESP_PORT, Role};
 use crate::report::PATH_PREFIX;
 use fastrand::Rng;
-use futures::future::{join, join3, select};
+use futures::future::{OptionFuture, join3, select};
 use kvorum_world::Notice;
 use std::cell::Cell;
 use std::time::Duration;
@@ -31,10 +32,20 @@ enum Step {
 
 struct Regions<'c> {
     load: Load<'c>,
+    /// Is set if the link covers the whole cluster.
+    cluster_load: Option<ClusterLoad>,
     primary: Cell<usize>,
 }
 
-pub(super) async fn standby(cluster: &Cluster, mut rng: Rng) {
+pub(super) async fn standby(cluster: &Cluster, rng: Rng) {
+    link_and_change_roles(cluster, rng, None).await;
+}
+
+pub(super) async fn standby_cluster(cluster: &Cluster, rng: Rng) {
+    link_and_change_roles(cluster, rng, Some(ClusterLoad::default())).await;
+}
+
+async fn link_and_change_roles(cluster: &Cluster, mut rng: Rng, cluster_load: Option<ClusterLoad>) {
     if cluster.is_upgrading.get() {
         operations::upgrade(cluster, rng.fork()).await;
     }
@@ -48,6 +59,7 @@ pub(super) async fn standby(cluster: &Cluster, mut rng: Rng) {
     }
     let regions = Regions {
         load: Load::new([cluster, &other], rng.pick(&["9", "shop"])),
+        cluster_load,
         primary: Cell::new(rng.usize(..2)),
     };
     select(Box::pin(other.supervise()), Box::pin(regions.run(rng))).await;
@@ -85,7 +97,11 @@ impl<'c> Regions<'c> {
         for side in 0..2 {
             await_whole(self.load.sides[side]).await;
             self.create(side, self.load.namespace, &mut rng).await;
+            for database in DATABASES.into_iter().filter(|_| self.cluster_load.is_some()) {
+                self.create(side, database, &mut rng).await;
+            }
         }
+
         let steps =
             rng.sample(&[Step::Switch, Step::Switch, Step::Disaster, Step::FallBehind, Step::Reshard], 3);
         for step in [Step::Follow].into_iter().chain(steps) {
@@ -103,10 +119,22 @@ impl<'c> Regions<'c> {
                 self.home().world.sleep(Duration::from_secs(1)).await;
                 self.load.is_running.set(false);
             };
-            join(self.load.run(), action).await;
+            let cluster_load =
+                OptionFuture::from(self.cluster_load.as_ref().map(|load| load.run(&self.load)));
+            join3(self.load.run(), cluster_load, action).await;
+
             self.await_role(1 - self.primary.get(), &["standby"], None).await;
+            let keeps_ids = matches!(step, Step::Switch | Step::Reshard);
+            self.until("a retry is answered", async || {
+                self.load.retry_requests(self.primary.get(), keeps_ids).await
+            })
+            .await;
             self.until("both sides have the same data", async || self.load.compare().await).await;
+            if let Some(load) = &self.cluster_load {
+                self.until("both clusters are the same", async || load.compare(&self.load).await).await;
+            }
         }
+
         for side in self.load.sides {
             await_whole(side).await;
         }
@@ -118,38 +146,60 @@ impl<'c> Regions<'c> {
         world.sleep(rng.seconds(0.5, 1.5)).await;
         match step {
             Step::Follow => {
-                self.insist(primary, self.load.namespace, words!["STANDBY", "ADD", self.url(standby)]).await;
+                self.insist(primary, self.load.namespace, self.on_link(words!["ADD", self.url(standby)]))
+                    .await;
                 self.await_role(
                     standby,
                     &["copying", "standby"],
-                    Some((standby, words!["STANDBY", "FOLLOW", self.url(primary), "REPLACE"])),
+                    Some((standby, self.on_link(words!["FOLLOW", self.url(primary), "REPLACE"]))),
                 )
                 .await;
                 self.await_role(standby, &["standby"], None).await;
             }
             Step::Switch => {
-                self.await_role(standby, &["primary"], Some((primary, words!["STANDBY", "SWITCH"]))).await;
+                self.await_role(standby, &["primary"], Some((primary, self.on_link(words!["SWITCH"])))).await;
             }
             Step::Disaster => {
                 let cut = self.cut();
-                self.await_role(standby, &["primary"], Some((standby, words!["STANDBY", "PROMOTE"]))).await;
+                self.await_role(standby, &["primary"], Some((standby, self.on_link(words!["PROMOTE"]))))
+                    .await;
                 world.sleep(rng.seconds(0.0, 2.0)).await;
                 drop(cut);
-                self.await_role(primary, &["standby"], Some((primary, words!["STANDBY", "REJOIN"]))).await;
+                self.await_role(primary, &["standby"], Some((primary, self.on_link(words!["REJOIN"])))).await;
             }
-            Step::FallBehind => {
-                let _cut = self.cut();
-                self.insist(primary, "0", words!["NAMESPACE", "SET", self.load.namespace, "history", "5s"])
-                    .await;
-                world.sleep(Duration::from_secs(9)).await;
-                self.insist(primary, "0", words!["NAMESPACE", "SET", self.load.namespace, "history", "1h"])
-                    .await;
-            }
+            Step::FallBehind => self.fall_behind(primary).await,
             Step::Reshard => self.reshard(primary, &mut rng).await,
         }
         if matches!(step, Step::Switch | Step::Disaster) {
             self.primary.set(standby);
         }
+    }
+
+    /// Returns the command that applies a subcommand of `STANDBY` to the link between the regions.
+    fn on_link(&self, subcommand: Command) -> Command {
+        let mut command = words!["STANDBY"];
+        if self.cluster_load.is_some() {
+            command.extend(words!["CLUSTER"]);
+        }
+        command.into_iter().chain(subcommand).collect()
+    }
+
+    /// Cuts the link until the history has outgrown its size.
+    async fn fall_behind(&self, primary: usize) {
+        let name = self.load.namespace;
+        let _cut = self.cut();
+        self.insist(primary, "0", words!["NAMESPACE", "SET", name, "history-size", "1MiB"]).await;
+        for _ in 0..4 {
+            self.insist(
+                primary,
+                name,
+                words!["EVAL", "redis.call('SET', KEYS[1], string.rep('x', 500000))", 1, "filler"],
+            )
+            .await;
+        }
+
+        self.home().world.sleep(Duration::from_secs(9)).await;
+        self.insist(primary, "0", words!["NAMESPACE", "SET", name, "history-size", "off"]).await;
     }
 
     async fn reshard(&self, side: usize, rng: &mut Rng) {
@@ -178,7 +228,10 @@ impl<'c> Regions<'c> {
         self.until("the namespace has been replaced", has_switched).await;
         self.await_role(side, &["primary"], None).await;
         for (command, absent) in [
-            (words!["STANDBY", "REMOVE", "larger"], "name one of"),
+            (
+                words!["STANDBY", "REMOVE", "larger"],
+                if self.cluster_load.is_some() { "as a whole" } else { "name one of" },
+            ),
             (words!["NAMESPACE", "DROP", "larger"], "no namespace"),
         ] {
             self.insist_unless(side, name, command, absent).await;
@@ -213,17 +266,18 @@ impl<'c> Regions<'c> {
     fn url(&self, side: usize) -> String {
         let nodes =
             self.load.sides[side].members().into_iter().map(|node| node.address(RESP_PORT).to_string());
-        format!("redis://{}/{}", Vec::from_iter(nodes).join(","), self.load.namespace)
+        let namespace = if self.cluster_load.is_some() { "" } else { self.load.namespace };
+        format!("redis://{}/{namespace}", Vec::from_iter(nodes).join(","))
     }
 
     async fn create(&self, side: usize, name: &str, rng: &mut Rng) {
-        if self.load.namespace == name && name.parse::<u16>().is_ok() {
+        if name.parse::<u16>().is_ok() {
             self.insist(side, "0", words!["NAMESPACE", "DROP", name]).await;
         }
         let mut command =
             words!["NAMESPACE", "CREATE", name, "shards", rng.usize(3..7), "groups", rng.usize(1..=3)];
         // The model allows no loss, but a single node with `--durability written` loses writes in a power failure.
-        if self.load.sides[side].nodes.len() == 1 {
+        if self.load.sides[side].nodes.len() == 1 || self.cluster_load.is_some() {
             command.extend(words!["durability", "synced"]);
         }
         self.insist_unless(side, "0", command, "already").await;

@@ -20,6 +20,8 @@ pub(super) struct Load<'c> {
     /// The side whose writes may be lost, because its standby is being promoted.
     pub(super) doomed: Cell<Option<usize>>,
     acknowledged: RefCell<BTreeSet<String>>,
+    /// The request ids that were acknowledged during this step.
+    request_ids: RefCell<Vec<String>>,
     /// The highest number of scripts that each side has shown.
     counts: [Cell<i64>; 2],
 }
@@ -28,14 +30,34 @@ fn script() -> Command {
     words!["EVAL", SCRIPT, 9, "count", "digest", "text", "hash", "set", "zset", "list", "stream", "copy"]
 }
 
+fn increment_once(id: &str) -> [Command; 2] {
+    [words!["CLIENT", "REQUESTID", id], words!["INCR", format!("once:{id}")]]
+}
+
 fn atomically(commands: impl Iterator<Item = Command>) -> Vec<Command> {
     [words!["MULTI"]].into_iter().chain(commands).chain([words!["EXEC"]]).collect()
 }
 
+/// Sends `STANDBY WAIT`, and returns whether it has confirmed the earlier writes.
+pub(super) async fn has_waited(client: &mut Client<'_>) -> bool {
+    // A side that is not linked yet, or has just rejoined, has no standby to wait for.
+    let tolerated = std::mem::replace(&mut client.tolerated, &[""]);
+    let replies = client.succeed(&[words!["STANDBY", "WAIT", 700]]).await;
+    client.tolerated = tolerated;
+    replies.is_some_and(|replies| replies[0].number() == Some(1))
+}
+
 impl<'c> Load<'c> {
     pub(super) fn new(sides: [&'c Cluster; 2], namespace: &'static str) -> Load<'c> {
-        let (is_running, doomed, acknowledged, counts) = Default::default();
-        Load { sides, namespace, is_running, doomed, acknowledged, counts }
+        Load {
+            sides,
+            namespace,
+            is_running: Cell::default(),
+            doomed: Cell::default(),
+            acknowledged: RefCell::default(),
+            request_ids: RefCell::default(),
+            counts: Default::default(),
+        }
     }
 
     pub(super) fn client(&self, side: usize, name: &str) -> Client<'c> {
@@ -48,19 +70,49 @@ impl<'c> Load<'c> {
 
     /// Writes and reads at both sides while `is_running` is set.
     pub(super) async fn run(&self) {
-        all((0..6).map(async |actor| {
-            let (side, mut client) =
-                (actor % 2, self.client(actor % 2, ["script", "reader", "ids"][actor / 2]));
+        all((0..8).map(async |actor| {
+            let side = actor % 2;
+            let kind = ["script", "reader", "ids", "retrier"][actor / 2];
+            let mut client = self.client(side, kind);
             while self.is_running.get() {
-                match actor / 2 {
-                    2 => self.add_id(&mut client, side).await,
-                    kind => self.run_script(&mut client, side, kind == 0).await,
+                match kind {
+                    "ids" => self.add_id(&mut client, side).await,
+                    "retrier" => self.send_with_request_id(&mut client).await,
+                    _ => self.run_script(&mut client, side, kind == "script").await,
                 }
-                let pause = client.rng.seconds(0.0, if actor / 2 == 2 { 0.1 } else { 0.4 });
+                let pause = client.rng.seconds(0.0, if kind == "ids" { 0.1 } else { 0.4 });
                 client.sleep(pause).await;
             }
         }))
         .await;
+    }
+
+    /// Returns whether an acknowledged write must survive: its side keeps its data, or it has waited for the standby.
+    pub(super) async fn is_safe(&self, client: &mut Client<'_>, side: usize) -> bool {
+        if self.doomed.get() != Some(side) {
+            return true;
+        }
+        client.rng.chance(0.3) && has_waited(client).await
+    }
+
+    async fn send_with_request_id(&self, client: &mut Client<'_>) {
+        let id = client.unique();
+        if client.succeed(&increment_once(&id)).await.is_some() {
+            self.request_ids.borrow_mut().push(id);
+        }
+    }
+
+    /// Repeats the last requests of a step at the primary if the step `keeps_ids`. None may be executed again.
+    pub(super) async fn retry_requests(&self, primary: usize, keeps_ids: bool) -> Result<(), String> {
+        let mut client = self.client(primary, "retry");
+        let ids = self.request_ids.borrow().clone();
+        for id in ids.iter().filter(|_| keeps_ids) {
+            let replies =
+                client.succeed(&increment_once(id)).await.ok_or("the primary has refused a retry")?;
+            client.require(replies[1].number() == Some(1), || format!("request {id} was executed twice"));
+        }
+        self.request_ids.borrow_mut().clear();
+        Ok(())
     }
 
     async fn add_id(&self, client: &mut Client<'_>, side: usize) {
@@ -68,7 +120,7 @@ impl<'c> Load<'c> {
         let add = |set| words!["SADD", format!("ids{set}"), id];
         let commands =
             if set == SETS - 1 { vec![add(set)] } else { atomically([set, set ^ 1].into_iter().map(add)) };
-        if client.succeed(&commands).await.is_some() && self.doomed.get() != Some(side) {
+        if client.succeed(&commands).await.is_some() && self.is_safe(client, side).await {
             self.acknowledged.borrow_mut().insert(id);
         }
         if client.rng.chance(0.3)

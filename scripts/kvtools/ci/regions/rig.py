@@ -1,13 +1,15 @@
 """What the scenarios of standbys and of the feed share."""
 
 import subprocess
+from typing import Any
 
 from kvtools.ci.history.commands import KEYS, Writes
 from kvtools.ci.history.rig import assert_equal, read_all, send
-from kvtools.harness.cluster import Cluster
+from kvtools.harness.cluster import Cluster, start_together
 from kvtools.harness.groups import set_groups
 from kvtools.harness.regions import Site
-from kvtools.harness.resp import Command
+from kvtools.harness.resp import Command, Word
+from kvtools.harness.wait import until
 
 # Changes of large collections that leave purge markers, gaps and unchanged scores.
 TRIMS = ["LTRIM l 140 -1", "LTRIM l 0 -140", "LINSERT l AFTER 150 v", "XTRIM x MAXLEN 40", "ZADD z 7 7", "ZINCRBY z 1 7", "HINCRBY t n 1", "XAUTOCLAIM x workers n 0 0"]
@@ -20,6 +22,39 @@ def start(cluster: Cluster, count: int = 1, *flags: str) -> Site:
     nodes = cluster.start(count, *flags)
     set_groups(nodes, [0], 4)
     return Site(nodes)
+
+
+def linked(cluster: Cluster, count: int, is_whole: bool, *flags: str) -> tuple[Site, Site]:
+    """Starts a source and its standby, each with `count` nodes."""
+    source, standby = (Site(start(cluster, count, *flags).nodes, is_whole=is_whole) for _ in range(2))
+    standby.follow(source)
+    return source, standby
+
+
+def run_in(site: Site, namespace: Word, *commands: Command) -> list[Any]:
+    """Returns the replies to commands in a namespace, including errors."""
+    with site.node.connect(60) as connection:
+        connection.call("SELECT", namespace)
+        return [connection.pipeline(command)[0] for command in commands]
+
+
+def await_error(site: Site, text: str) -> None:
+    until(f"the error says: {text}", 60, lambda: text in str(site.status()["error"]), explain=site.status)
+
+
+def has_copied_again(site: Site) -> bool:
+    return any("must copy" in node.log.read_text() for node in site.nodes)
+
+
+def lose(site: Site) -> None:
+    site.cut()
+    for node in site.nodes:
+        node.kill()
+
+
+def bring_back(site: Site) -> None:
+    site.cut(False)
+    start_together(site.nodes)
 
 
 def write(site: Site, writes: Writes, count: int = 150) -> None:

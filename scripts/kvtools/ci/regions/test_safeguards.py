@@ -5,15 +5,11 @@ import shutil
 
 import pytest
 
-from kvtools.ci.regions.rig import kvorum, start
+from kvtools.ci.regions.rig import await_error, kvorum, start
 from kvtools.harness.cluster import Cluster
 from kvtools.harness.processes import run
 from kvtools.harness.regions import Site
 from kvtools.harness.wait import until
-
-
-def await_error(site: Site, text: str) -> None:
-    until(f"the error says: {text}", 60, lambda: text in str(site.status()["error"]), explain=site.status)
 
 
 @pytest.mark.parametrize("promotion", ["before", "after"])

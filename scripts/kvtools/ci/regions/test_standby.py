@@ -80,12 +80,6 @@ def test_refusals(cluster: Cluster, count: int) -> None:
     with source.node.connect() as connection:
         assert connection.pipeline(["AUTH", "part", ""], ["STANDBY", "READ", "{}"])[1].code == "NOPERM"
     assert "follows this namespace" in source.node.attempt("STANDBY", "FOLLOW", standby.url, "REPLACE").text
-    with source.node.connect(60) as first, source.node.connect(60) as second:
-        for worker in (first, second):
-            worker.send(["BLPOP", "jobs", 0])
-        until("the workers wait", 60, lambda: "blocked_clients:2" in source.call("INFO", "clients"))
-        source.call("STANDBY", "SWITCH")
-        assert [first.read().code, second.read().code] == ["READONLY"] * 2
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -127,14 +121,16 @@ def test_renewed_collection(cluster: Cluster) -> None:
 
 
 def test_lost_history(cluster: Cluster) -> None:
-    """A standby that has left the history copies again, but never from a source that has come back empty."""
+    """A standby that has left a history of limited size copies again, but never from a source that has come back empty."""
     source, standby = pair(cluster)
     source.call("MSET", "a", 1, "b", 1)
     standby.catch_up()
     source.cut()
     cursor = source.call("CHANGES", "$")[0]
     source.call("DEL", "a")
-    source.call("NAMESPACE", "SET", 0, "history", "5s")
+    source.call("NAMESPACE", "SET", 0, "history-size", "1MiB")
+    for _ in range(3):
+        source.call("SET", "b", os.urandom(1 << 20))
     with standby.node.connect() as reader:
         until("the cursor is gone", 60, lambda: errors_in(source.node.attempt("CHANGES", cursor)))
         assert reader.call("DBSIZE") == 2 and "kvorum_standby_lag_seconds{" in standby.node.get("/metrics")

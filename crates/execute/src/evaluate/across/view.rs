@@ -29,6 +29,7 @@ pub(super) struct GroupsView<'v> {
     pub(super) groups: &'v Groups<'v>,
     pub(super) namespace: NamespaceId,
     settings: ViewSettings,
+    ignores_expiry: bool,
     lookups: RefCell<Lookups>,
     pub(super) memory: CommandMemory<'v>,
 }
@@ -39,13 +40,15 @@ impl<'v> GroupsView<'v> {
             groups,
             namespace,
             settings: groups.local.limits.view_settings(),
+            ignores_expiry: false,
             lookups: RefCell::default(),
             memory: CommandMemory::new(groups.local),
         }
     }
 
     pub(super) fn for_command(self, spec: &CommandSpec) -> GroupsView<'v> {
-        GroupsView { settings: self.groups.local.limits.settings_of(spec), ..self }
+        let settings = self.groups.local.limits.settings_of(spec);
+        GroupsView { settings, ignores_expiry: spec.ignores_expiry(), ..self }
     }
 
     fn shard_of(&self, key: &[u8]) -> ShardId {
@@ -100,7 +103,7 @@ impl<'v> GroupsView<'v> {
     }
 
     pub(super) fn is_live(&self, entry: &StoredEntry) -> bool {
-        entry.exists && !self.groups.is_expired_in(self.namespace, entry.expires_at)
+        entry.exists && (self.ignores_expiry || !self.groups.is_expired_in(self.namespace, entry.expires_at))
     }
 
     fn stage(&self, owner: &[u8], elements: Vec<ElementWrite>) -> Result<u64, Stop> {
@@ -177,6 +180,7 @@ impl View for GroupsView<'_> {
     }
 
     fn expiry_time(&self, now_ms: u64) -> u64 {
+        let now_ms = if self.ignores_expiry { 0 } else { now_ms };
         self.groups.local.namespaces.expiry_time(self.namespace.id(), now_ms)
     }
 

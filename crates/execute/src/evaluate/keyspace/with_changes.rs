@@ -4,7 +4,7 @@ use super::{Answer, KeyspaceCommand, Kind};
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
-use kvorum_model::{Effect, Effects, Reply, Stop, View, expired_since, pattern_matches};
+use kvorum_model::{Effect, Effects, Reply, Stop, View, expired_since, is_internal_key, pattern_matches};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of rejected draws after which `RANDOMKEY` looks at all changes.
@@ -74,7 +74,10 @@ impl<'c> WithChanges<'c> {
 
     fn is_wanted(&self, effect: &Effect<'_>) -> bool {
         let Effect::Put { key, tag, expires_at, .. } = effect else { return false };
-        expired_since(*expires_at, self.expiry_ms).is_none() && self.command.matches(key.as_slice(), *tag)
+        // The writes of a standby can be in the same batch as a client's transaction.
+        !is_internal_key(key.as_slice())
+            && expired_since(*expires_at, self.expiry_ms).is_none()
+            && self.command.matches(key.as_slice(), *tag)
     }
 
     /// Returns whether the writes have left a key in the result, or not touched it.

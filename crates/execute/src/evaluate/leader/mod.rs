@@ -237,6 +237,7 @@ impl<'g> EvalContext<'g> {
             namespace: self.namespace,
             now_ms: self.now_ms,
             is_write: false,
+            ignores_expiry: false,
             index: 0,
             lacks: RefCell::default(),
             incarnations: Cell::default(),

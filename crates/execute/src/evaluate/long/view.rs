@@ -33,7 +33,8 @@ pub(super) struct UnitView<'v> {
 
 impl<'v> UnitView<'v> {
     pub(super) fn new(run: &'v UnitRun<'v>, namespace: NamespaceId, spec: &CommandSpec) -> UnitView<'v> {
-        let expiry_ms = run.local.namespaces.expiry_time(namespace.id(), run.basis.now_ms);
+        let now_ms = if spec.ignores_expiry() { 0 } else { run.basis.now_ms };
+        let expiry_ms = run.local.namespaces.expiry_time(namespace.id(), now_ms);
         let settings = run.local.limits.settings_of(spec);
         UnitView { run, namespace, expiry_ms, settings }
     }

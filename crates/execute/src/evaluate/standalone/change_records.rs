@@ -38,7 +38,22 @@ impl ChangeRecords {
         &mut self.keys[index as usize]
     }
 
-    /// Moves the records into the batch, with one stamp for each namespace.
+    /// Issues one stamp for all namespaces of the batch, so that a cut through them has all of it or nothing.
+    fn issue_stamp(&self, local: &LocalStore, now_ms: u64) -> Stamp {
+        let namespaces = || {
+            let runs = self.shards.chunk_by(|one, other| one.0.namespace == other.0.namespace);
+            runs.map(|run| local.namespaces.get(run[0].0.namespace).expect("a written shard has a namespace"))
+        };
+
+        let stamp = namespaces().map(|namespace| namespace.next_stamp(now_ms)).max().unwrap_or_default();
+        let namespace_of = |entry: &(ShardId, u32)| entry.0.namespace;
+        if self.shards.first().map(namespace_of) != self.shards.last().map(namespace_of) {
+            namespaces().for_each(|namespace| namespace.raise_last_stamp(stamp));
+        }
+        stamp
+    }
+
+    /// Moves the records into the batch.
     pub(super) fn add_to(
         &mut self,
         batch: &mut Batch,
@@ -46,15 +61,13 @@ impl ChangeRecords {
         latches: &mut Latches<'_>,
         now_ms: u64,
     ) -> Stamps {
+        let stamp = self.issue_stamp(local, now_ms);
         let mut stamps: Vec<(ShardId, Stamp)> = Vec::with_capacity(self.shards.len());
         for &(shard, index) in &self.shards {
             let keys = &self.keys[index as usize];
-            let namespace = local.namespaces.get(shard.namespace).expect("a written shard has a namespace");
             let tree = local.tree(shard).expect("a written shard has a tree");
             let writer = latches.writer(shard);
 
-            let earlier = stamps.last().filter(|(other, _)| other.namespace == shard.namespace);
-            let stamp = earlier.map_or_else(|| namespace.next_stamp(now_ms), |(_, stamp)| *stamp);
             let commit = Commit::in_order(stamp, writer.write(), writer.last_op().version());
             // The next batch has another stamp, so it must not share a version with this one.
             writer.close();

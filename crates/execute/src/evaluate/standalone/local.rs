@@ -165,6 +165,7 @@ impl<'f> LocalEvaluation<'f, '_> {
                 namespace: NamespaceId::ZERO,
                 now_ms,
                 is_write: false,
+                ignores_expiry: false,
                 index: 0,
                 lacks: RefCell::default(),
                 incarnations: Cell::default(),

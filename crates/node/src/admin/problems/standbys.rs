@@ -22,22 +22,30 @@ pub(super) fn look(links: &[LinkStatus]) -> Vec<Finding> {
 
 fn describe(link: &LinkStatus) -> Option<Finding> {
     const CHECK: &str = "check the other cluster and the network to it, and the settings standby_user, standby_password_file and standby_tls_authority";
-    let (name, source) = (&link.namespace, link.source.as_deref().unwrap_or_default());
+    // The commands concern the whole cluster if they name no namespace.
+    let (subject, argument) = if link.covers_cluster {
+        ("this cluster".to_owned(), String::new())
+    } else {
+        (format!("namespace {}", link.namespace), format!(" {}", link.namespace))
+    };
+    let source = link.source.as_deref().unwrap_or_default();
     let why = link.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+
     Some(match (link.role, link.lag_seconds) {
         ("superseded", _) => {
-            let text = format!(
-                "namespace {name} refuses writes, because its standby {source} has been promoted{why}"
-            );
+            let text =
+                format!("{subject} refuses writes, because its standby {source} has been promoted{why}");
             let remedy = format!(
-                "save its unreplicated changes with kvorum standby export {name} FILE, then run kvorum standby rejoin {name} --yes"
+                "save its unreplicated changes with kvorum standby export{argument} PATH, then run kvorum standby rejoin{argument} --yes"
             );
             Finding::new("primary_superseded", Severity::Error, text, remedy)
         }
+        // A new namespace of a linked cluster passes through this role without a switch.
+        ("promoting", _) if link.error.is_none() && link.standbys.is_empty() => return None,
         ("handing-over" | "promoting", _) => {
-            let text = format!("namespace {name} accepts no writes until its switch is complete{why}");
+            let text = format!("{subject} accepts no writes until its switch is complete{why}");
             let remedy = format!(
-                "reconnect the two clusters, or give up the switch with kvorum standby promote {name}"
+                "reconnect the two clusters, or give up the switch with kvorum standby promote{argument}"
             );
             Finding::new("switch_unfinished", Severity::Error, text, remedy)
         }
@@ -47,24 +55,26 @@ fn describe(link: &LinkStatus) -> Option<Finding> {
             } else {
                 "serves nothing"
             };
-            let text = format!("the standby {name} of {source} {meanwhile} until it has a new copy{why}");
+            let text =
+                format!("{subject}, the standby of {source}, {meanwhile} until it has a new copy{why}");
             Finding::new(
                 "standby_copying",
                 Severity::Warning,
                 text,
-                "wait; if the copy starts again and again, lengthen the source's history",
+                "wait; if the copy starts again and again, give the source's history more room",
             )
         }
-        (_, Some(lag)) if lag > LAG_SECONDS_MAX => Finding::new(
-            "standby_behind",
-            Severity::Warning,
-            format!("the standby {name} is {lag:.0} s behind {source}{why}"),
-            CHECK,
-        ),
+        (_, Some(lag)) if lag > LAG_SECONDS_MAX => {
+            let text = match &link.source {
+                Some(source) => format!("{subject} is {lag:.0} s behind its source {source}{why}"),
+                None => format!("the standby of {subject} is {lag:.0} s behind{why}"),
+            };
+            Finding::new("standby_behind", Severity::Warning, text, CHECK)
+        }
         _ => Finding::new(
             "standby_link",
             Severity::Warning,
-            format!("namespace {name}: {}", link.error.as_ref()?),
+            format!("{subject}: {}", link.error.as_ref()?),
             CHECK,
         ),
     })

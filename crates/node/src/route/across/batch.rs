@@ -10,6 +10,7 @@ use crate::route::gateway::router::Router;
 use crate::route::wire::commit_messages::{CommitReply, CommitRequest, GroupWrites, LockRequest, SpaceClaim};
 use crate::runtime::{Exchange, now};
 use kvorum_catalog::tasks::{Boxed, join};
+use kvorum_catalog::version::Feature;
 use kvorum_catalog::{ShardId, ShardRange, offload, reach};
 use kvorum_commit::{
     Answer, BatchId, Coordinator, DECISION_KEPT_MICROS, GrantId, LEASE_MICROS, Outcome, Rules, Scope, Step,
@@ -82,7 +83,10 @@ struct GroupState {
     /// The last lock that was granted, or zero.
     grant: GrantId,
     time_ms: u64,
+    /// A stamp that the batch must exceed.
     stamp: Stamp,
+    /// The moment at which `stamp` was set. It is `None` before the lock is granted, and once the batch has its stamp.
+    stamp_set_at: Option<Moment>,
     entries: Entries,
     changes: Vec<ShardChanges>,
     space: SpaceClaim,
@@ -95,6 +99,29 @@ struct GroupState {
 impl Group {
     fn held(&self) -> (ShardRange, GrantId) {
         (self.lock.shards, self.state.lock().grant)
+    }
+
+    /// Returns the request that renews the lock, if it is held. A lock keeps the later stamps of its group open, which
+    /// would stop the change feed and the standbys during a long script. So each renewal moves the batch's stamp forward
+    /// by the time that has passed.
+    fn renewal(&self, may_raise_stamp: bool) -> Option<CommitRequest> {
+        let mut state = self.state.lock();
+        let grant = Some(state.grant).filter(|grant| *grant != OpId::ZERO)?;
+        let Some(set_at) = state.stamp_set_at.filter(|_| may_raise_stamp) else {
+            return Some(CommitRequest::Renew { grant });
+        };
+
+        let passed_ms = now().micros_since(set_at) / 1000;
+        state.stamp = state.stamp.max(Stamp::first_of(state.stamp.time_ms() + passed_ms));
+        state.stamp_set_at = Some(now());
+        Some(CommitRequest::RenewAbove { grant, stamp: state.stamp })
+    }
+
+    /// Returns the stamp that the batch must exceed, and ends its rise.
+    fn final_stamp(&self) -> Stamp {
+        let mut state = self.state.lock();
+        state.stamp_set_at = None;
+        state.stamp
     }
 }
 
@@ -134,9 +161,9 @@ fn groups_of(layout: &Layout, tasks: &[Queued]) -> Vec<Group> {
 async fn renew_locks(router: Router<'_>, groups: &[Group]) {
     loop {
         tokio::time::sleep(RENEW_EVERY).await;
-        let held = groups.iter().map(Group::held).filter(|(_, grant)| *grant != OpId::ZERO);
-        let calls = held.map(|(shards, grant)| -> Boxed<'_, _> {
-            Box::pin(router.call(shards.first, CommitRequest::Renew { grant }))
+        let may_raise_stamp = Feature::RisingLockStamps.is_in(router.cluster.control.map().cluster_version());
+        let calls = groups.iter().filter_map(|group| -> Option<Boxed<'_, _>> {
+            Some(Box::pin(router.call(group.lock.shards.first, group.renewal(may_raise_stamp)?)))
         });
         _ = tokio::time::timeout(RENEW_EVERY, join(calls.collect())).await;
     }
@@ -253,7 +280,7 @@ impl Batch<'_> {
         };
         self.time_ms = evaluated.time_ms;
         (self.expired_ms, self.evaluated) = (evaluated.expired_ms, now());
-        let stamp = self.groups.iter().map(|group| group.state.lock().stamp).max().unwrap_or_default().next();
+        let stamp = self.groups.iter().map(Group::final_stamp).max().unwrap_or_default().next();
         evaluated.changes.iter_mut().flatten().for_each(|changes| changes.stamp = stamp);
         let (mut used, mut written, map) = (Vec::new(), Vec::new(), self.router.cluster.control.map());
         for (at, (group, changes)) in self.groups.iter().zip(evaluated.changes).enumerate() {
@@ -388,8 +415,11 @@ impl GroupState {
             Ok(CommitReply::Granted { grant, time_ms, stamp, entries }) => {
                 let found =
                     lock.reads.iter().zip(entries).filter_map(|(key, entry)| Some((key.clone(), entry?)));
-                (self.grant, self.time_ms, self.stamp, self.entries) =
-                    (grant, time_ms, stamp, found.collect());
+                self.entries = found.collect();
+                self.grant = grant;
+                self.time_ms = time_ms;
+                self.stamp = stamp;
+                self.stamp_set_at = Some(now());
                 Answer::Yes
             }
             Ok(CommitReply::Yes { op }) => {

@@ -60,7 +60,7 @@ impl Node {
     ) -> Boxed<'_, Result<Option<HistoryReply>, ErrorReply>> {
         Box::pin(async move {
             kvorum_catalog::reach!("path/history");
-            if request.work != HistoryWork::Stop {
+            if !request.work.needs_no_history() {
                 self.check_history(namespace)?;
             }
             if let Some(cluster) = self.inner.cluster.get() {
@@ -82,7 +82,7 @@ impl Node {
                 }
             }
             let known = self.inner.namespaces.get(namespace.id()).ok_or_else(unexpected)?;
-            if known.settings().history_ms == 0 && request.work != HistoryWork::Stop {
+            if known.settings().history_ms == 0 && !request.work.needs_no_history() {
                 return Err(no_history(&known.name()));
             }
             standalone::answer(&self.inner.local, known, request).await.map_err(|error| match error {

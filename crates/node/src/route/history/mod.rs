@@ -8,6 +8,6 @@ mod calls;
 pub(crate) mod changes;
 pub(crate) mod pages;
 pub(crate) mod past_reads;
-mod patches;
+pub(crate) mod patches;
 pub(crate) mod points;
 pub(crate) mod tail;

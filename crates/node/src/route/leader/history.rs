@@ -8,8 +8,8 @@ use crate::route::wire::hindrance::Hindrance;
 use crate::runtime::now;
 use kvorum_catalog::ShardRange;
 use kvorum_execute::{
-    AWAIT_MAX, ClosedShards, Extent, HistoryReply, HistoryRequest, HistoryWork, Item, PendingReads,
-    ReadDependencies, no_history,
+    AWAIT_MAX, ClosedShards, Extent, HistoryReply, HistoryRequest, HistoryWork, IdempotencyRecord, Item,
+    PendingReads, ReadDependencies, RequestRecord, no_history,
 };
 use kvorum_history::{Recorder, Stamp, WindowChange};
 use kvorum_replica::{Outbox, ShardReplica};
@@ -20,6 +20,13 @@ use std::time::Duration;
 const LOCKS_WAIT_MICROS: u64 = 500_000;
 /// How often it checks for locks that have ended without waking it.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
+
+/// The state of a group after it has closed a stamp.
+struct Closed {
+    shards: ClosedShards,
+    extent: Extent,
+    has_locks: bool,
+}
 
 impl LeaderExecutor<'_> {
     /// Answers a request about the history.
@@ -34,21 +41,26 @@ impl LeaderExecutor<'_> {
                 return self.await_commit_after(request.stamp).await.map(|()| HistoryReply::Done);
             }
             HistoryWork::Stop => return self.stop_history(request.shards).await.map(|()| HistoryReply::Done),
-            HistoryWork::Fence { revision } => self.check_writes_stopped(revision)?,
+            HistoryWork::StoreRequests { ref records } => {
+                return self.store_requests(request.shards, records).await.map(|()| HistoryReply::Done);
+            }
+            HistoryWork::Fence { revision } => self.check_writes_stopped(self.shard.namespace, revision)?,
+            HistoryWork::FenceByCluster { holder, revision } => {
+                self.check_writes_stopped(holder, revision)?;
+            }
             _ => {}
         }
         let until = now().after_micros(LOCKS_WAIT_MICROS);
         let shards = loop {
             let unlocked = self.cluster.signals.unlocked.notified();
-            let (shards, extent) = match self.close(request).await {
+            let Closed { shards, extent, has_locks } = match self.close(request).await {
                 Err(refusal @ NotExecuted::Refused(_)) => return Err(self.confirm_refusal(refusal).await),
                 closed => closed?,
             };
             match request.work {
                 HistoryWork::Start => return Ok(HistoryReply::Done),
-                HistoryWork::Extent { .. } | HistoryWork::Fence { .. } => {
-                    return Ok(HistoryReply::Extent { extent });
-                }
+                HistoryWork::Activity => return Ok(HistoryReply::Activity { extent, has_locks }),
+                _ if request.work.asks_for_extent() => return Ok(HistoryReply::Extent { extent }),
                 _ if shards.closed >= request.stamp => break shards,
                 _ if now() < until => _ = tokio::time::timeout(CHECK_EVERY, unlocked).await,
                 HistoryWork::Feed { .. } => break shards,
@@ -76,14 +88,15 @@ impl LeaderExecutor<'_> {
         if is_confirmed { refusal } else { NotExecuted::Retry(Hindrance::OutdatedMap) }
     }
 
-    /// Fails unless neither this leader nor a later one can propose another write of a client.
-    fn check_writes_stopped(&self, revision: u64) -> Result<(), NotExecuted> {
+    /// Fails unless neither this leader nor a later one can propose another write of a client, because of the link of the
+    /// namespace `holder`.
+    fn check_writes_stopped(&self, holder: u16, revision: u64) -> Result<(), NotExecuted> {
         let map = self.cluster.control.map();
-        let link = map.namespaces.get(&self.shard.namespace).map(|row| row.settings.link());
+        let link = map.namespaces.get(&holder).map(|row| row.settings.link());
         let link = link
             .filter(|link| link.revision == revision)
             .ok_or(NotExecuted::Retry(Hindrance::OutdatedMap))?;
-        self.node.inner.namespaces.set_access(self.shard.namespace, link);
+        self.node.inner.namespaces.set_access(holder, link);
         self.at_leader_to(false, |replica, _, _, _| {
             // Any successor is then nominated by a later map, and so knows the role before it leads.
             let nominated = map.groups.get(&replica.shard()).and_then(|row| row.nomination.as_ref());
@@ -108,6 +121,22 @@ impl LeaderExecutor<'_> {
         self.confirmed(in_flight).await
     }
 
+    async fn store_requests(&self, shards: ShardRange, records: &[RequestRecord]) -> Result<(), NotExecuted> {
+        let mut item = Item::default();
+        for RequestRecord { key, value, expires_at, .. } in records {
+            let record =
+                IdempotencyRecord { key: key.to_vec(), value: value.to_vec(), expires_at: *expires_at };
+            item.bytes += key.len() + value.len();
+            item.records.push((shards.first, record));
+        }
+
+        let in_flight = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+            check_shards(replica, shards)?;
+            self.submit_and_confirm(Some(item), replica, pending_reads, turn, out)
+        })?;
+        self.confirmed(in_flight).await
+    }
+
     async fn await_commit_after(&self, stamp: Stamp) -> Result<(), NotExecuted> {
         let namespaces = &self.node.inner.namespaces;
         let changed =
@@ -126,39 +155,36 @@ impl LeaderExecutor<'_> {
 
     /// Closes the stamps up to that of the request, as far as the locks allow. Returns the shards in that state, once
     /// it is committed.
-    async fn close(&self, request: &HistoryRequest) -> Result<(ClosedShards, Extent), NotExecuted> {
-        let (shards, extent, in_flight, epoch) =
-            self.at_leader_to(false, |replica, pending_reads, turn, out| {
-                check_shards(replica, request.shards)?;
-                let confirmed =
-                    replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.confirmed();
-                let is_closed = !matches!(
-                    request.work,
-                    HistoryWork::Start | HistoryWork::Extent { .. } | HistoryWork::Fence { .. }
-                ) && request.stamp <= confirmed;
-                let close = || self.propose_closing(request, replica, pending_reads, turn, out);
-                let in_flight = (!is_closed).then(close).transpose()?;
-                let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
-                let (closed, history) =
-                    closed.zip(replica.history()).ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
-                let horizon = history.windows().iter().flatten().map(|window| window.horizon).max();
-                let extent = Extent { horizon: horizon.unwrap_or_default(), clock: history.clock() };
-                let trees = request.shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect();
-                let snapshot = self.node.inner.store.snapshot();
-                let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
-                Ok((
-                    ClosedShards { namespace: self.namespace, trees, snapshot, closed },
-                    extent,
-                    in_flight,
-                    epoch,
-                ))
-            })?;
+    async fn close(&self, request: &HistoryRequest) -> Result<Closed, NotExecuted> {
+        let (closed, in_flight, epoch) = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+            check_shards(replica, request.shards)?;
+            let confirmed = replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.confirmed();
+            let reads_past = request.work != HistoryWork::Start && !request.work.asks_for_extent();
+            let is_closed = reads_past && request.stamp <= confirmed;
+
+            let close = || self.propose_closing(request, replica, pending_reads, turn, out);
+            let in_flight = (!is_closed).then(close).transpose()?;
+            let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
+            let (closed, history) =
+                closed.zip(replica.history()).ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
+
+            let horizon = history.windows().iter().flatten().map(|window| window.horizon).max();
+            let extent = Extent { horizon: horizon.unwrap_or_default(), clock: history.clock() };
+            let has_locks = replica.transactions().is_none_or(|all| all.locks.ids().next().is_some());
+            let trees = request.shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect();
+            let snapshot = self.node.inner.store.snapshot();
+            let shards = ClosedShards { namespace: self.namespace, trees, snapshot, closed };
+
+            let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
+            Ok((Closed { shards, extent, has_locks }, in_flight, epoch))
+        })?;
+
         if let Some(in_flight) = in_flight {
             self.confirmed(in_flight).await?;
-            self.cluster
-                .with_replica(self.shard, |replica, _, _| replica.confirm_closed(epoch, shards.closed));
+            let stamp = closed.shards.closed;
+            self.cluster.with_replica(self.shard, |replica, _, _| replica.confirm_closed(epoch, stamp));
         }
-        Ok((shards, extent))
+        Ok(closed)
     }
 
     /// Proposes an item that starts the history or advances it as far as `request` asks, if one is needed.

@@ -112,6 +112,11 @@ impl LeaderExecutor<'_> {
             CommitRequest::Renew { grant } => {
                 self.with_transactions(|all| all.locks.renew(*grant, now())).map(|_| CommitReply::DONE)
             }
+            CommitRequest::RenewAbove { grant, stamp } => {
+                self.cluster
+                    .with_replica(self.shard, |replica, _, _| replica.raise_stamp_of_lock(*grant, *stamp));
+                self.with_transactions(|all| all.locks.renew(*grant, now())).map(|_| CommitReply::DONE)
+            }
             CommitRequest::Release { grant } => self.release(*grant).map(|()| CommitReply::DONE),
             CommitRequest::Query { grant, query } => {
                 self.query(*grant, query).await.map(|result| CommitReply::Answered { result })

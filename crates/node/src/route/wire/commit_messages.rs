@@ -18,6 +18,11 @@ pub(crate) enum CommitRequest {
     Renew {
         grant: GrantId,
     },
+    /// Renews a lock, and promises that the batch's stamp will exceed `stamp`.
+    RenewAbove {
+        grant: GrantId,
+        stamp: Stamp,
+    },
     Release {
         grant: GrantId,
     },
@@ -66,6 +71,7 @@ fields!(enum CommitRequest {
     8 => Inquire { batch, gives_up },
     9 => Resolve { grant, batch, shards, is_committed },
     10 => Forget { batch },
+    11 => RenewAbove { grant, stamp },
 });
 
 /// A request for a lock.

@@ -142,6 +142,7 @@ static ROUTES: &[Route] = &[
     route("/v1/openapi.json", &["GET"], &[], Handler::Document),
     for_probes("/healthz", Handler::Health),
     for_probes("/readyz", Handler::Health),
+    for_probes("/primaryz", Handler::Health),
     for_probes("/metrics", Handler::Metrics),
 ];
 
@@ -276,7 +277,7 @@ async fn handle(
             crate::status::info::count_keys(shared).await;
             Ok(measures(shared, head))
         }
-        Handler::Health => Ok(about(shared, head.uri.path(), caller.may_see_readiness_reason())),
+        Handler::Health => Ok(about(shared, &head.uri, caller.may_see_readiness_reason())),
     }
 }
 

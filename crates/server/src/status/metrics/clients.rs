@@ -224,7 +224,7 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     gauge(
         "standby_lag_seconds",
         &["namespace"],
-        "Upper bound on the time since the source was in the state that a standby has",
+        "Upper bound on the time since the source was in the state that a standby has. Both sides report it",
         |from, to| {
             for link in from.shared.node.links() {
                 link.lag_seconds.into_iter().for_each(|lag| to.with([&link.namespace], lag));

@@ -1,0 +1,69 @@
+//! `kvorum standby export`.
+
+use super::link::{Link, field};
+use crate::output::print_line;
+use kvorum_transfer::{call_once, export_changes};
+use std::error::Error;
+use std::fs;
+use std::path::Path;
+
+const NOT_SUPERSEDED: &str = "only a superseded source has unreplicated changes";
+
+pub(super) fn run(link: Link<'_>, path: &Path) -> Result<(), Box<dyn Error>> {
+    let status = link.status()?;
+    if field(&status, "role").as_deref() != Some("superseded") {
+        return Err(NOT_SUPERSEDED.into());
+    }
+    let unknown = "the unreplicated changes are unknown: see kvorum standby status, or save all keys with kvorum export";
+
+    if let Some(namespace) = link.namespace {
+        let cursor = field(&status, "unreplicated_after").ok_or(unknown)?;
+        let (written, deleted) = export_changes(link.node, namespace, &cursor, path)?;
+        print_line!("saved {written} written keys and {deleted} deletions");
+        return Ok(());
+    }
+
+    let cursors = cursors_of_members(link)?;
+    if cursors.is_empty() {
+        return Err(unknown.into());
+    }
+    fs::create_dir(path).map_err(|error| format!("cannot create {}: {error}", path.display()))?;
+    export_members(link, &cursors, path)
+}
+
+/// Returns the name of each replicated namespace, with the cursor of its first unreplicated change.
+fn cursors_of_members(link: Link<'_>) -> Result<Vec<(String, String)>, Box<dyn Error>> {
+    let mut cursors = Vec::new();
+    for row in call_once(link.node, "0", &["NAMESPACE", "LIST"])?.items() {
+        let name =
+            field(row, "name").filter(|name| !name.contains('/')).ok_or("a namespace has no valid name")?;
+        let status = Link { namespace: Some(&name), ..link }.status()?;
+        cursors.extend(field(&status, "unreplicated_after").map(|cursor| (name, cursor)));
+    }
+    Ok(cursors)
+}
+
+fn export_members(
+    link: Link<'_>,
+    cursors: &[(String, String)],
+    directory: &Path,
+) -> Result<(), Box<dyn Error>> {
+    let mut has_changes = false;
+    for (namespace, cursor) in cursors {
+        let file = directory.join(format!("{namespace}.jsonl"));
+        match export_changes(link.node, namespace, cursor, &file)? {
+            (0, 0) => fs::remove_file(&file)?,
+            (written, deleted) => {
+                print_line!("namespace {namespace}: saved {written} written keys and {deleted} deletions");
+                has_changes = true;
+            }
+        }
+    }
+
+    if !has_changes {
+        print_line!(
+            "no key has an unreplicated change, so a namespace was dropped or a function library was changed"
+        );
+    }
+    Ok(())
+}

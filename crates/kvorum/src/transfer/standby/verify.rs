@@ -1,0 +1,65 @@
+//! `kvorum standby verify`.
+
+use super::link::{Link, field};
+use crate::output::print_line;
+use kvorum_transfer::call_once;
+use kvorum_transfer::reply::Reply;
+use std::error::Error;
+
+/// The number of differing keys that are named.
+const LISTED_MAX: u64 = 100;
+
+/// Returns the number of keys that differ.
+pub(super) fn run(link: Link<'_>) -> Result<u64, Box<dyn Error>> {
+    let first = link.call("VERIFY", []);
+    let lacks_history = first.as_ref().is_err_and(|error| error.contains("has no history"));
+    let Some(namespace) = link.namespace.filter(|_| lacks_history) else { return compare(link, &first?) };
+
+    // The standby of a single namespace usually has no history, and needs one to read its past.
+    let set_history =
+        |value| call_once(link.node, namespace, &["NAMESPACE", "SET", namespace, "history", value]);
+    set_history("1d")?;
+    let status = link.call("VERIFY", []).map_err(Into::into).and_then(|first| compare(link, &first));
+    // A promotion in the meantime needs the history, and refuses its end.
+    if let Err(error) = set_history("0") {
+        print_line!("namespace {namespace} keeps a history: {error}");
+    }
+    status
+}
+
+fn cursors(reply: &Reply) -> impl Iterator<Item = String> {
+    reply.field("cursors").items().iter().rev().map(|cursor| cursor.text().to_string())
+}
+
+fn compare(link: Link<'_>, first: &Reply) -> Result<u64, Box<dyn Error>> {
+    let mut pending: Vec<String> = cursors(first).collect();
+    let mut keys = 0;
+    let mut differences = 0;
+    let mut last = None;
+
+    while let Some(cursor) = pending.pop() {
+        let reply = link.call("VERIFY", [cursor.as_str()])?;
+        pending.extend(cursors(&reply));
+        if let Reply::Integer(count) = reply.field("keys") {
+            keys += count;
+        }
+
+        let namespace = field(&reply, "namespace").unwrap_or_default();
+        for key in reply.field("different").items() {
+            let line = format!("namespace {namespace}: {:?} differs", key.text());
+            // A large collection is compared in several parts.
+            if last.as_ref() == Some(&line) {
+                continue;
+            }
+            differences += 1;
+            if differences <= LISTED_MAX {
+                print_line!("{line}");
+            }
+            last = Some(line);
+        }
+    }
+
+    let time = field(first, "time").unwrap_or_default();
+    print_line!("compared {keys} keys as of {time}: {differences} differ");
+    Ok(differences)
+}

@@ -1,0 +1,65 @@
+//! Keeps a history beyond its setting while a standby needs it, or while it may list changes that a promoted standby lacks.
+
+use crate::node::Inner;
+use kvorum_catalog::clock::TrustedTime;
+use kvorum_catalog::link::Role;
+use kvorum_execute::Namespace;
+use std::cell::OnceCell;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// How much older than the position of a cluster that of an idle member can be.
+const MEMBER_MARGIN_MS: u64 = 60_000;
+
+/// The holds during one round of upkeep.
+pub(super) struct HistoryHolds<'n> {
+    node: &'n Inner,
+    cluster_link: Option<&'n Namespace>,
+    has_disk_room: OnceCell<bool>,
+}
+
+fn history_bytes(namespace: &Namespace) -> u64 {
+    namespace.history_extent.lock().map_or(0, |(bytes, _)| bytes)
+}
+
+impl<'n> HistoryHolds<'n> {
+    pub(super) fn new(node: &'n Inner) -> HistoryHolds<'n> {
+        HistoryHolds { node, cluster_link: node.namespaces.cluster_link(), has_disk_room: OnceCell::new() }
+    }
+
+    /// Returns the time by which a history is shortened instead of the present, `passed`. Blocks.
+    pub(super) fn trim_time(&self, namespace: &Namespace, passed: TrustedTime) -> TrustedTime {
+        let settings = namespace.settings();
+        let own = (!settings.link().covers_cluster).then_some((namespace, 0));
+        let cluster = self.cluster_link.filter(|_| settings.is_replicated_with_cluster());
+
+        let mut time = passed;
+        for (holder, margin_ms) in own.into_iter().chain(cluster.map(|holder| (holder, MEMBER_MARGIN_MS))) {
+            let link = holder.settings().link().clone();
+            match link.role {
+                // Without writes the history does not grow.
+                Role::HandingOver { .. } | Role::Superseded { .. } | Role::Rewinding { .. } => {
+                    return TrustedTime::ZERO;
+                }
+                _ if !link.standbys.is_empty() && self.has_room(namespace) => {
+                    let needed_ms = holder.standby_time_ms.load(Relaxed).saturating_sub(margin_ms);
+                    time = time.at_most(needed_ms.saturating_add(settings.history_ms));
+                }
+                _ => {}
+            }
+        }
+        time
+    }
+
+    /// Returns whether a history may grow. An absent standby must fill neither the namespace nor the disk of its source.
+    fn has_room(&self, namespace: &Namespace) -> bool {
+        let left_bytes = u64::try_from(namespace.balance()).unwrap_or(0);
+        namespace.history_fits_from_ms().is_none()
+            && history_bytes(namespace) < left_bytes
+            && *self.has_disk_room.get_or_init(|| self.check_disk_room())
+    }
+
+    fn check_disk_room(&self) -> bool {
+        let all_bytes: u64 = self.node.namespaces.all().map(history_bytes).sum();
+        self.node.fs.free_bytes(&self.node.settings.data_dir).is_ok_and(|free_bytes| all_bytes < free_bytes)
+    }
+}

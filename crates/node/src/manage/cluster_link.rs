@@ -1,0 +1,131 @@
+//! What the link of a whole cluster requires of the changes to its namespaces and function libraries.
+
+use super::namespaces::Namespaces;
+use kvorum_catalog::link::{HISTORY_MS_DEFAULT, Link, Role};
+use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Error, NamespaceId, Result};
+use kvorum_execute::{NamespaceInfo, info};
+use std::time::Duration;
+
+/// How long the creation of a namespace waits until it accepts writes. After that, the writes wait by themselves.
+const FIRST_ROLE_WITHIN: Duration = Duration::from_secs(3);
+
+impl Namespaces {
+    /// Returns a handle for the tasks of a standby, whose changes are accepted although the cluster is not the primary.
+    #[must_use]
+    pub fn as_follower(self) -> Namespaces {
+        Namespaces { is_follower: true, ..self }
+    }
+
+    /// Returns the namespace that holds the link of the cluster, if there is one.
+    pub fn cluster_link(&self) -> Option<NamespaceInfo> {
+        self.node.inner.namespaces.cluster_link().map(info)
+    }
+
+    /// Like [`Namespaces::cluster_link`], with every change that any node has acknowledged.
+    pub async fn latest_cluster_link(&self) -> Result<Option<NamespaceInfo>> {
+        self.refresh_for_change().await?;
+        Feature::ClusterLinks.check(self.node.inner.cluster_version())?;
+        Ok(self.cluster_link())
+    }
+
+    /// Returns the namespaces whose keys the link of the cluster replicates.
+    pub fn members(&self) -> Vec<NamespaceInfo> {
+        let mut all = self.list();
+        all.retain(|info| info.settings.is_replicated_with_cluster());
+        all
+    }
+
+    /// Returns the highest id that a namespace has ever had.
+    pub fn last_id(&self) -> u16 {
+        let inner = &self.node.inner;
+        match inner.cluster.get() {
+            Some(cluster) => cluster.control.map().namespaces.keys().next_back().copied().unwrap_or(0),
+            None => inner.system.next_namespace().map_or(u16::MAX, |next| next - 1),
+        }
+    }
+
+    fn accepts_changes(&self) -> bool {
+        let is_primary = |holder: NamespaceInfo| holder.settings.link().role.access().allows_writes();
+        self.is_follower || self.cluster_link().is_none_or(is_primary)
+    }
+
+    fn has_standby_cluster(&self) -> bool {
+        self.cluster_link().is_some_and(|holder| !holder.settings.link().standbys.is_empty())
+    }
+
+    /// Prepares a change that a standby cluster copies from its source, and fails if this cluster is one.
+    pub(super) async fn begin_copied_change(&self) -> Result<()> {
+        self.refresh_for_change().await?;
+        self.check_accepts_changes()
+    }
+
+    pub(super) fn check_accepts_changes(&self) -> Result<()> {
+        if self.accepts_changes() {
+            return Ok(());
+        }
+        Err(Error::Standby("This cluster takes its namespaces and functions from its primary.".to_owned()))
+    }
+
+    /// Fails if a switch has overtaken a change, so that the new primary may lack it.
+    pub(super) async fn confirm_copied_change(&self) -> Result<()> {
+        if self.is_follower || self.cluster_link().is_none() {
+            return Ok(());
+        }
+        if self.refresh_for_change().await.is_ok() && self.accepts_changes() {
+            return Ok(());
+        }
+        Err(Error::Unknown("the cluster may have handed over to its standby during the change".to_owned()))
+    }
+
+    /// Returns the settings for a new namespace. If a standby cluster is going to follow it, it gets a history, and a role
+    /// in which its writes wait for that to start. The standby then needs no copy of it.
+    pub(super) fn with_link_to_cluster(&self, mut settings: NamespaceSettings) -> NamespaceSettings {
+        if self.is_follower || !self.has_standby_cluster() || !settings.is_replicated_with_cluster() {
+            return settings;
+        }
+
+        if settings.history_ms == 0 {
+            settings.history_ms = HISTORY_MS_DEFAULT;
+        }
+        settings.link = Some(Box::new(Link::default().next(Role::Replacing)));
+        settings
+    }
+
+    /// Waits a limited time until a new namespace has left the role from [`Namespaces::with_link_to_cluster`].
+    pub(super) async fn await_first_role(&self, id: NamespaceId) {
+        let mut changes = self.changes();
+        let is_starting = || self.by_id(id).is_some_and(|info| info.settings.link().role == Role::Replacing);
+        let started = async { while is_starting() && changes.changed().await.is_ok() {} };
+        _ = tokio::time::timeout(FIRST_ROLE_WITHIN, started).await;
+    }
+
+    /// Fails if changes of a namespace's settings would break the link of the cluster.
+    pub(super) fn check_keeps_link(&self, name: &str, changes: &[NamespaceChange]) -> Result<()> {
+        if changes.iter().any(NamespaceChange::is_copied_to_standby) {
+            self.check_is_not_active_link(name)?;
+        }
+        let Some(before) = self.get(name.as_bytes()).filter(|_| !self.is_follower) else { return Ok(()) };
+
+        let after = before.settings.with(changes)?;
+        let ends_history = before.settings.history_ms > 0 && after.history_ms == 0;
+        if ends_history && after.is_replicated_with_cluster() && self.has_standby_cluster() {
+            return Err(Error::Invalid(format!(
+                "namespace {name} needs a history for the standby of this cluster"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Fails if `name` holds the link of the cluster, and that link is in use.
+    pub(super) fn check_is_not_active_link(&self, name: &str) -> Result<()> {
+        let holder = self.cluster_link().filter(|holder| holder.name == name);
+        if holder.is_some_and(|holder| holder.settings.link().is_active()) {
+            return Err(Error::NotNow(format!(
+                "namespace {name} holds the link of this cluster: first run kvorum standby remove"
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,113 @@
+//! The server's part in a link: it copies users for a standby, and sends its clients away when the primary has moved.
+
+use super::renewal;
+use crate::acl::audit::Event;
+use crate::base::endpoint::Endpoint;
+use crate::shared::Shared;
+use kvorum_model::{ErrorReply, Publication};
+use kvorum_node::{Text, durability_name};
+use kvorum_standby::{Server, Site, UserRules};
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::sync::Arc;
+
+impl Server for Shared {
+    fn notify(&self, message: Publication) {
+        self.publish(message, None);
+    }
+
+    fn users(&self) -> BTreeMap<Text, UserRules> {
+        renewal::reload_users(self);
+        let table = self.acl.table();
+        let settings = self.settings();
+
+        let describe = |name: bytes::Bytes| {
+            let rules = Text::of(&table.user(&settings, &name)?.text());
+            let is_administrator = table.rights(&name)?.may_change_users();
+            Some((Text(name), UserRules { rules, is_administrator }))
+        };
+        table.names().into_iter().filter_map(describe).collect()
+    }
+
+    fn change_users(
+        &self,
+        rows: BTreeMap<Text, Option<Text>>,
+    ) -> Pin<Box<dyn Future<Output = Result<(), ErrorReply>> + Send + '_>> {
+        Box::pin(async move {
+            renewal::change(self, |_| Ok((rows.clone(), ()))).await?;
+            for name in rows.keys() {
+                self.audit.add(Event::new("user_copied").with("object", &name.0));
+            }
+            Ok(())
+        })
+    }
+
+    fn advertised_address(&self) -> Option<String> {
+        let settings = self.settings();
+        if settings.advertise.is_none() && settings.resp.ip().is_unspecified() {
+            return None;
+        }
+        let (host, port) = settings.advertised(settings.resp);
+        Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+    }
+
+    fn settings_for_clients(&self) -> BTreeMap<String, String> {
+        let settings = self.settings();
+        let is_open = |listener: Option<_>| if listener.is_some() { "open" } else { "closed" }.to_owned();
+        let pairs = [
+            ("durability", durability_name(self.node.durability()).to_owned()),
+            ("memory", format!("{} MiB", self.node.settings().memory_bytes >> 20)),
+            ("max_clients", settings.max_clients.to_string()),
+            ("http", is_open(settings.http)),
+            ("resp_cluster", is_open(settings.resp_cluster)),
+            ("sentinel", is_open(settings.sentinel)),
+            ("sentinel_name", settings.sentinel_name.clone()),
+        ];
+        pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+}
+
+/// Returns the names of the namespaces whose primary is in another cluster.
+fn with_remote_primary(site: &Site) -> BTreeSet<String> {
+    let all = site.node.namespaces().list().into_iter();
+    all.filter(|info| site.has_remote_primary(info.id)).map(|info| info.name).collect()
+}
+
+/// Closes the connections to each namespace whose primary moves to another cluster, until the server ends. Most clients ask
+/// a sentinel or a load balancer again only when their connection breaks, and a subscriber would never notice the move.
+pub(crate) async fn disconnect_at_new_role(shared: Arc<Shared>) {
+    let site = shared.site();
+    let mut changes = shared.node.namespaces().changes();
+    let mut before = with_remote_primary(&site);
+
+    while changes.changed().await.is_ok() {
+        let now = with_remote_primary(&site);
+        let moved: BTreeSet<_> = now.difference(&before).collect();
+        if !moved.is_empty() {
+            disconnect(&shared, &moved);
+        }
+        before = now;
+    }
+}
+
+fn disconnect(shared: &Shared, namespaces: &BTreeSet<&String>) {
+    let mut clients = shared.clients.list();
+    clients.retain(|client| {
+        let facts = client.facts.lock().clone();
+        // These are the operator who has caused the change, and the other cluster.
+        let manages_link = facts.last_command.starts_with("standby|") && facts.last_command != "standby|wait";
+        !matches!(client.endpoint, Endpoint::Sentinel | Endpoint::Http)
+            && !manages_link
+            && namespaces.contains(&shared.name_of(facts.namespace))
+    });
+    if clients.is_empty() {
+        return;
+    }
+
+    clients.iter().for_each(|client| client.kill());
+    tracing::info!(
+        event = "client_closed",
+        "closed {} connections so that their clients reconnect: the primary is now in another cluster",
+        clients.len()
+    );
+}

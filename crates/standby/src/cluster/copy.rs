@@ -1,0 +1,189 @@
+//! Copies all members of a cluster at one stamp.
+//!
+//! A standby that has a state keeps it meanwhile, so each member is built in a second namespace. Once all are complete,
+//! they replace the members one by one. That needs nothing more from the source, and is finished in any later role.
+
+use super::catalog::{Catalog, CatalogEntry};
+use super::definitions::OwnKeys;
+use crate::concurrency::for_each;
+use crate::members::{MemberRecord, member_lost};
+use crate::messages::{CopyPlace, Description, Request, to_json};
+use crate::peer::Peer;
+use crate::site::Result;
+use crate::target::{ClusterCopy, Target, Write};
+use crate::task::Task;
+use kvorum_catalog::link::{Link, Point, Role};
+use kvorum_model::ErrorReply;
+use kvorum_node::{NamespaceInfo, reach};
+use serde::{Deserialize, Serialize};
+
+const PLAN: &str = "plan";
+
+/// The state that is being copied.
+#[derive(Serialize, Deserialize)]
+struct Plan {
+    /// The revision of this cluster's link for which the plan was made.
+    revision: u64,
+    /// The fields of the position after the copy.
+    source: Point,
+    current_ms: u64,
+    term: u64,
+    recoveries: u64,
+    /// Each record has the id of the namespace in which its member is built.
+    members: Vec<MemberRecord>,
+    namespaces: Vec<CatalogEntry>,
+}
+
+impl Task<'_> {
+    pub(crate) async fn copy_cluster(&self, address: &str, seen: Point, has_state: bool) -> Result<()> {
+        let mut target = self.claim().await?;
+        let plan = self.stored_plan().await?.filter(|plan| plan.revision == self.link().revision);
+        let is_installed = plan.as_ref().is_some_and(|plan| plan.source == target.position.source);
+
+        if !is_installed || target.position.cluster_copy.is_some() {
+            let mut peer = self.peer(address)?;
+            let source = peer.describe().await?;
+            self.check_source(address, &source, seen)?;
+
+            let plan = match plan.filter(|_| target.position.cluster_copy.is_some()) {
+                Some(plan) => plan,
+                None => self.make_plan(&mut target, &mut peer, &source, has_state).await?,
+            };
+            if let Err(error) = self.copy_members(&mut target, &mut peer, &plan, &source).await {
+                if self.must_begin_again(&error).await {
+                    self.give_up_plan(&mut self.claim().await?).await?;
+                }
+                return Err(error);
+            }
+            self.install_cluster_copy(&mut target).await?;
+        }
+        self.site.set_role(self.info, Role::Standby { source: address.to_owned() }).await
+    }
+
+    async fn stored_plan(&self) -> Result<Option<Plan>> {
+        Ok(serde_json::from_slice(&self.site.read_internal(self.info.id, PLAN).await?).ok())
+    }
+
+    async fn give_up_plan(&self, target: &mut Target<'_>) -> Result<()> {
+        target.position.cluster_copy = None;
+        target.position.copy = None;
+        target.commit(vec![Write::internal(PLAN, b"")]).await
+    }
+
+    async fn make_plan(
+        &self,
+        target: &mut Target<'_>,
+        peer: &mut Peer<'_>,
+        source: &Description,
+        has_state: bool,
+    ) -> Result<Plan> {
+        let current_ms = self.site.node.now_ms();
+        let catalog: Catalog = peer.ask_json(Request::Catalog { closes: true }).await?;
+        let mut roster = self.site.roster(self.info.id).await?;
+        self.copy_code_and_users(target, &mut roster, peer, &catalog).await?;
+
+        let mut members = Vec::new();
+        for entry in &catalog.namespaces {
+            let Some(point) = entry.member else { continue };
+            let keys = if has_state { OwnKeys::Keep } else { OwnKeys::Discard };
+            let mut destination = self.site.provide_namespace(entry, keys).await?;
+            if has_state || destination.settings.shards != entry.settings.shards {
+                destination = self.namespace_for_copy(&destination, entry.settings.shards).await?;
+            }
+            members.push(MemberRecord {
+                name: entry.name.clone(),
+                id: destination.id.id(),
+                source: point,
+                fork: None,
+            });
+        }
+
+        let plan = Plan {
+            revision: self.link().revision,
+            source: Point { stamp: catalog.barrier, ..source.history },
+            current_ms,
+            term: source.link.term,
+            recoveries: self.link().recoveries,
+            members,
+            namespaces: catalog.namespaces,
+        };
+        target.position.cluster_copy = Some(ClusterCopy::At(0));
+        target.position.copy = None;
+        target.commit(vec![Write::internal(PLAN, &to_json(&plan)), roster.write()]).await.map(|()| plan)
+    }
+
+    /// Returns the namespace in which a member is built.
+    fn destination(&self, record: &MemberRecord) -> Result<NamespaceInfo> {
+        let found = self.site.namespaces().list().into_iter().find(|info| info.id.id() == record.id);
+        found.ok_or_else(|| member_lost(&record.name))
+    }
+
+    async fn copy_members(
+        &self,
+        target: &mut Target<'_>,
+        peer: &mut Peer<'_>,
+        plan: &Plan,
+        source: &Description,
+    ) -> Result<()> {
+        while let Some(ClusterCopy::At(index)) = target.position.cluster_copy
+            && let Some(record) = plan.members.get(index)
+        {
+            // A crash after the last page of a member and before the next commit repeats that member.
+            let namespace = self.destination(record)?.id;
+            if target.position.copy.is_none() {
+                target.position.copy = Some(CopyPlace::default());
+                target.commit_in(namespace, vec![Write::Flush]).await?;
+            }
+
+            self.site.stay_above(vec![namespace], source.epoch).await?;
+            self.copy_keys(target, peer, namespace, record.source, source).await?;
+            target.position.cluster_copy = Some(ClusterCopy::At(index + 1));
+        }
+
+        target.position.cluster_copy = Some(ClusterCopy::Complete);
+        target.commit(Vec::new()).await
+    }
+
+    /// Makes the complete copies the members.
+    pub(crate) async fn install_cluster_copy(&self, target: &mut Target<'_>) -> Result<()> {
+        reach!("standby/copied");
+        let plan = self.stored_plan().await?;
+        let Some(plan) =
+            plan.filter(|plan| plan.members.iter().all(|record| self.destination(record).is_ok()))
+        else {
+            self.give_up_plan(target).await?;
+            return Err(ErrorReply::new("TRYAGAIN a copy has been dropped"));
+        };
+
+        let namespaces = self.site.namespaces();
+        for record in &plan.members {
+            let old = namespaces.get(record.name.as_bytes()).filter(|old| old.id.id() != record.id);
+            if let Some(old) = old {
+                namespaces.replace(&old, &self.destination(record)?, Link::default()).await?;
+                reach!("standby/member-replaced");
+            }
+        }
+
+        // A copy is built without a history, and a verification needs one from the first state on.
+        let members = plan.members.iter().map(|record| self.site.namespace_of(record)).collect::<Result<Vec<_>>>()?;
+        for_each(members, |member| self.site.node.history_activity(member.id)).await?;
+
+        let mut roster = self.site.roster(self.info.id).await?;
+        roster.members = plan.members.iter().map(|record| record.name.clone()).collect();
+        roster.others.retain(|name| !roster.members.contains(name));
+        roster.retired.clear();
+        roster.fork_term = 0;
+        for stale in namespaces.members().iter().filter(|info| !roster.members.contains(&info.name)) {
+            self.site.drop_namespace(&stale.name).await?;
+        }
+        self.site.copy_other_namespaces(&plan.namespaces, &mut roster).await?;
+
+        let position = &mut target.position;
+        position.source = plan.source;
+        position.current_ms = plan.current_ms;
+        position.term = plan.term;
+        position.recoveries = plan.recoveries;
+        position.cluster_copy = None;
+        target.commit(plan.members.iter().map(MemberRecord::write).chain([roster.write()]).collect()).await
+    }
+}

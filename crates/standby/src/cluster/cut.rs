@@ -1,0 +1,324 @@
+//! Reads the changes of all members of a cluster up to one stamp.
+//!
+//! The members that have changed close the stamp and are read. Afterwards the others must still have neither changes nor
+//! locks. A transaction that is in the cut would have left one of the two in each of its namespaces.
+
+use super::catalog::end_of_millisecond;
+use crate::concurrency::for_each;
+use crate::messages::{Cut, MemberChange, Newcomer};
+use crate::page_size;
+use crate::site::{Result, Site};
+use crate::source::WAIT;
+use kvorum_catalog::link::Point;
+use kvorum_catalog::tasks::{Boxed, first};
+use kvorum_history::{Change, Position, Stamp, StoredPlace};
+use kvorum_model::ErrorReply;
+use kvorum_node::{HistoryActivity, NAMESPACES_MAX, NamespaceId, NamespaceInfo, ReplyMemory, is_mutated};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The age at which the position of an idle member is advanced, so that its history can be shortened.
+const IDLE_AGE_MS_MAX: u64 = 30_000;
+/// The number of members that a request waits on. The changes of the others are found when the wait ends.
+const AWAITED_MAX: usize = 32;
+/// The number of further reads with which the member that is furthest behind may fill a page.
+const REFILLS_MAX: usize = 8;
+
+/// The position of a standby in the members of its source.
+pub(crate) struct CutReader {
+    points: Vec<Point>,
+    /// For each member, the position up to which its changes have been sent, and the stamp of the last of them.
+    after: Vec<Position>,
+    last_changes: Vec<Stamp>,
+    barrier: Stamp,
+    namespace_changes: watch::Receiver<()>,
+    /// The versions of the users and of the libraries at the last request.
+    definitions: Option<[u64; 2]>,
+}
+
+/// A member that exists, with its index in the standby's list.
+type Located = (usize, NamespaceId);
+
+/// The changes that have been read for one request.
+#[derive(Default)]
+struct Collected {
+    changes: Vec<(usize, Change)>,
+    bytes: usize,
+    /// The position up to which each member has been read.
+    reached: BTreeMap<Located, Position>,
+}
+
+impl Collected {
+    fn lowest(&self) -> Option<(Located, Position)> {
+        self.reached
+            .iter()
+            .map(|(member, position)| (*member, *position))
+            .min_by_key(|(_, position)| *position)
+    }
+
+    fn bytes_until(&self, end: Position) -> usize {
+        self.changes
+            .iter()
+            .filter(|(_, change)| change.position <= end)
+            .map(|(_, change)| change.bytes())
+            .sum()
+    }
+
+    /// Reads up to `bytes` of each member from the position that it has reached.
+    async fn read(&mut self, site: &Site, members: &[Located], present: Stamp, bytes: u32) -> Result<()> {
+        let reads = members.iter().map(|member| (member.1, self.reached[member]));
+        let pages = for_each(reads, |(id, after)| site.node.patches_until(id, after, present, bytes)).await?;
+
+        for (member, page) in members.iter().zip(pages) {
+            self.bytes += page.changes.iter().map(Change::bytes).sum::<usize>();
+            self.changes.extend(page.changes.into_iter().map(|change| (member.0, change)));
+            self.reached.insert(*member, page.end);
+        }
+        Ok(())
+    }
+
+    /// Continues the members that limit the cut, because equal shares leave a page almost empty if one member is busy.
+    async fn refill(&mut self, site: &Site, present: Stamp, bytes_max: u32) -> Result<()> {
+        for _ in 0..REFILLS_MAX {
+            let Some((member, lowest)) = self.lowest().filter(|(_, lowest)| lowest.completed() < present)
+            else {
+                break;
+            };
+            // A page that has ended between two commits may have waited for a lock, and would wait again.
+            let has_waited = lowest == Position::end_of(lowest.stamp);
+            let room = (bytes_max as usize).saturating_sub(self.bytes_until(lowest));
+            if has_waited || room == 0 || self.bytes >= 2 * bytes_max as usize {
+                break;
+            }
+            self.read(site, &[member], present, (room as u32).min(bytes_max / 2)).await?;
+        }
+        Ok(())
+    }
+}
+
+impl CutReader {
+    pub(super) fn new(site: &Site, members: &[Point]) -> Result<CutReader> {
+        if members.len() > NAMESPACES_MAX {
+            return Err(ErrorReply::syntax());
+        }
+        Ok(CutReader {
+            points: members.to_vec(),
+            after: members.iter().map(|point| Position::end_of(Stamp(point.stamp))).collect(),
+            last_changes: members.iter().map(|point| Stamp(point.last_change.unwrap_or(0))).collect(),
+            barrier: Stamp::default(),
+            namespace_changes: site.namespaces().changes(),
+            definitions: None,
+        })
+    }
+
+    /// Answers [`Request::Cut`](crate::messages::Request::Cut).
+    pub(super) async fn read(
+        &mut self,
+        site: &Site,
+        holder: &NamespaceInfo,
+        known_revision: u64,
+        bytes: u32,
+        memory: &mut impl ReplyMemory,
+    ) -> Result<Cut> {
+        let begun = Instant::now();
+        let bytes = page_size::allowed(bytes, site.node.settings().memory_bytes);
+        let mut may_wait = holder.settings.link().revision <= known_revision && self.definitions.is_some();
+
+        loop {
+            let waited_ms = begun.elapsed().as_millis() as u64;
+            let barrier = site.node.history_activity(holder.id).await?.extent.clock;
+            let found = site.find_members(&self.points).await?;
+            let members: Vec<Located> = found
+                .iter()
+                .enumerate()
+                .filter_map(|(index, info)| Some((index, info.as_ref()?.id)))
+                .collect();
+
+            let activities = self.activities(site, &members).await?;
+            let highest = activities.iter().map(|activity| activity.extent.clock).fold(barrier, Stamp::max);
+            let (active, idle) = self.partition(&members, &activities, highest);
+            if may_wait && active.is_empty() && barrier == self.barrier {
+                self.await_change(site, holder.id, idle).await;
+                may_wait = false;
+                continue;
+            }
+
+            let mut present = Stamp::last_of(highest.time_ms());
+            let mut collected = Collected::default();
+            if !active.is_empty() {
+                memory.reserve(2 * bytes as usize).await;
+                present = end_of_millisecond(highest).await;
+                self.collect(site, &mut collected, active, idle, present, bytes).await?;
+            }
+
+            self.barrier = barrier;
+            return self.finish(site, collected, present, waited_ms).await;
+        }
+    }
+
+    async fn activities(&self, site: &Site, members: &[Located]) -> Result<Vec<HistoryActivity>> {
+        let activities = for_each(members, |(_, id)| site.node.history_activity(*id)).await?;
+        for ((index, _), activity) in members.iter().zip(&activities) {
+            if self.after[*index].stamp > activity.extent.clock {
+                return Err(ErrorReply::new(
+                    "HISTORYGONE the position belongs to a history that was discarded",
+                ));
+            }
+        }
+        Ok(activities)
+    }
+
+    /// Divides members into those that must be read, and those that are idle.
+    fn partition(
+        &self,
+        members: &[Located],
+        activities: &[HistoryActivity],
+        now: Stamp,
+    ) -> (Vec<Located>, Vec<Located>) {
+        let mut active = Vec::new();
+        let mut idle = Vec::new();
+        for (member, activity) in members.iter().zip(activities) {
+            let sent = self.after[member.0].completed();
+            if activity.has_locks
+                || activity.extent.clock > sent
+                || sent.is_older_than(IDLE_AGE_MS_MAX, now.time_ms())
+            {
+                active.push(*member);
+            } else {
+                idle.push(*member);
+            }
+        }
+        (active, idle)
+    }
+
+    async fn await_change(&self, site: &Site, holder: NamespaceId, mut members: Vec<Located>) {
+        members.sort_by_key(|(index, _)| Reverse(self.last_changes[*index]));
+        members.truncate(AWAITED_MAX);
+
+        let mut waits: Vec<Boxed<'_, _>> =
+            vec![site.node.await_changes(holder, Position::end_of(self.barrier))];
+        waits.extend(members.iter().map(|(index, id)| site.node.await_changes(*id, self.after[*index])));
+        let mut namespace_changes = self.namespace_changes.clone();
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout(WAIT, first(waits)) => {}
+            _ = namespace_changes.changed() => {}
+        }
+    }
+
+    /// Reads the active members, and then those that have become active meanwhile, until the rest is idle.
+    async fn collect(
+        &self,
+        site: &Site,
+        collected: &mut Collected,
+        mut active: Vec<Located>,
+        mut idle: Vec<Located>,
+        present: Stamp,
+        bytes: u32,
+    ) -> Result<()> {
+        while !active.is_empty() {
+            for_each(&active, |(_, id)| site.node.advance_history(*id, present)).await?;
+            collected.reached.extend(active.iter().map(|member| (*member, self.after[member.0])));
+            collected.read(site, &active, present, bytes / collected.reached.len() as u32).await?;
+            collected.refill(site, present, bytes).await?;
+
+            if is_mutated!("cut-ignores-late-members") {
+                break;
+            }
+            let activities = self.activities(site, &idle).await?;
+            (active, idle) = self.partition(&idle, &activities, present);
+        }
+        Ok(())
+    }
+
+    /// Ends the cut before the first change of a namespace that the standby does not know, and notes what has been sent.
+    async fn finish(
+        &mut self,
+        site: &Site,
+        collected: Collected,
+        present: Stamp,
+        waited_ms: u64,
+    ) -> Result<Cut> {
+        let holder = site.namespaces().latest_cluster_link().await?;
+        let holder =
+            holder.ok_or_else(|| ErrorReply::new("TRYAGAIN the link of the source has been dropped"))?;
+        let has_new_definitions = self.take_new_definitions(site);
+        let found = site.find_known_members(&self.points)?;
+        let newcomers = self.newcomers(site).await?;
+
+        let limit = newcomers.iter().map(|(_, newcomer)| newcomer.limit()).fold(present, Stamp::min);
+        let end = collected.reached.values().copied().fold(Position::end_of(limit), Position::min);
+        let has_same_members = newcomers.is_empty() && found.iter().all(Option::is_some);
+        let mut cut = Cut {
+            changes: Vec::new(),
+            read: collected.reached.keys().map(|(index, _)| *index as u16).collect(),
+            end,
+            present,
+            waited_ms,
+            revision: holder.settings.link().revision,
+            epoch: site.highest_epoch(&holder),
+            barrier: has_same_members.then_some(self.barrier),
+            has_new_definitions,
+            retired: Vec::new(),
+            joined: Vec::new(),
+        };
+
+        // The time of a drop is unknown, so the standby keeps the namespace until it has certainly passed that time.
+        if end.completed() >= present {
+            cut.retired =
+                (0..).zip(&found).filter(|(_, info)| info.is_none()).map(|(index, _)| index).collect();
+        }
+        if end.completed() >= limit {
+            cut.joined =
+                for_each(newcomers, |(id, newcomer)| Box::pin(check_was_empty(site, id, newcomer))).await?;
+        }
+
+        for (index, _) in collected.reached.keys() {
+            self.after[*index] = self.after[*index].max(end);
+        }
+        let mut changes = collected.changes;
+        changes.retain(|(_, change)| change.position <= end);
+        changes.sort_by_key(|(_, change)| change.position);
+        for (index, change) in changes {
+            self.last_changes[index] = change.position.stamp;
+            cut.changes.push(MemberChange { member: index as u16, change: change.into() });
+        }
+        Ok(cut)
+    }
+
+    fn take_new_definitions(&mut self, site: &Site) -> bool {
+        let has_new_namespaces = self.namespace_changes.borrow_and_update().has_changed();
+        let versions = Some([site.node.users().version, site.node.libraries(|all| all.version)]);
+        std::mem::replace(&mut self.definitions, versions) != versions || has_new_namespaces
+    }
+
+    /// Returns the members that the standby does not know.
+    async fn newcomers(&self, site: &Site) -> Result<Vec<(NamespaceId, Newcomer)>> {
+        let known: BTreeSet<u64> = self.points.iter().map(|point| point.origin).collect();
+        let mut members = site.namespaces().members();
+        members.retain(|member| !known.contains(&site.node.origin(member.id)));
+
+        let activities = for_each(&members, |member| site.node.history_activity(member.id)).await?;
+        let newcomer = |(NamespaceInfo { id, name, .. }, activity): (_, HistoryActivity)| {
+            (id, Newcomer { name, origin: site.node.origin(id), first: activity.extent.horizon })
+        };
+        Ok(members.into_iter().zip(activities).map(newcomer).collect())
+    }
+}
+
+/// Returns the newcomer, or the error that makes the standby copy the cluster again.
+async fn check_was_empty(site: &Site, id: NamespaceId, newcomer: Newcomer) -> Result<Newcomer> {
+    let start = StoredPlace::default();
+    let pages =
+        for_each(0..id.shards(), |shard| site.node.stored(id, newcomer.first, Some(shard), &start, 1))
+            .await?;
+    if pages.iter().any(|page| !page.patches.is_empty()) {
+        return Err(ErrorReply::new(format!(
+            "HISTORYGONE namespace {} had keys before its history began",
+            newcomer.name
+        )));
+    }
+    Ok(newcomer)
+}

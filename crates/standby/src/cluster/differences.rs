@@ -1,0 +1,110 @@
+//! Compares what two linked clusters define, for the dry run of a switch or a promotion.
+
+use super::catalog::{Catalog, CatalogEntry};
+use super::users::{NOT_PERMITTED, UserList};
+use crate::messages::Request;
+use crate::peer::Peer;
+use crate::site::{Result, Site};
+use crate::status::USERS_NOTE;
+use kvorum_history::Stamp;
+use kvorum_node::{Mode, NamespaceInfo, Text};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Adds a sentence for each definition that the two sides do not have alike.
+fn compare<T: PartialEq>(
+    kind: &str,
+    primary: &BTreeMap<String, T>,
+    standby: &BTreeMap<String, T>,
+    to: &mut Vec<String>,
+) {
+    for name in primary.keys().chain(standby.keys()).collect::<BTreeSet<_>>() {
+        let difference = match (primary.get(name), standby.get(name)) {
+            (Some(one), Some(other)) if one == other => continue,
+            (Some(_), Some(_)) => "is different at the standby",
+            (Some(_), None) => "is missing at the standby",
+            (None, _) => "exists only at the standby",
+        };
+        to.push(format!("{kind} {name} {difference}"));
+    }
+}
+
+/// Adds a sentence for each setting whose values differ.
+fn compare_settings(
+    of: &str,
+    primary: &BTreeMap<String, String>,
+    standby: &BTreeMap<String, String>,
+    to: &mut Vec<String>,
+) {
+    for name in primary.keys().chain(standby.keys()).collect::<BTreeSet<_>>() {
+        let [one, other] =
+            [primary, standby].map(|settings| settings.get(name).map_or("not set", String::as_str));
+        if one != other {
+            to.push(format!(
+                "the setting {name} of {of} is {one} at the primary, and {other} at the standby"
+            ));
+        }
+    }
+}
+
+fn settings_of(entry: &CatalogEntry) -> BTreeMap<String, String> {
+    entry.settings.pairs().into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+fn compare_catalogs(primary: &Catalog, standby: &Catalog) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in &primary.namespaces {
+        let name = &entry.name;
+        let Some(other) = standby.namespaces.iter().find(|other| other.name == *name) else {
+            found.push(format!("namespace {name} is missing at the standby"));
+            continue;
+        };
+
+        if entry.member.is_none() {
+            let kind = if entry.settings.mode == Mode::Available { "available namespace" } else { "cache" };
+            found.push(format!("the keys of the {kind} {name} are not replicated"));
+        }
+        compare_settings(&format!("namespace {name}"), &settings_of(entry), &settings_of(other), &mut found);
+    }
+
+    compare("function library", &primary.libraries.rows, &standby.libraries.rows, &mut found);
+    compare_settings("the nodes", &primary.node_settings, &standby.node_settings, &mut found);
+    found
+}
+
+fn by_name(users: impl IntoIterator<Item = (Text, Text)>) -> BTreeMap<String, Text> {
+    users.into_iter().map(|(name, rules)| (name.0.escape_ascii().to_string(), rules)).collect()
+}
+
+impl Site {
+    /// Returns the differences between this cluster and the `other` side of its link.
+    pub(crate) async fn compare_clusters(
+        &self,
+        holder: &NamespaceInfo,
+        other: &str,
+        is_primary: bool,
+    ) -> Result<Vec<String>> {
+        let mut peer = Peer::new(self, holder, other)?;
+        let theirs: Catalog = peer.ask_json(Request::Catalog { closes: false }).await?;
+        let own = self.catalog(Stamp::default());
+        let mut found =
+            if is_primary { compare_catalogs(&own, &theirs) } else { compare_catalogs(&theirs, &own) };
+
+        let status = self.read_status(holder).await?;
+        found.extend(status.notes.into_iter().filter(|note| note.starts_with(USERS_NOTE)));
+        let Some(their_users) = peer.users::<UserList>().await? else {
+            if is_primary {
+                found.push(format!("after the switch, users would not be copied back: {NOT_PERMITTED}"));
+            }
+            return Ok(found);
+        };
+
+        let theirs = by_name(their_users.rules);
+        let own = by_name(self.server.users().into_iter().map(|(name, user)| (name, user.rules)));
+        if is_primary {
+            compare("user", &own, &theirs, &mut found);
+        } else {
+            compare("user", &theirs, &own, &mut found);
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,139 @@
+//! The states of the members at a promotion, from which the former primary continues.
+
+use crate::concurrency::for_each;
+use crate::members::{MemberRecord, Roster};
+use crate::messages::Request;
+use crate::rejoin::{Divergence, ForkedMember, cannot_rewind};
+use crate::site::{Result, Site};
+use crate::target::Target;
+use crate::task::Task;
+use kvorum_catalog::link::{Fork, Role};
+use kvorum_node::{HistoryPoint, NamespaceId, NamespaceInfo, reach};
+use serde::{Deserialize, Serialize};
+
+/// The reply to [`Request::Forks`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Forks {
+    term: u64,
+    members: Vec<MemberRecord>,
+    /// The versions of the same libraries in the promoted cluster and in its source.
+    own_libraries: u64,
+    source_libraries: u64,
+}
+
+impl Site {
+    pub(super) async fn forks(&self, holder: NamespaceId) -> Result<Forks> {
+        let roster = self.roster(holder).await?;
+        Ok(Forks {
+            term: roster.fork_term,
+            members: self.member_records(holder, &roster).await?,
+            own_libraries: roster.fork_libraries,
+            source_libraries: roster.source_libraries,
+        })
+    }
+}
+
+impl Task<'_> {
+    /// Starts the history of each member, and stores its stamp before the first write of a client.
+    pub(crate) async fn record_forks(&self, target: &mut Target<'_>, term: u64) -> Result<()> {
+        let site = self.site;
+        let mut roster = Some(site.roster(self.info.id).await?);
+        self.drop_retired(target, &mut roster).await?;
+        let mut roster = roster.unwrap_or_default();
+
+        site.give_members_histories().await?;
+        let members = site.namespaces().members();
+        let moments =
+            for_each(&members, |member| site.node.past_moment(member.id, HistoryPoint::Now)).await?;
+
+        let mut writes = Vec::new();
+        for mut record in site.member_records(self.info.id, &roster).await? {
+            let found = members.iter().zip(&moments).find(|(member, _)| member.id.id() == record.id);
+            record.fork = found.map(|(member, moment)| site.point(member, moment.stamp.0));
+            writes.push(record.write());
+        }
+
+        roster.fork_term = term;
+        roster.fork_libraries = site.node.libraries(|all| all.version);
+        writes.push(roster.write());
+        reach!("standby/forks-recorded");
+        target.commit(writes).await
+    }
+
+    /// Stores the forks of the successor's promotion as this cluster sees them.
+    async fn fetch_forks(
+        &self,
+        target: &mut Target<'_>,
+        roster: &mut Roster,
+        successor: &str,
+        term: u64,
+    ) -> Result<()> {
+        let forks: Forks = self.peer(successor)?.ask_json(Request::Forks).await?;
+        if forks.term != term {
+            return Err(cannot_rewind());
+        }
+
+        let mut writes = Vec::new();
+        roster.members.clear();
+        for theirs in forks.members {
+            // A namespace that has been dropped here keeps an id that none has.
+            let id = self.site.namespaces().get(theirs.name.as_bytes()).map_or(u16::MAX, |info| info.id.id());
+            let source = theirs.fork.ok_or_else(cannot_rewind)?;
+            writes.push(
+                MemberRecord { name: theirs.name.clone(), id, source, fork: Some(theirs.source) }.write(),
+            );
+            roster.members.push(theirs.name);
+        }
+
+        roster.others.retain(|name| !roster.members.contains(name));
+        roster.retired.clear();
+        roster.fork_term = term;
+        roster.fork_libraries = forks.source_libraries;
+        roster.source_libraries = forks.own_libraries;
+        writes.push(roster.write());
+        target.commit(writes).await
+    }
+
+    fn members_after_fork(&self, roster: &Roster) -> Vec<NamespaceInfo> {
+        let mut members = self.site.namespaces().members();
+        members.retain(|member| !roster.members.contains(&member.name));
+        members
+    }
+
+    /// Returns the members that both clusters had at the fork, and the divergence of the libraries and the other members.
+    pub(crate) async fn forked_members_of_cluster(
+        &self,
+        target: &mut Target<'_>,
+        successor: &str,
+        fork: Fork,
+    ) -> Result<(Vec<ForkedMember>, Divergence)> {
+        let mut roster = self.site.roster(self.info.id).await?;
+        if roster.fork_term != fork.term {
+            self.fetch_forks(target, &mut roster, successor, fork.term).await?;
+        }
+
+        let mut members = Vec::new();
+        for record in self.site.member_records(self.info.id, &roster).await? {
+            let info = self.site.namespace_of(&record)?;
+            let own = record.fork.filter(|_| info.settings.is_replicated_with_cluster());
+            members.push(ForkedMember { info, own: own.ok_or_else(cannot_rewind)? });
+        }
+
+        let mut has_diverged = self.site.node.libraries(|all| all.version) != roster.fork_libraries;
+        for member in self.members_after_fork(&roster) {
+            self.fence(&member).await?;
+            // A cluster that is being rewound serves no reads, and discards these keys in any case.
+            has_diverged |=
+                matches!(self.link().role, Role::Superseded { .. }) && self.site.has_keys(member.id).await?;
+        }
+        Ok((members, if has_diverged { Divergence::Writes } else { Divergence::None }))
+    }
+
+    /// Drops the members that the successor did not have at the fork.
+    pub(crate) async fn drop_members_after_fork(&self) -> Result<()> {
+        for member in self.members_after_fork(&self.site.roster(self.info.id).await?) {
+            self.site.drop_namespace(&member.name).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,131 @@
+//! Answers the requests to a whole cluster.
+
+use super::cut::CutReader;
+use crate::concurrency::for_each;
+use crate::messages::{Description, Request, encode, to_json};
+use crate::site::{Result, Site, failure};
+use crate::target::{Write, internal_key};
+use bytes::Bytes;
+use kvorum_catalog::link::{Access, Link, Point};
+use kvorum_history::Stamp;
+use kvorum_model::{Code, ErrorReply};
+use kvorum_node::{NamespaceId, NamespaceInfo, ReplyMemory};
+use std::collections::BTreeMap;
+
+/// The internal key whose deletion advances the clock of the holder. Unlike a write, a deletion works on a full disk.
+const BARRIER: &str = "barrier";
+
+impl Site {
+    pub(crate) async fn answer_for_cluster(
+        &self,
+        request: Request,
+        reader: &mut Option<Box<CutReader>>,
+        memory: &mut impl ReplyMemory,
+    ) -> Result<Bytes> {
+        // A cut asks for the latest namespaces after it has read the changes, and a description does so by itself.
+        let namespaces = self.namespaces();
+        let known = namespaces
+            .cluster_link()
+            .filter(|_| matches!(request, Request::Cut { .. } | Request::Describe { .. }));
+        let holder = match known {
+            Some(holder) => Some(holder),
+            None => namespaces.latest_cluster_link().await?,
+        };
+
+        let Some(holder) = holder else { return self.answer_without_link(&request) };
+        let is_loading = holder.settings.link().role.access() == Access::Loading;
+        Ok(match request {
+            Request::Catalog { closes: true } | Request::Cut { .. } if is_loading => {
+                return Err(failure("the source has no complete data itself"));
+            }
+            Request::Catalog { closes: true } => to_json(&self.closed_catalog(&holder).await?),
+            Request::Catalog { closes: false } => to_json(&self.catalog(Stamp::default())),
+            Request::Cut { members, revision, bytes } => {
+                // The reader is taken out, so that nothing continues after a failed request.
+                let continued = reader.take();
+                let begun = members.map(|members| CutReader::new(self, &members)).transpose()?.map(Box::new);
+                let mut current =
+                    begun.or(continued).ok_or_else(|| failure("the connection has been replaced"))?;
+                let cut = current.read(self, &holder, revision, bytes, memory).await?;
+                *reader = Some(current);
+                encode(&cut)
+            }
+            Request::Forks => to_json(&self.forks(holder.id).await?),
+            Request::Lacks { state } => to_json(&self.member_lacks(state).await?),
+            other => self.answer(holder.id, other, false, memory).await?,
+        })
+    }
+
+    fn answer_without_link(&self, request: &Request) -> Result<Bytes> {
+        match request {
+            Request::Describe { .. } => Ok(to_json(&Description {
+                history: self.cluster_point(),
+                link: Link { covers_cluster: true, ..Link::default() },
+                ..Description::default()
+            })),
+            Request::Catalog { closes: false } => Ok(to_json(&self.catalog(Stamp::default()))),
+            // The description tells the standby that this is not the source that it had.
+            Request::Lacks { .. } => Ok(to_json(&false)),
+            _ => Err(failure("this cluster has no standby")),
+        }
+    }
+
+    async fn member_lacks(&self, state: Point) -> Result<bool> {
+        let members = self.namespaces().members();
+        match members.iter().find(|member| self.node.origin(member.id) == state.origin) {
+            Some(member) => self.lacks(member, state).await,
+            // A request for changes finds out whether the namespace was dropped or rolled back.
+            None => Ok(false),
+        }
+    }
+
+    /// Returns the member that has the history of each point, or `None` for one that has been dropped or is a cache now.
+    pub(crate) async fn find_members(&self, points: &[Point]) -> Result<Vec<Option<NamespaceInfo>>> {
+        let found = self.find_known_members(points);
+        if found.as_ref().is_ok_and(|found| found.iter().all(Option::is_some)) {
+            return found;
+        }
+        // The standby deletes what is missing here, so this node's map must not be outdated.
+        self.namespaces().latest_cluster_link().await?;
+        self.find_known_members(points)
+    }
+
+    pub(super) fn find_known_members(&self, points: &[Point]) -> Result<Vec<Option<NamespaceInfo>>> {
+        let members = self.namespaces().members().into_iter();
+        let by_lineage: BTreeMap<_, _> = members.map(|info| (self.point(&info, 0).lineage, info)).collect();
+
+        let find = |point: &Point| match by_lineage.get(&point.lineage) {
+            Some(info) if self.point(info, 0).has_history_of(*point) => Ok(Some(info.clone())),
+            Some(info) => Err(ErrorReply::new(format!(
+                "HISTORYGONE namespace {} has been replaced by a copy",
+                info.name
+            ))),
+            None if self.has_had_namespace(point.origin) => Ok(None),
+            None => Err(ErrorReply::new("ROLLEDBACK the source has lost a namespace")),
+        };
+        points.iter().map(find).collect()
+    }
+
+    fn has_had_namespace(&self, origin: u64) -> bool {
+        (0..=self.namespaces().last_id()).rev().any(|id| self.node.origin_of_id(id) == origin)
+    }
+
+    /// Returns a new stamp of the holder. A standby that reaches it has everything that was acknowledged before this call.
+    pub(crate) async fn new_barrier(&self, holder: NamespaceId) -> Result<Stamp> {
+        let written = self.write_internal(holder, Write::delete(internal_key(BARRIER))).await;
+        // The deletion changes no data, so its unknown outcome must not look like that of a client's write.
+        written.map_err(|error| match error.code() {
+            Code::Unknown => ErrorReply::new("TRYAGAIN the cluster's link has no leader"),
+            _ => error,
+        })?;
+        Ok(self.node.history_activity(holder).await?.extent.clock)
+    }
+
+    /// Returns a barrier after the last write of a cluster whose role allows no more.
+    pub(crate) async fn fence_cluster(&self, holder: &NamespaceInfo) -> Result<Stamp> {
+        let revision = holder.settings.link().revision;
+        for_each(self.namespaces().members(), |member| self.node.fence(member.id, holder.id, revision))
+            .await?;
+        self.new_barrier(holder.id).await
+    }
+}

@@ -1,0 +1,145 @@
+//! Gives a standby cluster the users of its source, except where that could lock its own administrators out.
+
+use crate::members::Roster;
+use crate::messages::to_json;
+use crate::peer::Peer;
+use crate::site::{Result, Site, UserRules, failure, text_of};
+use crate::target::Target;
+use crate::task::Task;
+use bytes::Bytes;
+use kvorum_catalog::tasks::Boxed;
+use kvorum_node::{Text, reach};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub(super) const NOT_PERMITTED: &str = "the login of the standby lacks the permission +standby|users";
+
+/// The reply to `STANDBY USERS`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct UserList {
+    pub(super) rules: BTreeMap<Text, Text>,
+    /// The users that the cluster has copied while it was a standby.
+    copied: BTreeSet<Text>,
+}
+
+/// Returns the changes that give this cluster the `source`'s users. `copied` are those that have come from there, and
+/// the `kept` ones are never changed.
+fn changes_of_users(
+    own: &BTreeMap<Text, UserRules>,
+    source: &BTreeMap<Text, Text>,
+    copied: &BTreeSet<Text>,
+    kept: &[Text],
+) -> BTreeMap<Text, Option<Text>> {
+    let is_own_administrator =
+        |name| own.get(name).is_some_and(|user| user.is_administrator) && !copied.contains(name);
+
+    let mut rows = BTreeMap::new();
+    for (name, rules) in source {
+        if !kept.contains(name) && !is_own_administrator(name) {
+            rows.insert(name.clone(), Some(rules.clone()));
+        }
+    }
+    for name in copied {
+        if !kept.contains(name) && !source.contains_key(name) {
+            rows.insert(name.clone(), None);
+        }
+    }
+    rows
+}
+
+impl Site {
+    /// Executes `STANDBY USERS`.
+    pub fn users(&self) -> Boxed<'_, Result<Bytes>> {
+        Box::pin(async move {
+            let copied = match self.cluster_holder().await? {
+                Some(holder) => self.roster(holder).await?.users,
+                None => BTreeSet::new(),
+            };
+            let rules = self.server.users().into_iter().map(|(name, user)| (name, user.rules)).collect();
+            Ok(to_json(&UserList { rules, copied }))
+        })
+    }
+}
+
+impl Task<'_> {
+    /// Returns the users that stay as they are: `default`, the one who has linked this cluster, and the one with the name
+    /// of this cluster's login, which the other cluster probably uses too.
+    async fn kept_users(&self, peer: &Peer<'_>) -> Result<Vec<Text>> {
+        let credentials = self.site.credentials.clone();
+        let uses_tls = peer.address.uses_tls;
+        let login = tokio::task::spawn_blocking(move || credentials.0(uses_tls)).await.map_err(failure)?;
+        let login_user = login.map_err(failure)?.user.map(|user| Text::of(user.as_bytes()));
+
+        Ok([Text::of(b"default")]
+            .into_iter()
+            .chain(self.link().administrator.clone())
+            .chain(login_user)
+            .collect())
+    }
+
+    /// Copies the users, or notes in the roster why that is not possible. The caller stores the roster.
+    pub(super) async fn copy_users(
+        &self,
+        target: &mut Target<'_>,
+        roster: &mut Roster,
+        peer: &mut Peer<'_>,
+    ) -> Result<()> {
+        let Some(source) = peer.users::<UserList>().await? else {
+            roster.users_error = Some(NOT_PERMITTED.to_owned());
+            return Ok(());
+        };
+        if std::mem::take(&mut roster.inherits_users) {
+            roster.users.extend(source.copied);
+        }
+
+        let own = self.site.server.users();
+        let mut rows = changes_of_users(&own, &source.rules, &roster.users, &self.kept_users(peer).await?);
+
+        // After a crash, a copied administrator that the roster does not list would pass for one of this cluster.
+        let known = roster.users.len();
+        roster.users.extend(rows.keys().cloned());
+        if roster.users.len() > known {
+            target.commit(vec![roster.write()]).await?;
+            reach!("standby/users-listed");
+        }
+
+        rows.retain(|name, rules| own.get(name).map(|user| &user.rules) != rules.as_ref());
+        let changed = if rows.is_empty() { Ok(()) } else { self.site.server.change_users(rows).await };
+        match changed {
+            Ok(()) => {
+                roster.users.retain(|name| source.rules.contains_key(name));
+                roster.users_error = None;
+            }
+            Err(error) if error.is_temporary() => return Err(error),
+            // A limit on users must not stop the replication of the keys.
+            Err(error) => roster.users_error = Some(text_of(&error).to_owned()),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_copied_users_are_deleted_and_own_administrators_stay() {
+        let text = |text: &str| Text::of(text.as_bytes());
+        let user = |name, is_administrator| (text(name), UserRules { rules: text("old"), is_administrator });
+        let own = BTreeMap::from([
+            user("own-admin", true),
+            user("copied-admin", true),
+            user("linker", true),
+            user("app", false),
+            user("monitor", false),
+            user("revoked", false),
+        ]);
+        let source = ["own-admin", "copied-admin", "app", "new"].map(|name| (text(name), text("new"))).into();
+        let copied = ["copied-admin", "revoked", "linker"].map(text).into();
+
+        let mut expected =
+            BTreeMap::from(["copied-admin", "app", "new"].map(|name| (text(name), Some(text("new")))));
+        expected.insert(text("revoked"), None);
+        assert_eq!(changes_of_users(&own, &source, &copied, &[text("linker")]), expected);
+    }
+}

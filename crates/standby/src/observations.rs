@@ -1,0 +1,73 @@
+//! What a node has last heard from the other side of each link.
+
+use kvorum_catalog::link::Point;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// The id of the namespace that holds a link, and the address of the other side.
+pub(crate) type Side = (u16, String);
+
+/// One answer of the other side.
+#[derive(Clone)]
+pub(crate) struct Observed {
+    /// The time at which the question was sent.
+    pub(crate) asked_at: Instant,
+    /// The state of this side that the other one has.
+    pub(crate) position: Option<Point>,
+    /// The lag of the other side, if it is a standby.
+    pub(crate) lag_ms: Option<u64>,
+    /// `host:port` for the clients of the other side, if it is the primary.
+    pub(crate) primary: Option<String>,
+    pub(crate) term: u64,
+    pub(crate) users_error: Option<String>,
+}
+
+#[derive(Default)]
+struct Entry {
+    last: Option<Observed>,
+    /// The highest stamp that a client waits for, and that no question has asked for yet.
+    awaited: Option<u64>,
+    is_awaited: Arc<Notify>,
+}
+
+/// The last answers of the sources and standbys.
+#[derive(Default)]
+pub struct Observations {
+    entries: Mutex<BTreeMap<Side, Entry>>,
+    /// Notified after each question, whether or not it was answered.
+    pub(crate) asked: Notify,
+}
+
+impl Observations {
+    pub(crate) fn last(&self, side: &Side) -> Option<Observed> {
+        self.entries.lock().get(side)?.last.clone()
+    }
+
+    pub(crate) fn record(&self, side: &Side, observed: Observed) {
+        self.entries.lock().entry(side.clone()).or_default().last = Some(observed);
+    }
+
+    /// Has the next question ask whether the other side has reached `stamp`, and sends it at once.
+    pub(crate) fn await_stamp(&self, side: &Side, stamp: u64) {
+        let mut entries = self.entries.lock();
+        let entry = entries.entry(side.clone()).or_default();
+        entry.awaited = entry.awaited.max(Some(stamp));
+        entry.is_awaited.notify_one();
+    }
+
+    pub(crate) fn take_awaited(&self, side: &Side) -> Option<u64> {
+        self.entries.lock().get_mut(side)?.awaited.take()
+    }
+
+    /// Returns what [`Observations::await_stamp`] notifies.
+    pub(crate) fn signal(&self, side: &Side) -> Arc<Notify> {
+        Arc::clone(&self.entries.lock().entry(side.clone()).or_default().is_awaited)
+    }
+
+    pub(crate) fn retain(&self, is_linked: impl Fn(&Side) -> bool) {
+        self.entries.lock().retain(|side, _| is_linked(side));
+    }
+}

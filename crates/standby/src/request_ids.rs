@@ -1,0 +1,107 @@
+//! Copies the records of request ids at the end of a switch, so that a retry at the new primary is not executed again.
+//!
+//! A record is in the shard of its request's first key, which it does not name. So the standby stores it in each of its
+//! own shards that has some of that shard's slots.
+
+use crate::concurrency::for_each;
+use crate::members::Members;
+use crate::messages::{CopyPlace, Description, Request};
+use crate::peer::{Peer, unreadable};
+use crate::shard_pages::overlapping_shards;
+use crate::site::{Result, Site};
+use bytes::Bytes;
+use kvorum_catalog::link::Point;
+use kvorum_catalog::version::Feature;
+use kvorum_execute::{RequestPage, RequestRecord};
+use kvorum_node::{NamespaceId, is_mutated};
+use std::collections::BTreeMap;
+
+/// The size of a reply, whose records may all become one log item.
+const PAGE_BYTES: u32 = 1 << 20;
+
+impl Site {
+    /// Answers [`Request::IdempotencyRecords`].
+    pub(crate) async fn read_request_ids(
+        &self,
+        holder: NamespaceId,
+        states: Vec<Point>,
+        from: CopyPlace,
+    ) -> Result<Vec<(u16, RequestPage)>> {
+        let mut pages = Vec::new();
+        let mut room = PAGE_BYTES;
+        let mut first = (from.shard, Bytes::from(from.key));
+
+        for at in states {
+            let (namespace, stamp) = self.closed_state(holder, at, false).await?;
+            let mut all = RequestPage { records: Vec::new(), next: Some(std::mem::take(&mut first)) };
+            while room > 0
+                && let Some(place) = all.next.take().filter(|(shard, _)| *shard < namespace.shards())
+            {
+                let page = self.node.request_records(namespace, stamp, place, room).await?;
+                let bytes: usize =
+                    page.records.iter().map(|record| record.key.len() + record.value.len()).sum();
+                room = room.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
+                all.records.extend(page.records);
+                all.next = page.next;
+            }
+
+            pages.push((namespace.shards(), all));
+            if room == 0 {
+                break;
+            }
+        }
+        Ok(pages)
+    }
+
+    /// Copies the records of a source that has stopped its writes, if both clusters are new enough.
+    pub(crate) async fn copy_request_ids(
+        &self,
+        peer: &mut Peer<'_>,
+        members: &Members,
+        source: &Description,
+    ) -> Result<()> {
+        let is_possible = source.has_request_ids && self.node.has_feature(Feature::CopiedRequestIds);
+        if !is_possible || is_mutated!("switch-forgets-request-ids") {
+            return Ok(());
+        }
+
+        let mut rest = &members.list[..];
+        let mut from = CopyPlace::default();
+        while !rest.is_empty() {
+            let at = rest.iter().map(|member| member.record.source).collect();
+            let pages: Vec<(u16, RequestPage)> = peer.ask(Request::IdempotencyRecords { at, from }).await?;
+            if pages.is_empty() {
+                return Err(unreadable());
+            }
+
+            from = CopyPlace::default();
+            for (shards, page) in pages {
+                let member = rest.first().ok_or_else(unreadable)?;
+                self.store_request_ids(member.namespace, shards, page.records).await?;
+                match page.next {
+                    Some((shard, key)) => from = CopyPlace { shard, key: key.into(), entry: None },
+                    None => rest = &rest[1..],
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn store_request_ids(
+        &self,
+        namespace: NamespaceId,
+        source_shards: u16,
+        records: Vec<RequestRecord>,
+    ) -> Result<()> {
+        let mut by_shard = BTreeMap::<u16, Vec<RequestRecord>>::new();
+        for record in records {
+            for shard in overlapping_shards(record.shard, source_shards, namespace).ok_or_else(unreadable)? {
+                by_shard.entry(shard).or_default().push(record.clone());
+            }
+        }
+
+        let stored =
+            for_each(by_shard, |(shard, records)| self.node.store_request_records(namespace, shard, records));
+        stored.await.map(drop)
+    }
+}
