@@ -52,6 +52,9 @@ pub enum Role {
     /// Waits for a copy of `source` to replace it, which must descend from the state `seen`. Meanwhile it serves reads only
     /// if it `has_state`.
     Copying { source: String, seen: Point, has_state: bool },
+    /// Replaces the members of a cluster by their complete copies, one by one, and serves nothing meanwhile. If a copy has
+    /// been lost, the next must descend from the state `seen`.
+    Installing { source: String, seen: Point },
     /// Is the unfinished copy for the namespace with the id `of`, and serves nothing.
     Copy { of: u16 },
     /// Has begun a switch. New writes wait, so that few are in flight when they stop.
@@ -131,7 +134,7 @@ impl Role {
         match self {
             Role::Primary => "primary",
             Role::Standby { .. } => "standby",
-            Role::Copying { .. } => "copying",
+            Role::Copying { .. } | Role::Installing { .. } => "copying",
             Role::Copy { .. } => "copy",
             Role::Pausing { .. } | Role::HandingOver { .. } => "handing-over",
             Role::Promoting | Role::Replacing => "promoting",
@@ -145,6 +148,7 @@ impl Role {
         match self {
             Role::Standby { source }
             | Role::Copying { source, .. }
+            | Role::Installing { source, .. }
             | Role::HandingOver { to: source, .. }
             | Role::Superseded { by: source, .. }
             | Role::Rewinding { source, .. } => Some(source),
@@ -168,7 +172,9 @@ impl Role {
             Role::Standby { .. } | Role::Superseded { .. } | Role::Copying { has_state: true, .. } => {
                 Access::ReadOnly
             }
-            Role::Copying { .. } | Role::Copy { .. } | Role::Rewinding { .. } => Access::Loading,
+            Role::Copying { .. } | Role::Installing { .. } | Role::Copy { .. } | Role::Rewinding { .. } => {
+                Access::Loading
+            }
         }
     }
 }

@@ -168,7 +168,9 @@ impl Site {
                 has_state: position.is_some(),
             };
             let role = match &info.settings.link().role {
-                role if role.access().delays_writes() || matches!(role, Role::Copy { .. }) => {
+                role if role.access().delays_writes()
+                    || matches!(role, Role::Copy { .. } | Role::Installing { .. }) =>
+                {
                     return Err(wrong_role(&info, "it cannot follow now"));
                 }
                 role if may_replace || role.access() == Access::Loading => copying,
@@ -287,7 +289,15 @@ impl Site {
     /// Executes `STANDBY PROMOTE`. `is_forced` allows it although the data is known to be outdated or incomplete.
     pub fn promote(&self, namespace: NamespaceId, is_forced: bool) -> Boxed<'_, Result<()>> {
         Box::pin(async move {
-            let info = self.latest(namespace).await?;
+            let mut info = self.latest(namespace).await?;
+            // This role ends soon, and needs nothing from the source.
+            let is_installed = |role: &Role| !matches!(role, Role::Installing { .. });
+            if !is_installed(&info.settings.link().role) {
+                let waited = self.wait_for_role(&info, is_installed).await;
+                info =
+                    waited.map_err(|_| ErrorReply::new("TRYAGAIN the standby is installing a new copy"))?;
+            }
+
             let link = info.settings.link();
             match (&link.role, self.position_of_standby(&info).await?) {
                 (Role::Primary, _) => return Ok(()),

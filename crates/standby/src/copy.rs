@@ -3,7 +3,7 @@
 use crate::messages::{CopyPlace, Description, Request, ShardPages};
 use crate::peer::{Peer, is_gone};
 use crate::site::{Result, failure, text_of};
-use crate::target::{ClusterCopy, POSITION, Target, Write, decode_position};
+use crate::target::{Target, Write};
 use crate::task::Task;
 use kvorum_catalog::link::{Link, Point, Role};
 use kvorum_history::{Stamp, StoredPage};
@@ -124,19 +124,14 @@ impl Task<'_> {
         let namespaces = self.site.namespaces();
         let waits_for_copy = |info: &NamespaceInfo| {
             let link = info.settings.link();
-            (info.id.id() == of || link.covers_cluster) && matches!(link.role, Role::Copying { .. })
+            (info.id.id() == of || link.covers_cluster)
+                && matches!(link.role, Role::Copying { .. } | Role::Installing { .. })
         };
         let is_wanted = || namespaces.list().iter().any(waits_for_copy);
 
         let mut changes = namespaces.changes();
         while is_wanted() && changes.changed().await.is_ok() {}
 
-        if let Some(holder) = namespaces.cluster_link() {
-            let position = decode_position(&self.site.read_internal(holder.id, POSITION).await?);
-            if position.cluster_copy == Some(ClusterCopy::Complete) {
-                return Ok(());
-            }
-        }
         if self.site.latest(self.info.id).await?.name == self.info.name && !is_wanted() {
             namespaces.drop(&self.info.name).await?;
         }

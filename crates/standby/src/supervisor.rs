@@ -138,6 +138,7 @@ impl Task<'_> {
                 Box::pin(self.copy_cluster(source, *seen, *has_state)).await
             }
             Role::Copying { source, seen, .. } => self.copy(source, *seen).await,
+            Role::Installing { source, seen } => Box::pin(self.install_cluster_copy(source, *seen)).await,
             Role::Copy { of } => self.drop_when_abandoned(*of).await,
             Role::Pausing { to, successor } => {
                 sleep(DRAIN).await;

@@ -42,18 +42,9 @@ pub(crate) struct StoredPosition {
     pub(crate) history_ms: u64,
     /// The place at which an unfinished copy continues.
     pub(crate) copy: Option<CopyPlace>,
-    /// How far the copy of a whole cluster has come.
+    /// While a whole cluster is copied, the number of members that are complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) cluster_copy: Option<ClusterCopy>,
-}
-
-/// The progress of the copy of a whole cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ClusterCopy {
-    /// The members before this index have been copied.
-    At(usize),
-    /// All members have been copied, and some may already have replaced their namespaces.
-    Complete,
+    pub(crate) copied_members: Option<usize>,
 }
 
 impl StoredPosition {

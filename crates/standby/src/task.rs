@@ -3,7 +3,7 @@
 use crate::messages::Description;
 use crate::peer::Peer;
 use crate::site::{Result, Site, failure, text_of};
-use crate::target::{ClusterCopy, Target, Write};
+use crate::target::{Target, Write};
 use kvorum_catalog::link::{Link, Point};
 use kvorum_model::ErrorReply;
 use kvorum_node::NamespaceInfo;
@@ -47,12 +47,7 @@ impl<'t> Task<'t> {
     }
 
     pub(crate) async fn claim(&self) -> Result<Target<'t>> {
-        let mut target = Target::claim(self.site, self.info.id, self.link().revision).await?;
-        // The members may be from two different states until this is done, so every role does it first.
-        if target.position.cluster_copy == Some(ClusterCopy::Complete) {
-            Box::pin(self.install_cluster_copy(&mut target)).await?;
-        }
-        Ok(target)
+        Target::claim(self.site, self.info.id, self.link().revision).await
     }
 
     /// Fails unless this namespace may take data from `source`. `seen` is the last known state of that source.

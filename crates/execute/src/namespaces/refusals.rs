@@ -46,7 +46,7 @@ impl Namespace {
             | Role::Replacing
             | Role::Promoting
             | Role::Primary => "is changing its role",
-            Role::Copying { .. } | Role::Copy { .. } | Role::Rewinding { .. } => {
+            Role::Copying { .. } | Role::Installing { .. } | Role::Copy { .. } | Role::Rewinding { .. } => {
                 "has no complete copy of its source yet"
             }
         };

@@ -1,7 +1,7 @@
 //! Copies all members of a cluster at one stamp.
 //!
 //! A standby that has a state keeps it meanwhile, so each member is built in a second namespace. Once all are complete,
-//! they replace the members one by one. That needs nothing more from the source, and is finished in any later role.
+//! they replace the members one by one. That has a role of its own, in which no client sees two states at once.
 
 use super::catalog::{Catalog, CatalogEntry};
 use super::definitions::OwnKeys;
@@ -10,10 +10,9 @@ use crate::members::{MemberRecord, member_lost};
 use crate::messages::{CopyPlace, Description, Request, to_json};
 use crate::peer::Peer;
 use crate::site::Result;
-use crate::target::{ClusterCopy, Target, Write};
+use crate::target::{Target, Write};
 use crate::task::Task;
 use kvorum_catalog::link::{Link, Point, Role};
-use kvorum_model::ErrorReply;
 use kvorum_node::{NamespaceInfo, reach};
 use serde::{Deserialize, Serialize};
 
@@ -36,38 +35,29 @@ struct Plan {
 
 impl Task<'_> {
     pub(crate) async fn copy_cluster(&self, address: &str, seen: Point, has_state: bool) -> Result<()> {
+        let mut peer = self.peer(address)?;
+        let source = peer.describe().await?;
+        self.check_source(address, &source, seen)?;
+
         let mut target = self.claim().await?;
-        let plan = self.stored_plan().await?.filter(|plan| plan.revision == self.link().revision);
-        let is_installed = plan.as_ref().is_some_and(|plan| plan.source == target.position.source);
+        let plan = match self.stored_plan().await?.filter(|plan| plan.revision == self.link().revision) {
+            Some(plan) => plan,
+            None => self.make_plan(&mut target, &mut peer, &source, has_state).await?,
+        };
 
-        if !is_installed || target.position.cluster_copy.is_some() {
-            let mut peer = self.peer(address)?;
-            let source = peer.describe().await?;
-            self.check_source(address, &source, seen)?;
-
-            let plan = match plan.filter(|_| target.position.cluster_copy.is_some()) {
-                Some(plan) => plan,
-                None => self.make_plan(&mut target, &mut peer, &source, has_state).await?,
-            };
-            if let Err(error) = self.copy_members(&mut target, &mut peer, &plan, &source).await {
-                if self.must_begin_again(&error).await {
-                    self.give_up_plan(&mut self.claim().await?).await?;
-                }
-                return Err(error);
+        if let Err(error) = self.copy_members(&mut target, &mut peer, &plan, &source).await {
+            if self.must_begin_again(&error).await {
+                self.claim().await?.commit(vec![Write::internal(PLAN, b"")]).await?;
             }
-            self.install_cluster_copy(&mut target).await?;
+            return Err(error);
         }
-        self.site.set_role(self.info, Role::Standby { source: address.to_owned() }).await
+
+        reach!("standby/copied");
+        self.site.set_role(self.info, Role::Installing { source: address.to_owned(), seen }).await
     }
 
     async fn stored_plan(&self) -> Result<Option<Plan>> {
         Ok(serde_json::from_slice(&self.site.read_internal(self.info.id, PLAN).await?).ok())
-    }
-
-    async fn give_up_plan(&self, target: &mut Target<'_>) -> Result<()> {
-        target.position.cluster_copy = None;
-        target.position.copy = None;
-        target.commit(vec![Write::internal(PLAN, b"")]).await
     }
 
     async fn make_plan(
@@ -107,7 +97,7 @@ impl Task<'_> {
             members,
             namespaces: catalog.namespaces,
         };
-        target.position.cluster_copy = Some(ClusterCopy::At(0));
+        target.position.copied_members = Some(0);
         target.position.copy = None;
         target.commit(vec![Write::internal(PLAN, &to_json(&plan)), roster.write()]).await.map(|()| plan)
     }
@@ -125,7 +115,7 @@ impl Task<'_> {
         plan: &Plan,
         source: &Description,
     ) -> Result<()> {
-        while let Some(ClusterCopy::At(index)) = target.position.cluster_copy
+        while let Some(index) = target.position.copied_members
             && let Some(record) = plan.members.get(index)
         {
             // A crash after the last page of a member and before the next commit repeats that member.
@@ -137,22 +127,23 @@ impl Task<'_> {
 
             self.site.stay_above(vec![namespace], source.epoch).await?;
             self.copy_keys(target, peer, namespace, record.source, source).await?;
-            target.position.cluster_copy = Some(ClusterCopy::At(index + 1));
+            target.position.copied_members = Some(index + 1);
         }
-
-        target.position.cluster_copy = Some(ClusterCopy::Complete);
         target.commit(Vec::new()).await
     }
 
     /// Makes the complete copies the members.
-    pub(crate) async fn install_cluster_copy(&self, target: &mut Target<'_>) -> Result<()> {
-        reach!("standby/copied");
-        let plan = self.stored_plan().await?;
-        let Some(plan) =
-            plan.filter(|plan| plan.members.iter().all(|record| self.destination(record).is_ok()))
-        else {
-            self.give_up_plan(target).await?;
-            return Err(ErrorReply::new("TRYAGAIN a copy has been dropped"));
+    pub(crate) async fn install_cluster_copy(&self, address: &str, seen: Point) -> Result<()> {
+        let mut target = self.claim().await?;
+        let source = address.to_owned();
+
+        // Only a disaster recovery of this cluster can have damaged the copies since they were complete.
+        let is_intact = |plan: &Plan| {
+            plan.recoveries == self.link().recoveries
+                && plan.members.iter().all(|record| self.destination(record).is_ok())
+        };
+        let Some(plan) = self.stored_plan().await?.filter(is_intact) else {
+            return self.site.set_role(self.info, Role::Copying { source, seen, has_state: false }).await;
         };
 
         let namespaces = self.site.namespaces();
@@ -164,8 +155,11 @@ impl Task<'_> {
             }
         }
 
+        namespaces.refresh().await?;
+
         // A copy is built without a history, and a verification needs one from the first state on.
-        let members = plan.members.iter().map(|record| self.site.namespace_of(record)).collect::<Result<Vec<_>>>()?;
+        let members =
+            plan.members.iter().map(|record| self.site.namespace_of(record)).collect::<Result<Vec<_>>>()?;
         for_each(members, |member| self.site.node.history_activity(member.id)).await?;
 
         let mut roster = self.site.roster(self.info.id).await?;
@@ -183,7 +177,10 @@ impl Task<'_> {
         position.current_ms = plan.current_ms;
         position.term = plan.term;
         position.recoveries = plan.recoveries;
-        position.cluster_copy = None;
-        target.commit(plan.members.iter().map(MemberRecord::write).chain([roster.write()]).collect()).await
+        position.copied_members = None;
+        target.commit(plan.members.iter().map(MemberRecord::write).chain([roster.write()]).collect()).await?;
+
+        reach!("standby/copy-installed");
+        self.site.set_role(self.info, Role::Standby { source }).await
     }
 }
