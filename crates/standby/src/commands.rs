@@ -9,7 +9,7 @@ use kvorum_catalog::link::{Access, HISTORY_MS_DEFAULT, Link, Role};
 use kvorum_catalog::namespace::database_number;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_model::{ErrorReply, Reply};
-use kvorum_node::{NamespaceId, NamespaceInfo, NamespaceSettings, Text};
+use kvorum_node::{NamespaceId, NamespaceInfo, NamespaceSettings, Request, Session, Text};
 use std::time::Duration;
 
 /// The lag beyond which a switch is refused, because writes would stop for about as long.
@@ -188,15 +188,27 @@ impl Site {
     }
 
     pub(crate) async fn has_keys(&self, namespace: NamespaceId) -> Result<bool> {
-        Ok(self.transact(namespace, vec![vec![b"RANDOMKEY"]]).await? != [Reply::Nil])
+        // This is no transaction, which an available namespace would refuse.
+        let request = [Request::resolve(namespace, &[b"RANDOMKEY"])?];
+        let (mut replies, _) = Box::pin(self.node.run(&mut Session::new(), &request)).await?;
+        match replies.pop() {
+            Some(Reply::Error(error)) => Err(error),
+            reply => Ok(reply != Some(Reply::Nil)),
+        }
     }
 
     async fn check_is_empty(&self, holder: &NamespaceInfo, source: &str) -> Result<()> {
-        for member in self.members_of(holder) {
-            if self.has_keys(member.id).await? {
+        // A cluster also gives up a cache or an available namespace if its source has a strong one of that name.
+        let covered = if holder.settings.link().covers_cluster {
+            self.namespaces().list()
+        } else {
+            vec![holder.clone()]
+        };
+        for info in covered {
+            if self.has_keys(info.id).await? {
                 return Err(failure(format!(
-                    "namespace {} has keys, which a copy of {source} would replace: to discard them, add REPLACE",
-                    member.name
+                    "namespace {} has keys, which a copy of {source} may replace: to discard them, add REPLACE",
+                    info.name
                 )));
             }
         }

@@ -14,6 +14,10 @@ use std::time::Duration;
 /// How long a copy that has met an oversized value waits before it tries a newer state.
 const TOO_LARGE_PAUSE: Duration = Duration::from_secs(20);
 
+pub(crate) fn name_of_copy(replaced: &NamespaceInfo) -> String {
+    format!("_copy.{}", replaced.id.id())
+}
+
 impl Task<'_> {
     pub(crate) async fn copy(&self, address: &str, seen: Point) -> Result<()> {
         let mut peer = self.peer(address)?;
@@ -62,7 +66,7 @@ impl Task<'_> {
     ) -> Result<NamespaceInfo> {
         let namespaces = self.site.namespaces();
         let of = replaced.id.id();
-        let name = format!("_copy.{of}");
+        let name = name_of_copy(replaced);
         let role = Role::Copy { of };
         if let Some(copy) = namespaces.get(name.as_bytes()).filter(|copy| copy.settings.link().role == role) {
             return Ok(copy);

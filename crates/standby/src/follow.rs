@@ -1,6 +1,7 @@
 //! The task of a standby: it reads the next changes of its source while it applies the previous ones.
 
 use crate::apply::{Step, bytes_of, too_large};
+use crate::backlog::{Advance, Backlog};
 use crate::members::Members;
 use crate::messages::{Changes, Cut, Description, MemberChange, PAGE_BYTES, Request};
 use crate::page_size;
@@ -34,46 +35,6 @@ struct Arrival {
     current_ms: u64,
 }
 
-/// The changes that have arrived and have not been applied yet.
-#[derive(Default)]
-struct Backlog {
-    changes: Vec<MemberChange>,
-    /// The oldest barrier that has not been reached, with the stamp that reaches it. A standby that stays behind never
-    /// gets a page that reaches its own barrier.
-    goal: Option<(Stamp, Stamp)>,
-}
-
-impl Backlog {
-    /// Adds a page. Returns the changes that can be applied, and the stamp up to which they are complete.
-    fn add(&mut self, cut: &mut Cut) -> (Vec<MemberChange>, Stamp) {
-        self.changes.append(&mut cut.changes);
-        // A member that was idle can get a change below the stamps of the others.
-        self.changes.sort_by_key(|entry| entry.change.stamp);
-        let count_until = |end: Stamp| self.changes.partition_point(|entry| entry.change.stamp <= end);
-
-        // The stamps within a millisecond are not in the order of time, so its changes should be applied together.
-        let mut end = cut.end.completed();
-        let whole_ms = Stamp::first_of(end.next().time_ms()).previous();
-        let is_cut_short = end < cut.present && !cut.changes_members();
-        if is_cut_short && bytes_of(&self.changes[count_until(whole_ms)..]) < PAGE_BYTES as usize {
-            end = whole_ms;
-        }
-
-        let later = self.changes.split_off(count_until(end));
-        (std::mem::replace(&mut self.changes, later), end)
-    }
-
-    /// Returns the barrier that is reached by applying the changes up to `end`, which `cut` has brought.
-    fn barrier_at(&mut self, cut: &Cut, end: Stamp) -> Option<Stamp> {
-        let offered = cut.barrier.map(|barrier| (barrier, cut.present));
-        let is_reached = |(_, present): &(Stamp, Stamp)| *present <= end;
-        let reached = offered.filter(is_reached).or(self.goal.filter(is_reached));
-
-        self.goal = self.goal.filter(|_| reached.is_none()).or(offered.filter(|goal| !is_reached(goal)));
-        reached.map(|(barrier, _)| barrier)
-    }
-}
-
 impl Task<'_> {
     pub(crate) async fn follow(&self, address: &str) -> Result<()> {
         let result = self.follow_history(address).await;
@@ -90,8 +51,9 @@ impl Task<'_> {
     async fn follow_history(&self, address: &str) -> Result<()> {
         let mut target = self.claim().await?;
         let mut peers = Peers { reader: self.peer(address)?, fetcher: self.peer(address)? };
+        let mut backlog = Backlog::default();
         let reason = loop {
-            match self.follow_until_change(address, &mut target, &mut peers).await {
+            match self.follow_until_change(address, &mut target, &mut peers, &mut backlog).await {
                 Ok(Outcome::Changed) => {}
                 Ok(Outcome::TookOver) => return Ok(()),
                 Ok(Outcome::MustCopy(reason)) => break reason,
@@ -119,10 +81,13 @@ impl Task<'_> {
         address: &str,
         target: &mut Target<'_>,
         peers: &mut Peers<'_>,
+        backlog: &mut Backlog,
     ) -> Result<Outcome> {
         let mut members = self.site.load_members(self.info, &target.position).await?;
-        peers.reader.seen = members.newest();
-        peers.fetcher.seen = members.newest();
+        for peer in [&mut peers.reader, &mut peers.fetcher] {
+            peer.seen = members.newest();
+            peer.seen_definitions = members.roster.is_some().then_some(target.position.source);
+        }
 
         let source = peers.reader.describe().await?;
         let known = target.position.source;
@@ -140,7 +105,7 @@ impl Task<'_> {
         self.site.stay_above(members.namespaces(), source.epoch).await?;
 
         if !has_all(target, &source) {
-            self.stream(target, &mut members, peers, &source).await?;
+            self.stream(target, &mut members, peers, backlog, &source).await?;
         }
         if !has_all(target, &source) {
             return Ok(Outcome::Changed);
@@ -157,6 +122,7 @@ impl Task<'_> {
         target: &mut Target<'_>,
         members: &mut Members,
         Peers { reader, fetcher }: &mut Peers<'_>,
+        backlog: &mut Backlog,
         source: &Description,
     ) -> Result<()> {
         let (sender, mut arrivals) = mpsc::channel(1);
@@ -164,10 +130,14 @@ impl Task<'_> {
         let read = self.read_pages(reader, source, points, sender);
 
         let write = async move {
-            let mut backlog = Backlog::default();
+            backlog.changes.clear();
             while let Some(arrival) = arrivals.recv().await {
-                self.apply_page(target, members, fetcher, &mut backlog, arrival, source).await?;
+                let has_same_members =
+                    self.apply_page(target, members, fetcher, backlog, arrival, source).await?;
                 self.report(None).await;
+                if !has_same_members {
+                    break;
+                }
             }
             Ok(())
         };
@@ -177,6 +147,7 @@ impl Task<'_> {
         written.and(read)
     }
 
+    /// Returns whether the members have stayed the same.
     async fn apply_page(
         &self,
         target: &mut Target<'_>,
@@ -185,42 +156,39 @@ impl Task<'_> {
         backlog: &mut Backlog,
         Arrival { mut cut, current_ms }: Arrival,
         source: &Description,
-    ) -> Result<()> {
-        if cut.has_new_definitions {
+    ) -> Result<bool> {
+        if let Some(stamp) = cut.definitions_changed_at {
             Box::pin(self.copy_definitions(target, members, fetcher)).await?;
+            target.position.source.last_change = Some(stamp.0);
+            fetcher.seen_definitions = Some(target.position.source);
         }
         for index in &cut.read {
             let member = members.list.get_mut(usize::from(*index)).ok_or_else(unreadable)?;
             member.read = member.read.max(cut.end.completed());
         }
 
-        let (mut changes, end) = backlog.add(&mut cut);
-        retire_namesakes(&mut cut, members);
-        let barrier =
-            backlog.barrier_at(&cut, end).filter(|barrier| barrier.0 > target.position.source.stamp);
+        let Advance { mut changes, end, barrier, retired } = backlog.add(&mut cut, members);
+        let has_same_members = retired.is_empty() && cut.joined.is_empty();
+        let is_awaited = source.last_stamp.is_some()
+            || barrier.is_some_and(|barrier| barrier.0 > target.position.source.stamp);
         let is_due = current_ms.abs_diff(target.position.current_ms) >= WAIT.as_millis() as u64 / 2;
-        if !changes.is_empty()
-            || is_due
-            || barrier.is_some()
-            || cut.changes_members()
-            || source.last_stamp.is_some()
-        {
+        if !changes.is_empty() || !has_same_members || is_awaited || is_due {
             if is_mutated!("standby-splits-transactions") {
                 let half: Vec<_> = changes.drain(..changes.len() / 2).collect();
                 let step = Step { changes: &half, end, current_ms, barrier: None, retired: &[] };
                 target.apply(fetcher, members, step).await?;
             }
-            let step = Step { changes: &changes, end, current_ms, barrier, retired: &cut.retired };
+            let step = Step { changes: &changes, end, current_ms, barrier, retired: &retired };
             target.apply(fetcher, members, step).await?;
         }
 
-        if cut.changes_members() {
+        if !has_same_members {
             Box::pin(self.admit_members(target, members, fetcher, &cut.joined, source)).await?;
         }
         if bytes_of(&backlog.changes) as u64 > self.site.node.settings().memory_bytes / 8 {
             return Err(too_large());
         }
-        Ok(())
+        Ok(has_same_members)
     }
 
     /// Sends the pages after the states `points` of the members.
@@ -258,6 +226,10 @@ impl Task<'_> {
                 reader.seen = Point { last_change: Some(change.stamp.0), ..points[usize::from(*member)] };
             }
 
+            if let Some(stamp) = cut.definitions_changed_at {
+                reader.seen_definitions = Some(Point { last_change: Some(stamp.0), ..source.history });
+            }
+
             let is_last = is_last_page(&cut, source);
             let behind_ms = cut.present.time_ms().saturating_sub(end.time_ms());
             slot.send(Arrival { current_ms: (sent_ms + cut.waited_ms).saturating_sub(behind_ms), cut });
@@ -277,29 +249,17 @@ enum Outcome {
     MustCopy(ErrorReply),
 }
 
-/// Ends each member whose name a newcomer has. If the cut has not reached that newcomer yet, leaves it for a later one.
-fn retire_namesakes(cut: &mut Cut, members: &Members) {
-    let end = cut.end.completed();
-    cut.joined.retain(|newcomer| {
-        let namesake = (0..).zip(&members.list).find(|(_, member)| member.record.name == newcomer.name);
-        let Some((index, _)) = namesake.filter(|(index, _)| !cut.retired.contains(index)) else {
-            return true;
-        };
-
-        let is_reached = newcomer.limit() <= end;
-        cut.retired.extend(is_reached.then_some(index));
-        is_reached
-    });
-}
-
 /// Returns whether the standby must stop streaming after a page.
 fn is_last_page(cut: &Cut, source: &Description) -> bool {
     let end = cut.end.completed();
-    let reached =
-        if source.link.covers_cluster { cut.barrier.filter(|_| end >= cut.present) } else { Some(end) };
+    let reached = match cut.barrier {
+        Some((barrier, stamp)) => (end >= stamp).then_some(barrier),
+        None => Some(end),
+    };
     let has_last_write = source.last_stamp.zip(reached).is_some_and(|(last, reached)| reached.0 >= last);
+    let changes_members = !cut.joined.is_empty() || !cut.dropped.is_empty() && reached.is_some();
 
-    has_last_write || cut.epoch > source.epoch || cut.revision > source.link.revision || cut.changes_members()
+    has_last_write || changes_members || cut.epoch > source.epoch || cut.revision > source.link.revision
 }
 
 fn has_all(target: &Target<'_>, source: &Description) -> bool {

@@ -10,6 +10,7 @@
 
 mod address;
 mod apply;
+mod backlog;
 mod check;
 mod cluster;
 mod commands;

@@ -181,12 +181,14 @@ pub(crate) struct Cut {
     pub(crate) waited_ms: u64,
     pub(crate) revision: u64,
     pub(crate) epoch: u64,
-    /// A stamp of the namespace that holds the link. Whatever was acknowledged before it is at or before `present`.
-    pub(crate) barrier: Option<Stamp>,
-    /// Whether the users, the libraries or the settings of namespaces may have changed.
-    pub(crate) has_new_definitions: bool,
-    /// The members that have ended by `end`.
-    pub(crate) retired: Vec<u16>,
+    /// A stamp of the namespace that holds the link, and a stamp up to which the members have everything that was
+    /// acknowledged before it.
+    pub(crate) barrier: Option<(Stamp, Stamp)>,
+    /// If the users, the libraries or the namespaces may have changed, the stamp of a later change in the namespace that
+    /// holds the link. A source that lacks that change has been rolled back.
+    pub(crate) definitions_changed_at: Option<Stamp>,
+    /// The members that the source no longer has.
+    pub(crate) dropped: Vec<u16>,
     /// The namespaces that become members after `end`.
     pub(crate) joined: Vec<Newcomer>,
 }
@@ -209,13 +211,7 @@ impl Newcomer {
     }
 }
 
-fields!(struct Cut { changes, read, end, present, waited_ms, revision, epoch, barrier, has_new_definitions, retired, joined });
-
-impl Cut {
-    pub(crate) fn changes_members(&self) -> bool {
-        !self.retired.is_empty() || !self.joined.is_empty()
-    }
-}
+fields!(struct Cut { changes, read, end, present, waited_ms, revision, epoch, barrier, definitions_changed_at, dropped, joined });
 
 impl From<Changes> for Cut {
     fn from(Changes { changes, end, present, waited_ms, revision, epoch }: Changes) -> Cut {
@@ -228,8 +224,8 @@ impl From<Changes> for Cut {
             revision,
             epoch,
             barrier: None,
-            has_new_definitions: false,
-            retired: Vec::new(),
+            definitions_changed_at: None,
+            dropped: Vec::new(),
             joined: Vec::new(),
         }
     }

@@ -23,6 +23,8 @@ pub(crate) struct Peer<'s> {
     connection: Option<Connection>,
     /// A state that the other side has had. Each new connection first checks that it has not been rolled back since.
     pub(crate) seen: Point,
+    /// The same for the namespace that holds the link of a cluster, which records the changes of its definitions.
+    pub(crate) seen_definitions: Option<Point>,
 }
 
 #[derive(Clone, Copy)]
@@ -63,6 +65,7 @@ impl<'s> Peer<'s> {
             address: Address::parse(address)?,
             connection: None,
             seen: Point::default(),
+            seen_definitions: None,
         })
     }
 
@@ -113,15 +116,16 @@ impl<'s> Peer<'s> {
     }
 
     async fn call(&mut self, command: Command<'_>) -> io::Result<Result<Bytes>> {
-        let needs_check = self.connection.is_none() && self.seen.last_change.is_some();
+        let is_new = self.connection.is_none();
         // The connection is taken out, so that an abandoned request cannot leave its reply to the next.
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => Box::pin(self.connect()).await?,
         };
 
-        if needs_check {
-            match self.read_from(&mut connection, &Request::Lacks { state: self.seen }).await? {
+        let seen = [self.seen].into_iter().chain(self.seen_definitions);
+        for state in seen.filter(|state| is_new && state.last_change.is_some()) {
+            match self.read_from(&mut connection, &Request::Lacks { state }).await? {
                 Ok(lacks) if lacks == "false" => {}
                 Ok(_) => return Ok(Err(ErrorReply::new("ROLLEDBACK the source has lost changes"))),
                 Err(error) => return Ok(Err(error)),

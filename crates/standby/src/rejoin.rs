@@ -51,6 +51,9 @@ impl Task<'_> {
             return Err(cannot_rewind());
         }
         if self.link().covers_cluster {
+            if self.site.lacks(self.info, fork.own).await? {
+                return Err(cannot_rewind());
+            }
             return Box::pin(self.forked_members_of_cluster(target, successor, fork)).await;
         }
         Ok((vec![ForkedMember { info: self.info.clone(), own: fork.own }], Divergence::None))

@@ -158,9 +158,9 @@ impl Site {
         Ok(self.read_internals(namespace, &[name.to_owned()]).await?.pop().unwrap_or_default())
     }
 
-    /// Writes an internal key, whichever task has claimed the namespace.
-    pub(crate) async fn write_internal(&self, namespace: NamespaceId, write: Write) -> Result<()> {
-        self.transact(namespace, vec![write.words()]).await.map(drop)
+    /// Executes writes that include an internal key, whichever task has claimed the namespace.
+    pub(crate) async fn write_internal(&self, namespace: NamespaceId, writes: &[Write]) -> Result<()> {
+        self.transact(namespace, writes.iter().map(Write::words).collect()).await.map(drop)
     }
 
     /// Returns the position of a namespace that holds a state of its source.

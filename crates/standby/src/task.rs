@@ -85,7 +85,7 @@ impl<'t> Task<'t> {
         {
             // If the namespace cannot be written, the cluster lists that problem by itself.
             let written =
-                self.site.write_internal(self.info.id, Write::internal(ERROR, text.as_bytes())).await;
+                self.site.write_internal(self.info.id, &[Write::internal(ERROR, text.as_bytes())]).await;
             reported.stored = written.is_ok().then_some(text);
         }
     }

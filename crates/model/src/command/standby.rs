@@ -30,8 +30,8 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     change("standby|add", 3)
         .arguments(&[STANDBY])
         .docs(SINCE_0_4, "Registers a standby of the selected namespace."),
-    change("standby|remove", 3)
-        .arguments(&[STANDBY])
+    change("standby|remove", -2)
+        .arguments(&[STANDBY.optional()])
         .docs(SINCE_0_4, "Makes the selected namespace forget a standby or a former primary."),
     change("standby|follow", -3)
         .arguments(&[Argument::string("source"), Argument::word("replace", "REPLACE").optional()])

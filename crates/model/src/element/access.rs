@@ -65,6 +65,12 @@ impl<'r> Context<'_, 'r> {
         self.change(key, &entry(OWNER_KIND, incarnation), Some(Value::Borrowed(key)));
     }
 
+    /// Returns whether the collection with the id `incarnation` still has the record of its owner. The sweep deletes that
+    /// together with the elements of an expired collection, whose metadata stays until it is compacted.
+    pub(super) fn has_owner(&self, key: &[u8], incarnation: Incarnation) -> Result<bool, Stop> {
+        Ok(self.element(&ElementKey { owner: key, tree_key: entry(OWNER_KIND, incarnation) })?.is_some())
+    }
+
     /// Sets an element.
     pub(crate) fn set_element(&mut self, key: &ElementKey<'r>, value: Value<'r>) {
         self.change(key.owner, &key.tree_key, Some(value));

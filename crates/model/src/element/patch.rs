@@ -14,7 +14,7 @@ use super::{ElementKey, Expanded, INCARNATION_BYTES, Incarnation, Space, put_var
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::{ErrorReply, Stop};
-use crate::view::{Record, TAG_STRING};
+use crate::view::{Record, TAG_STRING, expired_since};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -179,9 +179,8 @@ impl<'r> Context<'_, 'r> {
             self.put_value(key, Value::Borrowed(value), expires_at, tag);
             return Ok(());
         }
-        let incarnation = match (kind, self.seen(key)) {
-            (PatchKind::Update, Some((incarnation, _))) => incarnation,
-            (PatchKind::Update, None) => return Err(no_base()),
+        let incarnation = match kind {
+            PatchKind::Update => self.base_of_update(key)?,
             _ => self.new_incarnation(key)?,
         };
         while !entries.is_empty() {
@@ -190,6 +189,17 @@ impl<'r> Context<'_, 'r> {
         let all = Expanded::read(&Bytes::copy_from_slice(value), expires_at).ok_or_else(malformed)?;
         self.put_expanded(key, tag, &Expanded { incarnation, ..all });
         Ok(())
+    }
+
+    /// Returns the incarnation of the collection that an update changes. It may have expired, but must have its elements.
+    fn base_of_update(&self, key: &[u8]) -> Result<Incarnation, Stop> {
+        let (incarnation, _) = self.seen(key).ok_or_else(no_base)?;
+        let has_expired =
+            self.meta(key)?.is_some_and(|meta| expired_since(meta.expires_at, self.now_ms()).is_some());
+        if has_expired && !self.has_owner(key, incarnation)? {
+            return Err(no_base());
+        }
+        Ok(incarnation)
     }
 
     fn apply_entry(&mut self, key: &'r [u8], incarnation: Incarnation, entries: &mut &'r [u8]) -> Option<()> {

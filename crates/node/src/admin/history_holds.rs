@@ -29,11 +29,11 @@ impl<'n> HistoryHolds<'n> {
     /// Returns the time by which a history is shortened instead of the present, `passed`. Blocks.
     pub(super) fn trim_time(&self, namespace: &Namespace, passed: TrustedTime) -> TrustedTime {
         let settings = namespace.settings();
-        let own = (!settings.link().covers_cluster).then_some((namespace, 0));
+        let own = (namespace, 0);
         let cluster = self.cluster_link.filter(|_| settings.is_replicated_with_cluster());
 
         let mut time = passed;
-        for (holder, margin_ms) in own.into_iter().chain(cluster.map(|holder| (holder, MEMBER_MARGIN_MS))) {
+        for (holder, margin_ms) in [own].into_iter().chain(cluster.map(|holder| (holder, MEMBER_MARGIN_MS))) {
             let link = holder.settings().link().clone();
             match link.role {
                 // Without writes the history does not grow.

@@ -76,7 +76,7 @@ impl Namespaces {
         if self.refresh_for_change().await.is_ok() && self.accepts_changes() {
             return Ok(());
         }
-        Err(Error::Unknown("the cluster may have handed over to its standby during the change".to_owned()))
+        Err(Error::Unknown("a switch to the standby may have overtaken the change".to_owned()))
     }
 
     /// Returns the settings for a new namespace. If a standby cluster is going to follow it, it gets a history, and a role

@@ -3,12 +3,15 @@
 
 use super::entries::{OWNER, key};
 use crate::test_node::run;
-use crate::{Node, NodeParts, NodeSettings};
+use crate::{Node, NodeParts, NodeSettings, Request, Session};
 use bytes::Bytes;
 use kvorum_catalog::NamespaceId;
 use kvorum_catalog::keys::{KeyKind, PURGE_KEYS, shard_of, user_key};
 use kvorum_engine::{Attributes, Batch, Direction, Durability, PurgeKeys, View};
-use kvorum_model::{Reply, TAG_SET, TAG_STRING};
+use kvorum_model::{
+    Args, Code, ErrorReply, PATCH, PatchBuilder, PatchKind, Record, Reply, TAG_SET, TAG_STRING,
+    resolve_forwarded,
+};
 use tempfile::TempDir;
 
 const ELEMENTS: u8 = 200;
@@ -171,4 +174,31 @@ fn staging_a_collection_brings_the_next_sweep_forward() {
     run(&node, "COPY list copy");
     node.inner.sweep();
     assert_eq!(node.stats().orphans_purged, 1);
+}
+
+/// The update of a standby ignores expiry, and must not revive the metadata of a collection without its elements.
+#[test]
+fn a_patch_cannot_update_a_collection_that_has_been_purged() {
+    let (_dir, node) = open();
+    let expired = Attributes { expires_at: Some(node.now_ms() - 120_000), tag: TAG_SET };
+    let renew = |name: &str| {
+        let metadata = [&[1], &incarnation(0)[..], &[ELEMENTS, 1]].concat();
+        let record = Record { version: 1, value: metadata.into(), expires_at: None, tag: TAG_SET };
+        let patch = PatchBuilder::new(PatchKind::Update, &record).finish();
+        let words = [PATCH.as_bytes(), name.as_bytes(), &patch];
+        let args = Args::new(&words);
+        let request =
+            [Request { namespace: NamespaceId::ZERO, spec: resolve_forwarded(args).unwrap(), args }];
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(node.run(&mut Session::new(), &request)).unwrap().0.remove(0)
+    };
+
+    expand(&node, "purged", 1, expired);
+    assert_eq!(node.sweep_orphans().unwrap(), 1);
+    expand(&node, "whole", 2, expired);
+
+    assert_eq!(renew("purged").error().map(ErrorReply::code), Some(Code::NoBase));
+    assert_eq!(renew("whole"), Reply::Ok);
+    assert_eq!(run(&node, "SCARD whole"), Reply::Integer(ELEMENTS.into()));
 }

@@ -6,6 +6,7 @@
 use super::catalog::{Catalog, CatalogEntry};
 use super::definitions::OwnKeys;
 use crate::concurrency::for_each;
+use crate::copy::name_of_copy;
 use crate::members::{MemberRecord, member_lost};
 use crate::messages::{CopyPlace, Description, Request, to_json};
 use crate::peer::Peer;
@@ -75,8 +76,7 @@ impl Task<'_> {
         let mut members = Vec::new();
         for entry in &catalog.namespaces {
             let Some(point) = entry.member else { continue };
-            let keys = if has_state { OwnKeys::Keep } else { OwnKeys::Discard };
-            let mut destination = self.site.provide_namespace(entry, keys).await?;
+            let mut destination = self.site.provide_namespace(entry, OwnKeys::Keep).await?;
             if has_state || destination.settings.shards != entry.settings.shards {
                 destination = self.namespace_for_copy(&destination, entry.settings.shards).await?;
             }
@@ -104,8 +104,14 @@ impl Task<'_> {
 
     /// Returns the namespace in which a member is built.
     fn destination(&self, record: &MemberRecord) -> Result<NamespaceInfo> {
-        let found = self.site.namespaces().list().into_iter().find(|info| info.id.id() == record.id);
-        found.ok_or_else(|| member_lost(&record.name))
+        let namespaces = self.site.namespaces();
+        let member = namespaces.get(record.name.as_bytes());
+        let copy = member.as_ref().and_then(|member| namespaces.get(name_of_copy(member).as_bytes()));
+        member
+            .into_iter()
+            .chain(copy)
+            .find(|info| info.id.id() == record.id)
+            .ok_or_else(|| member_lost(&record.name))
     }
 
     async fn copy_members(

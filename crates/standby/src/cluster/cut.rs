@@ -246,11 +246,12 @@ impl CutReader {
             holder.ok_or_else(|| ErrorReply::new("TRYAGAIN the link of the source has been dropped"))?;
         let has_new_definitions = self.take_new_definitions(site);
         let found = site.find_known_members(&self.points)?;
-        let newcomers = self.newcomers(site).await?;
+        let (newcomers, newest) = self.newcomers(site).await?;
 
         let limit = newcomers.iter().map(|(_, newcomer)| newcomer.limit()).fold(present, Stamp::min);
         let end = collected.reached.values().copied().fold(Position::end_of(limit), Position::min);
-        let has_same_members = newcomers.is_empty() && found.iter().all(Option::is_some);
+        let definitions_changed_at =
+            if has_new_definitions { Some(site.new_barrier(holder.id).await?) } else { None };
         let mut cut = Cut {
             changes: Vec::new(),
             read: collected.reached.keys().map(|(index, _)| *index as u16).collect(),
@@ -259,17 +260,12 @@ impl CutReader {
             waited_ms,
             revision: holder.settings.link().revision,
             epoch: site.highest_epoch(&holder),
-            barrier: has_same_members.then_some(self.barrier),
-            has_new_definitions,
-            retired: Vec::new(),
+            barrier: Some((self.barrier, present.max(newest))),
+            definitions_changed_at,
+            dropped: (0..).zip(&found).filter(|(_, info)| info.is_none()).map(|(index, _)| index).collect(),
             joined: Vec::new(),
         };
 
-        // The time of a drop is unknown, so the standby keeps the namespace until it has certainly passed that time.
-        if end.completed() >= present {
-            cut.retired =
-                (0..).zip(&found).filter(|(_, info)| info.is_none()).map(|(index, _)| index).collect();
-        }
         if end.completed() >= limit {
             cut.joined =
                 for_each(newcomers, |(id, newcomer)| Box::pin(check_was_empty(site, id, newcomer))).await?;
@@ -294,8 +290,8 @@ impl CutReader {
         std::mem::replace(&mut self.definitions, versions) != versions || has_new_namespaces
     }
 
-    /// Returns the members that the standby does not know.
-    async fn newcomers(&self, site: &Site) -> Result<Vec<(NamespaceId, Newcomer)>> {
+    /// Returns the members that the standby does not know, and the highest of their stamps.
+    async fn newcomers(&self, site: &Site) -> Result<(Vec<(NamespaceId, Newcomer)>, Stamp)> {
         let known: BTreeSet<u64> = self.points.iter().map(|point| point.origin).collect();
         let mut members = site.namespaces().members();
         members.retain(|member| !known.contains(&site.node.origin(member.id)));
@@ -304,7 +300,8 @@ impl CutReader {
         let newcomer = |(NamespaceInfo { id, name, .. }, activity): (_, HistoryActivity)| {
             (id, Newcomer { name, origin: site.node.origin(id), first: activity.extent.horizon })
         };
-        Ok(members.into_iter().zip(activities).map(newcomer).collect())
+        let newest = activities.iter().map(|activity| activity.extent.clock).max().unwrap_or_default();
+        Ok((members.into_iter().zip(activities).map(newcomer).collect(), newest))
     }
 }
 

@@ -30,9 +30,12 @@ impl Site {
         let changes = wanted.changes_for_standby();
 
         if let Some(own) = namespaces.get(entry.name.as_bytes()) {
-            let is_unlike = own.settings.shards != wanted.shards || own.settings.link().is_active();
-            let may_recreate = keys == OwnKeys::Discard && !own.id.is_built_in();
-            if own.settings.mode == wanted.mode && !(is_unlike && may_recreate) {
+            // A standby within this cluster is no part of the link, and must give up its name.
+            let is_same_kind =
+                own.settings.mode == wanted.mode && own.settings.link().role.is_primary_or_switching();
+            let needs_other_shards =
+                keys == OwnKeys::Discard && own.settings.shards != wanted.shards && !own.id.is_built_in();
+            if is_same_kind && !needs_other_shards {
                 if own.settings.with(&changes)? == own.settings {
                     return Ok(own);
                 }

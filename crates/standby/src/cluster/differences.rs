@@ -66,6 +66,10 @@ fn compare_catalogs(primary: &Catalog, standby: &Catalog) -> Vec<String> {
         compare_settings(&format!("namespace {name}"), &settings_of(entry), &settings_of(other), &mut found);
     }
 
+    let is_extra = |other: &&CatalogEntry| primary.namespaces.iter().all(|entry| entry.name != other.name);
+    let extras = standby.namespaces.iter().filter(is_extra);
+    found.extend(extras.map(|other| format!("namespace {} exists only at the standby", other.name)));
+
     compare("function library", &primary.libraries.rows, &standby.libraries.rows, &mut found);
     compare_settings("the nodes", &primary.node_settings, &standby.node_settings, &mut found);
     found

@@ -10,12 +10,15 @@ use crate::task::Task;
 use kvorum_catalog::link::{Fork, Role};
 use kvorum_node::{HistoryPoint, NamespaceId, NamespaceInfo, reach};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The reply to [`Request::Forks`].
 #[derive(Serialize, Deserialize)]
 pub(super) struct Forks {
     term: u64,
     members: Vec<MemberRecord>,
+    /// The caches and available namespaces that both clusters had.
+    others: BTreeSet<String>,
     /// The versions of the same libraries in the promoted cluster and in its source.
     own_libraries: u64,
     source_libraries: u64,
@@ -27,6 +30,7 @@ impl Site {
         Ok(Forks {
             term: roster.fork_term,
             members: self.member_records(holder, &roster).await?,
+            others: roster.others,
             own_libraries: roster.fork_libraries,
             source_libraries: roster.source_libraries,
         })
@@ -85,7 +89,7 @@ impl Task<'_> {
             roster.members.push(theirs.name);
         }
 
-        roster.others.retain(|name| !roster.members.contains(name));
+        roster.others = forks.others;
         roster.retired.clear();
         roster.fork_term = term;
         roster.fork_libraries = forks.source_libraries;

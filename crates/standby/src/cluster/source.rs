@@ -7,12 +7,12 @@ use crate::site::{Result, Site, failure};
 use crate::target::{Write, internal_key};
 use bytes::Bytes;
 use kvorum_catalog::link::{Access, Link, Point};
-use kvorum_history::Stamp;
+use kvorum_history::{Position, Stamp};
 use kvorum_model::{Code, ErrorReply};
 use kvorum_node::{NamespaceId, NamespaceInfo, ReplyMemory};
 use std::collections::BTreeMap;
 
-/// The internal key whose deletion advances the clock of the holder. Unlike a write, a deletion works on a full disk.
+/// The key whose deletion advances the clock of the holder. Unlike a write, a deletion works on a full disk.
 const BARRIER: &str = "barrier";
 
 impl Site {
@@ -51,7 +51,7 @@ impl Site {
                 encode(&cut)
             }
             Request::Forks => to_json(&self.forks(holder.id).await?),
-            Request::Lacks { state } => to_json(&self.member_lacks(state).await?),
+            Request::Lacks { state } => to_json(&self.cluster_lacks(&holder, state).await?),
             other => self.answer(holder.id, other, false, memory).await?,
         })
     }
@@ -70,9 +70,9 @@ impl Site {
         }
     }
 
-    async fn member_lacks(&self, state: Point) -> Result<bool> {
+    async fn cluster_lacks(&self, holder: &NamespaceInfo, state: Point) -> Result<bool> {
         let members = self.namespaces().members();
-        match members.iter().find(|member| self.node.origin(member.id) == state.origin) {
+        match members.iter().chain([holder]).find(|member| self.point(member, 0).origin == state.origin) {
             Some(member) => self.lacks(member, state).await,
             // A request for changes finds out whether the namespace was dropped or rolled back.
             None => Ok(false),
@@ -110,15 +110,29 @@ impl Site {
         (0..=self.namespaces().last_id()).rev().any(|id| self.node.origin_of_id(id) == origin)
     }
 
-    /// Returns a new stamp of the holder. A standby that reaches it has everything that was acknowledged before this call.
+    /// Returns the stamp of a new change in the holder. A standby that reaches it has everything that was acknowledged
+    /// before this call.
     pub(crate) async fn new_barrier(&self, holder: NamespaceId) -> Result<Stamp> {
-        let written = self.write_internal(holder, Write::delete(internal_key(BARRIER))).await;
+        let mut after = Position::end_of(self.node.history_activity(holder).await?.extent.clock);
+
+        // The history lists only the ordinary key, and the internal one marks the transaction as that of the link.
+        let writes = [Bytes::from_static(BARRIER.as_bytes()), internal_key(BARRIER)].map(Write::delete);
         // The deletion changes no data, so its unknown outcome must not look like that of a client's write.
-        written.map_err(|error| match error.code() {
+        self.write_internal(holder, &writes).await.map_err(|error| match error.code() {
             Code::Unknown => ErrorReply::new("TRYAGAIN the cluster's link has no leader"),
             _ => error,
         })?;
-        Ok(self.node.history_activity(holder).await?.extent.clock)
+
+        // The change of a concurrent call may come first. It is just as new.
+        loop {
+            let (page, present) = self.node.patches(holder, after, 1).await?;
+            if let Some(change) = page.changes.first() {
+                return Ok(change.position.stamp);
+            } else if page.end.completed() >= present {
+                return Err(ErrorReply::new("TRYAGAIN the history of the cluster's link has been restarted"));
+            }
+            after = page.end;
+        }
     }
 
     /// Returns a barrier after the last write of a cluster whose role allows no more.

@@ -51,10 +51,12 @@ impl Site {
     /// Executes `STANDBY USERS`.
     pub fn users(&self) -> Boxed<'_, Result<Bytes>> {
         Box::pin(async move {
-            let copied = match self.cluster_holder().await? {
-                Some(holder) => self.roster(holder).await?.users,
-                None => BTreeSet::new(),
-            };
+            // Until an administrator has linked the cluster, a rule such as `+@all -acl` must still hide the hashes.
+            let holder = self.namespaces().latest_cluster_link().await?;
+            let holder = holder.filter(|holder| holder.settings.link().is_active());
+            let holder = holder.ok_or_else(|| failure("this cluster has neither a standby nor a source"))?;
+
+            let copied = self.roster(holder.id).await?.users;
             let rules = self.server.users().into_iter().map(|(name, user)| (name, user.rules)).collect();
             Ok(to_json(&UserList { rules, copied }))
         })

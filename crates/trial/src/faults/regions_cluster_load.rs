@@ -123,7 +123,7 @@ impl ClusterLoad {
                 let pair = client.rng.pick(&PAIRS);
                 match kind {
                     "atomic" | "ordered" => {
-                        _ = self.add_id(load, &mut client, side, pair, kind == "atomic").await
+                        _ = self.add_id(load, &mut client, side, pair, kind == "atomic").await;
                     }
                     "checker" => _ = check_pair(&mut client, pair).await,
                     "tenants" => _ = add_tenant(&mut client).await,

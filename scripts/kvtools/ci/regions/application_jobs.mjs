@@ -38,7 +38,8 @@ for (let number = 0; isRunning; number += 1) {
 
 assert.ok(safe.length > 0);
 for (const jobId of safe) {
-  for (let state; (state = await queue.getJobState(jobId)) !== "completed"; await sleep(50)) assert.notEqual(state, "unknown", `${jobId} is lost`);
+  assert.ok(await queue.getJob(jobId), `${jobId} is lost`);
+  while ((await queue.getJobState(jobId)) !== "completed") await sleep(50);
 }
 await Promise.all([worker.close(), queue.close(), client.quit()]);
 console.log(`BullMQ: all ${safe.length} jobs that waited for the standby are completed`);

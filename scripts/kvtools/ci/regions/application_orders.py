@@ -11,17 +11,17 @@ from redis import Redis, exceptions
 from redis.sentinel import Sentinel
 
 ADDRESSES = [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in sys.argv[1:])]
-SENTINEL = Sentinel(ADDRESSES, sentinel_kwargs={"socket_timeout": 1})  # type: ignore[no-untyped-call]
+SENTINEL = Sentinel(ADDRESSES, sentinel_kwargs={"socket_timeout": 1})
 TEMPORARY = (exceptions.ConnectionError, exceptions.TimeoutError, exceptions.ReadOnlyError, exceptions.TryAgainError)
 
 
 def connect(database: int) -> Redis:
-    client: Redis = SENTINEL.master_for("0", username="app", password="secret", db=database, socket_timeout=10)  # type: ignore[no-untyped-call]
+    client: Redis = SENTINEL.master_for("0", username="app", password="secret", db=database, socket_timeout=10)
     return client
 
 
 def listen(heard: set[int]) -> None:
-    subscriber = connect(0).pubsub(ignore_subscribe_messages=True)  # type: ignore[no-untyped-call]
+    subscriber = connect(0).pubsub(ignore_subscribe_messages=True)
     subscriber.subscribe("orders")
     while True:
         try:
@@ -35,7 +35,7 @@ def take_order(orders: Redis, invoices: Redis, number: int, heard: set[int]) -> 
     """Returns whether the standby has the order. Fails unless the subscriber hears of it."""
     orders.fcall("add", 1, "app:orders", str(number))
     invoices.set(f"app:invoice:{number}", 1)
-    is_safe = orders.execute_command("STANDBY", "WAIT", 200) == 1  # type: ignore[no-untyped-call]
+    is_safe = orders.execute_command("STANDBY", "WAIT", 200) == 1
     while number not in heard:
         orders.publish("orders", number)
         time.sleep(0.01)

@@ -115,8 +115,8 @@ def test_verify(cluster: Cluster, count: int, is_whole: bool) -> None:
     original, corrupted = os.urandom(20), os.urandom(20)
     for relay in source.relays:
         relay.corruption = (original, corrupted)
-    for command in (["SET", "key:7", original], ["HSET", "large", "999", original]):
-        source.call(*command)
+    for command in ("SET key:7", "HSET large 999"):
+        source.call(*command.split(), original)
         standby.catch_up()
     lines = kvorum(standby, "standby", "verify", *link_of(standby), status=2).splitlines()
     assert sorted(lines[:-1]) == ['namespace 0: "key:7" differs', 'namespace 0: "large" differs']
@@ -143,10 +143,14 @@ def test_renewed_during_outage(cluster: Cluster, count: int, is_whole: bool) -> 
     def renew(milliseconds: int) -> None:
         source.call("EVAL", "for _, key in ipairs(KEYS) do redis.call('PEXPIRE', key, ARGV[1]) end", len(keys), *keys, milliseconds)
 
+    def has_expired_at_standby() -> bool:
+        renew(4000)
+        return bool(standby.call("EXISTS", *keys) == 0)
+
     renew(4000)
     standby.catch_up()
     source.cut()
-    until("the keys have expired at the standby", 30, lambda: renew(4000) or standby.call("EXISTS", *keys) == 0, every=0.2)
+    until("the keys have expired at the standby", 30, has_expired_at_standby, every=0.2)
     renew(600_000)
 
     before = source.traffic

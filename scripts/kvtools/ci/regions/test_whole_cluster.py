@@ -49,9 +49,11 @@ def test_definitions(cluster: Cluster, count: int) -> None:
     for name in ("1", "shop", "cache", "carts"):
         run_in(source, name, ["SET", "a", name])
 
-    run_in(standby, 5, ["SET", "own", 1])
     kvorum(source, "standby", "add", standby.url)
-    assert "--replace" in kvorum(standby, "standby", "follow", source.url, status=1)
+    standby.call("NAMESPACE", "CREATE", "shop", "mode", "available")
+    for name in ("shop", "5"):
+        run_in(standby, name, ["SET", "own", 1])
+        assert f"namespace {name} has keys" in kvorum(standby, "standby", "follow", source.url, status=1)
     kvorum(standby, "standby", "follow", source.url, "--replace")
     status = kvorum(standby, "standby", "status", "--wait", "120")
     assert "cluster: standby" in status and "caches are not replicated: cache" in status and "not replicated: entity carts" in status
@@ -106,12 +108,15 @@ def test_users(cluster: Cluster) -> None:
     source.call("ACL", "SETUSER", "app", "on", ">app", "~*", "+@all")
     source.call("ACL", "SETUSER", "tenant", "on", ">tenant", "~*", "db=0", "+@all")
     standby.call("ACL", "SETUSER", "monitor", "on", ">monitor", "+info")
+    source.call("NAMESPACE", "CREATE", "carts", "mode", "available")
+    assert source.node.attempt("STANDBY", "USERS").code == "ERR"
     standby.follow(source)
 
     assert "+standby|users" in kvorum(standby, "standby", "status") and not logs_in(standby, "app", "app")
     until("the source knows", 30, lambda: "users are not copied" in kvorum(source, "standby", "switch", "--dry-run"))
     with source.node.connect() as tenant:
         tenant.call("AUTH", "tenant", "tenant")
+        assert "carts" not in str(tenant.call("STANDBY", "STATUS"))
         for words in (["CLUSTER", "SWITCH"], ["USERS"], ["READ", json.dumps({"Cluster": "Forks"})]):
             assert tenant.pipeline(["STANDBY", *words])[0].code == "NOPERM"
 
@@ -121,14 +126,15 @@ def test_users(cluster: Cluster) -> None:
     assert all(logs_in(standby, *login) for login in (("app", "app"), ("root", "west"), ("monitor", "monitor")))
     assert "user root is different" in kvorum(source, "standby", "switch", "--dry-run")
 
-    # The former primary learns of a deletion that has happened before it followed.
+    # The former primary learns of deletions that have happened before it followed.
     lose(source)
     standby.act("PROMOTE")
     standby.call("ACL", "DELUSER", "app")
+    standby.call("NAMESPACE", "DROP", "carts")
     bring_back(source)
     source.await_role("standby")
     settle(standby)
-    assert not logs_in(source, "app", "app") and logs_in(source, "root", "east")
+    assert not logs_in(source, "app", "app") and logs_in(source, "root", "east") and "carts" not in namespaces(source)
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -143,7 +149,7 @@ def test_one_moment(cluster: Cluster, count: int) -> None:
         with suppress(OSError), source.nodes[-1].connect(60) as connection:
             for _ in range(100_000):
                 for database in (0, 1):
-                    connection.pipeline(["SELECT", database], *(["MOVE", key, 1 - database] for key in own))
+                    connection.pipeline(("SELECT", database), *(("MOVE", key, 1 - database) for key in own))
 
     def keys_of_standby() -> list[list[str]]:
         with standby.node.connect(60) as connection:
@@ -151,12 +157,17 @@ def test_one_moment(cluster: Cluster, count: int) -> None:
         assert sorted(lists[0] + lists[2]) == sorted(keys)
         return lists
 
+    states: set[str] = set()
+
+    def has_passed_many_states() -> bool:
+        states.add(str(keys_of_standby()))
+        return len(states) > 30
+
     with ThreadPoolExecutor() as pool:
         try:
             for part in range(4):
                 pool.submit(move, keys[part::4])
-            states: set[str] = set()
-            until("the standby has passed many states", 120, lambda: states.add(str(keys_of_standby())) or len(states) > 30, every=0)
+            until("the standby has passed many states", 120, has_passed_many_states, every=0)
         finally:
             lose(source)
     standby.act("PROMOTE")
@@ -197,22 +208,47 @@ def test_rejoin_and_copy(cluster: Cluster, count: int) -> None:
     assert ": 0 differ" in kvorum(source, "standby", "verify")
 
 
-def test_rolled_back_cluster(cluster: Cluster) -> None:
-    """A source that returns from a snapshot of its disk has not dropped the namespaces that it lacks."""
+@pytest.mark.parametrize("lost", ["namespace", "library"])
+def test_rolled_back_cluster(cluster: Cluster, lost: str) -> None:
+    """A source that returns from a snapshot of its disk has not deleted what it lacks, even if it reuses a namespace's id."""
     source, standby = linked(cluster, 1, True)
     node, snapshot = source.node, cluster.directory / "snapshot"
     node.kill()
     shutil.copytree(node.data, snapshot)
-    node.start().call("NAMESPACE", "CREATE", "newer")
-    run_in(source, "newer", ["SET", "a", 1])
+    node.start().call("FUNCTION", "LOAD", LIBRARY)
+    if lost == "namespace":
+        source.call("NAMESPACE", "CREATE", "newer")
+        run_in(source, "newer", ["SET", "a", 1])
     settle(source)
 
-    node.kill()
+    lose(source)
     shutil.rmtree(node.data)
     snapshot.rename(node.data)
-    node.start()
+    node.start().call("NAMESPACE", "CREATE", "newer")
+    source.cut(False)
     await_error(standby, "may lack data")
-    assert run_in(standby, "newer", ["GET", "a"]) == ["1"]
+    assert standby.call("FUNCTION", "LIST") and (lost == "library" or run_in(standby, "newer", ["GET", "a"]) == ["1"])
+
+
+def test_new_namespaces(cluster: Cluster) -> None:
+    """Regression test: STANDBY WAIT did not return while namespaces were created faster than the standby admitted them."""
+    source, standby = (Site(start(cluster).nodes, 0.05, is_whole=True) for _ in range(2))
+    standby.follow(source)
+
+    with ThreadPoolExecutor(1) as pool:
+        waits = pool.submit(lambda: [source.call("STANDBY", "WAIT", 0) for _ in range(3)])
+        number = 0
+        while not waits.done():
+            number += 1
+            assert number < 500, "the waits do not end"
+            source.call("NAMESPACE", "CREATE", f"tenant{number}", "shards", 1)
+            run_in(source, f"tenant{number}", ["SET", "a", number])
+            source.node.attempt("NAMESPACE", "DROP", f"tenant{number - 3}")
+    assert waits.result() == [1, 1, 1]
+
+    settle(source)
+    assert namespaces(standby).keys() == namespaces(source).keys() and not has_copied_again(standby)
+    assert run_in(standby, f"tenant{number}", ["GET", "a"]) == [str(number)]
 
 
 class Program:

@@ -28,7 +28,7 @@ pub(super) fn run(link: Link<'_>) -> Result<u64, Box<dyn Error>> {
 }
 
 fn cursors(reply: &Reply) -> impl Iterator<Item = String> {
-    reply.field("cursors").items().iter().rev().map(|cursor| cursor.text().to_string())
+    reply.field("cursors").items().iter().rev().map(|cursor| cursor.text())
 }
 
 fn compare(link: Link<'_>, first: &Reply) -> Result<u64, Box<dyn Error>> {

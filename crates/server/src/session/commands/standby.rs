@@ -154,7 +154,14 @@ impl Session {
     ) -> Result<Reply, ErrorReply> {
         let caller = self.login.rights.user();
         let done = match action {
-            Action::Status => return site.status(holder).await.map(describe),
+            Action::Status => {
+                let mut status = site.status(holder).await?;
+                // The notes name other namespaces.
+                if !self.login.rights.may_observe_all(resolve(args)?.name) {
+                    status.notes.clear();
+                }
+                return Ok(describe(status));
+            }
             Action::Check { standby } => return site.check(holder, standby).await.map(texts),
             Action::Verify { cursor } => return site.verify(holder, cursor).await.map(describe_verification),
             Action::Add { standby } => site.add(holder, standby, caller).await,
