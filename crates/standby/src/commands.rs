@@ -45,6 +45,12 @@ fn make_room(link: &mut Link, address: &str, lineage: u64) -> Result<()> {
     })
 }
 
+/// Returns the user whom a standby cluster never deletes. A copied user must not become that one by repeating a command.
+fn administrator_of(link: &Link, caller: &[u8]) -> Option<Text> {
+    let first = link.administrator.clone().filter(|_| link.is_active());
+    first.or_else(|| link.covers_cluster.then(|| Text::of(caller)))
+}
+
 impl Site {
     async fn describe_other(&self, info: &NamespaceInfo, address: &str) -> Result<Description> {
         let other = Peer::new(self, info, address)?.describe().await?;
@@ -115,7 +121,7 @@ impl Site {
             }
             make_room(&mut link, standby, lineage)?;
             link.standbys.insert(standby.to_owned(), lineage);
-            link.administrator = link.covers_cluster.then(|| Text::of(caller));
+            link.administrator = administrator_of(info.settings.link(), caller);
             self.node.namespaces().set_link(&info, link, HISTORY_MS_DEFAULT).await?;
 
             if known.covers_cluster && known.role == Role::Primary {
@@ -181,7 +187,7 @@ impl Site {
             };
 
             let mut link = info.settings.link().next(role);
-            link.administrator = link.covers_cluster.then(|| Text::of(caller));
+            link.administrator = administrator_of(info.settings.link(), caller);
             make_room(&mut link, source, other.history.lineage)?;
             self.set_link(&info, link).await
         })
@@ -256,6 +262,13 @@ impl Site {
     ) -> Result<std::result::Result<u64, String>> {
         let other = self.describe_other(info, address).await?;
         let is_local = !is_remote(address);
+        let covered = if info.settings.link().covers_cluster {
+            self.namespaces().members()
+        } else {
+            vec![info.clone()]
+        };
+        let held = covered.iter().find(|member| member.settings.expiry_held_since.is_some());
+
         let obstacle = match (&other.link.role, other.follows) {
             (Role::Standby { .. }, Some((point, _))) if !point.has_history_of(self.point(info, 0)) => {
                 "does not follow this namespace".to_owned()
@@ -272,8 +285,9 @@ impl Site {
             _ if self.node.namespace(address.as_bytes()).is_some_and(|id| id.id() < info.id.id()) => {
                 "is older than this namespace: let it copy again, with STANDBY FOLLOW and REPLACE".to_owned()
             }
-            _ if info.settings.expiry_held_since.is_some() => {
-                "may lack the keys whose expiry is held".to_owned()
+            _ if held.is_some() => {
+                let name = held.map_or("", |member| &member.name);
+                format!("may lack the keys whose expiry is held in namespace {name}")
             }
             _ if is_local && !self.node.namespaces().is_map_known_to_replicas(&info.settings) => {
                 "needs more running nodes".to_owned()

@@ -154,10 +154,15 @@ impl Site {
     }
 
     /// Executes `STANDBY WAIT` without a timeout. Returns whether the standby has all writes that were acknowledged
-    /// before, or `false` if it has stopped being the standby.
-    pub fn wait_for_standby(&self, namespace: NamespaceId) -> Boxed<'_, Result<bool>> {
+    /// before, or `false` if it has stopped being the standby. It is also `false` unless the link has the expected `term`,
+    /// because the caller's writes may then have gone to another primary.
+    pub fn wait_for_standby(&self, namespace: NamespaceId, term: Option<u64>) -> Boxed<'_, Result<bool>> {
         Box::pin(async move {
             let (holder, side) = self.standby_to_wait_for(namespace).await?;
+            if term.is_some_and(|term| term != holder.settings.link().term) {
+                return Ok(false);
+            }
+
             let stamp = if holder.settings.link().covers_cluster {
                 self.new_barrier(holder.id).await?
             } else {

@@ -35,6 +35,12 @@ pub(crate) fn digest_of(patch: &[u8], end: Option<&[u8]>, time_ms: u64) -> Resul
 }
 
 impl Site {
+    /// Returns the time against which a namespace checks expiry at `time_ms`, which is earlier while its expiry is held.
+    pub(crate) fn expiry_time(&self, namespace: NamespaceId, time_ms: u64) -> u64 {
+        let held_since = self.namespaces().by_id(namespace).and_then(|info| info.settings.expiry_held_since);
+        held_since.map_or(time_ms, |since| since.min(time_ms))
+    }
+
     /// Answers [`Request::Shards`](crate::messages::Request::Shards).
     pub(crate) async fn read_shards(
         &self,
@@ -55,7 +61,7 @@ impl Site {
             room = room.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
             place = StoredPlace::default();
 
-            if let Some(time_ms) = digests_at_ms {
+            if let Some(time_ms) = digests_at_ms.map(|time_ms| self.expiry_time(namespace, time_ms)) {
                 for (_, patch) in &mut page.patches {
                     *patch = Bytes::copy_from_slice(&digest_of(patch, None, time_ms)?.to_le_bytes());
                 }

@@ -78,6 +78,7 @@ impl Site {
             namespace: info.name.clone(),
             covers_cluster: link.covers_cluster,
             role: link.role.name(),
+            term: link.term,
             source: link.role.source().map(str::to_owned),
             standbys: link.standbys.keys().cloned().collect(),
             complete_until: until.filter(|point| point.stamp > 0).map(time_of),

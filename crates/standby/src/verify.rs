@@ -29,6 +29,8 @@ pub struct Verification {
     pub time: Option<String>,
     /// The namespace of which a part was compared.
     pub namespace: Option<String>,
+    /// Whether nothing was compared, because the source no longer has that namespace.
+    pub is_dropped: bool,
     /// The number of the source's keys in that part.
     pub keys: u64,
     /// The keys that differ, or that only one side has.
@@ -140,8 +142,11 @@ impl Site {
         let request = Request::Shards { at, from: cursor.from.clone(), digests_at_ms: Some(time_ms) };
         let pages: ShardPages = peer.ask(request).await?;
 
-        let mut result =
-            Verification { namespace: Some(cursor.member.name.clone()), ..Verification::default() };
+        let mut result = Verification {
+            namespace: Some(cursor.member.name.clone()),
+            is_dropped: pages.shards == 0,
+            ..Verification::default()
+        };
         let mut from = cursor.from.clone().into_stored();
         for (shard, page) in (cursor.from.shard..pages.shards).zip(&pages.pages) {
             let span = Span {
@@ -176,6 +181,7 @@ impl Site {
         time_ms: u64,
     ) -> Result<BTreeMap<Bytes, u64>> {
         let source_layout = NamespaceId::new(0, Mode::Strong, span.shards);
+        let time_ms = self.expiry_time(namespace, time_ms);
         let mut digests = BTreeMap::<Bytes, u64>::new();
 
         for shard in overlapping_shards(span.shard, span.shards, namespace).ok_or_else(unreadable)? {

@@ -59,9 +59,9 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     change("standby|verify", -2)
         .arguments(&[Argument::string("cursor").optional()])
         .docs(SINCE_0_5, "Compares a part of a standby with its source, at one position."),
-    spec("standby|wait", 3)
+    spec("standby|wait", -3)
         .flags(WAITS.with(Flags::READONLY).with(Flags::SKIP_SLOWLOG))
-        .arguments(&[Argument::integer("timeout")])
+        .arguments(&[Argument::integer("timeout"), Argument::integer("term").token("TERM").optional()])
         .docs(SINCE_0_5, "Waits until the standby in another cluster has all acknowledged writes."),
     change("standby|users", 2)
         .docs(SINCE_0_5, "An internal command with which a standby reads the users of its source."),

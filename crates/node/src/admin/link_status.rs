@@ -11,6 +11,8 @@ pub struct LinkStatus {
     pub covers_cluster: bool,
     /// The name of its role.
     pub role: &'static str,
+    /// A number that increases whenever another side becomes the primary.
+    pub term: u64,
     /// The namespace that it follows, or is going to follow.
     pub source: Option<String>,
     /// Its standbys.

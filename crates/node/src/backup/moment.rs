@@ -4,9 +4,11 @@ use super::copy::{Filling, Selection};
 use super::damage::namespace_name;
 use super::options::RestoreOptions;
 use kvorum_catalog::keys::{KeyKind, shard_of_tree};
+use kvorum_catalog::link::Link;
+use kvorum_catalog::namespace_row::Row;
 use kvorum_catalog::system::System;
 use kvorum_catalog::{Error, Result, ShardId};
-use kvorum_engine::{Direction, Tree, View};
+use kvorum_engine::{Batch, Direction, Durability, Tree, View};
 use kvorum_execute::NodeParts;
 use kvorum_history::{ShardHistory, Stamp, Window, time_text};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +31,8 @@ pub(super) fn go_back(
     let stamp = Stamp::last_of(time_ms);
     let mut unchanged = Vec::new();
     let mut namespaces = trees_by_namespace(&filling, damaged)?;
-    namespaces.retain(|name, _| options.is_wanted(name));
+    let holder = interrupt_cluster_link(&filling)?;
+    namespaces.retain(|name, _| options.is_wanted(name) && Some(name) != holder.as_ref());
     let mut has_history = false;
     for (name, trees) in namespaces {
         let windows = trees
@@ -62,6 +65,27 @@ pub(super) fn go_back(
         ));
     }
     Ok(unchanged)
+}
+
+/// Returns the name of the namespace that holds the link of the cluster, which has no keys that could go back. The position
+/// that it stores will no longer describe the other namespaces, so a standby must not resume from it.
+fn interrupt_cluster_link(filling: &Filling) -> Result<Option<String>> {
+    let (system, found) = System::open(&filling.store)?;
+    for (id, row) in found.namespaces {
+        let Row::Kept { name, mut settings } = row else { continue };
+        let link = settings.link();
+        if !link.covers_cluster {
+            continue;
+        }
+
+        let link = Link { recoveries: link.recoveries + 1, ..link.next(link.role.clone()) };
+        settings.link = Some(Box::new(link));
+        let mut batch = Batch::new();
+        system.put_namespace(&mut batch, id, &Row::kept(&name, settings));
+        filling.store.write_reserved(batch, Durability::Synced)?.wait()?;
+        return Ok(Some(name));
+    }
+    Ok(None)
 }
 
 /// Leaves out the `damaged` shards that have lost their history, so that the others can still go back.

@@ -46,7 +46,8 @@ impl Namespaces {
         }
     }
 
-    fn accepts_changes(&self) -> bool {
+    /// Returns whether this cluster decides on its namespaces and functions, instead of copying them from a source.
+    pub fn accepts_changes(&self) -> bool {
         let is_primary = |holder: NamespaceInfo| holder.settings.link().role.access().allows_writes();
         self.is_follower || self.cluster_link().is_none_or(is_primary)
     }
@@ -108,11 +109,32 @@ impl Namespaces {
         }
         let Some(before) = self.get(name.as_bytes()).filter(|_| !self.is_follower) else { return Ok(()) };
 
+        let evicts = |change: &NamespaceChange| matches!(change, NamespaceChange::Eviction(policy) if !policy.is_off());
+        let keeps_history =
+            before.settings.history_ms > 0 && !changes.contains(&NamespaceChange::HistoryMs(0));
+        if changes.iter().any(evicts) && keeps_history && self.has_standby_cluster() {
+            return Err(Error::Invalid(format!(
+                "the standby of this cluster would not get the keys of a cache: to accept that, use NAMESPACE SET {name} history 0 eviction POLICY"
+            )));
+        }
+
         let after = before.settings.with(changes)?;
         let ends_history = before.settings.history_ms > 0 && after.history_ms == 0;
         if ends_history && after.is_replicated_with_cluster() && self.has_standby_cluster() {
             return Err(Error::Invalid(format!(
                 "namespace {name} needs a history for the standby of this cluster"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Fails if the standby of this cluster follows the numbered database `name`, which therefore always counts as used.
+    pub(super) fn check_is_not_followed(&self, name: &str) -> Result<()> {
+        let is_member =
+            self.get(name.as_bytes()).is_some_and(|info| info.settings.is_replicated_with_cluster());
+        if is_member && self.has_standby_cluster() && !self.is_follower {
+            return Err(Error::NotNow(format!(
+                "database {name} cannot be recreated while this cluster has a standby: use NAMESPACE SET, or kvorum standby switch to change its number of shards"
             )));
         }
         Ok(())

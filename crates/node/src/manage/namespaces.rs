@@ -108,9 +108,13 @@ impl Namespaces {
     }
 
     async fn store_new(&self, name: &str, mut settings: NamespaceSettings) -> Result<NamespaceInfo> {
-        settings.expiry_held_since = settings.expiry_held_since.map(|_| self.node.now_ms());
+        // A standby holds the same keys as its source.
+        if !self.is_follower {
+            settings.expiry_held_since = settings.expiry_held_since.map(|_| self.node.now_ms());
+        }
         settings.check()?;
         if name.bytes().all(|byte| byte.is_ascii_digit()) && !name.is_empty() {
+            self.check_is_not_followed(name)?;
             return self.create_database(name, settings).await;
         }
         check_name(name)?;
@@ -171,7 +175,9 @@ impl Namespaces {
         mut changes: Vec<NamespaceChange>,
     ) -> Result<NamespaceInfo> {
         for change in &mut changes {
-            if let NamespaceChange::ExpiryHeldSince(Some(since)) = change {
+            if let NamespaceChange::ExpiryHeldSince(Some(since)) = change
+                && !self.is_follower
+            {
                 *since = self.node.now_ms();
             }
         }

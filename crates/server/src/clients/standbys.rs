@@ -3,13 +3,22 @@
 use super::renewal;
 use crate::acl::audit::Event;
 use crate::base::endpoint::Endpoint;
+use crate::base::time;
 use crate::shared::Shared;
-use kvorum_model::{ErrorReply, Publication};
+use kvorum_model::{CommandSpec, ErrorReply, Publication, find};
 use kvorum_node::{Text, durability_name};
 use kvorum_standby::{Server, Site, UserRules};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// For how long the clients that return to a former primary are sent away again. The sentinel of a node that has not yet
+/// learned of the change can have directed them here.
+const RETURNED_WITHIN: Duration = Duration::from_secs(30);
+/// How often the connections are examined during that time. Younger ones are left alone, because many carry one command.
+const EXAMINE_EVERY: Duration = Duration::from_millis(500);
 
 impl Server for Shared {
     fn notify(&self, message: Publication) {
@@ -79,26 +88,47 @@ pub(crate) async fn disconnect_at_new_role(shared: Arc<Shared>) {
     let site = shared.site();
     let mut changes = shared.node.namespaces().changes();
     let mut before = with_remote_primary(&site);
+    let mut moved_at = BTreeMap::<String, Instant>::new();
 
-    while changes.changed().await.is_ok() {
-        let now = with_remote_primary(&site);
-        let moved: BTreeSet<_> = now.difference(&before).collect();
-        if !moved.is_empty() {
-            disconnect(&shared, &moved);
+    loop {
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(EXAMINE_EVERY), if !moved_at.is_empty() => {}
         }
-        before = now;
+
+        let current = with_remote_primary(&site);
+        let now = time::now();
+        moved_at.retain(|name, since| current.contains(name) && now < *since + RETURNED_WITHIN);
+        moved_at.extend(current.difference(&before).map(|name| (name.clone(), now)));
+        before = current;
+
+        if !moved_at.is_empty() {
+            disconnect(&shared, &moved_at, now);
+        }
     }
 }
 
-fn disconnect(shared: &Shared, namespaces: &BTreeSet<&String>) {
+fn is_write(command: &str) -> bool {
+    command == "exec" || find(command.as_bytes()).is_some_and(CommandSpec::is_write)
+}
+
+/// Closes the connections that are older than the move of their namespace's primary, and those that write or subscribe.
+fn disconnect(shared: &Shared, moved_at: &BTreeMap<String, Instant>, now: Instant) {
     let mut clients = shared.clients.list();
     clients.retain(|client| {
         let facts = client.facts.lock().clone();
+        let Some(moved_at) = moved_at.get(&shared.name_of(facts.namespace)) else { return false };
+
         // These are the operator who has caused the change, and the other cluster.
         let manages_link = facts.last_command.starts_with("standby|") && facts.last_command != "standby|wait";
-        !matches!(client.endpoint, Endpoint::Sentinel | Endpoint::Http)
-            && !manages_link
-            && namespaces.contains(&shared.name_of(facts.namespace))
+        let age = client.age(now);
+        if matches!(client.endpoint, Endpoint::Sentinel | Endpoint::Http)
+            || manages_link
+            || age < EXAMINE_EVERY
+        {
+            return false;
+        }
+        age >= now - *moved_at || client.is_subscriber() || is_write(facts.last_command)
     });
     if clients.is_empty() {
         return;

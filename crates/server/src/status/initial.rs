@@ -54,6 +54,10 @@ impl InitialConfiguration {
     pub async fn apply_to_databases(&self, node: &Node, count: u16) -> kvorum_node::Result<()> {
         let namespaces = node.namespaces();
         namespaces.add_databases(STRONG_NAMESPACES..count).await?;
+        // A standby has the settings of its source, where `CONFIG SET` may have changed them.
+        if !namespaces.accepts_changes() {
+            return Ok(());
+        }
 
         for database in namespaces.databases().into_iter().filter_map(|id| namespaces.by_id(id)) {
             let mut changes =

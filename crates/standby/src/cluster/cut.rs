@@ -21,6 +21,8 @@ use tokio::time::Instant;
 
 /// The age at which the position of an idle member is advanced, so that its history can be shortened.
 const IDLE_AGE_MS_MAX: u64 = 30_000;
+/// How far the holder's clock may fall behind those of the members, because a standby reports it as the time of its state.
+const BARRIER_AGE_MS_MAX: u64 = 3_000;
 /// The number of members that a request waits on. The changes of the others are found when the wait ends.
 const AWAITED_MAX: usize = 32;
 /// The number of further reads with which the member that is furthest behind may fill a page.
@@ -138,6 +140,10 @@ impl CutReader {
 
             let activities = self.activities(site, &members).await?;
             let highest = activities.iter().map(|activity| activity.extent.clock).fold(barrier, Stamp::max);
+            if barrier.is_older_than(BARRIER_AGE_MS_MAX, highest.time_ms()) {
+                site.node.advance_history(holder.id, highest).await?;
+            }
+
             let (active, idle) = self.partition(&members, &activities, highest);
             if may_wait && active.is_empty() && barrier == self.barrier {
                 self.await_change(site, holder.id, idle).await;

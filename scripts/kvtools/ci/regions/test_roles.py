@@ -66,6 +66,13 @@ def test_clients_follow(cluster: Cluster, count: int, is_whole: bool) -> None:
         ports = [str(node.port) for node in standby.nodes]
         until("the switch is announced", 30, lambda: events.read()[2].split()[-1] in ports, every=0)
 
+    # Regression test: clients stayed for ever if a sentinel that had not learned of the switch directed them back.
+    with source.node.connect(30) as subscriber, source.node.connect(30) as writer, source.node.connect(30) as reader:
+        subscriber.call("SUBSCRIBE", "news")
+        writer.send(["SET", "a", 1])
+        reader.call("GET", "a")
+        assert is_closed(subscriber) and is_closed(writer) and reader.call("GET", "a") is None
+
     until("both sentinels name the new primary", 30, lambda: names_primary(source, standby) and names_primary(standby, standby))
     assert statuses("/primaryz") == [503, 200]
     lose(standby)
@@ -83,6 +90,8 @@ def test_wait(cluster: Cluster, count: int, is_whole: bool) -> None:
         assert source.nodes[-1].call("STANDBY", "WAIT", 0) == 1
         assert standby.call("GET", "a") == str(number)
 
+    term = source.status()["term"]
+    assert source.call("STANDBY", "WAIT", 0, "TERM", term) == 1
     source.cut()
     source.call("SET", "a", "lost")
     assert source.call("STANDBY", "WAIT", 700) == 0
@@ -94,6 +103,13 @@ def test_wait(cluster: Cluster, count: int, is_whole: bool) -> None:
     assert standby.status()["role"] == "standby"
     standby.act("PROMOTE")
     assert standby.call("GET", "a") == "29"
+
+    # Regression test: a wait that a client sent again to the new primary confirmed the lost write.
+    bring_back(source)
+    source.await_role("superseded")
+    source.act("REJOIN")
+    assert standby.call("STANDBY", "WAIT", 120_000, "TERM", standby.status()["term"]) == 1
+    assert standby.call("STANDBY", "WAIT", 120_000, "TERM", term) == 0
 
 
 @LINKS

@@ -80,7 +80,11 @@ def test_second_primary(cluster: Cluster) -> None:
     kvorum(source, "backup", backup := str(cluster.directory / "backup"))
     source.node.kill()
     standby.call("STANDBY", "PROMOTE")
-    assert source.nodes[0].start().attempt("SET", "a", 1).code == "READONLY"
+
+    # The first write can wait until the node learns of the promotion, which closes its connection.
+    assert source.nodes[0].start().attempt("SET", "a", 1).code in ("READONLY", "UNKNOWN")
+    until("the source knows", 60, lambda: source.status()["role"] != "primary", explain=source.status)
+    assert source.node.attempt("SET", "a", 1).code == "READONLY" and source.call("GET", "a") is None
     start(cluster, 1, "--restore-from", backup).await_role("superseded")
 
 

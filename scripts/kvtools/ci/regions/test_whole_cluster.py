@@ -68,6 +68,9 @@ def test_definitions(cluster: Cluster, count: int) -> None:
     assert "as a whole" in standby.node.attempt("STANDBY", "PROMOTE").text
     for line in ("NAMESPACE DROP _cluster", "NAMESPACE SET shop history 0", f"STANDBY ADD {standby.url}/0"):
         assert source.node.attempt(*line.split()).code == "ERR"
+    assert "NAMESPACE SET 7 history 0 eviction" in source.node.attempt("NAMESPACE", "SET", 7, "eviction", "allkeys-lru").text
+    source.call("NAMESPACE", "SET", 7, "history", 0, "eviction", "allkeys-lru")
+    assert "has a standby" in source.node.attempt("NAMESPACE", "CREATE", 8, "shards", 4).text
 
     for primary, other in ((source, standby), (standby, source)):
         primary.call("NAMESPACE", "DROP", "shop")
@@ -89,10 +92,27 @@ def test_definitions(cluster: Cluster, count: int) -> None:
 
     kvorum(source, "standby", "remove")
     await_error(standby, "does not know this standby")
+    source.call("NAMESPACE", "DROP", "shop")
+    report = kvorum(standby, "standby", "verify", status=1)
+    assert "shop was not compared" in report and "does not follow its source" in report
     kvorum(standby, "standby", "promote")
     kvorum(standby, "standby", "remove")
     standby.call("NAMESPACE", "DROP", "_cluster")
     standby.call("SET", "a", 1)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_time_of_state(cluster: Cluster, count: int) -> None:
+    """Regression test: the time up to which a standby was complete stood still unless clients used STANDBY WAIT."""
+    source, standby = linked(cluster, count, True)
+    times = set()
+
+    def has_advanced() -> bool:
+        source.call("INCR", "a")
+        times.add(standby.status()["complete_until"])
+        return len(times) > 3
+
+    until("the time advances", 25, has_advanced, explain=standby.status)
 
 
 def test_users(cluster: Cluster) -> None:
@@ -125,6 +145,16 @@ def test_users(cluster: Cluster) -> None:
     settle(source)
     assert all(logs_in(standby, *login) for login in (("app", "app"), ("root", "west"), ("monitor", "monitor")))
     assert "user root is different" in kvorum(source, "standby", "switch", "--dry-run")
+
+    # A copied administrator who repeats a command does not become one that stays.
+    source.call("ACL", "SETUSER", "operator", "on", ">operator", "~*", "+@all")
+    settle(source)
+    with standby.node.connect() as operator:
+        operator.call("AUTH", "operator", "operator")
+        operator.call("STANDBY", "CLUSTER", "FOLLOW", source.url)
+    source.call("ACL", "DELUSER", "operator")
+    settle(source)
+    assert not logs_in(standby, "operator", "operator")
 
     # The former primary learns of deletions that have happened before it followed.
     lose(source)

@@ -45,6 +45,9 @@ fn compare(link: Link<'_>, first: &Reply) -> Result<u64, Box<dyn Error>> {
         }
 
         let namespace = field(&reply, "namespace").unwrap_or_default();
+        if matches!(reply.field("dropped"), Reply::Integer(1)) {
+            print_line!("namespace {namespace} was not compared, because the source has dropped it");
+        }
         for key in reply.field("different").items() {
             let line = format!("namespace {namespace}: {:?} differs", key.text());
             // A large collection is compared in several parts.
@@ -61,5 +64,8 @@ fn compare(link: Link<'_>, first: &Reply) -> Result<u64, Box<dyn Error>> {
 
     let time = field(first, "time").unwrap_or_default();
     print_line!("compared {keys} keys as of {time}: {differences} differ");
-    Ok(differences)
+    match field(&link.status()?, "error") {
+        Some(error) => Err(format!("the standby does not follow its source: {error}").into()),
+        None => Ok(differences),
+    }
 }

@@ -73,6 +73,7 @@ fn describe(status: LinkStatus) -> Reply {
         ("error", text_or_nil(status.error)),
         ("covers_cluster", Reply::Integer(status.covers_cluster.into())),
         ("notes", texts(status.notes)),
+        ("term", Reply::Integer(status.term.try_into().unwrap_or(i64::MAX))),
     ])
 }
 
@@ -83,6 +84,7 @@ fn describe_verification(verification: Verification) -> Reply {
         ("keys", Reply::Integer(verification.keys.try_into().unwrap_or(i64::MAX))),
         ("different", texts(verification.different)),
         ("cursors", texts(verification.cursors)),
+        ("dropped", Reply::Integer(verification.is_dropped.into())),
     ])
 }
 
@@ -100,7 +102,7 @@ impl Session {
         let reply = match spec.name {
             "standby|read" => Box::pin(self.read_for_standby(&site, args)).await,
             "standby|users" => self.users_for_standby(&site, args).await,
-            "standby|wait" => self.wait_for_standby(&site, args.at(2), gone).await,
+            "standby|wait" => self.wait_for_standby(&site, args, gone).await,
             "standby|cluster" => Box::pin(self.act_on_cluster(&site, args)).await,
             _ => Box::pin(self.act_on_namespace(&site, args)).await,
         };
@@ -186,14 +188,22 @@ impl Session {
     async fn wait_for_standby(
         &self,
         site: &Site,
-        timeout: &[u8],
+        args: Args<'_>,
         gone: impl Future<Output = ()>,
     ) -> Result<Reply, ErrorReply> {
-        let timeout_ms = parse_u64(timeout)
+        let timeout_ms = parse_u64(args.at(2))
             .ok_or_else(|| ErrorReply::new("ERR timeout is not an integer or out of range"))?;
+        let term = match args.len() {
+            3 => None,
+            5 if args.at(3).eq_ignore_ascii_case(b"TERM") => {
+                Some(parse_u64(args.at(4)).ok_or_else(ErrorReply::syntax)?)
+            }
+            _ => return Err(ErrorReply::syntax()),
+        };
+
         let has_all = tokio::select! {
             biased;
-            has_all = site.wait_for_standby(self.namespace) => has_all?,
+            has_all = site.wait_for_standby(self.namespace, term) => has_all?,
             () = tokio::time::sleep(Duration::from_millis(timeout_ms)), if timeout_ms > 0 => false,
             () = gone, if timeout_ms == 0 => false,
             () = self.shared.shutdown.stopping() => false,

@@ -1,0 +1,97 @@
+"""Features that must keep working in a cluster that is linked as a whole."""
+
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+
+import pytest
+
+from kvtools.ci.regions.rig import has_copied_again, kvorum, linked, start
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.network import free_ports
+from kvtools.harness.regions import Site
+from kvtools.harness.resp import Connection
+from kvtools.harness.wait import until
+
+
+def now(site: Site) -> float:
+    seconds, microseconds = site.call("TIME")
+    return int(seconds) + int(microseconds) / 1e6
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_restore_to_a_moment(cluster: Cluster, count: int) -> None:
+    """Regression test: the short history of the namespace that holds the link limited how far a backup could go back."""
+    source, standby = linked(cluster, count, True)
+    source.call("SET", "a", "early")
+    assert source.call("STANDBY", "WAIT", 120_000) == 1
+    moment = int(now(standby)) + 1
+    until("the moment has passed", 30, lambda: now(source) > moment + 1)
+    source.call("SET", "a", "late")
+    assert source.call("STANDBY", "WAIT", 120_000) == 1
+    until("the history of the link begins later", 90, lambda: now(source) > moment + 40)
+
+    for name, site in (("source", source), ("standby", standby)):
+        kvorum(site, "backup", backup := str(cluster.directory / name))
+        node = cluster.add(standalone=True)
+        time = datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        subprocess.run([cluster.program, "restore", backup, "--data", node.data, "--restore-to", time], check=True, timeout=120)
+        restored = Site([node.start()], is_whole=True)
+        assert restored.call("GET", "a") == "early"
+
+    # The position of the restored standby is after the change that has been undone.
+    source.act("REMOVE")
+    source.act("ADD", restored.url)
+    until("the restored standby has copied its source", 60, lambda: has_copied_again(restored) and restored.status()["role"] == "standby")
+    assert restored.call("GET", "a") == "late"
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_held_expiry(cluster: Cluster, count: int) -> None:
+    """Regression test: a switch lost the keys whose expiry was held, and a verification did not compare them."""
+    source, standby = (Site(start(cluster, count).nodes, is_whole=True) for _ in range(2))
+    source.call("NAMESPACE", "SET", 0, "expiry", "held")
+    source.call("SET", "a", 1, "PX", 500)
+    expired = now(source) + 1
+    until("the key would have expired", 30, lambda: now(source) > expired)
+    standby.follow(source)
+    assert source.call("STANDBY", "WAIT", 120_000) == 1
+
+    assert "expiry is held in namespace 0" in kvorum(source, "standby", "switch", status=1)
+    assert standby.call("GET", "a") == "1"
+    assert "compared 1 key" in kvorum(standby, "standby", "verify")
+
+
+@contextmanager
+def redis_server(cluster: Cluster, port: int) -> Iterator[Connection]:
+    directory = cluster.directory / str(port)
+    directory.mkdir(exist_ok=True)
+    flags = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(directory), "--appendonly", "yes", "--notify-keyspace-events", "Ex"]
+
+    def answers() -> bool:
+        assert server.poll() is None, "the server has not started"
+        with suppress(OSError), Connection("127.0.0.1", port, 20) as connection:
+            return bool(connection.pipeline(["PING"]) == ["PONG"])
+        return False
+
+    with subprocess.Popen([cluster.program, "redis-server", *flags], stdout=subprocess.DEVNULL) as server:
+        try:
+            until("the server answers", 60, answers)
+            with Connection("127.0.0.1", port, 120) as connection:
+                yield connection
+        finally:
+            server.kill()
+
+
+def test_redis_server(cluster: Cluster) -> None:
+    """Regression test: a standby did not start if its configuration differed from a setting that it had copied."""
+    source_port, standby_port = free_ports(2)
+    with redis_server(cluster, source_port) as source:
+        with redis_server(cluster, standby_port) as standby:
+            source.call("STANDBY", "CLUSTER", "ADD", f"redis://127.0.0.1:{standby_port}")
+            standby.call("STANDBY", "CLUSTER", "FOLLOW", f"redis://127.0.0.1:{source_port}")
+            source.call("CONFIG", "SET", "notify-keyspace-events", "KEA")
+            assert source.call("STANDBY", "WAIT", 100_000) == 1
+        with redis_server(cluster, standby_port) as standby:
+            assert standby.call("CONFIG", "GET", "notify-keyspace-events") == source.call("CONFIG", "GET", "notify-keyspace-events")
