@@ -14,6 +14,7 @@ use kvorum_catalog::link::{Point, Role};
 use kvorum_history::{Position, Stamp};
 use kvorum_model::{Cause, Code, ErrorReply};
 use kvorum_node::{is_mutated, reach};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -167,6 +168,7 @@ impl Task<'_> {
             member.read = member.read.max(cut.end.completed());
         }
 
+        note_outdated(target, members, &cut.dropped).await?;
         let Advance { mut changes, end, barrier, retired } = backlog.add(&mut cut, members);
         let has_same_members = retired.is_empty() && cut.joined.is_empty();
         let is_awaited = source.last_stamp.is_some()
@@ -247,6 +249,19 @@ enum Outcome {
     Changed,
     TookOver,
     MustCopy(ErrorReply),
+}
+
+/// Stores which members the source has `dropped`, before the others advance without them.
+async fn note_outdated(target: &mut Target<'_>, members: &mut Members, dropped: &[u16]) -> Result<()> {
+    let Some(roster) = &mut members.roster else { return Ok(()) };
+    let dropped = dropped.iter().filter_map(|index| members.list.get(usize::from(*index)));
+    let names: BTreeSet<_> = dropped.map(|member| member.record.name.clone()).collect();
+    if names == roster.outdated {
+        return Ok(());
+    }
+
+    roster.outdated = names;
+    target.commit(vec![roster.write()]).await
 }
 
 /// Returns whether the standby must stop streaming after a page.

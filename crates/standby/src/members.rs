@@ -23,6 +23,8 @@ pub(crate) struct Roster {
     pub(crate) members: Vec<String>,
     /// The former members that have been emptied, and are still to be dropped.
     pub(crate) retired: BTreeSet<String>,
+    /// The members that the source has dropped, together with the changes that they still lacked.
+    pub(crate) outdated: BTreeSet<String>,
     /// The namespaces of which only the settings are copied.
     pub(crate) others: BTreeSet<String>,
     /// The users that have come from the source. Only these are ever deleted.
@@ -77,6 +79,18 @@ impl Roster {
     /// A missing roster has no members, so that everything is copied.
     pub(crate) fn decode(stored: &[u8]) -> Roster {
         serde_json::from_slice(stored).unwrap_or_default()
+    }
+
+    /// Returns a warning if some members are in an earlier state than the others.
+    pub(crate) fn outdated_note(&self) -> Option<String> {
+        let names = self.members.iter().filter(|name| self.outdated.contains(*name));
+        let names: Vec<_> = names.map(String::as_str).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "the source has dropped these namespaces, which lack their last changes: {}",
+                names.join(" ")
+            )
+        })
     }
 
     pub(crate) fn write(&self) -> Write {

@@ -1,6 +1,6 @@
 //! The role and the lag of a namespace, which every node reads from the namespace itself.
 
-use crate::members::{MemberRecord, record_name};
+use crate::members::{MemberRecord, member_lost, record_name};
 use crate::observations::Observed;
 use crate::site::{Result, Site, text_of};
 use crate::task::{ERROR, error_prefix};
@@ -26,14 +26,20 @@ fn users_note(error: &str) -> String {
 }
 
 impl Site {
-    /// Executes `STANDBY STATUS`. A namespace without a link of its own reports that of the cluster.
+    /// Executes `STANDBY STATUS`. A namespace reports the link of the cluster, unless it has its own in a primary cluster.
     pub fn status(&self, namespace: NamespaceId) -> Boxed<'_, Result<LinkStatus>> {
         Box::pin(async move {
             let info = self.latest(namespace).await?;
-            let active = self.links_of(info.id).find(|holder| holder.settings.link().is_active());
+            let active = self.namespaces().cluster_link().filter(|holder| holder.settings.link().is_active());
             let Some(holder) = active.filter(|holder| holder.id != info.id) else {
                 return self.read_status(&info).await;
             };
+
+            let link = holder.settings.link();
+            if info.settings.link().is_active() && link.role == Role::Primary {
+                // `STANDBY WAIT` compares the term of the link to the other cluster.
+                return Ok(LinkStatus { term: link.term, ..self.read_status(&info).await? });
+            }
 
             let mut status = self.read_status(&holder).await?;
             status.unreplicated_after = self.unreplicated_in_member(&holder, &info).await?;
@@ -49,20 +55,20 @@ impl Site {
     ) -> Result<Option<String>> {
         let Role::Superseded { fork, .. } = holder.settings.link().role else { return Ok(None) };
         let roster = self.roster(holder.id).await?;
-        if roster.fork_term != fork.term || !member.settings.is_replicated_with_cluster() {
+        if roster.fork_term != fork.term {
             return Ok(None);
         }
 
-        let stored = self.read_internal(holder.id, &record_name(&member.name)).await?;
-        let record = MemberRecord::decode(&member.name, &stored)
-            .ok()
-            .filter(|_| roster.members.contains(&member.name));
-        let own =
-            record.and_then(|record| record.fork).filter(|own| own.has_history_of(self.point(member, 0)));
-        let stamp = match own {
-            Some(own) => Stamp(own.stamp),
+        let stamp = if roster.members.contains(&member.name) {
+            // If the namespace has been replaced or has become a cache since then, reading after this stamp fails.
+            let stored = self.read_internal(holder.id, &record_name(&member.name)).await?;
+            let own = MemberRecord::decode(&member.name, &stored)?.fork;
+            Stamp(own.ok_or_else(|| member_lost(&member.name))?.stamp)
+        } else if member.settings.is_replicated_with_cluster() {
             // The namespace was created after the fork.
-            None => self.node.history_activity(member.id).await?.extent.horizon,
+            self.node.history_activity(member.id).await?.extent.horizon
+        } else {
+            return Ok(None);
         };
         Ok(Some(self.node.cursors_of(member.id)(Position::end_of(stamp))))
     }
@@ -114,7 +120,9 @@ impl Site {
             status.complete_until = Some(time_of(position.source));
             self.node.set_source_time(info.id, Stamp(position.source.stamp).time_ms());
             if link.covers_cluster {
-                status.notes.extend(self.roster(info.id).await?.users_error.map(|error| users_note(&error)));
+                let roster = self.roster(info.id).await?;
+                status.notes.extend(roster.outdated_note());
+                status.notes.extend(roster.users_error.map(|error| users_note(&error)));
             }
         }
         Ok(status)

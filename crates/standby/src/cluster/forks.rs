@@ -45,6 +45,10 @@ impl Task<'_> {
         self.drop_retired(target, &mut roster).await?;
         let mut roster = roster.unwrap_or_default();
 
+        if let Some(note) = roster.outdated_note() {
+            tracing::warn!("{note}");
+        }
+
         site.give_members_histories().await?;
         let members = site.namespaces().members();
         let moments =

@@ -28,6 +28,8 @@ def linked(cluster: Cluster, count: int, is_whole: bool, *flags: str) -> tuple[S
     """Starts a source and its standby, each with `count` nodes."""
     source, standby = (Site(start(cluster, count, *flags).nodes, is_whole=is_whole) for _ in range(2))
     standby.follow(source)
+    # A switch is refused until the standby has made up for the time of its first copy.
+    until("the standby has caught up", 60, lambda: float(standby.status()["lag_seconds"]) < 2, explain=standby.status)
     return source, standby
 
 

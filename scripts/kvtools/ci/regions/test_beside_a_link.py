@@ -1,5 +1,6 @@
 """Features that must keep working in a cluster that is linked as a whole."""
 
+import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -7,7 +8,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kvtools.ci.regions.rig import has_copied_again, kvorum, linked, start
+from kvtools.ci.regions.rig import bring_back, has_copied_again, kvorum, linked, lose, run_in, start
 from kvtools.harness.cluster import Cluster
 from kvtools.harness.network import free_ports
 from kvtools.harness.regions import Site
@@ -95,3 +96,45 @@ def test_redis_server(cluster: Cluster) -> None:
             assert source.call("STANDBY", "WAIT", 100_000) == 1
         with redis_server(cluster, standby_port) as standby:
             assert standby.call("CONFIG", "GET", "notify-keyspace-events") == source.call("CONFIG", "GET", "notify-keyspace-events")
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_export_of_changed_namespaces(cluster: Cluster, count: int) -> None:
+    """Regression test: an export silently left out a namespace that had a local standby, was resharded or had become a cache."""
+    source, standby = linked(cluster, count, True)
+    source.cut()
+    for number in (0, 1, 2):
+        run_in(source, number, ["SET", "a", "lost"])
+    for number in (0, 1):
+        source.call("NAMESPACE", "CREATE", larger := f"larger{number}", "shards", 20)
+        for line in (f"add {number} {larger}", f"follow {larger} {number}", f"status {larger} --wait 100"):
+            kvorum(source, "standby", *line.split())
+    kvorum(source, "standby", "switch", "1", "larger1")
+    source.call("NAMESPACE", "SET", 2, "history", 0, "eviction", "allkeys-lru")
+    lose(source)
+
+    standby.act("PROMOTE")
+    bring_back(source)
+    until("the changes are known", 60, lambda: source.status()["unreplicated_after"], explain=source.status)
+    report = kvorum(source, "standby", "export", str(directory := cluster.directory / "lost"), status=1)
+    assert "before you rejoin: 1 2" in report or "before you rejoin: 2 1" in report, report
+    assert "lost" in (directory / "0.jsonl").read_text()
+
+
+def test_dropped_while_behind(cluster: Cluster) -> None:
+    """Regression test: nothing showed that a namespace which the source had dropped was behind the others."""
+    source, standby = linked(cluster, 1, True)
+    source.call("NAMESPACE", "CREATE", "old")
+    assert source.call("STANDBY", "WAIT", 120_000) == 1
+    source.cut()
+    source.call("SET", "first", 1)
+    for number in range(300):
+        source.call("SET", number, os.urandom(100_000))
+    source.call("NAMESPACE", "DROP", "old")
+
+    for relay in source.relays:
+        relay.bytes_per_second = 1_000_000
+    source.cut(False)
+    until("the standby advances", 60, lambda: standby.call("GET", "first"))
+    lose(source)
+    assert "lack their last changes: old" in kvorum(standby, "standby", "promote", "--dry-run")

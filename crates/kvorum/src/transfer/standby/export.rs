@@ -49,17 +49,26 @@ fn export_members(
     directory: &Path,
 ) -> Result<(), Box<dyn Error>> {
     let mut has_changes = false;
+    let mut missing = Vec::new();
     for (namespace, cursor) in cursors {
         let file = directory.join(format!("{namespace}.jsonl"));
-        match export_changes(link.node, namespace, cursor, &file)? {
-            (0, 0) => fs::remove_file(&file)?,
-            (written, deleted) => {
+        match export_changes(link.node, namespace, cursor, &file) {
+            Ok((0, 0)) => fs::remove_file(&file)?,
+            Ok((written, deleted)) => {
                 print_line!("namespace {namespace}: saved {written} written keys and {deleted} deletions");
                 has_changes = true;
+            }
+            Err(error) => {
+                print_line!("namespace {namespace}: {error}");
+                missing.push(namespace.as_str());
             }
         }
     }
 
+    if !missing.is_empty() {
+        let names = missing.join(" ");
+        return Err(format!("save these namespaces with kvorum export before you rejoin: {names}").into());
+    }
     if !has_changes {
         print_line!(
             "no key has an unreplicated change, so a namespace was dropped or a function library was changed"
