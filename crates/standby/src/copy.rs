@@ -8,7 +8,7 @@ use crate::task::Task;
 use kvorum_catalog::link::{Link, Point, Role};
 use kvorum_history::{Stamp, StoredPage};
 use kvorum_model::{Cause, Code, ErrorReply};
-use kvorum_node::{NamespaceId, NamespaceInfo, NamespaceSettings, reach};
+use kvorum_node::{Mode, NamespaceId, NamespaceInfo, NamespaceSettings, reach};
 use std::time::Duration;
 
 /// How long a copy that has met an oversized value waits before it tries a newer state.
@@ -126,12 +126,13 @@ impl Task<'_> {
     /// Drops an unfinished copy once neither the namespace with the id `of` nor the cluster waits for it.
     pub(crate) async fn drop_when_abandoned(&self, of: u16) -> Result<()> {
         let namespaces = self.site.namespaces();
-        let waits_for_copy = |info: &NamespaceInfo| {
-            let link = info.settings.link();
-            (info.id.id() == of || link.covers_cluster)
-                && matches!(link.role, Role::Copying { .. } | Role::Installing { .. })
+        let waits_for_copy = |info: NamespaceInfo| {
+            matches!(info.settings.link().role, Role::Copying { .. } | Role::Installing { .. })
         };
-        let is_wanted = || namespaces.list().iter().any(waits_for_copy);
+        // A cluster has such a task for each member, and each change wakes all, so they must not list the namespaces.
+        let replaced = NamespaceId::new(of, Mode::Strong, 1);
+        let is_wanted =
+            || namespaces.by_id(replaced).into_iter().chain(namespaces.cluster_link()).any(waits_for_copy);
 
         let mut changes = namespaces.changes();
         while is_wanted() && changes.changed().await.is_ok() {}

@@ -4,8 +4,12 @@ use kvorum_catalog::link::Point;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+/// For how long a node that has not answered is the last one to be asked.
+const SILENT_NODE_AVOIDED: Duration = Duration::from_secs(300);
 
 /// The id of the namespace that holds a link, and the address of the other side.
 pub(crate) type Side = (u16, String);
@@ -37,11 +41,22 @@ struct Entry {
 #[derive(Default)]
 pub struct Observations {
     entries: Mutex<BTreeMap<Side, Entry>>,
+    /// The host and port of the last node that has not answered in time. Each connection would wait for it again.
+    silent_node: Mutex<Option<((String, u16), Instant)>>,
     /// Notified after each question, whether or not it was answered.
     pub(crate) asked: Notify,
 }
 
 impl Observations {
+    pub(crate) fn note_silent(&self, node: &(String, u16)) {
+        *self.silent_node.lock() = Some((node.clone(), Instant::now()));
+    }
+
+    pub(crate) fn is_silent(&self, node: &(String, u16)) -> bool {
+        let silent = self.silent_node.lock();
+        silent.as_ref().is_some_and(|(known, since)| known == node && since.elapsed() < SILENT_NODE_AVOIDED)
+    }
+
     pub(crate) fn last(&self, side: &Side) -> Option<Observed> {
         self.entries.lock().get(side)?.last.clone()
     }

@@ -99,13 +99,24 @@ impl<'s> Peer<'s> {
     }
 
     async fn send(&mut self, command: Command<'_>) -> Result<Bytes> {
+        let observations = &self.site.observations;
+        if self.address.nodes.len() > 1 && observations.is_silent(&self.address.nodes[0]) {
+            self.connection = None;
+            self.address.nodes.rotate_left(1);
+        }
+
         let mut last = String::new();
         // An idle connection may have been closed, so its node gets a second attempt.
         for _ in 0..self.address.nodes.len() + usize::from(self.connection.is_some()) {
             let why = match self.call(command).await {
                 Ok(Err(error)) if !command.is_answered_by(&error) => text_of(&error).to_owned(),
                 Ok(reply) => return reply,
-                Err(error) => error.to_string(),
+                Err(error) => {
+                    if error.kind() == io::ErrorKind::TimedOut {
+                        observations.note_silent(&self.address.nodes[0]);
+                    }
+                    error.to_string()
+                }
             };
 
             last = format!("cannot read from {}: {why}", self.address.first_node().unwrap_or_default());

@@ -83,6 +83,7 @@ pub struct Namespace {
     durability: AtomicU8,
     keeps_siblings: AtomicBool,
     keeps_history: AtomicBool,
+    holds_cluster_link: AtomicBool,
     /// The time since which expiry is held, or `u64::MAX`.
     expiry_held_since: AtomicU64,
     /// In standalone mode, the highest stamp of the history that has been issued.
@@ -124,6 +125,7 @@ impl Namespace {
             durability: AtomicU8::new(NODE_DEFAULT),
             keeps_siblings: AtomicBool::new(false),
             keeps_history: AtomicBool::new(false),
+            holds_cluster_link: AtomicBool::new(false),
             expiry_held_since: AtomicU64::new(u64::MAX),
             last_stamp: AtomicU64::new(0),
             changed: Notify::new(),
@@ -203,6 +205,10 @@ impl Namespace {
         self.keeps_history.load(Relaxed)
     }
 
+    pub(crate) fn holds_cluster_link(&self) -> bool {
+        self.holds_cluster_link.load(Relaxed)
+    }
+
     /// Returns the time from which the history fits into `history-size`, if it is larger.
     pub fn history_fits_from_ms(&self) -> Option<u64> {
         let bytes_max = self.settings().history_bytes_max?;
@@ -248,6 +254,7 @@ impl Namespace {
         self.durability.store(own, Relaxed);
         self.keeps_siblings.store(settings.conflicts == Conflicts::Keep, Relaxed);
         self.keeps_history.store(settings.history_ms > 0, Relaxed);
+        self.holds_cluster_link.store(settings.link().covers_cluster, Relaxed);
         self.expiry_held_since.store(settings.expiry_held_since.unwrap_or(u64::MAX), Relaxed);
         let mut described = self.described.write();
         self.space.limit(described.1.bytes_max, settings.bytes_max);

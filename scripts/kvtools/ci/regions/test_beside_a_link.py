@@ -1,6 +1,7 @@
 """Features that must keep working in a cluster that is linked as a whole."""
 
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -138,3 +139,28 @@ def test_dropped_while_behind(cluster: Cluster) -> None:
     until("the standby advances", 60, lambda: standby.call("GET", "first"))
     lose(source)
     assert "lack their last changes: old" in kvorum(standby, "standby", "promote", "--dry-run")
+
+
+def test_full_source(cluster: Cluster) -> None:
+    """Regression test: a source whose disk was full could not write a barrier, so its standby stopped and a switch hung."""
+    if os.geteuid() != 0:
+        pytest.skip("mounts need root")
+    node = cluster.add("--memory", "256MiB", standalone=True)
+    node.data.mkdir(exist_ok=True)
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m", "tmpfs", node.data], check=False).returncode:
+        pytest.skip("this machine allows no mounts")
+    cluster.cleanup.callback(subprocess.run, ["umount", "--lazy", node.data])
+
+    source, standby = Site([node.start()], is_whole=True), Site(start(cluster).nodes, is_whole=True)
+    standby.follow(source)
+    source.cut()
+    source.call("SET", "last", 1)
+    with (node.data / "filler").open("wb") as filler:
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(node.data).free - (12 << 20))
+    until("the disk is full", 30, lambda: node.attempt("SET", "a", 1) != "OK")
+
+    source.cut(False)
+    assert source.call("STANDBY", "WAIT", 50_000) == 1
+    until("the standby has caught up", 60, lambda: float(standby.status()["lag_seconds"]) < 2)
+    source.act("SWITCH")
+    assert standby.call("INCR", "last") == 2

@@ -37,7 +37,11 @@ fn cursors_of_members(link: Link<'_>) -> Result<Vec<(String, String)>, Box<dyn E
     for row in call_once(link.node, "0", &["NAMESPACE", "LIST"])?.items() {
         let name =
             field(row, "name").filter(|name| !name.contains('/')).ok_or("a namespace has no valid name")?;
-        let status = Link { namespace: Some(&name), ..link }.status()?;
+        let status = match (Link { namespace: Some(&name), ..link }).status() {
+            // A local standby has finished the copy that it built under this name.
+            Err(error) if error.contains("no such namespace") => continue,
+            status => status?,
+        };
         cursors.extend(field(&status, "unreplicated_after").map(|cursor| (name, cursor)));
     }
     Ok(cursors)

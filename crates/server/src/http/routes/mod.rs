@@ -142,7 +142,7 @@ static ROUTES: &[Route] = &[
     route("/v1/openapi.json", &["GET"], &[], Handler::Document),
     for_probes("/healthz", Handler::Health),
     for_probes("/readyz", Handler::Health),
-    for_probes("/primaryz", Handler::Health),
+    Route { parameters: Some(&["namespace"]), ..for_probes("/primaryz", Handler::Health) },
     for_probes("/metrics", Handler::Metrics),
 ];
 
