@@ -79,7 +79,10 @@ impl Site {
             let Some(cursor) = cursor else { return self.begin_verification(&holder).await };
 
             let cursor: Cursor = serde_json::from_slice(cursor).map_err(|_| failure("invalid cursor"))?;
-            let member = self.namespace_of(&cursor.member)?;
+            let Ok(member) = self.namespace_of(&cursor.member) else {
+                let namespace = Some(cursor.member.name);
+                return Ok(Verification { namespace, is_dropped: true, ..Verification::default() });
+            };
             if !self.members_of(&holder).contains(&member) {
                 return Err(failure("invalid cursor"));
             }

@@ -69,8 +69,24 @@ impl Namespaces {
         Err(Error::Standby("This cluster takes its namespaces and functions from its primary.".to_owned()))
     }
 
+    /// Prepares a change of users, which a standby may make too. Returns whether this cluster is a linked primary, so
+    /// that the change needs [`Namespaces::confirm_copied_change`].
+    pub async fn begin_change_of_users(&self) -> Result<bool> {
+        if self.cluster_link().is_none() {
+            return Ok(false);
+        }
+
+        self.refresh_for_change().await?;
+        let is_handing_over =
+            |holder: NamespaceInfo| matches!(holder.settings.link().role, Role::HandingOver { .. });
+        if self.cluster_link().is_some_and(is_handing_over) {
+            return Err(Error::TryAgain("users cannot be changed during a switch".to_owned()));
+        }
+        Ok(self.accepts_changes())
+    }
+
     /// Fails if a switch has overtaken a change, so that the new primary may lack it.
-    pub(super) async fn confirm_copied_change(&self) -> Result<()> {
+    pub async fn confirm_copied_change(&self) -> Result<()> {
         if self.is_follower || self.cluster_link().is_none() {
             return Ok(());
         }

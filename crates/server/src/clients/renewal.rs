@@ -19,6 +19,9 @@ pub(crate) async fn change<T>(
     shared: &Shared,
     mut make: impl FnMut(&UserTable) -> Result<(Rows, T), ErrorReply>,
 ) -> Result<T, ErrorReply> {
+    let namespaces = shared.node.namespaces();
+    let is_copied = namespaces.begin_change_of_users().await.map_err(|error| error.error_reply())?;
+
     for _ in 0..ATTEMPTS_MAX {
         reload_users(shared);
         let table = shared.acl.table();
@@ -35,6 +38,9 @@ pub(crate) async fn change<T>(
         let change = UsersChange { seen: table.version, rows, next };
         if shared.node.change_users(change).await.map_err(|error| error.error_reply())? {
             reload_users(shared);
+            if is_copied {
+                namespaces.confirm_copied_change().await.map_err(|error| error.error_reply())?;
+            }
             return Ok(result);
         }
     }

@@ -4,8 +4,10 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
+from typing import Any
 
 import pytest
 
@@ -162,5 +164,48 @@ def test_full_source(cluster: Cluster) -> None:
     source.cut(False)
     assert source.call("STANDBY", "WAIT", 50_000) == 1
     until("the standby has caught up", 60, lambda: float(standby.status()["lag_seconds"]) < 2)
-    source.act("SWITCH")
+    source.node.attempt("STANDBY", "CLUSTER", "SWITCH", timeout=1)
+    standby.await_role("primary")
     assert standby.call("INCR", "last") == 2
+
+    # The former primary needs space in order to follow.
+    (node.data / "filler").unlink()
+    source.await_role("standby")
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_users_during_switch(cluster: Cluster, count: int) -> None:
+    """Regression test: a former primary acknowledged changes of users after its standby had read them for the last time."""
+    source, standby = (Site(start(cluster, count).nodes, 0.04, is_whole=True) for _ in range(2))
+    standby.follow(source)
+    assert source.call("STANDBY", "WAIT", 120_000) == 1
+    until("the standby has caught up", 60, lambda: float(standby.status()["lag_seconds"]) < 2)
+
+    with ThreadPoolExecutor() as pool:
+        switch = pool.submit(source.act, "SWITCH")
+        acknowledged = set()
+        for number in range(500):
+            reply = source.node.attempt("ACL", "SETUSER", name := f"user{number}")
+            # A standby may have users of its own.
+            if source.status()["role"] not in ("primary", "handing-over"):
+                break
+            if reply == "OK":
+                acknowledged.add(name)
+        switch.result()
+    assert acknowledged <= set(standby.call("ACL", "USERS"))
+
+
+def test_verify_during_drop(cluster: Cluster) -> None:
+    """Regression test: a verification ended with an error if a namespace was dropped meanwhile."""
+    source, standby = linked(cluster, 1, True)
+    source.call("NAMESPACE", "CREATE", "brief")
+    assert source.call("STANDBY", "WAIT", 120_000) == 1
+
+    def verify(*cursor: str) -> dict[str, Any]:
+        reply = standby.call("STANDBY", "CLUSTER", "VERIFY", *cursor)
+        return dict(zip(reply[::2], reply[1::2]))
+
+    cursors = verify()["cursors"]
+    source.call("NAMESPACE", "DROP", "brief")
+    until("the standby has dropped it", 60, lambda: "brief" not in str(standby.call("NAMESPACE", "LIST")))
+    assert [part["namespace"] for part in map(verify, cursors) if part["dropped"]] == ["brief"]
