@@ -151,7 +151,7 @@ def test_full_source(cluster: Cluster) -> None:
     node.data.mkdir(exist_ok=True)
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m", "tmpfs", node.data], check=False).returncode:
         pytest.skip("this machine allows no mounts")
-    cluster.cleanup.callback(subprocess.run, ["umount", "--lazy", node.data])
+    cluster.cleanup.callback(lambda: subprocess.run(["umount", "--lazy", node.data], check=False))
 
     source, standby = Site([node.start()], is_whole=True), Site(start(cluster).nodes, is_whole=True)
     standby.follow(source)
