@@ -7,6 +7,8 @@ use kvorum_execute::Namespace;
 use std::cell::OnceCell;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// A history is shortened by whole milliseconds, and the position of a standby can be within one.
+const OWN_MARGIN_MS: u64 = 1_000;
 /// How much older than the position of a cluster that of an idle member can be.
 const MEMBER_MARGIN_MS: u64 = 60_000;
 
@@ -29,7 +31,7 @@ impl<'n> HistoryHolds<'n> {
     /// Returns the time by which a history is shortened instead of the present, `passed`. Blocks.
     pub(super) fn trim_time(&self, namespace: &Namespace, passed: TrustedTime) -> TrustedTime {
         let settings = namespace.settings();
-        let own = (namespace, 0);
+        let own = (namespace, OWN_MARGIN_MS);
         let cluster = self.cluster_link.filter(|_| settings.is_replicated_with_cluster());
 
         let mut time = passed;

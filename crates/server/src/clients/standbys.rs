@@ -82,28 +82,42 @@ fn with_remote_primary(site: &Site) -> BTreeSet<String> {
     all.filter(|info| site.has_remote_primary(info.id)).map(|info| info.name).collect()
 }
 
+/// Returns whether any link of this cluster has a standby.
+fn has_standbys(site: &Site) -> bool {
+    site.node.namespaces().list().iter().any(|info| !info.settings.link().standbys.is_empty())
+}
+
+/// The move of a namespace's primary to another cluster.
+struct Move {
+    at: Instant,
+    /// Whether sentinels can have named this cluster as the primary of the link. They have not if it has just been linked.
+    was_linked: bool,
+}
+
 /// Closes the connections to each namespace whose primary moves to another cluster, until the server ends. Most clients ask
 /// a sentinel or a load balancer again only when their connection breaks, and a subscriber would never notice the move.
 pub(crate) async fn disconnect_at_new_role(shared: Arc<Shared>) {
     let site = shared.site();
     let mut changes = shared.node.namespaces().changes();
     let mut before = with_remote_primary(&site);
-    let mut moved_at = BTreeMap::<String, Instant>::new();
+    let mut was_linked = has_standbys(&site);
+    let mut moves = BTreeMap::<String, Move>::new();
 
     loop {
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(EXAMINE_EVERY), if !moved_at.is_empty() => {}
+            () = tokio::time::sleep(EXAMINE_EVERY), if !moves.is_empty() => {}
         }
 
         let current = with_remote_primary(&site);
         let now = time::now();
-        moved_at.retain(|name, since| current.contains(name) && now < *since + RETURNED_WITHIN);
-        moved_at.extend(current.difference(&before).map(|name| (name.clone(), now)));
+        moves.retain(|name, known| current.contains(name) && now < known.at + RETURNED_WITHIN);
+        moves.extend(current.difference(&before).map(|name| (name.clone(), Move { at: now, was_linked })));
         before = current;
+        was_linked = has_standbys(&site);
 
-        if !moved_at.is_empty() {
-            disconnect(&shared, &moved_at, now);
+        if !moves.is_empty() {
+            disconnect(&shared, &moves, now);
         }
     }
 }
@@ -113,11 +127,11 @@ fn is_write(command: &str) -> bool {
 }
 
 /// Closes the connections that are older than the move of their namespace's primary, and those that write or subscribe.
-fn disconnect(shared: &Shared, moved_at: &BTreeMap<String, Instant>, now: Instant) {
+fn disconnect(shared: &Shared, moves: &BTreeMap<String, Move>, now: Instant) {
     let mut clients = shared.clients.list();
     clients.retain(|client| {
         let facts = client.facts.lock().clone();
-        let Some(moved_at) = moved_at.get(&shared.name_of(facts.namespace)) else { return false };
+        let Some(known) = moves.get(&shared.name_of(facts.namespace)) else { return false };
 
         // These are the operator who has caused the change, and the other cluster.
         let manages_link = facts.last_command.starts_with("standby|") && facts.last_command != "standby|wait";
@@ -128,7 +142,7 @@ fn disconnect(shared: &Shared, moved_at: &BTreeMap<String, Instant>, now: Instan
         {
             return false;
         }
-        age >= now - *moved_at || client.is_subscriber() || is_write(facts.last_command)
+        age >= now - known.at || known.was_linked && (client.is_subscriber() || is_write(facts.last_command))
     });
     if clients.is_empty() {
         return;

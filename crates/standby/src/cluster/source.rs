@@ -3,6 +3,7 @@
 use super::cut::CutReader;
 use crate::concurrency::for_each;
 use crate::messages::{Description, Request, encode, to_json};
+use crate::peer::is_gone;
 use crate::site::{Result, Site, failure};
 use crate::target::{Write, internal_key};
 use bytes::Bytes;
@@ -46,7 +47,19 @@ impl Site {
                 let begun = members.map(|members| CutReader::new(self, &members)).transpose()?.map(Box::new);
                 let mut current =
                     begun.or(continued).ok_or_else(|| failure("the connection has been replaced"))?;
-                let cut = current.read(self, &holder, revision, bytes, memory).await?;
+
+                let mut changes = namespaces.changes();
+                changes.mark_unchanged();
+                let cut = current.read(self, &holder, revision, bytes, memory).await;
+                // A member that is dropped during the read loses its history too, but the standby need not copy again.
+                if cut.as_ref().is_err_and(is_gone) {
+                    namespaces.refresh().await?;
+                    if changes.has_changed().unwrap_or(true) {
+                        return Err(ErrorReply::new("TRYAGAIN the namespaces have changed during the read"));
+                    }
+                }
+
+                let cut = cut?;
                 *reader = Some(current);
                 encode(&cut)
             }
