@@ -34,6 +34,9 @@ impl<'n> HistoryHolds<'n> {
         let own = (namespace, OWN_MARGIN_MS);
         let cluster = self.cluster_link.filter(|_| settings.is_replicated_with_cluster());
 
+        // A history is shortened by the reading of the clock, which is ahead of the trusted time by this much.
+        let ahead_ms = passed.without_margin_ms() - passed.unix_ms();
+
         let mut time = passed;
         for (holder, margin_ms) in [own].into_iter().chain(cluster.map(|holder| (holder, MEMBER_MARGIN_MS))) {
             let link = holder.settings().link().clone();
@@ -44,7 +47,8 @@ impl<'n> HistoryHolds<'n> {
                 }
                 _ if !link.standbys.is_empty() && self.has_room(namespace) => {
                     let needed_ms = holder.standby_time_ms.load(Relaxed).saturating_sub(margin_ms);
-                    time = time.at_most(needed_ms.saturating_add(settings.history_ms));
+                    time =
+                        time.at_most(needed_ms.saturating_add(settings.history_ms).saturating_sub(ahead_ms));
                 }
                 _ => {}
             }

@@ -114,6 +114,11 @@ impl Namespaces {
     pub(super) async fn await_first_role(&self, id: NamespaceId) {
         let mut changes = self.changes();
         let is_starting = || self.by_id(id).is_some_and(|info| info.settings.link().role == Role::Replacing);
+        // A caller without a standby need not have timers.
+        if !is_starting() {
+            return;
+        }
+
         let started = async { while is_starting() && changes.changed().await.is_ok() {} };
         _ = tokio::time::timeout(FIRST_ROLE_WITHIN, started).await;
     }

@@ -99,11 +99,11 @@ impl Session {
         let spec = resolve(args)?;
         self.client.facts.lock().last_command = spec.name;
 
-        let reply = match spec.name {
-            "standby|read" => Box::pin(self.read_for_standby(&site, args)).await,
-            "standby|users" => self.users_for_standby(&site, args).await,
-            "standby|wait" => self.wait_for_standby(&site, args, gone).await,
-            "standby|cluster" => Box::pin(self.act_on_cluster(&site, args)).await,
+        let reply = match &args.at(1).to_ascii_lowercase()[..] {
+            b"read" => Box::pin(self.read_for_standby(&site, args)).await,
+            b"users" => self.users_for_standby(&site, args).await,
+            b"wait" => self.wait_for_standby(&site, args, gone).await,
+            b"cluster" => Box::pin(self.act_on_cluster(&site, args)).await,
             _ => Box::pin(self.act_on_namespace(&site, args)).await,
         };
         // The following commands of the same input get the permissions from after the wait.
