@@ -11,6 +11,7 @@ use kvorum_standby::{Server, Site, UserRules};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -142,7 +143,10 @@ fn disconnect(shared: &Shared, moves: &BTreeMap<String, Move>, now: Instant) {
         {
             return false;
         }
-        age >= now - known.at || known.was_linked && (client.is_subscriber() || is_write(facts.last_command))
+
+        // A write that is still running first gets its refusal.
+        let has_written = is_write(facts.last_command) && !client.busy.load(Relaxed);
+        age >= now - known.at || known.was_linked && (client.is_subscriber() || has_written)
     });
     if clients.is_empty() {
         return;
