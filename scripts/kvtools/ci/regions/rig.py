@@ -44,6 +44,18 @@ def await_error(site: Site, text: str) -> None:
     until(f"the error says: {text}", 60, lambda: text in str(site.status()["error"]), explain=site.status)
 
 
+def assert_refuses_write(site: Site, key: str) -> None:
+    """A write that waits while a former primary steps down has its connection closed, and the next one is refused."""
+
+    def is_refused() -> bool:
+        reply = site.node.attempt("SET", key, 1)
+        assert reply != "OK"
+        return bool(reply.code == "READONLY")
+
+    until("the write is refused", 30, is_refused)
+    assert site.call("EXISTS", key) == 0
+
+
 def has_copied_again(site: Site) -> bool:
     return any("must copy" in node.log.read_text() for node in site.nodes)
 

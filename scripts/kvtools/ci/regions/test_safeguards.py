@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from kvtools.ci.regions.rig import await_error, kvorum, start
+from kvtools.ci.regions.rig import assert_refuses_write, await_error, kvorum, start
 from kvtools.harness.cluster import Cluster
 from kvtools.harness.processes import run
 from kvtools.harness.regions import Site
@@ -80,11 +80,8 @@ def test_second_primary(cluster: Cluster) -> None:
     kvorum(source, "backup", backup := str(cluster.directory / "backup"))
     source.node.kill()
     standby.call("STANDBY", "PROMOTE")
-
-    # The first write can wait until the node learns of the promotion, which closes its connection.
-    assert source.nodes[0].start().attempt("SET", "a", 1).code in ("READONLY", "UNKNOWN")
-    until("the source knows", 60, lambda: source.status()["role"] != "primary", explain=source.status)
-    assert source.node.attempt("SET", "a", 1).code == "READONLY" and source.call("GET", "a") is None
+    source.nodes[0].start()
+    assert_refuses_write(source, "a")
     start(cluster, 1, "--restore-from", backup).await_role("superseded")
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvtools.ci.history.commands import Writes
-from kvtools.ci.regions.rig import assert_same, kvorum, start, write
+from kvtools.ci.regions.rig import assert_refuses_write, assert_same, kvorum, start, write
 from kvtools.harness.cluster import Cluster, wait_healthy
 from kvtools.harness.processes import run
 from kvtools.harness.regions import Site
@@ -159,7 +159,7 @@ def test_disaster(cluster: Cluster, ending: str) -> None:
     write(standby, writes)
     source.nodes[0].start()
     until("the problem is listed", 60, lambda: "primary_superseded" in problems(source))
-    assert source.node.attempt("SET", "late", 1).code == "READONLY"
+    assert_refuses_write(source, "late")
     kvorum(source, "standby", "export", "0", str(file := cluster.directory / "lost.jsonl"))
     saved = {line["key"]: line.get("value") for line in map(json.loads, file.read_text().splitlines())}
     assert saved["lost"] == "value" and saved[None if ending == "flush" else "s0"] is None
