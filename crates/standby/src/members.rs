@@ -141,7 +141,7 @@ impl Site {
         found.ok_or_else(|| member_lost(&record.name))
     }
 
-    /// Reads the members of the link that `holder` has, with this position.
+    /// Loads the namespaces that the link of `holder` replicates, each with the state of the source that it has reached.
     pub(crate) async fn load_members(
         &self,
         holder: &NamespaceInfo,

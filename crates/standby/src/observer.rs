@@ -85,7 +85,7 @@ impl Site {
         let own = self.point(holder, 0);
         let follows = other.follows.filter(|(point, _)| point.lineage == own.lineage);
         let is_primary = other.link.role.is_primary_or_switching() && other.link.has_standby(own.lineage);
-        // A promoted standby has everything up to its fork.
+        // A promoted standby reports no position, but has all writes that it had replicated before its promotion.
         let forked_at =
             other.link.fork.map(|fork| fork.other).filter(|point| is_primary && point.lineage == own.lineage);
 

@@ -188,7 +188,7 @@ impl Task<'_> {
 
     /// Has the successor copied. The data stays until that is done, so that it can be promoted if the successor is lost.
     async fn copy_instead(&self, mut target: Target<'_>, successor: &str, fork: Fork) -> Result<()> {
-        // The successor never had this state, so the position must match no history.
+        // The new primary never had this data, so store an invalid position from which replication cannot resume.
         self.store_position(&mut target, Point { recoveries: u64::MAX, ..fork.other }, fork).await?;
         self.become_standby(Role::Copying { source: successor.to_owned(), seen: fork.other, has_state: true })
             .await

@@ -37,7 +37,8 @@ impl Site {
             while room > 0
                 && let Some(place) = all.next.take().filter(|(shard, _)| *shard < namespace.shards())
             {
-                let page = self.node.request_records(namespace, stamp, place, room).await?;
+                let (shard, key) = place;
+                let page = self.node.request_records(namespace, stamp, shard, key, room).await?;
                 let bytes: usize =
                     page.records.iter().map(|record| record.key.len() + record.value.len()).sum();
                 room = room.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));

@@ -279,7 +279,8 @@ impl Namespaces {
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_drop(&cluster.control, name).await;
         }
-        let (node, name) = (self.node.clone(), name.to_owned());
+        let node = self.node.clone();
+        let name = name.to_owned();
         blocking(move || node.inner.drop_namespace(&name)).await
     }
 }

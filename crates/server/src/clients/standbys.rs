@@ -88,7 +88,7 @@ fn has_standbys(site: &Site) -> bool {
     site.node.namespaces().list().iter().any(|info| !info.settings.link().standbys.is_empty())
 }
 
-/// The move of a namespace's primary to another cluster.
+/// Records when this cluster stopped being the primary of a namespace.
 struct Move {
     at: Instant,
     /// Whether sentinels can have named this cluster as the primary of the link. They have not if it has just been linked.
@@ -127,7 +127,7 @@ fn is_write(command: &str) -> bool {
     command == "exec" || find(command.as_bytes()).is_some_and(CommandSpec::is_write)
 }
 
-/// Closes the connections that are older than the move of their namespace's primary, and those that write or subscribe.
+/// Closes the connections that were opened while this cluster was the primary, and later ones that write or subscribe.
 fn disconnect(shared: &Shared, moves: &BTreeMap<String, Move>, now: Instant) {
     let mut clients = shared.clients.list();
     clients.retain(|client| {

@@ -7,7 +7,7 @@ use kvorum_catalog::link::{CLUSTER_LINK_NAME, HISTORY_MS_DEFAULT, Link, Role};
 use kvorum_catalog::tasks::Boxed;
 use kvorum_node::{Mode, NamespaceChange, NamespaceId, NamespaceSettings};
 
-/// The history of the holder. It has no keys, so only the first step of a verification reads its past.
+/// How long the namespace that stores the cluster's link keeps its history. It has no user keys, so this can be short.
 const HOLDER_HISTORY_MS: u64 = 30_000;
 
 impl Site {

@@ -75,7 +75,8 @@ impl Node {
         &self,
         namespace: NamespaceId,
         stamp: Stamp,
-        (shard, from): (u16, Bytes),
+        shard: u16,
+        from: Bytes,
         bytes_max: u32,
     ) -> Boxed<'_, Result<RequestPage, ErrorReply>> {
         Box::pin(async move {
