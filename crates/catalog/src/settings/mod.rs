@@ -1,16 +1,18 @@
-//! Namespace settings and their text form. RESP, HTTP, the command line and the store's namespace table all
-//! use the same names and values.
+//! The settings of a namespace, and the combinations of them that are valid.
+
+mod text;
+
+pub use text::{MAX_SIZE_MIN_BYTES, size_text};
 
 use crate::error::{Error, Result};
 use crate::eviction::Eviction;
 use crate::link::Link;
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
 use crate::version::Feature;
-use crate::words::{ReadMode, durability_as_word, durability_name, events_as_letters, parse_durability};
-use crate::zone::{self, Zone};
+use crate::words::{ReadMode, durability_as_word, events_as_letters};
+use crate::zone::Zone;
 use kvorum_engine::Durability;
 use kvorum_model::EventClasses;
-use kvorum_model::duration_ms;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of namespaces on a node.
@@ -254,40 +256,6 @@ impl NamespaceSettings {
         }
     }
 
-    /// Returns the settings that apply to the mode, as pairs of name and value.
-    pub fn pairs(&self) -> Vec<(&'static str, String)> {
-        let copies = self.replication.map_or_else(|| "default".to_owned(), |copies| copies.to_string());
-        let durability = self.durability.map_or("default", durability_name);
-        let mut pairs = vec![
-            ("mode", mode_name(self.mode).to_owned()),
-            ("shards", self.shards.to_string()),
-            ("replication", copies),
-            ("durability", durability.to_owned()),
-        ];
-        match self.mode {
-            Mode::Strong => {
-                pairs.push(("history", duration_text(self.history_ms)));
-                pairs.push(("read", self.read.word().to_owned()));
-                if self.events != EventClasses::default() {
-                    pairs.push(("events", self.events.to_string()));
-                }
-            }
-            Mode::Available => {
-                pairs.push(("grace", duration_text(self.grace_ms)));
-                let conflicts = if self.conflicts == Conflicts::Keep { "keep" } else { "newest" };
-                pairs.push(("conflicts", conflicts.to_owned()));
-            }
-        }
-        pairs.extend(self.history_bytes_max.map(|bytes| ("history-size", size_text(bytes))));
-        pairs.extend(self.bytes_max.map(|bytes| ("max-size", size_text(bytes))));
-        pairs.extend((!self.eviction.is_off()).then(|| ("eviction", self.eviction.name().to_owned())));
-        pairs.extend(self.groups.map(|groups| ("groups", groups.to_string())));
-        pairs.extend(self.unordered_pipelines.then(|| ("pipelines", "unordered".to_owned())));
-        pairs.extend(self.leader_zone.clone().map(|zone| ("leader-zone", zone.into())));
-        pairs.extend(self.expiry_held_since.map(|_| ("expiry", "held".to_owned())));
-        pairs
-    }
-
     /// Returns for how long old versions are retained by their age alone, in milliseconds. From the cluster version that
     /// has change records, the stored history says what is needed instead.
     pub fn unrecorded_history_ms(&self, cluster_version: u16) -> u64 {
@@ -331,153 +299,10 @@ impl NamespaceChange {
             | NamespaceChange::BytesMax(_) => None,
         }
     }
-
-    /// Parses the name and value of a setting.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`], with a message that lists the valid names or values.
-    pub fn parse(word: &str, value: &str) -> Result<NamespaceChange> {
-        let value = value.trim();
-        let default = value.eq_ignore_ascii_case("default");
-        let parsed = match word.to_ascii_lowercase().as_str() {
-            "mode" => (parse_mode(value).map(NamespaceChange::Mode), "strong or available"),
-            "shards" => (value.parse().ok().map(NamespaceChange::Shards), "a number"),
-            "groups" if default || value.eq_ignore_ascii_case("auto") => {
-                (Some(NamespaceChange::Groups(None)), "")
-            }
-            "groups" => {
-                (value.parse().ok().map(|groups| NamespaceChange::Groups(Some(groups))), "a number, or auto")
-            }
-            "pipelines" => {
-                (parse_unordered(value).map(NamespaceChange::UnorderedPipelines), "ordered or unordered")
-            }
-            "leader-zone" if default || value.eq_ignore_ascii_case("any") => {
-                (Some(NamespaceChange::LeaderZone(None)), "")
-            }
-            "leader-zone" => (parse_zone(value), zone::NAME_RULE),
-            "expiry" => (parse_expiry(value), "active or held"),
-            "eviction" if default => (Some(NamespaceChange::Eviction(Eviction::Off)), ""),
-            "eviction" => (Eviction::from_name(value).map(NamespaceChange::Eviction), Eviction::NAMES),
-            "replication" if default => (Some(NamespaceChange::Replication(None)), ""),
-            "replication" => {
-                let copies = value.parse().ok().map(|copies| NamespaceChange::Replication(Some(copies)));
-                (copies, "a number of replicas, or default")
-            }
-            "durability" if default => (Some(NamespaceChange::Durability(None)), ""),
-            "durability" => {
-                let class = parse_durability(value);
-                let change = class.map(|class| NamespaceChange::Durability(Some(class)));
-                (change, "synced, written, buffered or default")
-            }
-            "history" if default || value.eq_ignore_ascii_case("off") => {
-                (Some(NamespaceChange::HistoryMs(0)), "")
-            }
-            "history" => (
-                duration_ms(value).map(NamespaceChange::HistoryMs),
-                "a duration such as 0, 90s, 15m, 36h or 10d",
-            ),
-            "grace" => {
-                (duration_ms(value).map(NamespaceChange::GraceMs), "a duration such as 90s, 15m, 36h or 10d")
-            }
-            "read" => (ReadMode::from_name(value).map(NamespaceChange::Read), "leader, follower or stale"),
-            "conflicts" => (parse_conflicts(value).map(NamespaceChange::Conflicts), "newest or keep"),
-            "events" if value.eq_ignore_ascii_case("off") => {
-                (Some(NamespaceChange::Events(EventClasses::default())), "")
-            }
-            "events" => (
-                EventClasses::parse(value).map(NamespaceChange::Events),
-                "letters of Redis' notify-keyspace-events, or off",
-            ),
-            "max-size" => (size_limit(value).map(NamespaceChange::BytesMax), SIZE_LIMITS),
-            "history-size" => (size_limit(value).map(NamespaceChange::HistoryBytesMax), SIZE_LIMITS),
-            _ => {
-                return Err(Error::Invalid(format!(
-                    "a namespace has no setting {word:?}: the settings are mode, shards, groups, pipelines, replication, durability, history, grace, read, conflicts, events, expiry, max-size, eviction, leader-zone, history-size"
-                )));
-            }
-        };
-        let (change, wanted) = parsed;
-        change.ok_or_else(|| Error::Invalid(format!("{word} must be {wanted}, not {value:?}")))
-    }
 }
 
 fn only(setting: &str, mode: &str) -> String {
     format!("only {mode} namespaces have the setting {setting}")
-}
-
-/// Returns the name of a namespace's replication mode: `strong` or `available`.
-pub(crate) fn mode_name(mode: Mode) -> &'static str {
-    match mode {
-        Mode::Strong => "strong",
-        Mode::Available => "available",
-    }
-}
-
-fn parse_mode(word: &str) -> Option<Mode> {
-    [Mode::Strong, Mode::Available].into_iter().find(|mode| word.eq_ignore_ascii_case(mode_name(*mode)))
-}
-
-fn parse_unordered(word: &str) -> Option<bool> {
-    match word.to_ascii_lowercase().as_str() {
-        "ordered" | "default" => Some(false),
-        "unordered" => Some(true),
-        _ => None,
-    }
-}
-
-fn parse_zone(word: &str) -> Option<NamespaceChange> {
-    zone::is_name(word).then(|| NamespaceChange::LeaderZone(Some(word.to_owned().into())))
-}
-
-fn parse_expiry(word: &str) -> Option<NamespaceChange> {
-    match word.to_ascii_lowercase().as_str() {
-        "active" | "default" => Some(NamespaceChange::ExpiryHeldSince(None)),
-        "held" => Some(NamespaceChange::ExpiryHeldSince(Some(0))),
-        _ => None,
-    }
-}
-
-fn parse_conflicts(word: &str) -> Option<Conflicts> {
-    match word.to_ascii_lowercase().as_str() {
-        "newest" => Some(Conflicts::Newest),
-        "keep" => Some(Conflicts::Keep),
-        _ => None,
-    }
-}
-
-/// Units of time, largest first, in milliseconds.
-const UNITS: [(&str, u64); 5] = [("d", DAY_MS), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
-
-fn duration_text(ms: u64) -> String {
-    let unit = UNITS.into_iter().find(|(_, unit)| ms > 0 && ms.is_multiple_of(*unit));
-    unit.map_or_else(|| "0".to_owned(), |(name, unit)| format!("{}{name}", ms / unit))
-}
-
-/// Units of size, largest first.
-const SIZES: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-
-/// The smallest allowed `max-size`. Each shard uses some memory even when it is empty.
-pub const MAX_SIZE_MIN_BYTES: u64 = 1 << 20;
-
-/// Formats a size in the largest unit that divides it evenly.
-pub fn size_text(bytes: u64) -> String {
-    let unit = SIZES.into_iter().find(|(_, unit)| bytes > 0 && bytes.is_multiple_of(*unit));
-    unit.map_or_else(|| bytes.to_string(), |(name, unit)| format!("{}{name}", bytes / unit))
-}
-
-const SIZE_LIMITS: &str = "a size such as 500MiB or 50GiB, at least 1MiB, or off";
-
-fn size_limit(text: &str) -> Option<Option<u64>> {
-    if text.eq_ignore_ascii_case("off") { Some(None) } else { size_bytes(text).map(Some) }
-}
-
-/// Parses a size into bytes. A number without a unit is in bytes.
-fn size_bytes(text: &str) -> Option<u64> {
-    let digits = text.find(|byte: char| !byte.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at_checked(digits)?;
-    let is_unit = |(name, _): &(&str, u64)| unit.trim_start().eq_ignore_ascii_case(name);
-    let unit = if unit.is_empty() { 1 } else { SIZES.into_iter().find(is_unit)?.1 };
-    number.parse::<u64>().ok()?.checked_mul(unit).filter(|bytes| *bytes >= MAX_SIZE_MIN_BYTES)
 }
 
 /// Checks that `name` is a valid namespace name.
@@ -497,6 +322,7 @@ pub fn check_name(name: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use super::text::duration_text;
     use super::*;
 
     fn changes(text: &str) -> Result<Vec<NamespaceChange>> {
