@@ -1,6 +1,6 @@
 """Measures the lag of a standby at half of its source's highest rate of writes, and the duration of a switch.
 
-    scripts/bench/standby [--round-trip-ms 40] [--seconds 15] [--memory 2GiB] [--shared-cores]
+    scripts/bench/standby [--round-trip-ms 40] [--seconds 15] [--memory 2GiB] [--shared-cores] [--whole-cluster]
 
 The highest rate is that of SET with history over the same time, before there is a standby. A probe writes the time to the source, and the lag is the
 age of the time that the standby has. Both sites run on this machine, each on half of its cores, because a real standby takes no CPU
@@ -26,7 +26,7 @@ CORES = sorted(os.sched_getaffinity(0))
 def start_site(cluster: Cluster, size: int, options: Options, cores: list[int]) -> Site:
     """Starts a site on `cores`, on which the caller's later threads and processes also run."""
     os.sched_setaffinity(0, CORES if options.shared_cores else cores)
-    return Site(cluster.start(size, "--memory", options.memory), options.round_trip_ms / 1000)
+    return Site(cluster.start(size, "--memory", options.memory), options.round_trip_ms / 1000, options.whole_cluster)
 
 
 def write(cluster: Cluster, site: Site, depth: int, seconds: int, *flags: object) -> Summary:
@@ -55,7 +55,7 @@ def measure(options: Options, size: int, depth: int) -> None:
         standby.catch_up()
         cpu = [(cpu_us(*site.nodes) - earlier) / load.result().operations for site, earlier in zip((source, standby), before)]
         begun = time.monotonic()
-        source.call("STANDBY", "SWITCH")
+        source.act("SWITCH")
         rates, switch = f"{highest:,.0f} · {load.result().rate:,.0f}", time.monotonic() - begun
         row(str(size), str(depth), rates, f"{median(lags):.2f} · {max(lags):.2f} s", f"{cpu[0]:.1f} · {cpu[1]:.1f} µs", f"{switch:.2f} s")
 
@@ -66,6 +66,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=15)
     parser.add_argument("--memory", default="2GiB")
     parser.add_argument("--shared-cores", action="store_true", help="let both sites use all cores")
+    parser.add_argument("--whole-cluster", action="store_true", help="link the clusters instead of database 0")
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--pipelines", type=int, nargs="+", default=[1, 16])
     options = parser.parse_args()
