@@ -22,11 +22,17 @@ pub(crate) fn status(settings: &Settings, shards: bool) -> Result<(), String> {
 fn text_of(status: &Value, each: bool) -> String {
     let cluster = &status["cluster"];
     let is_own_error = |problem: &Value| problem["severity"] == "error" && problem["node"].is_null();
-    let serves = match list(&status["problems"]).iter().any(is_own_error) {
-        _ if status["ready"] != true => "is not ready",
-        true => "is ready, but some requests fail",
-        false => "serves reads and writes",
+    let is_standby_cluster = |link: &Value| link["covers_cluster"] == true && link["role"] != "primary";
+    let serves = if status["ready"] != true {
+        "is not ready"
+    } else if list(&status["problems"]).iter().any(is_own_error) {
+        "is ready, but some requests fail"
+    } else if list(&status["standbys"]).iter().any(is_standby_cluster) {
+        "is ready, but not the primary"
+    } else {
+        "serves reads and writes"
     };
+
     let mut text = match status["node"].as_str() {
         Some(node) => format!("node {node} {serves}"),
         None => format!("a standalone node, which {serves}"),

@@ -262,12 +262,8 @@ impl Site {
     ) -> Result<std::result::Result<u64, String>> {
         let other = self.describe_other(info, address).await?;
         let is_local = !is_remote(address);
-        let covered = if info.settings.link().covers_cluster {
-            self.namespaces().members()
-        } else {
-            vec![info.clone()]
-        };
-        let held = covered.iter().find(|member| member.settings.expiry_held_since.is_some());
+        let members = self.members_of(info);
+        let held = members.iter().find(|member| member.settings.expiry_held_since.is_some());
 
         let obstacle = match (&other.link.role, other.follows) {
             (Role::Standby { .. }, Some((point, _))) if !point.has_history_of(self.point(info, 0)) => {
@@ -351,10 +347,11 @@ impl Site {
                     let term = self.new_term(link.term + 2);
                     self.set_link(&info, Link { term, ..link.next(Role::Primary) }).await?;
                 }
-                // This role stops the running task before it accepts writes.
-                (Role::Rewinding { .. } | Role::Copying { .. }, _) if is_forced => {
-                    let term = self.new_term(link.term + 2);
-                    self.set_link(&info, Link { term, fork: None, ..link.next(Role::Replacing) }).await?;
+                (Role::Copying { source, seen, .. }, _) if is_forced => {
+                    self.begin_forced_promotion(&info, source, seen.lineage).await?;
+                }
+                (Role::Rewinding { source, fork }, _) if is_forced => {
+                    self.begin_forced_promotion(&info, source, fork.other.lineage).await?;
                 }
                 (Role::Rewinding { .. }, _) => {
                     let advice =

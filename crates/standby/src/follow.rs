@@ -51,6 +51,10 @@ impl Task<'_> {
 
     async fn follow_history(&self, address: &str) -> Result<()> {
         let mut target = self.claim().await?;
+        if self.link().covers_cluster {
+            Box::pin(target.empty_caches()).await?;
+        }
+
         let mut peers = Peers { reader: self.peer(address)?, fetcher: self.peer(address)? };
         let mut backlog = Backlog::default();
         let reason = loop {

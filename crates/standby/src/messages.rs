@@ -48,14 +48,15 @@ pub(crate) enum Request {
     /// Returns a page of request ids for each of the first states, with its number of shards. The first page continues at
     /// `from`, and only the last can be incomplete.
     IdempotencyRecords { at: Vec<Point>, from: CopyPlace },
-    /// Returns the catalog of the cluster. With `closes`, its members are at one stamp that
-    /// can be copied.
+    /// Returns the catalog of the cluster. With `closes`, its members are at one stamp that can be copied.
     Catalog { closes: bool },
     /// Returns about `bytes` of the next [`Cut`]. A request without `members` continues after the previous reply on its
     /// connection. Waits briefly for a change, unless the link has a higher revision.
     Cut { members: Option<Vec<Point>>, revision: u64, bytes: u32 },
-    /// Returns the forks of the cluster's last promotion.
+    /// Returns the state that each member had at the cluster's last promotion.
     Forks,
+    /// Returns the names of the cluster's namespaces that are not replicated and have keys.
+    UnreplicatedWithKeys,
 }
 
 /// A place among all keys of the source.

@@ -21,12 +21,21 @@ pub(crate) struct Observed {
     pub(crate) asked_at: Instant,
     /// The state of this side that the other one has.
     pub(crate) position: Option<Point>,
+    /// Whether `position` includes changes that this side has lost with its disks.
+    pub(crate) has_lost_changes: bool,
     /// The lag of the other side, if it is a standby.
     pub(crate) lag_ms: Option<u64>,
     /// `host:port` for the clients of the other side, if it is the primary.
     pub(crate) primary: Option<String>,
     pub(crate) term: u64,
     pub(crate) users_error: Option<String>,
+}
+
+impl Observed {
+    /// Returns the position of the other side, unless it is not in the history of this side.
+    pub(crate) fn valid_position(&self) -> Option<Point> {
+        self.position.filter(|_| !self.has_lost_changes)
+    }
 }
 
 #[derive(Default)]

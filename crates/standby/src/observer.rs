@@ -54,13 +54,21 @@ impl Site {
         let is_source = remote_primary(holder.settings.link()) == Some(&address);
         let side = (holder.id.id(), address);
         let is_awaited = self.observations.signal(&side);
+        // A node cannot return from a snapshot of its disk without a restart, so one successful check is enough.
+        let mut is_position_checked = false;
 
         loop {
             let asked_at = Instant::now();
             let awaited = self.observations.take_awaited(&side);
             let answer = peer.ask_json(Request::Describe { asker: 0, awaited }).await;
 
-            let observed = answer.map(|other| self.observed(&holder, &peer, other, asked_at));
+            let mut observed = answer.map(|other| self.observed(&holder, &peer, other, asked_at));
+            if !is_position_checked && let Ok(unchecked) = observed {
+                observed = self.check_position(&holder, unchecked).await;
+                is_position_checked =
+                    observed.as_ref().is_ok_and(|observed| observed.valid_position().is_some());
+            }
+
             let has_failed = observed.is_err();
             let lacks_primary =
                 is_source && observed.as_ref().is_ok_and(|observed| observed.primary.is_none());
@@ -73,6 +81,15 @@ impl Site {
             sleep(if has_failed || lacks_primary { RETRY_PAUSE } else { PAUSE_MIN }).await;
             _ = timeout(ASK_EVERY.saturating_sub(asked_at.elapsed()), is_awaited.notified()).await;
         }
+    }
+
+    /// Finds out whether a standby has changes that this side has lost. The history is then not shortened up to the
+    /// standby's position, because the standby needs it to notice the loss.
+    async fn check_position(&self, holder: &NamespaceInfo, mut observed: Observed) -> Result<Observed> {
+        if let Some(position) = observed.position {
+            observed.has_lost_changes = self.lacks(holder, position).await?;
+        }
+        Ok(observed)
     }
 
     fn observed(
@@ -94,6 +111,7 @@ impl Site {
         Observed {
             asked_at,
             position: follows.map(|(point, _)| point).or(forked_at),
+            has_lost_changes: false,
             lag_ms: follows.map(|(_, lag_ms)| lag_ms),
             primary: address.filter(|_| is_primary),
             term: other.link.term,
@@ -108,8 +126,10 @@ impl Site {
     }
 
     fn oldest_standby_time(&self, holder: &NamespaceInfo) -> u64 {
-        let stamps =
-            self.observed_standbys(holder).into_iter().map(|observed| Some(observed?.position?.stamp));
+        let stamps = self
+            .observed_standbys(holder)
+            .into_iter()
+            .map(|observed| Some(observed?.valid_position()?.stamp));
         stamps.min().flatten().map_or(0, |stamp| Stamp(stamp).time_ms())
     }
 
@@ -173,7 +193,7 @@ impl Site {
             let own = self.point(&holder, 0);
             loop {
                 let asked = self.observations.asked.notified();
-                let position = self.observations.last(&side).and_then(|observed| observed.position);
+                let position = self.observations.last(&side).and_then(|observed| observed.valid_position());
                 if position.is_some_and(|point| point.has_history_of(own) && point.stamp >= stamp.0)
                     || is_mutated!("wait-does-not-wait")
                 {

@@ -5,14 +5,21 @@ use crate::messages::Description;
 use crate::site::{Result, Site};
 use crate::target::StoredPosition;
 use crate::task::Task;
-use kvorum_catalog::link::{Fork, Link, Role};
+use kvorum_catalog::link::{Fork, HISTORY_MS_DEFAULT, Link, Role};
 use kvorum_node::{HistoryPoint, NamespaceInfo, reach};
 use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
+/// Registers a former source in another cluster as a standby, so that the new primary learns if it is promoted again.
+fn register_former_source(link: &mut Link, source: &str, lineage: u64) {
+    if is_remote(source) {
+        link.standbys.insert(source.to_owned(), lineage);
+    }
+}
+
 impl Site {
-    /// Stops following. A former source in another cluster becomes a standby, which needs a history to follow.
+    /// Stops following, and starts the history that the former source needs in order to follow.
     pub(crate) async fn begin_promotion(
         &self,
         info: &NamespaceInfo,
@@ -21,10 +28,25 @@ impl Site {
     ) -> Result<()> {
         let mut link = info.settings.link().next(Role::Promoting);
         link.term = link.term.max(position.term);
-        if is_remote(source) {
-            link.standbys.insert(source.to_owned(), position.source.lineage);
-        }
+        register_former_source(&mut link, source, position.source.lineage);
         Ok(self.node.namespaces().set_link(info, link, position.history_ms.max(1)).await?)
+    }
+
+    /// Begins a promotion with data that is not a state of `source`. The source has the lineage `lineage`.
+    pub(crate) async fn begin_forced_promotion(
+        &self,
+        info: &NamespaceInfo,
+        source: &str,
+        lineage: u64,
+    ) -> Result<()> {
+        // This role stops the running task before it accepts writes.
+        let mut link = info.settings.link().next(Role::Replacing);
+        link.term = self.new_term(link.term + 2);
+        link.fork = None;
+        register_former_source(&mut link, source, lineage);
+
+        let history_ms = if link.standbys.is_empty() { 0 } else { HISTORY_MS_DEFAULT };
+        Ok(self.node.namespaces().set_link(info, link, history_ms).await?)
     }
 }
 

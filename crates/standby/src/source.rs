@@ -8,7 +8,6 @@ use crate::messages::{
 use crate::page_size;
 use crate::peer::is_gone;
 use crate::site::{Result, Site, UNKNOWN_REQUEST, failure};
-use crate::target::StoredPosition;
 use bytes::Bytes;
 use kvorum_catalog::link::{Access, Point, Role};
 use kvorum_catalog::version::Feature;
@@ -131,7 +130,8 @@ impl Site {
             | Request::IdempotencyRecords { .. }
             | Request::Catalog { .. }
             | Request::Cut { .. }
-            | Request::Forks => return Err(ErrorReply::syntax()),
+            | Request::Forks
+            | Request::UnreplicatedWithKeys => return Err(ErrorReply::syntax()),
         })
     }
 
@@ -238,6 +238,10 @@ impl Site {
         asker: u64,
         awaited: Option<u64>,
     ) -> Result<Description> {
+        if let Some(stamp) = awaited {
+            self.await_position(holder, stamp).await?;
+        }
+
         let info = self.latest(holder).await?;
         let link = info.settings.link().clone();
         let last_stamp = match link.role {
@@ -248,7 +252,7 @@ impl Site {
             _ => None,
         };
 
-        let position = self.await_position(&info, awaited.unwrap_or(0)).await?;
+        let position = self.position_of_standby(&info).await?;
         let has_roster = link.covers_cluster && position.is_some();
         Ok(Description {
             history: self.point(&info, 0),
@@ -273,18 +277,17 @@ impl Site {
         self.node.fence(holder.id, holder.id, link.revision).await
     }
 
-    /// Returns the position of a standby once it has reached a stamp, or after a short time.
-    async fn await_position(&self, info: &NamespaceInfo, stamp: u64) -> Result<Option<StoredPosition>> {
+    /// Waits until a standby has reached a stamp, but only for a short time.
+    async fn await_position(&self, holder: NamespaceId, stamp: u64) -> Result<()> {
         let begun = Instant::now();
-        loop {
-            let position = self.position_of_standby(info).await?;
-            if position.as_ref().is_none_or(|position| position.source.stamp >= stamp)
-                || begun.elapsed() >= WAIT
-            {
-                return Ok(position);
-            }
+        while let Some(info) = self.namespaces().by_id(holder)
+            && let Some(position) = self.position_of_standby(&info).await?
+            && position.source.stamp < stamp
+            && begun.elapsed() < WAIT
+        {
             tokio::time::sleep(POSITION_EVERY).await;
         }
+        Ok(())
     }
 
     fn address_for_clients(&self, holder: &NamespaceInfo) -> Option<String> {

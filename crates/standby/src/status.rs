@@ -13,6 +13,9 @@ use std::time::Duration;
 /// The beginning of the note that says why a standby cluster lacks the users of its source.
 pub(crate) const USERS_NOTE: &str = "users are not copied: ";
 
+const LOST_CHANGES: &str = "the standby has changes that this source has lost: promote the standby, or discard its data \
+                            with kvorum standby follow --replace";
+
 fn time_of(point: Point) -> String {
     time_text(Stamp(point.stamp).time_ms())
 }
@@ -101,6 +104,9 @@ impl Site {
             for observed in self.observed_standbys(info).into_iter().flatten() {
                 status.lag_seconds = status.lag_seconds.into_iter().chain(lag_of(&observed)).reduce(f64::max);
                 status.notes.extend(observed.users_error.map(|error| users_note(&error)));
+                if observed.has_lost_changes {
+                    status.error = Some(LOST_CHANGES.to_owned());
+                }
             }
         }
         status
@@ -109,7 +115,7 @@ impl Site {
     pub(crate) async fn read_status(&self, info: &NamespaceInfo) -> Result<LinkStatus> {
         let mut status = self.status_of_role(info);
         let link = info.settings.link();
-        if link.is_active() {
+        if link.is_active() && status.error.is_none() {
             let error = String::from_utf8_lossy(&self.read_internal(info.id, ERROR).await?)
                 .replace(char::is_control, " ");
             status.error = error.strip_prefix(&error_prefix(link)).map(str::to_owned);

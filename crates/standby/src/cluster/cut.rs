@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 /// The age at which the position of an idle member is advanced, so that its history can be shortened.
 const IDLE_AGE_MS_MAX: u64 = 30_000;
-/// How far the holder's clock may fall behind those of the members, because a standby reports it as the time of its state.
+/// How far the newest barrier may fall behind the clocks of the members. A standby reports it as the time of its state.
 const BARRIER_AGE_MS_MAX: u64 = 3_000;
 /// The number of members that a request waits on. The changes of the others are found when the wait ends.
 const AWAITED_MAX: usize = 32;

@@ -93,6 +93,15 @@ impl Site {
         let mut found =
             if is_primary { compare_catalogs(&own, &theirs) } else { compare_catalogs(&theirs, &own) };
 
+        let with_keys = if is_primary {
+            peer.ask_json(Request::UnreplicatedWithKeys).await?
+        } else {
+            self.unreplicated_with_keys(holder).await?
+        };
+        for name in with_keys {
+            found.push(format!("namespace {name} has keys of its own at the standby, which may be outdated"));
+        }
+
         let status = self.read_status(holder).await?;
         found.extend(status.notes.into_iter().filter(|note| note.starts_with(USERS_NOTE)));
         let Some(their_users) = peer.users::<UserList>().await? else {

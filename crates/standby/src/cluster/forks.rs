@@ -44,6 +44,7 @@ impl Task<'_> {
         let mut roster = Some(site.roster(self.info.id).await?);
         self.drop_retired(target, &mut roster).await?;
         let mut roster = roster.unwrap_or_default();
+        target.empty_caches().await?;
 
         if let Some(note) = roster.outdated_note() {
             tracing::warn!("{note}");
@@ -68,7 +69,7 @@ impl Task<'_> {
         target.commit(writes).await
     }
 
-    /// Stores the forks of the successor's promotion as this cluster sees them.
+    /// Asks the successor which state each member had when it was promoted, and stores that as the position to continue from.
     async fn fetch_forks(
         &self,
         target: &mut Target<'_>,

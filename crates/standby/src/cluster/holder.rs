@@ -36,7 +36,7 @@ impl Site {
         })
     }
 
-    /// Drops the holder after the command that has created it has failed. It stays if its link is in use.
+    /// Drops the namespace of the cluster's link after the command that created it has failed. It stays if the link is in use.
     pub fn drop_unused_cluster_holder(&self) -> Boxed<'_, ()> {
         Box::pin(async move { _ = self.namespaces().drop(CLUSTER_LINK_NAME).await })
     }
@@ -90,19 +90,5 @@ impl Site {
             self.give_members_histories().await?;
             changes.changed().await.map_err(failure)?;
         }
-    }
-
-    /// Returns a sentence for each kind of namespace whose keys the link does not replicate.
-    pub(crate) fn unreplicated_namespaces(&self) -> Vec<String> {
-        let all = self.namespaces().list();
-        let note = |kind: &str, is_kind: fn(&NamespaceSettings) -> bool| {
-            let names: Vec<_> =
-                all.iter().filter(|info| is_kind(&info.settings)).map(|info| &*info.name).collect();
-            (!names.is_empty()).then(|| format!("the keys of {kind} are not replicated: {}", names.join(" ")))
-        };
-
-        let caches = note("caches", |settings| !settings.eviction.is_off());
-        let available = note("available namespaces", |settings| settings.mode == Mode::Available);
-        caches.into_iter().chain(available).collect()
     }
 }

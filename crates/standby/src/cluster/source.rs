@@ -13,7 +13,7 @@ use kvorum_model::{Code, ErrorReply};
 use kvorum_node::{NamespaceId, NamespaceInfo, ReplyMemory};
 use std::collections::BTreeMap;
 
-/// The key whose deletion advances the clock of the holder. Unlike a write, a deletion works on a full disk.
+/// The key that is deleted in order to create a barrier. Unlike a write, a deletion works on a full disk.
 const BARRIER: &str = "barrier";
 
 impl Site {
@@ -64,6 +64,7 @@ impl Site {
                 encode(&cut)
             }
             Request::Forks => to_json(&self.forks(holder.id).await?),
+            Request::UnreplicatedWithKeys => to_json(&self.unreplicated_with_keys(&holder).await?),
             Request::Lacks { state } => to_json(&self.cluster_lacks(&holder, state).await?),
             other => self.answer(holder.id, other, false, memory).await?,
         })
@@ -77,7 +78,7 @@ impl Site {
                 ..Description::default()
             })),
             Request::Catalog { closes: false } => Ok(to_json(&self.catalog(Stamp::default()))),
-            // The description tells the standby that this is not the source that it had.
+            // The standby learns from the description that this is not the source that it has followed.
             Request::Lacks { .. } => Ok(to_json(&false)),
             _ => Err(failure("this cluster has no standby")),
         }

@@ -229,6 +229,58 @@ def test_successor_lost_during_rejoin(cluster: Cluster, count: int, is_whole: bo
     assert [source.call("KEYS", "*"), source.call("INCR", "own")] == [["own"], 2]
 
 
+@OTHER_LINKS
+def test_forced_during_first_copy(cluster: Cluster, count: int, is_whole: bool) -> None:
+    """A standby that was promoted without a copy did not watch its former source, so both could stay primaries."""
+    source, standby = (Site(start(cluster, count).nodes, is_whole=is_whole) for _ in range(2))
+    source.call("SET", "large", os.urandom(4 << 20))
+    for relay in source.relays:
+        relay.bytes_per_second = 100_000
+    source.act("ADD", standby.url)
+    standby.act("FOLLOW", source.url)
+    assert "no complete copy" in kvorum(standby, "standby", "promote", *link_of(standby), "--dry-run")
+    assert "begins at the primary" in kvorum(standby, "standby", "switch", *link_of(standby), "--dry-run", status=1)
+
+    standby.act("PROMOTE", "FORCE")
+    source.await_role("superseded")
+    source.act("PROMOTE", "FORCE")
+    standby.await_role("superseded")
+
+
+def test_hung_source_node(cluster: Cluster) -> None:
+    """Each new connection of a standby began with the first node of its source again, and waited for it if it hung."""
+    node = start(cluster).node
+    source, standby = Site([node, node]), start(cluster)
+    source.act("ADD", standby.url)
+    hung = source.relays[0]
+    hung.bytes_per_second = 0.001
+    standby.act("FOLLOW", source.url)
+    standby.await_role("standby")
+
+    sent = hung.bytes
+    source.call("SET", "a", 1)
+    standby.act("FOLLOW", source.url)
+    standby.catch_up()
+    assert standby.call("GET", "a") == "1" and hung.bytes == sent
+
+
+@OTHER_LINKS
+def test_abandoned_wait(cluster: Cluster, count: int, is_whole: bool) -> None:
+    """A wait with a timeout kept its connection after the client had gone."""
+    source, _ = linked(cluster, count, is_whole)
+    source.cut()
+    source.call("SET", "a", 1)
+
+    def is_connected() -> bool:
+        return "name=waiter" in source.call("CLIENT", "LIST")
+
+    with source.node.connect(60) as waiter:
+        waiter.call("CLIENT", "SETNAME", "waiter")
+        waiter.send(["STANDBY", "WAIT", 600_000])
+        assert is_connected()
+    until("the connection is closed", 30, lambda: not is_connected())
+
+
 @pytest.mark.parametrize("count", [1, 3])
 def test_other_databases_after_restart(cluster: Cluster, count: int) -> None:
     """Commands that named another database did not wait for a restarted node to ask for its role."""

@@ -238,6 +238,29 @@ def test_rejoin_and_copy(cluster: Cluster, count: int) -> None:
     assert ": 0 differ" in kvorum(source, "standby", "verify")
 
 
+@pytest.mark.parametrize("count", [1, 3])
+def test_caches_after_switching_back(cluster: Cluster, count: int) -> None:
+    """Regression test: a former primary kept the entries of its caches, and served them again after a switch back."""
+    east, west = linked(cluster, count, True)
+    east.call("NAMESPACE", "CREATE", "cache", "shards", 4, "max-size", "1GiB", "eviction", "allkeys-lru")
+    east.call("NAMESPACE", "CREATE", "mixed", "shards", 4, "max-size", "1GiB", "eviction", "volatile-lru")
+    east.call("NAMESPACE", "CREATE", "carts", "shards", 4, "mode", "available")
+    names = ("cache", "mixed", "carts")
+    for name in names:
+        assert run_in(east, name, ["SET", "a", "old"]) == ["OK"]
+    settle(east)
+    assert "of its own" not in kvorum(east, "standby", "switch", "--dry-run")
+
+    east.act("SWITCH")
+    settle(west)
+    until("the status shows the role", 30, lambda: "not the primary" in kvorum(east, "cluster", "status"))
+    for findings in (kvorum(west, "standby", "switch", "--dry-run"), kvorum(east, "standby", "promote", "--dry-run")):
+        assert [name for name in names if f"namespace {name} has keys of its own" in findings] == ["mixed", "carts"]
+
+    west.act("SWITCH")
+    assert [run_in(east, name, ["GET", "a"])[0] for name in names] == [None, "old", "old"]
+
+
 @pytest.mark.parametrize("lost", ["namespace", "library"])
 def test_rolled_back_cluster(cluster: Cluster, lost: str) -> None:
     """A source that returns from a snapshot of its disk has not deleted what it lacks, even if it reuses a namespace's id."""
@@ -255,6 +278,8 @@ def test_rolled_back_cluster(cluster: Cluster, lost: str) -> None:
     shutil.rmtree(node.data)
     snapshot.rename(node.data)
     node.start().call("NAMESPACE", "CREATE", "newer")
+    # Regression test: the source trusted the standby's position, and shortened the history that shows the loss.
+    await_error(source, "changes that this source has lost")
     source.cut(False)
     await_error(standby, "may lack data")
     assert standby.call("FUNCTION", "LIST") and (lost == "library" or run_in(standby, "newer", ["GET", "a"]) == ["1"])

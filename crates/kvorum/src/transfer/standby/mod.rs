@@ -7,7 +7,6 @@ mod verify;
 use crate::output::print_line;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use kvorum_transfer::Endpoint;
-use kvorum_transfer::reply::Reply;
 use link::{Link, field, lag, printable};
 use std::error::Error;
 use std::path::PathBuf;
@@ -77,7 +76,7 @@ pub(super) fn run(matches: &ArgMatches, node: &Endpoint) -> Result<u64, Box<dyn 
             }
             print_line!("{}", link.describe(&link.status()?));
         }
-        _ if has_flag("dry-run") => print_findings(&link.call("CHECK", other)?),
+        _ if has_flag("dry-run") => dry_run(link, action, other)?,
         _ => {
             let replace = has_flag("replace").then_some("REPLACE");
             let force = has_flag("force").then_some("FORCE");
@@ -103,11 +102,24 @@ fn wait_until_current(link: Link<'_>, within: Duration) -> Result<(), Box<dyn Er
     Ok(crate::ask::retry_for(within, check)?)
 }
 
-fn print_findings(findings: &Reply) {
+/// Lists what would be missing or different after `action`, which is `switch` or `promote`.
+fn dry_run(link: Link<'_>, action: &str, other: Option<&str>) -> Result<(), String> {
+    // The node chooses by its role which of the two it checks.
+    let role = field(&link.status()?, "role").unwrap_or_default();
+    if action == "switch" && role != "primary" {
+        return Err(format!("a switch begins at the primary, but this side has the role {role}"));
+    }
+    if action == "promote" && role == "primary" {
+        print_line!("this side is already the primary");
+        return Ok(());
+    }
+
+    let findings = link.call("CHECK", other)?;
     if findings.items().is_empty() {
         print_line!("nothing would be missing or different");
     }
     for finding in findings.items() {
         print_line!("{}", printable(finding));
     }
+    Ok(())
 }

@@ -205,7 +205,7 @@ impl Session {
             biased;
             has_all = site.wait_for_standby(self.namespace, term) => has_all?,
             () = tokio::time::sleep(Duration::from_millis(timeout_ms)), if timeout_ms > 0 => false,
-            () = gone, if timeout_ms == 0 => false,
+            () = gone => false,
             () = self.shared.shutdown.stopping() => false,
         };
         Ok(Reply::Integer(has_all.into()))
