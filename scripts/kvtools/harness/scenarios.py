@@ -1,4 +1,4 @@
-"""Runs the scenarios in a directory with pytest. Arguments: DIRECTORY [--list | NAME…]
+"""Runs the scenarios in a directory with pytest. Arguments: DIRECTORY [--list | --quick | NAME…]
 
 The name of the test `test_round_trip[3]` is `round_trip_3`. If a test fails, the logs of its fixture `cluster` are
 printed, and its data is kept.
@@ -50,4 +50,9 @@ if __name__ == "__main__":
     directory, *names = sys.argv[1:]
     if names == ["--list"]:
         sys.exit(pytest.main([directory, "--collect-only", "--capture=no", "-o", "addopts=", "-p", "no:terminal", "-p", "no:cacheprovider"], [Listing()]))
-    sys.exit(pytest.main([directory, "--quiet", "--capture=no", "--durations=0", "--durations-min=1"], [Scenarios(names)]) != 0)
+
+    options = ["--quiet", "--capture=no", "--durations=0", "--durations-min=1"]
+    if names == ["--quick"]:
+        options += ["-m", "not slow"]
+        names = []
+    sys.exit(pytest.main([directory, *options], [Scenarios(names)]) != 0)

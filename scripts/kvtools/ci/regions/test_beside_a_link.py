@@ -25,6 +25,7 @@ def now(site: Site) -> float:
 
 
 @pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.slow
 def test_restore_to_a_moment(cluster: Cluster, count: int) -> None:
     """Regression test: the short history of the namespace that holds the link limited how far a backup could go back."""
     source, standby = linked(cluster, count, True)

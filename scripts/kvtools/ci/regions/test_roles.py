@@ -177,6 +177,7 @@ def test_renewed_during_outage(cluster: Cluster, count: int, is_whole: bool) -> 
 
 
 @OTHER_LINKS
+@pytest.mark.slow
 def test_history_outlasts_outage(cluster: Cluster, count: int, is_whole: bool) -> None:
     """After a cut that outlasted the history, the standby copied again, and the unreplicated writes could not be exported."""
     source, standby = linked(cluster, count, is_whole)
@@ -205,6 +206,7 @@ def test_history_outlasts_outage(cluster: Cluster, count: int, is_whole: bool) -
 
 
 @LINKS
+@pytest.mark.slow
 def test_successor_lost_during_rejoin(cluster: Cluster, count: int, is_whole: bool) -> None:
     """A former primary that had to copy could not be promoted, although it still had its data."""
     source, standby = linked(cluster, count, is_whole)
@@ -347,6 +349,7 @@ def test_expiry_across_promotion(cluster: Cluster, count: int, is_whole: bool) -
     source.await_role("standby")
 
 
+@pytest.mark.slow
 def test_position_stays_hidden(cluster: Cluster) -> None:
     """KEYS in a transaction listed the standby's position if both were in one batch."""
     source, standby = start(cluster), start(cluster, 3)

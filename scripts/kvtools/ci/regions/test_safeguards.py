@@ -112,6 +112,7 @@ def test_versions(cluster: Cluster, count: int) -> None:
     assert versions == sorted(set(versions))
 
 
+@pytest.mark.slow
 def test_oversized_value(cluster: Cluster) -> None:
     """A copy fetched a value that it could not store for ever, and reported no error."""
     source, standby = start(cluster), start(cluster, 1, "--memory", "64MiB")

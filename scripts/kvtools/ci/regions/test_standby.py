@@ -83,6 +83,7 @@ def test_refusals(cluster: Cluster, count: int) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.slow
 def test_large_values(cluster: Cluster, count: int) -> None:
     """A large result appears at once, and a small change of it transfers little."""
     source, standby = pair(cluster, count)

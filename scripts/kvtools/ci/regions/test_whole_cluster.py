@@ -37,7 +37,7 @@ def settle(source: Site) -> None:
     assert source.call("STANDBY", "WAIT", 120_000) == 1
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_definitions(cluster: Cluster, count: int) -> None:
     """Namespaces, settings, users and functions are copied, also when they change later, and in both directions."""
     source, standby = (Site(start(cluster, count).nodes, is_whole=True) for _ in range(2))
@@ -102,6 +102,7 @@ def test_definitions(cluster: Cluster, count: int) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.slow
 def test_time_of_state(cluster: Cluster, count: int) -> None:
     """Regression test: the time up to which a standby was complete stood still unless clients used STANDBY WAIT."""
     source, standby = linked(cluster, count, True)
@@ -204,7 +205,7 @@ def test_one_moment(cluster: Cluster, count: int) -> None:
     keys_of_standby()
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_rejoin_and_copy(cluster: Cluster, count: int) -> None:
     """A former primary exports and undoes the changes of all namespaces. A change of shards copies the cluster again."""
     source, standby = linked(cluster, count, True)
