@@ -9,8 +9,8 @@ use kvorum_catalog::Result;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_engine::{Found, FoundKind, FoundVersion, Version, View};
 use kvorum_model::{
-    Difference, EntryChange, Incarnation, PURGE_KIND, Record, TAG_HASH, TAG_STRING, covered,
-    earliest_field_expiry, entry_name, field_time_key, incarnation_of_value, is_by_score,
+    Difference, EntryChange, Incarnation, PURGE_KIND, Record, ValueType, covered, earliest_field_expiry,
+    entry_name, field_time_key, incarnation_of_value, is_by_score,
 };
 
 /// The versions of a shard between which one commit lies.
@@ -32,7 +32,7 @@ impl ShardHistory<'_> {
         mut room: usize,
         update_room: usize,
     ) -> Result<Option<Difference>> {
-        let incarnation = new.as_ref().and_then(|new| incarnation_of_value(new.tag, &new.value));
+        let incarnation = new.as_ref().and_then(|new| incarnation_of_value(new.value_type, &new.value));
         let old = versions.before.map(|before| self.old_record(key, before)).transpose()?.flatten();
         let mut difference = Difference { old, new, ..Difference::default() };
         let Some(incarnation) = incarnation else { return Ok(Some(difference)) };
@@ -56,9 +56,11 @@ impl ShardHistory<'_> {
 
     fn old_record(&self, key: &[u8], before: Version) -> Result<Option<Record>> {
         match self.entry(key, &View::at(before).of(self.snapshot))? {
-            Some(FoundVersion {
-                kind: FoundKind::Value, tag: tag @ TAG_STRING, version, expires_at, ..
-            }) => Ok(Some(Record { version, value: Bytes::new(), expires_at, tag })),
+            Some(FoundVersion { kind: FoundKind::Value, tag, version, expires_at, .. })
+                if ValueType::from_tag(tag) == ValueType::String =>
+            {
+                Ok(Some(Record { version, value: Bytes::new(), expires_at, value_type: ValueType::String }))
+            }
             Some(_) => Ok(with_user_key(key, |key| self.value_at(key, before))?.map(record_of)),
             None => Ok(None),
         }
@@ -76,11 +78,9 @@ impl ShardHistory<'_> {
             return Ok(None);
         };
         let mut keys = element_record::decode(&record.value, incarnation).ok_or_else(malformed)?;
-        if difference
-            .new
-            .as_ref()
-            .is_some_and(|new| new.tag == TAG_HASH && earliest_field_expiry(&new.value).is_some())
-        {
+        if difference.new.as_ref().is_some_and(|new| {
+            new.value_type == ValueType::Hash && earliest_field_expiry(&new.value).is_some()
+        }) {
             // A consumer's `HSET` removes the expiry time of a field, so the time must be repeated even if it stays.
             keys.extend(keys.iter().filter_map(|key| field_time_key(key)).collect::<Vec<_>>());
         }

@@ -11,9 +11,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::keys::with_user_key;
 use kvorum_engine::Found;
 use kvorum_engine::{FoundKind, FoundVersion, Version, View};
-use kvorum_model::{
-    Difference, Edit, TAG_PAGED, TAG_STRING, incarnation_of_value, is_internal_key, string_bytes,
-};
+use kvorum_model::{Difference, Edit, ValueType, incarnation_of_value, is_internal_key, string_bytes};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -50,7 +48,7 @@ pub struct Change {
     /// The key's version after the change.
     pub version: Version,
     /// The engine's tag of the written value, which encodes its Redis type.
-    pub tag: u8,
+    pub value_type: ValueType,
     /// The expiry time of the written value, in Unix milliseconds.
     pub expires_at: Option<u64>,
     /// The written value or the patch, if it was asked for and is not too large.
@@ -98,7 +96,7 @@ impl Change {
             kind: ChangeKind::Flush,
             key: None,
             version,
-            tag: 0,
+            value_type: ValueType::String,
             expires_at: None,
             value: None,
             details: Details::default(),
@@ -114,7 +112,7 @@ pub struct FeedQuery {
     /// The size at which the page ends, in bytes. A value that is larger by itself is left out.
     pub bytes_max: u64,
     /// The tag of the values that are returned with their changes, or `None` to return no values.
-    pub value_tag: Option<u8>,
+    pub values_of: Option<ValueType>,
     /// Further conditions and details. Without this, changes have no details.
     pub wanted: Option<Wanted>,
 }
@@ -214,14 +212,17 @@ impl ShardHistory<'_> {
         }
         match self.entry(key, view)? {
             Some(FoundVersion { kind: FoundKind::Value, version, expires_at, tag, .. }) => {
-                change = Change { kind: ChangeKind::Write, version, tag, expires_at, ..change };
+                let value_type = ValueType::from_tag(tag);
+                change = Change { kind: ChangeKind::Write, version, value_type, expires_at, ..change };
             }
             found => change.version = found.map_or(view.at, |found| found.version),
         }
-        if change.kind == ChangeKind::Write && matches!(change.tag, TAG_STRING | TAG_PAGED) {
-            if let Some(record) = query.value_tag.map(|_| read()).transpose()?.flatten() {
-                let length = string_bytes(&record.value, record.tag);
-                if query.value_tag == Some(record.tag) && length <= query.bytes_max {
+        if change.kind == ChangeKind::Write
+            && matches!(change.value_type, ValueType::String | ValueType::PagedString)
+        {
+            if let Some(record) = query.values_of.map(|_| read()).transpose()?.flatten() {
+                let length = string_bytes(&record.value, record.value_type);
+                if query.values_of == Some(record.value_type) && length <= query.bytes_max {
                     change.value = Some(Bytes::copy_from_slice(&record.value));
                 } else if query.wanted.is_some() {
                     change.details.value_bytes = Some(length);
@@ -246,7 +247,7 @@ impl ShardHistory<'_> {
     ) -> Result<Option<Bytes>> {
         let difference = match &new {
             Some(record) if record.value.len() > PATCH_BYTES_MAX => None,
-            Some(record) if incarnation_of_value(record.tag, &record.value).is_some() => {
+            Some(record) if incarnation_of_value(record.value_type, &record.value).is_some() => {
                 self.difference(key, new, versions, PATCH_BYTES_MAX, UPDATE_BYTES_MAX)?
             }
             _ => Some(Difference { new, ..Difference::default() }),

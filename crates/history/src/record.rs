@@ -22,7 +22,7 @@ use bytes::{Buf, Bytes};
 use kvorum_catalog::keys::CHANGE_RECORD_PREFIX;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Attributes, Found, Version};
-use kvorum_model::{TAG_PAGED, count_in, incarnation_of_value};
+use kvorum_model::{ValueType, count_in, incarnation_of_value};
 use smallvec::SmallVec;
 
 const RECORD: u8 = CHANGE_RECORD_PREFIX[1];
@@ -94,11 +94,14 @@ impl ChangedKeys {
         self.written_bytes += 2 * (key.len() as u64 + ENTRY_BYTES);
         self.has_deletion |= value.is_none();
         let Some((tag, value)) = value else { return };
+        let value_type = ValueType::from_tag(tag);
         self.written_bytes += value.len() as u64;
-        if let Some(incarnation) = incarnation_of_value(tag, value) {
+        if let Some(incarnation) = incarnation_of_value(value_type, value) {
             let count = count_in(&Bytes::copy_from_slice(value)).unwrap_or(0);
-            self.elements
-                .add_collection(incarnation, if tag == TAG_PAGED { count } else { count * ELEMENT_BYTES });
+            self.elements.add_collection(
+                incarnation,
+                if value_type == ValueType::PagedString { count } else { count * ELEMENT_BYTES },
+            );
         }
     }
 

@@ -8,7 +8,7 @@ use kvorum_catalog::keys::{USER_KEYS_END, end_of_prefix, user_key};
 use kvorum_catalog::purged::PurgeFilter;
 use kvorum_engine::{Direction, Found, View};
 use kvorum_model::{
-    ELEMENT_KIND, Incarnation, PatchBuilder, PatchKind, Record, entry_name, incarnation_of_value,
+    ELEMENT_KIND, Incarnation, PatchBuilder, PatchKind, Record, ValueType, entry_name, incarnation_of_value,
     is_internal_key,
 };
 
@@ -34,7 +34,7 @@ pub struct StoredPage {
 }
 
 pub(crate) fn record_of(Found { version, value, expires_at, tag, .. }: Found) -> Record {
-    Record { version, value, expires_at, tag }
+    Record { version, value, expires_at, value_type: ValueType::from_tag(tag) }
 }
 
 impl ShardHistory<'_> {
@@ -66,7 +66,7 @@ impl ShardHistory<'_> {
                 if begun.is_some() { PatchKind::Update } else { PatchKind::Replace },
                 &record,
             );
-            if let Some(incarnation) = incarnation_of_value(record.tag, &record.value) {
+            if let Some(incarnation) = incarnation_of_value(record.value_type, &record.value) {
                 let add = |name: &[u8], value: Bytes| patch.add_element(name, Some(&value));
                 let entry =
                     self.visit_entries(incarnation, begun.unwrap_or_default(), &view, &mut room, add)?;

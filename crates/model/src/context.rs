@@ -9,9 +9,8 @@ use crate::pace::{Pace, Staged};
 use crate::packed::{Packed, Unreadable};
 use crate::reply::Reply;
 use crate::room::ReplyBudget;
-use crate::view::{
-    Label, Meta, Record, ScriptCall, TAG_HASH, TAG_PAGED, TAG_SORTED_SET, TAG_STRING, View, expired_since,
-};
+use crate::value_type::ValueType;
+use crate::view::{Label, Meta, Record, ScriptCall, View, expired_since};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
@@ -46,7 +45,7 @@ pub struct Context<'a, 'r> {
 /// garbage once its key is overwritten or deleted.
 struct ReadCollection {
     key: SmallVec<[u8; 32]>,
-    tag: u8,
+    value_type: ValueType,
     all: Expanded,
     /// The subset of the elements that the command works on, if it has not read the whole collection.
     part: Option<Packed>,
@@ -170,14 +169,14 @@ impl<'r> Context<'_, 'r> {
         let found = self.view.get(key)?;
         let found = found.filter(|record| expired_since(record.expires_at, self.expiry_ms).is_none());
         if let Some(record) = &found
-            && record.tag != TAG_STRING
+            && record.value_type != ValueType::String
             && let Some(all) = Expanded::read(&record.value, record.expires_at)
         {
             let mut seen = self.seen.borrow_mut();
             if !seen.iter().any(|seen| *seen.key == *key) {
                 seen.push(ReadCollection {
                     key: SmallVec::from_slice(key),
-                    tag: record.tag,
+                    value_type: record.value_type,
                     all,
                     part: None,
                 });
@@ -193,8 +192,8 @@ impl<'r> Context<'_, 'r> {
         let Some(place) = seen.iter().position(|seen| *seen.key == *key) else { return };
         let incarnation = seen.get(place).map(|seen| seen.all.incarnation);
         if incarnation != Expanded::incarnation(value) {
-            let ReadCollection { all, tag, .. } = seen.swap_remove(place);
-            let entries = if tag == TAG_PAGED { pages_of(all.count) } else { all.count };
+            let ReadCollection { all, value_type, .. } = seen.swap_remove(place);
+            let entries = if value_type == ValueType::PagedString { pages_of(all.count) } else { all.count };
             self.purge(key, all.incarnation, entries);
         }
     }
@@ -231,7 +230,7 @@ impl<'r> Context<'_, 'r> {
     /// own expiry.
     pub(crate) fn hash_with_times(&self, key: &[u8]) -> Option<Expanded> {
         let seen = self.seen.borrow();
-        let seen = seen.iter().find(|seen| *seen.key == *key && seen.tag == TAG_HASH)?;
+        let seen = seen.iter().find(|seen| *seen.key == *key && seen.value_type == ValueType::Hash)?;
         (!seen.all.state.is_empty()).then(|| seen.all.clone())
     }
 
@@ -250,23 +249,28 @@ impl<'r> Context<'_, 'r> {
     /// The key's record, which must be a string.
     pub(crate) fn string(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         match self.whole_record(key)? {
-            Some(record) if record.tag != TAG_STRING => Err(ErrorReply::wrong_type().into()),
+            Some(record) if record.value_type != ValueType::String => Err(ErrorReply::wrong_type().into()),
             found => Ok(found),
         }
     }
 
-    /// The key's collection, which must have the type with this tag; an absent one is empty.
-    pub(crate) fn collection(&self, key: &[u8], tag: u8) -> Result<Packed, Stop> {
+    /// The key's collection, which must have this type; an absent one is empty.
+    pub(crate) fn collection(&self, key: &[u8], value_type: ValueType) -> Result<Packed, Stop> {
         let found = self.record(key)?;
-        self.collection_of(key, found, tag)
+        self.collection_of(key, found, value_type)
     }
 
-    /// Returns the collection stored in the record `found`, which must have the type `tag`. An absent one is
+    /// Returns the collection stored in the record `found`, which must have the type `value_type`. An absent one is
     /// empty.
-    pub(crate) fn collection_of(&self, key: &[u8], found: Option<Record>, tag: u8) -> Result<Packed, Stop> {
+    pub(crate) fn collection_of(
+        &self,
+        key: &[u8],
+        found: Option<Record>,
+        value_type: ValueType,
+    ) -> Result<Packed, Stop> {
         match found {
             None => Ok(Packed::default()),
-            Some(record) if record.tag != tag => Err(ErrorReply::wrong_type().into()),
+            Some(record) if record.value_type != value_type => Err(ErrorReply::wrong_type().into()),
             Some(record) => self.elements_of(key, record),
         }
     }
@@ -323,21 +327,27 @@ impl<'r> Context<'_, 'r> {
         if self.is_past(expires_at) {
             return self.delete(key);
         }
-        self.put_value(key, Value::Borrowed(value), expires_at, TAG_STRING);
+        self.put_value(key, Value::Borrowed(value), expires_at, ValueType::String);
     }
 
     /// Sets `key` to a string that the command has built.
     pub(crate) fn put_owned(&mut self, key: &'r [u8], value: Bytes, expires_at: Option<u64>) {
-        self.put_value(key, Value::Owned(value), expires_at, TAG_STRING);
+        self.put_value(key, Value::Owned(value), expires_at, ValueType::String);
     }
 
     /// Sets `key` to a value of any type.
-    pub(crate) fn put_value(&mut self, key: &'r [u8], value: Value<'r>, expires_at: Option<u64>, tag: u8) {
+    pub(crate) fn put_value(
+        &mut self,
+        key: &'r [u8],
+        value: Value<'r>,
+        expires_at: Option<u64>,
+        value_type: ValueType,
+    ) {
         if expired_since(expires_at, self.expiry_ms).is_some() {
             return self.delete(key);
         }
         self.release(key, value.as_slice());
-        self.effects.push(Effect::Put { key: Value::Borrowed(key), value, expires_at, tag });
+        self.effects.push(Effect::Put { key: Value::Borrowed(key), value, expires_at, value_type });
     }
 
     /// Changes the expiry of an existing key; its value is written again, with the new version.
@@ -346,7 +356,7 @@ impl<'r> Context<'_, 'r> {
         if let Some(all) = self.hash_with_times(key) {
             return self.keep_hash(key, &all, expires_at);
         }
-        self.put_value(key, Value::Owned(record.value), expires_at, record.tag);
+        self.put_value(key, Value::Owned(record.value), expires_at, record.value_type);
         Ok(())
     }
 
@@ -355,7 +365,7 @@ impl<'r> Context<'_, 'r> {
         let Some(meta) = self.meta(key)? else { return Ok(false) };
         // Only a key that is not a plain string needs a second lookup, to purge its separately stored
         // elements.
-        if meta.tag != TAG_STRING {
+        if meta.value_type != ValueType::String {
             self.replace(key)?;
         }
         self.delete(key);
@@ -372,7 +382,7 @@ impl<'r> Context<'_, 'r> {
 /// Decodes the elements of a collection that is stored entirely in the value of `record` (the packed
 /// encoding).
 pub(crate) fn read_packed(key: &[u8], record: Record) -> Result<Packed, Stop> {
-    let in_pairs = matches!(record.tag, TAG_HASH | TAG_SORTED_SET);
+    let in_pairs = matches!(record.value_type, ValueType::Hash | ValueType::SortedSet);
     let wrong = match Packed::read(record.value, record.expires_at) {
         Ok(packed) if !in_pairs || packed.len().is_multiple_of(2) => return Ok(packed),
         Ok(_) | Err(Unreadable::Damaged) => "is damaged".to_owned(),

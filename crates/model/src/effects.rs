@@ -2,7 +2,7 @@
 
 use crate::element::{ElementChanges, Expanded, Incarnation};
 use crate::element_value::ElementValue;
-use crate::view::TAG_STRING;
+use crate::value_type::ValueType;
 use crate::write_limits::PIECE_BYTES;
 use bytes::Bytes;
 use std::borrow::Borrow;
@@ -90,8 +90,8 @@ pub enum Effect<'r> {
         value: Value<'r>,
         /// Expiry in absolute Unix milliseconds.
         expires_at: Option<u64>,
-        /// Data type; [`TAG_STRING`](crate::TAG_STRING) for strings.
-        tag: u8,
+        /// The type of the value.
+        value_type: ValueType,
     },
     /// The key is deleted.
     Delete {
@@ -117,8 +117,8 @@ impl<'r> Effect<'r> {
     /// Copies the bytes borrowed from the client's request, so that the effect can outlive it.
     pub fn into_owned(self) -> Effect<'static> {
         match self {
-            Effect::Put { key, value, expires_at, tag } => {
-                Effect::Put { key: key.into_owned(), value: value.into_owned(), expires_at, tag }
+            Effect::Put { key, value, expires_at, value_type } => {
+                Effect::Put { key: key.into_owned(), value: value.into_owned(), expires_at, value_type }
             }
             Effect::Delete { key } => Effect::Delete { key: key.into_owned() },
         }
@@ -377,8 +377,8 @@ impl<'r> Effects<'r> {
             Incarnation::new(op_id(owner), before.wrapping_add(incarnation.index()))
         };
         for effect in &mut self.list {
-            if let Effect::Put { key, value, tag, .. } = effect
-                && *tag != TAG_STRING
+            if let Effect::Put { key, value, value_type, .. } = effect
+                && *value_type != ValueType::String
                 && let Some(settled) =
                     Expanded::settled(value.as_slice(), |incarnation| settle(key.as_slice(), incarnation))
             {

@@ -8,7 +8,7 @@ use crate::packed::Packed;
 use crate::rdb::{
     DumpedStream, load_value, save_collection, save_hash_with_times, save_stream, save_string, seal,
 };
-use crate::view::TAG_STRING;
+use crate::value_type::ValueType;
 use crate::write_limits::WriteLimits;
 
 /// Limit for decompressed strings in bytes.
@@ -31,20 +31,20 @@ fn rdb(body: &[u8]) {
     _ = load_value(body, STRING_BYTES_MAX, WriteLimits::NONE);
     _ = crate::restored_libraries(&seal(body.to_vec()), STRING_BYTES_MAX);
     let Ok(first) = load_value(&seal(body.to_vec()), STRING_BYTES_MAX, WriteLimits::NONE) else { return };
-    let payload = if first.tag == TAG_STRING {
+    let payload = if first.value_type == ValueType::String {
         save_string(&first.value)
     } else if let Some(stream) = &first.stream {
         save_stream(stream)
     } else {
         let all = Packed::read(first.value.clone(), None).unwrap_or_else(|why| panic!("{why:?}"));
         match first.times.is_empty() {
-            true => save_collection(&all, first.tag),
+            true => save_collection(&all, first.value_type),
             false => save_hash_with_times(&all, &first.times),
         }
     };
     let again =
         load_value(&payload, STRING_BYTES_MAX, WriteLimits::NONE).unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!((again.tag, again.times), (first.tag, first.times));
+    assert_eq!((again.value_type, again.times), (first.value_type, first.times));
     let entries = |stream: Option<DumpedStream>| stream.map(|stream| (stream.entries, stream.last_id));
     assert_eq!(entries(again.stream), entries(first.stream));
     // Compare only the lengths of the two values, because the members of a set may be reordered by the round

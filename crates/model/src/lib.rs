@@ -45,6 +45,7 @@ mod spec;
 mod staged_view;
 mod string_view;
 mod table;
+mod value_type;
 mod view;
 mod write_limits;
 
@@ -100,8 +101,6 @@ pub use spec::{
 pub use staged_view::StagedView;
 pub use string_view::StringView;
 pub use table::{find, lookup, place, resolve, resolve_forwarded, table};
-pub use view::{
-    Label, Meta, Record, ScriptCall, ScriptName, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET, TAG_SORTED_SET,
-    TAG_STREAM, TAG_STRING, View, ViewSettings, expired_since, no_scripts, type_name,
-};
+pub use value_type::ValueType;
+pub use view::{Label, Meta, Record, ScriptCall, ScriptName, View, ViewSettings, expired_since, no_scripts};
 pub use write_limits::{WRITE_OVERHEAD_BYTES, WriteLimits};

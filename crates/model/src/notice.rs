@@ -13,7 +13,8 @@ use crate::publication::{Audience, Publication};
 use crate::reply::Reply;
 use crate::spec::CommandSpec;
 use crate::spec::flags::{Flags, Group};
-use crate::view::{TAG_HASH, TAG_LIST, TAG_SORTED_SET, TAG_STREAM, View, expired_since};
+use crate::value_type::ValueType;
+use crate::view::{View, expired_since};
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -105,10 +106,14 @@ impl NotificationSettings<'_> {
             if self.is_cached || self.is_awaited && may_unblock_clients(spec, view, effect, self.listeners)? {
                 messages.push(Publication::written(effect.key(), &self.database));
             }
-            if let Effect::Put { value, expires_at, tag, .. } = effect
+            if let Effect::Put { value, expires_at, value_type, .. } = effect
                 && (self.is_cached || self.classes.is_on())
             {
-                let of_fields = if *tag == TAG_HASH { earliest_field_expiry(value.as_slice()) } else { None };
+                let of_fields = if *value_type == ValueType::Hash {
+                    earliest_field_expiry(value.as_slice())
+                } else {
+                    None
+                };
                 self.await_expiry(effect.key(), *expires_at, of_fields);
             }
         }
@@ -192,15 +197,15 @@ fn may_unblock_clients(
     listeners: &dyn Listeners,
 ) -> Result<bool, Stop> {
     Ok(match effect {
-        Effect::Put { tag: TAG_LIST | TAG_SORTED_SET, .. } => true,
+        Effect::Put { value_type: ValueType::List | ValueType::SortedSet, .. } => true,
         // Only some stream commands can unblock a reader; most only record which consumer has received which
         // entries.
-        Effect::Put { tag: TAG_STREAM, .. } => {
+        Effect::Put { value_type: ValueType::Stream, .. } => {
             spec.group != Group::Stream || spec.flags.has(Flags::WAKES_READERS)
         }
         Effect::Put { .. } if !listeners.may_have_group_readers(effect.key()) => false,
         Effect::Put { .. } | Effect::Delete { .. } => {
-            view.meta(effect.key())?.is_some_and(|meta| meta.tag == TAG_STREAM)
+            view.meta(effect.key())?.is_some_and(|meta| meta.value_type == ValueType::Stream)
         }
     })
 }

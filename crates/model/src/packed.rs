@@ -14,7 +14,7 @@
 //! How a command uses it:
 //!
 //! ```text
-//! let list = context.collection(key, TAG_LIST)?;          // absent: empty; another type: WRONGTYPE; damaged: an error that says so
+//! let list = context.collection(key, ValueType::List)?;          // absent: empty; another type: WRONGTYPE; damaged: an error that says so
 //! list.len()  list.iter()  list.pairs()                   // read in place, without a copy
 //! Reply::Bulk(list.share(element))                        // an element for the reply, without a copy either
 //! Reply::strings(Container::Array, &list, list.iter().rest())       // many of them at once
@@ -22,7 +22,7 @@
 //! let mut new = Packer::new(list.bytes() + …);            // the one buffer of a write
 //! new.push(element);                                      // one element
 //! new.run(list.iter().rest());                            // all that an iterator has not given yet, copied at once
-//! context.put_collection(key, TAG_LIST, new, list.expires_at())?;   // over the limit: an error; empty: deletes the key
+//! context.put_collection(key, ValueType::List, new, list.expires_at())?;   // over the limit: an error; empty: deletes the key
 //! ```
 
 use crate::error::{Cause, ErrorReply};

@@ -50,11 +50,11 @@ impl View for StagedView<'_, '_> {
             None if self.effects.clears_all() => Ok(None),
             None => self.below.get(key),
             Some(Effect::Delete { .. }) => Ok(None),
-            Some(Effect::Put { value, expires_at, tag, .. }) => Ok(Some(Record {
+            Some(Effect::Put { value, expires_at, value_type, .. }) => Ok(Some(Record {
                 version: self.below.next_version(key),
                 value: value.to_bytes(),
                 expires_at: *expires_at,
-                tag: *tag,
+                value_type: *value_type,
             })),
         }
     }
@@ -64,9 +64,11 @@ impl View for StagedView<'_, '_> {
             None if self.effects.clears_all() => Ok(None),
             None => self.below.meta(key),
             Some(Effect::Delete { .. }) => Ok(None),
-            Some(Effect::Put { expires_at, tag, .. }) => {
-                Ok(Some(Meta { version: self.below.next_version(key), expires_at: *expires_at, tag: *tag }))
-            }
+            Some(Effect::Put { expires_at, value_type, .. }) => Ok(Some(Meta {
+                version: self.below.next_version(key),
+                expires_at: *expires_at,
+                value_type: *value_type,
+            })),
         }
     }
 

@@ -6,25 +6,11 @@ use crate::error::{ErrorReply, Stop};
 use crate::hints::Hints;
 use crate::packed::PackedLimits;
 use crate::reply::Reply;
+use crate::value_type::ValueType;
 use crate::write_limits::WriteLimits;
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::ops::ControlFlow;
-
-/// The tag byte of a string, the data type that every namespace has.
-pub const TAG_STRING: u8 = 0;
-/// The tag byte of a hash.
-pub const TAG_HASH: u8 = 1;
-/// The tag byte of a list.
-pub const TAG_LIST: u8 = 2;
-/// The tag byte of a set.
-pub const TAG_SET: u8 = 3;
-/// The tag byte of a sorted set.
-pub const TAG_SORTED_SET: u8 = 4;
-/// The tag byte of a stream.
-pub const TAG_STREAM: u8 = 5;
-/// The tag byte of a long string that is stored in pages.
-pub const TAG_PAGED: u8 = 7;
 
 /// Returns the time since which a record with this expiry has been expired, or `None` if it still exists. A
 /// record exists throughout the millisecond in which it expires, so it never lives for less than its time to
@@ -43,14 +29,14 @@ pub struct Record {
     pub value: Bytes,
     /// The last millisecond in which the key exists, in absolute Unix time.
     pub expires_at: Option<u64>,
-    /// Data type; [`TAG_STRING`] for strings.
-    pub tag: u8,
+    /// The type of the value.
+    pub value_type: ValueType,
 }
 
 impl Record {
     /// Returns everything but the value.
     pub fn meta(&self) -> Meta {
-        Meta { version: self.version, expires_at: self.expires_at, tag: self.tag }
+        Meta { version: self.version, expires_at: self.expires_at, value_type: self.value_type }
     }
 }
 
@@ -61,8 +47,8 @@ pub struct Meta {
     pub version: u64,
     /// The last millisecond in which the key exists, in absolute Unix time.
     pub expires_at: Option<u64>,
-    /// Data type; [`TAG_STRING`] for strings.
-    pub tag: u8,
+    /// The type of the value.
+    pub value_type: ValueType,
 }
 
 /// Whether a write of the key is in flight at the time of a read.
@@ -247,17 +233,4 @@ pub enum ScriptName<'a> {
     Digest(&'a [u8]),
     /// The name of a function that a library has registered.
     Function(&'a [u8]),
-}
-
-/// Returns the name of the data type with this tag, as used by `TYPE` and `SCAN … TYPE`.
-pub fn type_name(tag: u8) -> &'static str {
-    match tag {
-        TAG_STRING | TAG_PAGED => "string",
-        TAG_HASH => "hash",
-        TAG_LIST => "list",
-        TAG_SET => "set",
-        TAG_SORTED_SET => "zset",
-        TAG_STREAM => "stream",
-        _ => "unknown",
-    }
 }

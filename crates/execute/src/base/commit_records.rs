@@ -14,6 +14,7 @@ use kvorum_catalog::{Error, Result, ShardId, ShardRange};
 use kvorum_commit::{BatchId, Decision, GrantId, Participant, PrepareRecord, Rules, Scope};
 use kvorum_engine::{Direction, ScanLimit, Scanned, Tree, View};
 use kvorum_history::Stamp;
+use kvorum_model::ValueType;
 use kvorum_replica::{Transactions, key_hash};
 use kvorum_sync::{Epoch, Moment};
 use std::collections::BTreeMap;
@@ -56,9 +57,9 @@ pub struct KeyChange {
     pub key: Bytes,
     pub value: Option<Bytes>,
     pub expires_at: Option<u64>,
-    pub tag: u8,
+    pub value_type: ValueType,
 }
-fields!(struct KeyChange { key, value, expires_at, tag });
+fields!(struct KeyChange { key, value, expires_at, value_type });
 
 /// An [`ElementChange`](kvorum_model::ElementChange) with its tree key.
 #[derive(Debug, Clone, PartialEq, Hash)]

@@ -160,8 +160,8 @@ pub(crate) fn check_size(limits: &Limits, effects: &Effects<'_>) -> Result<(), S
                 format!("key of {key} bytes is over the limit of {USER_KEY_BYTES_MAX} (a fixed limit)");
             return Err(Error::TooLarge(text).error_reply().into());
         }
-        if let Effect::Put { value, tag, .. } = effect {
-            limits.of_writes().check_value(string_bytes(value.as_slice(), *tag))?;
+        if let Effect::Put { value, value_type, .. } = effect {
+            limits.of_writes().check_value(string_bytes(value.as_slice(), *value_type))?;
         }
     }
     Ok(limits.of_writes().check_batch(effects_bytes(effects))?)

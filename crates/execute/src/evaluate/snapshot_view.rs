@@ -9,7 +9,7 @@ use kvorum_engine::{
 };
 use kvorum_model::{
     Effects, ElementKey, ElementRange, ElementValue, ErrorReply, Hints, Label, Meta, Record, Reply,
-    ScriptCall, Stop, TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,
+    ScriptCall, Stop, ValueType, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,
     rest_of,
 };
 use std::cell::Cell;
@@ -98,7 +98,7 @@ impl View for SnapshotView<'_> {
             version,
             value,
             expires_at,
-            tag,
+            value_type: ValueType::from_tag(tag),
         }))
     }
 
@@ -107,7 +107,11 @@ impl View for SnapshotView<'_> {
         let found = with_user_key(key, |key| tree.version_of(key, &self.now())).map_err(failed)?;
         tree.check_not_dropped().map_err(failed)?;
         let found = found.filter(|found| self.is_there(found.sequence, found.kind, found.expires_at));
-        Ok(found.map(|FoundVersion { version, expires_at, tag, .. }| Meta { version, expires_at, tag }))
+        Ok(found.map(|FoundVersion { version, expires_at, tag, .. }| Meta {
+            version,
+            expires_at,
+            value_type: ValueType::from_tag(tag),
+        }))
     }
 
     fn note_expired(&self, last_ms: u64) {
@@ -195,6 +199,10 @@ pub(super) fn visit_elements(
 
 /// Returns the earliest expiry time of a key and of its hash fields.
 pub(super) fn first_expiry(found: &Found) -> Option<u64> {
-    let of_fields = if found.tag == TAG_HASH { earliest_field_expiry(&found.value) } else { None };
+    let of_fields = if ValueType::from_tag(found.tag) == ValueType::Hash {
+        earliest_field_expiry(&found.value)
+    } else {
+        None
+    };
     found.expires_at.into_iter().chain(of_fields).min()
 }

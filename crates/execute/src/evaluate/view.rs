@@ -22,8 +22,8 @@ use kvorum_catalog::{CAPACITY_WAIT_MAX, Error, Mode, NamespaceId};
 use kvorum_engine::{Cached, Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
     Anchor, CommandSpec, Effect, Effects, ElementKey, ElementRange, ErrorReply, Hints, Label, Meta, Pace,
-    Record, Reply, ScriptCall, Stop, TAG_HASH, TAG_STRING, TreeKey, Value, View, ViewSettings, Visit,
-    WholeRead, Window, expired_since,
+    Record, Reply, ScriptCall, Stop, TreeKey, Value, ValueType, View, ViewSettings, Visit, WholeRead, Window,
+    expired_since,
 };
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -173,8 +173,12 @@ impl<S: Site> BufferView<'_, '_, S> {
         }
         // In an available namespace the stored tag holds the replica count, not the type, and all values are
         // strings.
-        let tag = if self.namespace.mode() == Mode::Available { TAG_STRING } else { tag };
-        Ok(Some((found, Meta { version, expires_at, tag })))
+        let value_type = if self.namespace.mode() == Mode::Available {
+            ValueType::String
+        } else {
+            ValueType::from_tag(tag)
+        };
+        Ok(Some((found, Meta { version, expires_at, value_type })))
     }
 
     /// Returns whether a key whose value is not in memory has expired. A large value is stored apart from its expiry
@@ -208,9 +212,10 @@ impl<S: Site> BufferView<'_, '_, S> {
         };
         self.site.depend_on(Read::Own(Some(change.version)));
         Some(match &change.effect {
-            Effect::Put { value, expires_at, tag, .. } if !self.is_expired(*expires_at) => {
-                Some((Meta { version: change.version, expires_at: *expires_at, tag: *tag }, value))
-            }
+            Effect::Put { value, expires_at, value_type, .. } if !self.is_expired(*expires_at) => Some((
+                Meta { version: change.version, expires_at: *expires_at, value_type: *value_type },
+                value,
+            )),
             _ => None,
         })
     }
@@ -373,7 +378,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        let (value, Meta { version, expires_at, tag }) = match self.own(key) {
+        let (value, Meta { version, expires_at, value_type }) = match self.own(key) {
             Some(Some((meta, value))) => (value.to_bytes(), meta),
             Some(None) => return Ok(None),
             None => match self.present::<Found>(key)? {
@@ -381,7 +386,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
                 None => return Ok(None),
             },
         };
-        Ok(Some(Record { version, value, expires_at, tag }))
+        Ok(Some(Record { version, value, expires_at, value_type }))
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
@@ -470,11 +475,12 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             found.kind == FoundKind::Value && self.has_expired(key, found.version, found.expires_at)
         });
         let Some(FoundVersion { version, expires_at, tag, .. }) = found else { return Ok(None) };
-        let value = match tag {
-            TAG_HASH => self.newest::<Found>(key)?.map(|hash| hash.value),
+        let value_type = ValueType::from_tag(tag);
+        let value = match value_type {
+            ValueType::Hash => self.newest::<Found>(key)?.map(|hash| hash.value),
             _ => Some(Bytes::new()),
         };
-        Ok(value.map(|value| Record { version, value, expires_at, tag }))
+        Ok(value.map(|value| Record { version, value, expires_at, value_type }))
     }
 }
 

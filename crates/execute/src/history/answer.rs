@@ -46,7 +46,7 @@ impl ClosedShards {
         // The length of a value is known only once it has been read, so no client has reserved memory for it yet.
         let turn = match &request.work {
             HistoryWork::Feed { query, .. } | HistoryWork::Versions { query, .. }
-                if query.value_tag.is_some() =>
+                if query.values_of.is_some() =>
             {
                 Arc::clone(&local.history_reads).acquire_owned().await.ok()
             }

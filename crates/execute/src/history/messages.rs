@@ -172,12 +172,12 @@ fn get_extended<A: Field, B: Field>(from: &mut Reader) -> Result<(Option<A>, Opt
 impl Field for FeedQuery {
     fn put(&self, to: &mut BytesMut) {
         (self.count, self.bytes_max).put(to);
-        put_extended(self.value_tag.as_ref(), self.wanted.as_ref(), to);
+        put_extended(self.values_of.as_ref(), self.wanted.as_ref(), to);
     }
 
     fn get(from: &mut Reader) -> Result<Self, DecodeError> {
-        let ((count, bytes_max), (value_tag, wanted)) = (Field::get(from)?, get_extended(from)?);
-        Ok(FeedQuery { count, bytes_max, value_tag, wanted })
+        let ((count, bytes_max), (values_of, wanted)) = (Field::get(from)?, get_extended(from)?);
+        Ok(FeedQuery { count, bytes_max, values_of, wanted })
     }
 }
 
@@ -185,7 +185,7 @@ impl Field for Change {
     fn put(&self, to: &mut BytesMut) {
         (self.position, self.kind).put(to);
         self.key.put(to);
-        (self.version, (self.tag, self.expires_at)).put(to);
+        (self.version, (self.value_type, self.expires_at)).put(to);
         put_extended(
             self.value.as_ref(),
             Some(&self.details).filter(|details| **details != Details::default()),
@@ -195,14 +195,14 @@ impl Field for Change {
 
     fn get(from: &mut Reader) -> Result<Self, DecodeError> {
         let ((position, kind), key) = Field::get(from)?;
-        let (version, (tag, expires_at)) = Field::get(from)?;
+        let (version, (value_type, expires_at)) = Field::get(from)?;
         let (value, details) = get_extended(from)?;
         Ok(Change {
             position,
             kind,
             key,
             version,
-            tag,
+            value_type,
             expires_at,
             value,
             details: details.unwrap_or_default(),

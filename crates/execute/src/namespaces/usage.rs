@@ -8,7 +8,7 @@ use kvorum_catalog::Result;
 use kvorum_catalog::keys::KeyKind;
 use kvorum_catalog::purged::PurgeFilter;
 use kvorum_engine::{CountBudget, Direction, ScanLimit, Sequence, Tree, View, Visited};
-use kvorum_model::{Incarnation, TAG_STRING, incarnation_in};
+use kvorum_model::{Incarnation, ValueType, incarnation_in};
 use std::collections::HashSet;
 use std::ops::{Bound, ControlFlow};
 use std::time::Duration;
@@ -174,7 +174,9 @@ fn dead_elements(tree: &Tree, budget: CountBudget) -> Result<Option<DeadElements
                 found.expires_at.is_none() && (!is_in_use || purged.has(key, found.version))
             }
             None => {
-                let incarnation = (found.tag != TAG_STRING).then(|| incarnation_in(&found.value)).flatten();
+                let incarnation = (ValueType::from_tag(found.tag) != ValueType::String)
+                    .then(|| incarnation_in(&found.value))
+                    .flatten();
                 in_use.extend(incarnation.map(|incarnation| incarnation.as_bytes().to_vec()));
                 false
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::{NamespaceId, Result};
 use kvorum_engine::{Direction, FoundKind, View};
-use kvorum_model::{EventClasses, Invariant, TAG_HASH};
+use kvorum_model::{EventClasses, Invariant, ValueType};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ impl LocalStore {
                 for entry in tree.range(all, &View::newest().of(&snapshot), Direction::Forward)?.keys_only() {
                     let (key, found) = entry?;
                     if let (FoundKind::Value, Some(at)) = (found.kind, found.expires_at)
-                        && (tracks_all_types || found.tag == TAG_HASH)
+                        && (tracks_all_types || ValueType::from_tag(found.tag) == ValueType::Hash)
                         && !skipped.contains(&at)
                     {
                         due.add(&name, key.get(1..).expect_or_default(), at);

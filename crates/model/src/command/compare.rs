@@ -9,7 +9,7 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
-use crate::view::TAG_STRING;
+use crate::value_type::ValueType;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The length of a value's digest in hexadecimal digits.
@@ -139,7 +139,7 @@ fn delex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Sto
 /// absent key takes precedence over an invalid option.
 fn compare(context: &Context<'_, '_>, key: &[u8], option: &[u8], wanted: &[u8]) -> Result<bool, Stop> {
     let Some(record) = context.whole_record(key)? else { return Ok(false) };
-    if record.tag != TAG_STRING {
+    if record.value_type != ValueType::String {
         return Err(ErrorReply::new("ERR Key should be of string type if conditions are specified").into());
     }
     let comparison = Comparison::named(option)

@@ -17,9 +17,8 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
-use crate::view::{
-    Record, TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING, expired_since,
-};
+use crate::value_type::ValueType;
+use crate::view::{Record, expired_since};
 use bytes::Bytes;
 
 /// The size of an element in a payload that is assumed in order to estimate the work of `RESTORE`. Compression
@@ -69,15 +68,24 @@ fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     let Some(record) = context.whole_record(key)? else { return Ok(Reply::Nil) };
     // Check the limit before making a second copy of the value.
     context.room().take(record.value.len())?;
-    let payload = match record.tag {
-        TAG_STRING => save_string(&record.value),
-        tag @ (TAG_HASH | TAG_LIST | TAG_SET | TAG_SORTED_SET) => {
+    let payload = match record.value_type {
+        ValueType::String => save_string(&record.value),
+        value_type @ (ValueType::Hash | ValueType::List | ValueType::Set | ValueType::SortedSet) => {
             let (all, mut times) = (context.elements_of(key, record)?, context.all_due_times(key)?);
             times.retain(|_, at| expired_since(Some(*at), context.expiry_ms()).is_none());
-            if times.is_empty() { save_collection(&all, tag) } else { save_hash_with_times(&all, &times) }
+            if times.is_empty() {
+                save_collection(&all, value_type)
+            } else {
+                save_hash_with_times(&all, &times)
+            }
         }
-        TAG_STREAM => stream::dumped(context, key)?.map_or_else(Bytes::new, |stream| save_stream(&stream)),
-        _ => return Err(ErrorReply::new("ERR this type of value has no Redis encoding").into()),
+        ValueType::Stream => {
+            stream::dumped(context, key)?.map_or_else(Bytes::new, |stream| save_stream(&stream))
+        }
+        // The pages of a string have already been joined.
+        ValueType::PagedString | ValueType::Unknown(_) => {
+            return Err(ErrorReply::new("ERR this type of value has no Redis encoding").into());
+        }
     };
     Ok(Reply::Bulk(payload))
 }
@@ -156,13 +164,14 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
         context.replace(key)?;
         if let Some(dumped) = loaded.stream {
             stream::restore(context, key, &dumped, expires_at)?;
-        } else if loaded.tag == TAG_STRING {
+        } else if loaded.value_type == ValueType::String {
             context.put_owned(key, loaded.value, expires_at);
         } else {
-            let record = Record { version: 0, value: loaded.value, expires_at, tag: loaded.tag };
+            let record =
+                Record { version: 0, value: loaded.value, expires_at, value_type: loaded.value_type };
             let elements = context.elements_of(key, record)?;
             if loaded.times.is_empty() {
-                context.put_collection(key, loaded.tag, Packer::copy(&elements), expires_at)?;
+                context.put_collection(key, loaded.value_type, Packer::copy(&elements), expires_at)?;
             } else {
                 let now_ms = context.expiry_ms();
                 let is_due = |field: &[u8]| expired_since(loaded.times.get(field).copied(), now_ms).is_some();

@@ -5,7 +5,8 @@ use crate::element::{INTEGERS_MAX, SHORT_BYTES_MAX, earliest_field_expiry};
 use crate::error::Stop;
 use crate::number::parse_i64;
 use crate::packed::Packed;
-use crate::view::{Record, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
+use crate::value_type::ValueType;
+use crate::view::Record;
 
 /// The maximum length of a string that Redis embeds in its object header (`embstr`).
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -26,16 +27,18 @@ fn of_string(value: &[u8]) -> &'static str {
 }
 
 /// Returns the encoding that Redis 7.2 uses for a collection by default.
-fn of_collection(all: &Packed, tag: u8) -> &'static str {
+fn of_collection(all: &Packed, value_type: ValueType) -> &'static str {
     let in_one = |size: usize, size_max: usize, otherwise: &'static str| {
         let fits = size <= size_max && all.iter().all(|element| element.len() <= SHORT_BYTES_MAX);
         if fits { "listpack" } else { otherwise }
     };
-    match tag {
-        TAG_HASH => in_one(all.len() / 2, FIELDS_MAX, "hashtable"),
-        TAG_SET if all.len() <= INTEGERS_MAX && all.iter().all(|each| parse_i64(each).is_some()) => "intset",
-        TAG_SET => in_one(all.len(), MEMBERS_MAX, "hashtable"),
-        TAG_SORTED_SET => in_one(all.len() / 2, MEMBERS_MAX, "skiplist"),
+    match value_type {
+        ValueType::Hash => in_one(all.len() / 2, FIELDS_MAX, "hashtable"),
+        ValueType::Set if all.len() <= INTEGERS_MAX && all.iter().all(|each| parse_i64(each).is_some()) => {
+            "intset"
+        }
+        ValueType::Set => in_one(all.len(), MEMBERS_MAX, "hashtable"),
+        ValueType::SortedSet => in_one(all.len() / 2, MEMBERS_MAX, "skiplist"),
         _ if all.bytes() <= LIST_BYTES_MAX => "listpack",
         _ => "quicklist",
     }
@@ -43,28 +46,28 @@ fn of_collection(all: &Packed, tag: u8) -> &'static str {
 
 /// The name of a value's encoding.
 pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> Result<&'static str, Stop> {
-    match record.tag {
-        TAG_STRING => Ok(of_string(&record.value)),
-        tag @ (TAG_HASH | TAG_LIST | TAG_SET | TAG_SORTED_SET) => {
-            let (size_max, beyond) = match tag {
-                TAG_HASH => (FIELDS_MAX, "hashtable"),
-                TAG_SET => (INTEGERS_MAX, "hashtable"),
-                TAG_SORTED_SET => (MEMBERS_MAX, "skiplist"),
+    match record.value_type {
+        ValueType::String => Ok(of_string(&record.value)),
+        value_type @ (ValueType::Hash | ValueType::List | ValueType::Set | ValueType::SortedSet) => {
+            let (size_max, beyond) = match value_type {
+                ValueType::Hash => (FIELDS_MAX, "hashtable"),
+                ValueType::Set => (INTEGERS_MAX, "hashtable"),
+                ValueType::SortedSet => (MEMBERS_MAX, "skiplist"),
                 // A list is limited in bytes. That limit also bounds its element count, since each element
                 // takes at least one byte.
                 _ => (LIST_BYTES_MAX, "quicklist"),
             };
-            if context.size(key, tag)?.0 > size_max {
+            if context.size(key, value_type)?.0 > size_max {
                 return Ok(beyond);
             }
-            let has_expiry = tag == TAG_HASH && earliest_field_expiry(&record.value).is_some();
-            Ok(match of_collection(&context.elements_of(key, record)?, tag) {
+            let has_expiry = value_type == ValueType::Hash && earliest_field_expiry(&record.value).is_some();
+            Ok(match of_collection(&context.elements_of(key, record)?, value_type) {
                 "listpack" if has_expiry => "listpackex",
                 name => name,
             })
         }
-        TAG_PAGED => Ok("raw"),
-        TAG_STREAM => Ok("stream"),
-        _ => Ok("unknown"),
+        ValueType::PagedString => Ok("raw"),
+        ValueType::Stream => Ok("stream"),
+        ValueType::Unknown(_) => Ok("unknown"),
     }
 }

@@ -9,7 +9,7 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, KEYS};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run, SessionCommand};
-use crate::view::{TAG_HASH, type_name};
+use crate::value_type::ValueType;
 
 const SUM_OF_SHARDS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
 const READ: Flags = Flags::READONLY.with(Flags::FAST);
@@ -97,7 +97,7 @@ fn reap<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
         if !context.has_changed(key)
             && let Some(expired) = context.view().expired(key)?
         {
-            if expired.tag == TAG_HASH && context.has_ended_with_fields(key, &expired)? {
+            if expired.value_type == ValueType::Hash && context.has_ended_with_fields(key, &expired)? {
                 context.record_event(key, "hexpired");
             }
             context.delete(key);
@@ -123,6 +123,6 @@ fn exists<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, St
 }
 
 fn type_of<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let name = context.meta(args.at(1))?.map_or("none", |meta| type_name(meta.tag));
+    let name = context.meta(args.at(1))?.map_or("none", |meta| meta.value_type.name());
     Ok(Reply::Simple(name.into()))
 }

@@ -9,7 +9,7 @@ use crate::number;
 use crate::spec::argument::{Argument, ArgumentKind};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, Keyspace, Run};
-use crate::view::{TAG_HASH, type_name};
+use crate::value_type::ValueType;
 
 const PATTERN: Argument = Argument::new("pattern", ArgumentKind::Pattern);
 const FLUSH_TYPE: &[Argument] = &[Argument::one_of(
@@ -97,12 +97,16 @@ impl<'r> ScanOptions<'r> {
 
     /// Parses the options of `HSCAN`, `SSCAN` or `ZSCAN`, which follow a key and a cursor and do not include
     /// `TYPE`.
-    pub(super) fn parse_inside(args: Args<'r>, tag: u8) -> Result<ScanOptions<'r>, ErrorReply> {
-        ScanOptions::read(0, args.from(3), Some(tag))
+    pub(super) fn parse_inside(args: Args<'r>, value_type: ValueType) -> Result<ScanOptions<'r>, ErrorReply> {
+        ScanOptions::read(0, args.from(3), Some(value_type))
     }
 
-    /// Parses the options of a scan over a collection of type `tag`, or over the keys if it is `None`.
-    fn read(cursor: u64, words: &[&'r [u8]], tag: Option<u8>) -> Result<ScanOptions<'r>, ErrorReply> {
+    /// Parses the options of a scan over a collection of type `value_type`, or over the keys if it is `None`.
+    fn read(
+        cursor: u64,
+        words: &[&'r [u8]],
+        value_type: Option<ValueType>,
+    ) -> Result<ScanOptions<'r>, ErrorReply> {
         let mut options = ScanOptions {
             cursor,
             pattern: None,
@@ -113,7 +117,7 @@ impl<'r> ScanOptions<'r> {
         let mut words = words.iter().copied();
         while let Some(word) = words.next() {
             if word.eq_ignore_ascii_case(b"NOVALUES") {
-                if tag != Some(TAG_HASH) {
+                if value_type != Some(ValueType::Hash) {
                     return Err(ErrorReply::new("ERR NOVALUES option can only be used in HSCAN"));
                 }
                 options.no_values = true;
@@ -126,7 +130,7 @@ impl<'r> ScanOptions<'r> {
                 let count = number::integer(value)?;
                 options.count =
                     u64::try_from(count).ok().filter(|count| *count > 0).ok_or_else(ErrorReply::syntax)?;
-            } else if tag.is_none() && word.eq_ignore_ascii_case(b"TYPE") {
+            } else if value_type.is_none() && word.eq_ignore_ascii_case(b"TYPE") {
                 options.type_name = Some(value);
             } else {
                 return Err(ErrorReply::syntax());
@@ -135,10 +139,10 @@ impl<'r> ScanOptions<'r> {
         Ok(options)
     }
 
-    /// Returns whether a key with the type `tag` passes the filters.
-    pub fn wants(&self, key: &[u8], tag: u8) -> bool {
+    /// Returns whether a key with the type `value_type` passes the filters.
+    pub fn wants(&self, key: &[u8], value_type: ValueType) -> bool {
         self.pattern.is_none_or(|pattern| pattern_matches(pattern, key))
-            && self.type_name.is_none_or(|name| type_name(tag).as_bytes().eq_ignore_ascii_case(name))
+            && self.type_name.is_none_or(|name| value_type.name().as_bytes().eq_ignore_ascii_case(name))
     }
 }
 

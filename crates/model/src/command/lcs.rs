@@ -10,7 +10,7 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, ArgumentKind};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{CommandSpec, Run};
-use crate::view::TAG_STRING;
+use crate::value_type::ValueType;
 use bytes::Bytes;
 
 /// The maximum number of byte pairs to compare. It matches Redis, whose table uses four bytes per pair and
@@ -70,7 +70,7 @@ impl Options {
 
 fn lcs<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let found = [context.whole_record(args.at(1))?, context.whole_record(args.at(2))?];
-    if found.iter().flatten().any(|record| record.tag != TAG_STRING) {
+    if found.iter().flatten().any(|record| record.value_type != ValueType::String) {
         return Err(ErrorReply::new("ERR The specified keys must contain string values").into());
     }
     let [left, right] = found.map(|record| record.map(|record| record.value).unwrap_or_default());

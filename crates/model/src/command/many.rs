@@ -9,7 +9,7 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, KEYS, VALUE};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
-use crate::view::TAG_STRING;
+use crate::value_type::ValueType;
 
 /// The overhead of a value in a reply, in bytes.
 const LENGTH_BYTES: u64 = 5;
@@ -58,7 +58,7 @@ fn mget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
     let mut values = Vec::with_capacity(args.len().saturating_sub(1));
     let mut bytes = 0;
     for key in args.from(1) {
-        let found = context.whole_record(key)?.filter(|record| record.tag == TAG_STRING);
+        let found = context.whole_record(key)?.filter(|record| record.value_type == ValueType::String);
         bytes += LENGTH_BYTES + found.as_ref().map_or(0, |record| record.value.len() as u64);
         if bytes > context.reply_bytes_max() {
             return Err(ErrorReply::long_reply(context.reply_bytes_max()).into());

@@ -16,7 +16,7 @@ use crate::spec::argument::{Argument, KEY};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::keys::KeySpec;
 use crate::spec::{Available, CommandSpec, DataFn, Run, SessionCommand};
-use crate::view::{TAG_PAGED, TAG_STREAM, TAG_STRING};
+use crate::value_type::ValueType;
 
 const fn spec(name: &'static str, arity: i32, run: DataFn) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Generic, Run::Data(run))
@@ -91,17 +91,17 @@ fn give<'r>(
 ) -> Result<bool, Stop> {
     let Some(record) = context.record(from)? else { return Ok(false) };
     context.replace(to)?;
-    let (tag, expires_at) = (record.tag, record.expires_at);
-    match Expanded::incarnation(&record.value).filter(|_| tag != TAG_STRING) {
-        None => context.put_value(to, Value::Owned(record.value), expires_at, tag),
+    let (value_type, expires_at) = (record.value_type, record.expires_at);
+    match Expanded::incarnation(&record.value).filter(|_| value_type != ValueType::String) {
+        None => context.put_value(to, Value::Owned(record.value), expires_at, value_type),
         Some(incarnation) if with_elements && context.view().shard(from) == context.view().shard(to) => {
             context.keep_elements(from);
-            context.put_value(to, Value::Owned(record.value), expires_at, tag);
+            context.put_value(to, Value::Owned(record.value), expires_at, value_type);
             context.set_owner(to, incarnation);
         }
-        Some(_) if tag == TAG_STREAM => stream::copy(context, from, to)?,
+        Some(_) if value_type == ValueType::Stream => stream::copy(context, from, to)?,
         Some(_) if context.is_long() => context.copy_entries(from, to, &record)?,
-        Some(_) if tag == TAG_PAGED => {
+        Some(_) if value_type == ValueType::PagedString => {
             if let Some(whole) = context.whole_record(from)? {
                 context.put_owned(to, whole.value, expires_at);
             }
@@ -109,7 +109,7 @@ fn give<'r>(
         Some(_) if context.hash_with_times(from).is_some() => context.copy_hash(from, to, record)?,
         Some(_) => {
             let elements = context.elements_of(from, record)?;
-            context.put_collection(to, tag, Packer::copy(&elements), expires_at)?;
+            context.put_collection(to, value_type, Packer::copy(&elements), expires_at)?;
         }
     }
     Ok(true)

@@ -8,6 +8,7 @@ use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
+use crate::value_type::ValueType;
 
 const CURSOR: Argument = Argument::integer("cursor");
 const MATCH: Argument = Argument::new("pattern", ArgumentKind::Pattern).token("MATCH").optional();
@@ -39,21 +40,25 @@ fn read_cursor(text: &[u8]) -> Result<u64, ErrorReply> {
 pub(super) fn scan(
     context: &mut Context<'_, '_>,
     args: Args<'_>,
-    tag: u8,
+    value_type: ValueType,
     items: fn(&Packed, &ScanOptions<'_>) -> Vec<Reply>,
 ) -> Result<Reply, Stop> {
     let from = read_cursor(args.at(2))?;
-    if context.record(args.at(1))?.is_some_and(|record| record.tag == tag && Expanded::is(&record.value)) {
-        let options = ScanOptions::parse_inside(args, tag)?;
+    if context
+        .record(args.at(1))?
+        .is_some_and(|record| record.value_type == value_type && Expanded::is(&record.value))
+    {
+        let options = ScanOptions::parse_inside(args, value_type)?;
         let count = usize::try_from(options.count.min(COUNT_MAX)).unwrap_or(1);
-        if let Some((part, next)) = context.scanned(args.at(1), tag, from, count)? {
+        if let Some((part, next)) = context.scanned(args.at(1), value_type, from, count)? {
             let found = Reply::Array(items(&part, &options));
             return Ok(Reply::Array(vec![Reply::bulk(next.to_string()), found]));
         }
     }
     // A packed collection (one stored as a single value) is small, so every call returns all its elements,
     // regardless of the cursor.
-    let all = context.collection(args.at(1), tag)?;
-    let found = if all.is_empty() { Vec::new() } else { items(&all, &ScanOptions::parse_inside(args, tag)?) };
+    let all = context.collection(args.at(1), value_type)?;
+    let found =
+        if all.is_empty() { Vec::new() } else { items(&all, &ScanOptions::parse_inside(args, value_type)?) };
     Ok(Reply::Array(vec![Reply::text("0"), Reply::Array(found)]))
 }

@@ -4,9 +4,9 @@
 //! let incarnation = context.new_incarnation(key)?;                         // also writes its owner record
 //! let at = ElementKey::new(key, incarnation, Space::LIST, &[&position]);
 //! context.set_element(&at, Value::Borrowed(element));                      // and always, with each change of an element:
-//! context.put_expanded(key, TAG_LIST, &Expanded { incarnation, count, state, expires_at });
+//! context.put_expanded(key, ValueType::List, &Expanded { incarnation, count, state, expires_at });
 //!
-//! let list = context.expanded(key, TAG_LIST)?;                             // absent: none; another type: WRONGTYPE
+//! let list = context.expanded(key, ValueType::List)?;                             // absent: none; another type: WRONGTYPE
 //! context.element(&at)?;  context.elements(&ElementRange::all(key, incarnation, Space::LIST).limit(10), &mut each)?;
 //! context.purge(key, incarnation, count);                                  // with context.delete(key), or another value for it
 //! ```
@@ -19,16 +19,16 @@ use super::{
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::{ErrorReply, Stop};
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 use bytes::Bytes;
 
 impl<'r> Context<'_, 'r> {
-    /// Returns the metadata of the collection under `key`, which must have the type `tag`, or `None` if the
+    /// Returns the metadata of the collection under `key`, which must have the type `value_type`, or `None` if the
     /// key does not exist. Only for types that are always stored with one entry per element, such as streams.
-    pub(crate) fn expanded(&self, key: &[u8], tag: u8) -> Result<Option<Expanded>, Stop> {
+    pub(crate) fn expanded(&self, key: &[u8], value_type: ValueType) -> Result<Option<Expanded>, Stop> {
         match self.record(key)? {
             None => Ok(None),
-            Some(record) if record.tag != tag => Err(ErrorReply::wrong_type().into()),
+            Some(record) if record.value_type != value_type => Err(ErrorReply::wrong_type().into()),
             Some(record) => match Expanded::read(&record.value, record.expires_at) {
                 None => Err(damaged(key, "is damaged")),
                 found => Ok(found),
@@ -90,9 +90,9 @@ impl<'r> Context<'_, 'r> {
 
     /// Writes the metadata under the key of a collection that is stored with one entry per element. This must
     /// accompany every change of its elements.
-    pub(crate) fn put_expanded(&mut self, key: &'r [u8], tag: u8, all: &Expanded) {
-        let has_field_times = tag == TAG_HASH && !all.state.is_empty();
-        self.put_value(key, Value::Owned(all.value(has_field_times)), all.expires_at, tag);
+    pub(crate) fn put_expanded(&mut self, key: &'r [u8], value_type: ValueType, all: &Expanded) {
+        let has_field_times = value_type == ValueType::Hash && !all.state.is_empty();
+        self.put_value(key, Value::Owned(all.value(has_field_times)), all.expires_at, value_type);
     }
 
     /// Marks all `count` elements of the collection with the id `incarnation` as garbage, in constant time.

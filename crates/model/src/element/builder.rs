@@ -91,10 +91,10 @@ impl<'r> Builder<'r> {
         match self.members {
             Some(Members { incarnation, .. }) => {
                 let all = Expanded { incarnation, count, state: Bytes::new(), expires_at };
-                context.put_expanded(key, shape.tag(), &all);
+                context.put_expanded(key, shape.value_type(), &all);
             }
             None if count == 0 => _ = context.delete_present(key)?,
-            None => context.put_collection(key, shape.tag(), shape.pack(self.buffered), expires_at)?,
+            None => context.put_collection(key, shape.value_type(), shape.pack(self.buffered), expires_at)?,
         }
         Ok(usize::try_from(count).unwrap_or(usize::MAX))
     }

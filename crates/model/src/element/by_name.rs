@@ -7,6 +7,7 @@ use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::Stop;
 use crate::packed::Packed;
+use crate::value_type::ValueType;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
@@ -34,29 +35,29 @@ impl Context<'_, '_> {
     pub(crate) fn by_name<'k, 'n>(
         &self,
         key: &'k [u8],
-        tag: u8,
+        value_type: ValueType,
         names: impl IntoIterator<Item = &'n [u8]>,
     ) -> Result<ByName<'k>, Stop> {
-        match self.open_whole(key, tag)? {
+        match self.open_whole(key, value_type)? {
             Some(opened) => Ok(opened),
-            None => self.part(key, tag, &Part::Named(&Vec::from_iter(names))).map(ByName::Packed),
+            None => self.part(key, value_type, &Part::Named(&Vec::from_iter(names))).map(ByName::Packed),
         }
     }
 
     /// Returns `None` if the command has to work on a part of the collection.
-    fn open_whole<'k>(&self, key: &'k [u8], tag: u8) -> Result<Option<ByName<'k>>, Stop> {
+    fn open_whole<'k>(&self, key: &'k [u8], value_type: ValueType) -> Result<Option<ByName<'k>>, Stop> {
         let found = self.record(key)?;
-        let record = found.as_ref().filter(|record| record.tag == tag);
+        let record = found.as_ref().filter(|record| record.value_type == value_type);
         let all = record.and_then(|record| Expanded::read(&record.value, record.expires_at));
 
-        Ok(match (all, Shape::of(tag)) {
+        Ok(match (all, Shape::of(value_type)) {
             // A long command works on a part, because that can be stored by building the collection anew.
             (Some(all), Some(shape)) if all.state.is_empty() && !self.is_long() => {
                 let members = Members { key, shape, incarnation: all.incarnation };
                 Some(ByName::Expanded(ExpandedMembers { members, all }))
             }
             (Some(_), _) => None,
-            (None, _) => Some(ByName::Packed(self.collection_of(key, found, tag)?)),
+            (None, _) => Some(ByName::Packed(self.collection_of(key, found, value_type)?)),
         })
     }
 }
@@ -97,7 +98,7 @@ impl<'r> ExpandedMembers<'r> {
     pub(crate) fn store(self, context: &mut Context<'_, 'r>) {
         match self.all.count {
             0 => context.delete(self.members.key),
-            _ => context.put_expanded(self.members.key, self.members.shape.tag(), &self.all),
+            _ => context.put_expanded(self.members.key, self.members.shape.value_type(), &self.all),
         }
     }
 

@@ -7,18 +7,19 @@ use super::{ElementKey, ElementRange, Expanded, Incarnation, Space};
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::Stop;
-use crate::view::{Record, TAG_LIST};
+use crate::value_type::ValueType;
+use crate::view::Record;
 
 impl<'r> Context<'_, 'r> {
     /// Copies the expanded value `record` of the key `from` to the key `to`. It must not be a stream.
     pub(crate) fn copy_entries(&mut self, from: &[u8], to: &'r [u8], record: &Record) -> Result<(), Stop> {
         let all =
             Expanded::read(&record.value, record.expires_at).ok_or_else(|| damaged(from, "is damaged"))?;
-        if record.tag == TAG_LIST {
+        if record.value_type == ValueType::List {
             return LongList::new(from, all).ok_or_else(|| damaged(from, "is damaged"))?.copy(self, to);
         }
         // Each space has a flag that says whether it holds exactly one entry for each element.
-        let spaces: &[(Space, bool)] = match Shape::of(record.tag) {
+        let spaces: &[(Space, bool)] = match Shape::of(record.value_type) {
             Some(Shape::Hash) => {
                 &[(Space::FIELDS, true), (Space::FIELD_TIMES, false), (Space::DUE_FIELDS, false)]
             }
@@ -34,7 +35,7 @@ impl<'r> Context<'_, 'r> {
                 return Err(damaged(from, "has lost elements"));
             }
         }
-        self.put_expanded(to, record.tag, &Expanded { incarnation, ..all });
+        self.put_expanded(to, record.value_type, &Expanded { incarnation, ..all });
         Ok(())
     }
 

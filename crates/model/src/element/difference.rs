@@ -3,7 +3,8 @@
 use super::Space;
 use super::name::{HASH_BYTES, split};
 use super::patch::{Patch, PatchBuilder, PatchKind, incarnation_of_value};
-use crate::view::{Record, TAG_HASH, expired_since};
+use crate::value_type::ValueType;
+use crate::view::{Record, expired_since};
 use bytes::Bytes;
 
 /// A stored entry of an expanded collection, before and after a commit.
@@ -40,7 +41,7 @@ impl EntryChange {
 impl Difference {
     /// Returns whether the key holds the same expanded collection as before.
     pub fn is_update(&self) -> bool {
-        let incarnation = |record: &Record| incarnation_of_value(record.tag, &record.value);
+        let incarnation = |record: &Record| incarnation_of_value(record.value_type, &record.value);
         let [old, new] = [&self.old, &self.new].map(|record| record.as_ref().and_then(incarnation));
         new.is_some() && old == new
     }
@@ -66,10 +67,10 @@ impl Difference {
                 .is_some_and(|time| u64::from_be_bytes(time) < now_ms)
         };
         let [old_expiry, new_expiry] =
-            [old, new].map(|record| super::key_expiry(record.tag, &record.value, record.expires_at));
+            [old, new].map(|record| super::key_expiry(record.value_type, &record.value, record.expires_at));
         let due = self.entries_in(Space::FIELD_TIMES).filter(was_due).count();
         // Each expired field has three entries.
-        new.tag == TAG_HASH
+        new.value_type == ValueType::Hash
             && due > 0
             && self.entries.len() == 3 * due
             && old_expiry == new_expiry

@@ -6,7 +6,8 @@ use super::patch::take_counted;
 use super::{Expanded, Space, name};
 use crate::float::{self, double_text};
 use crate::packed::Packed;
-use crate::view::{Record, TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, expired_since};
+use crate::value_type::ValueType;
+use crate::view::{Record, expired_since};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,32 +21,41 @@ impl Difference {
     /// Returns the commands that turn the old collection into the new one at `now_ms`. Returns `None` for strings and
     /// deleted keys, and for a large list with gaps, whose indexes cannot be derived from the changed entries.
     pub fn to_edits(&self, now_ms: u64) -> Option<Vec<Edit>> {
-        let new = self.new.as_ref().filter(|new| (TAG_HASH..=TAG_STREAM).contains(&new.tag))?;
+        let new = self.new.as_ref().filter(|new| has_edits(new.value_type))?;
         let packed = |record: &Record| Packed::read(record.value.clone(), None).ok();
-        let old = self
-            .old
-            .as_ref()
-            .filter(|old| old.tag == new.tag && expired_since(old.expires_at, now_ms).is_none());
+        let old = self.old.as_ref().filter(|old| {
+            old.value_type == new.value_type && expired_since(old.expires_at, now_ms).is_none()
+        });
         let (old_packed, new_packed, mut edits) = (old.and_then(packed), packed(new), Edits(Vec::new()));
         if !self.is_update() && (old_packed.is_none() || new_packed.is_none()) {
             edits.add("DEL", &[]);
         }
-        match (new.tag, new_packed) {
-            (TAG_LIST, Some(list)) => edits.packed_list(&old_packed.unwrap_or_default(), &list),
-            (tag, Some(all)) => edits.packed_members(tag, &old_packed.unwrap_or_default(), &all),
-            (TAG_LIST, None) => edits.list(self, new)?,
-            (TAG_STREAM, None) => edits.stream(self, new)?,
-            (tag, None) => edits.members(self, tag)?,
+        match (new.value_type, new_packed) {
+            (ValueType::List, Some(list)) => edits.packed_list(&old_packed.unwrap_or_default(), &list),
+            (value_type, Some(all)) => {
+                edits.packed_members(value_type, &old_packed.unwrap_or_default(), &all);
+            }
+            (ValueType::List, None) => edits.list(self, new)?,
+            (ValueType::Stream, None) => edits.stream(self, new)?,
+            (value_type, None) => edits.members(self, value_type)?,
         }
         Some(edits.0)
     }
 }
 
 /// Returns the names and values of a packed hash, set or sorted set.
-fn members_of(tag: u8, all: &Packed) -> Vec<(&[u8], &[u8])> {
-    match tag {
-        TAG_HASH => all.pairs().collect(),
-        TAG_SET => all.iter().map(|member| (member, &[][..])).collect(),
+/// Returns whether the changes of a value of this type can be described element by element.
+fn has_edits(value_type: ValueType) -> bool {
+    match value_type {
+        ValueType::Hash | ValueType::List | ValueType::Set | ValueType::SortedSet | ValueType::Stream => true,
+        ValueType::String | ValueType::PagedString | ValueType::Unknown(_) => false,
+    }
+}
+
+fn members_of(value_type: ValueType, all: &Packed) -> Vec<(&[u8], &[u8])> {
+    match value_type {
+        ValueType::Hash => all.pairs().collect(),
+        ValueType::Set => all.iter().map(|member| (member, &[][..])).collect(),
         _ => all.pairs().map(|(score, member)| (member, score)).collect(),
     }
 }
@@ -72,34 +82,39 @@ impl Edits {
         self.0.push([Bytes::from_static(name.as_bytes())].into_iter().chain(arguments).collect());
     }
 
-    fn member(&mut self, tag: u8, name: &[u8], value: Option<&[u8]>) {
-        match (tag, value) {
-            (TAG_HASH, Some(value)) => self.add("HSET", &[name, value]),
-            (TAG_HASH, None) => self.add("HDEL", &[name]),
-            (TAG_SET, Some(_)) => self.add("SADD", &[name]),
-            (TAG_SET, None) => self.add("SREM", &[name]),
+    fn member(&mut self, value_type: ValueType, name: &[u8], value: Option<&[u8]>) {
+        match (value_type, value) {
+            (ValueType::Hash, Some(value)) => self.add("HSET", &[name, value]),
+            (ValueType::Hash, None) => self.add("HDEL", &[name]),
+            (ValueType::Set, Some(_)) => self.add("SADD", &[name]),
+            (ValueType::Set, None) => self.add("SREM", &[name]),
             (_, Some(score)) => self.add("ZADD", &[double_text(float::score(score)).as_bytes(), name]),
             (_, None) => self.add("ZREM", &[name]),
         }
     }
 
-    fn packed_members(&mut self, tag: u8, old: &Packed, new: &Packed) {
-        let mut removed: BTreeMap<_, _> = members_of(tag, old).into_iter().collect();
-        for (name, value) in members_of(tag, new) {
+    fn packed_members(&mut self, value_type: ValueType, old: &Packed, new: &Packed) {
+        let mut removed: BTreeMap<_, _> = members_of(value_type, old).into_iter().collect();
+        for (name, value) in members_of(value_type, new) {
             if removed.remove(name) != Some(value) {
-                self.member(tag, name, Some(value));
+                self.member(value_type, name, Some(value));
             }
         }
-        removed.into_keys().for_each(|name| self.member(tag, name, None));
+        removed.into_keys().for_each(|name| self.member(value_type, name, None));
     }
 
-    fn members(&mut self, difference: &Difference, tag: u8) -> Option<()> {
-        for entry in difference.entries_in(if tag == TAG_HASH { Space::FIELDS } else { Space::MEMBERS }) {
+    fn members(&mut self, difference: &Difference, value_type: ValueType) -> Option<()> {
+        for entry in
+            difference.entries_in(if value_type == ValueType::Hash { Space::FIELDS } else { Space::MEMBERS })
+        {
             let (name, value) = entry.named()?;
-            let score =
-                if tag == TAG_SORTED_SET { Some(float::score_bytes(name::score(value)?)) } else { None };
+            let score = if value_type == ValueType::SortedSet {
+                Some(float::score_bytes(name::score(value)?))
+            } else {
+                None
+            };
             self.member(
-                tag,
+                value_type,
                 name,
                 entry.value.is_some().then_some(score.as_ref().map_or(value, |score| score)),
             );

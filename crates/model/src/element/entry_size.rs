@@ -4,7 +4,7 @@
 use super::REST;
 use super::name::{HASH_BYTES, SCORE_BYTES};
 use crate::packed::Packed;
-use crate::view::{TAG_HASH, TAG_LIST, TAG_SET};
+use crate::value_type::ValueType;
 use crate::write_limits::WRITE_OVERHEAD_BYTES;
 
 /// The fixed size of an element's entry in a write batch: the key prefix and the store's overhead. Excludes
@@ -17,14 +17,14 @@ pub(super) const LIST_ENTRY_BYTES: u64 = ENTRY_BYTES + size_of::<u64>() as u64;
 /// The size of the two entries of a sorted set's member in a write batch, without its name and score.
 pub(super) const SORTED_MEMBER_BYTES: u64 = 2 * ENTRY_BYTES + (HASH_BYTES + SCORE_BYTES) as u64;
 
-/// Returns a lower bound for the bytes that storing a collection of type `tag` with separate entries writes.
-pub(crate) fn expanded_bytes_min(tag: u8, elements: &Packed) -> u64 {
+/// Returns a lower bound for the bytes that storing a collection of type `value_type` with separate entries writes.
+pub(crate) fn expanded_bytes_min(value_type: ValueType, elements: &Packed) -> u64 {
     let (strings, by_name) = (elements.len() as u64, ENTRY_BYTES + HASH_BYTES as u64);
     let contents: u64 = elements.iter().map(|string| string.len() as u64).sum();
-    match tag {
-        TAG_LIST => contents + strings * LIST_ENTRY_BYTES,
-        TAG_SET => contents + strings * by_name,
-        TAG_HASH => contents + strings / 2 * by_name,
+    match value_type {
+        ValueType::List => contents + strings * LIST_ENTRY_BYTES,
+        ValueType::Set => contents + strings * by_name,
+        ValueType::Hash => contents + strings / 2 * by_name,
         // A member of a sorted set has a second entry, which is ordered by score.
         _ => contents + strings / 2 * SORTED_MEMBER_BYTES,
     }

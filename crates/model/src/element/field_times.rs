@@ -20,7 +20,8 @@ use super::{ElementRange, Expanded, Incarnation, Space, name, put_varint, varint
 use crate::context::{Context, damaged};
 use crate::error::Stop;
 use crate::packed::{Packed, Packer};
-use crate::view::{Record, TAG_HASH};
+use crate::value_type::ValueType;
+use crate::view::Record;
 use bytes::Bytes;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -98,13 +99,13 @@ pub fn earliest_field_expiry(value: &[u8]) -> Option<u64> {
     FieldTimes::of_hash(value).map(|times| times.earliest)
 }
 
-/// Returns the expiry that `TTL` reports for a stored key, given the tag, value and expiry of its entry.
+/// Returns the expiry that `TTL` reports for a stored key, given the type, value and expiry of its entry.
 ///
 /// The entry's own expiry says only when the key disappears, which a hash also does with its last field. A value
 /// that is large enough to be stored separately has no field expiry times, so it may be passed as empty.
-pub fn key_expiry(tag: u8, value: &[u8], entry_expires_at: Option<u64>) -> Option<u64> {
+pub fn key_expiry(value_type: ValueType, value: &[u8], entry_expires_at: Option<u64>) -> Option<u64> {
     let at = entry_expires_at?;
-    let times = if tag == TAG_HASH { FieldTimes::of_hash(value) } else { None };
+    let times = if value_type == ValueType::Hash { FieldTimes::of_hash(value) } else { None };
     times.map_or(Some(at), |times| times.key_expires_at)
 }
 
@@ -206,9 +207,14 @@ impl<'r> Context<'_, 'r> {
     }
 
     /// Returns the number of fields of a hash that have expired but are still stored.
-    pub(super) fn count_expired_fields(&self, key: &[u8], tag: u8, all: &Expanded) -> Result<u64, Stop> {
+    pub(super) fn count_expired_fields(
+        &self,
+        key: &[u8],
+        value_type: ValueType,
+        all: &Expanded,
+    ) -> Result<u64, Stop> {
         let (mut count, mut last) = (0, None);
-        if tag == TAG_HASH
+        if value_type == ValueType::Hash
             && let Some(earliest) = self.due_since(key, all)?
         {
             let due = by_time_from(key, all.incarnation, earliest).before(&self.expiry_ms().to_be_bytes());
@@ -273,7 +279,7 @@ impl<'r> Context<'_, 'r> {
     /// means that the key does not exist.
     pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<Option<u64>>, Stop> {
         let Some(meta) = self.meta(key)? else { return Ok(None) };
-        if meta.tag == TAG_HASH
+        if meta.value_type == ValueType::Hash
             && meta.expires_at.is_some()
             && self.record(key)?.is_some()
             && let Some(all) = self.hash_with_times(key)
@@ -294,7 +300,7 @@ impl<'r> Context<'_, 'r> {
     ) -> Result<(), Stop> {
         let seen = self.hash_with_times(key);
         if seen.is_none() && !matches!(due, Due::Each(_)) {
-            return self.put_collection(key, TAG_HASH, fields, expires_at);
+            return self.put_collection(key, ValueType::Hash, fields, expires_at);
         }
         let new = fields.into_packed(expires_at)?;
         if let Some((old, incarnation, count)) = self.part_of(key) {
@@ -347,7 +353,9 @@ impl<'r> Context<'_, 'r> {
 
     /// Removes up to `limit` expired fields from a stored hash. Returns the number removed.
     pub(crate) fn remove_due_fields(&mut self, key: &'r [u8], limit: usize) -> Result<usize, Stop> {
-        if self.meta(key)?.is_none_or(|meta| meta.tag != TAG_HASH) || self.record(key)?.is_none() {
+        if self.meta(key)?.is_none_or(|meta| meta.value_type != ValueType::Hash)
+            || self.record(key)?.is_none()
+        {
             return Ok(0);
         }
         let Some(all) = self.hash_with_times(key) else { return Ok(0) };

@@ -17,7 +17,7 @@ use crate::effects::Value;
 use crate::element_value::ElementValue;
 use crate::error::Stop;
 use crate::packed::{Packed, Packer};
-use crate::view::TAG_LIST;
+use crate::value_type::ValueType;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::ops::{ControlFlow, Range};
@@ -79,12 +79,12 @@ impl<'r> Context<'_, 'r> {
     /// The list under a key; an absent one is empty.
     pub(crate) fn list<'k>(&self, key: &'k [u8]) -> Result<List<'k>, Stop> {
         match self.record(key)? {
-            Some(record) if record.tag == TAG_LIST && Expanded::is(&record.value) => {
+            Some(record) if record.value_type == ValueType::List && Expanded::is(&record.value) => {
                 let all = Expanded::read(&record.value, record.expires_at);
                 let list = all.and_then(|all| LongList::new(key, all));
                 list.map(List::Long).ok_or_else(|| damaged(key, "is damaged"))
             }
-            found => Ok(List::Packed(self.collection_of(key, found, TAG_LIST)?)),
+            found => Ok(List::Packed(self.collection_of(key, found, ValueType::List)?)),
         }
     }
 }
@@ -296,7 +296,7 @@ impl<'r> LongList<'r> {
             Layout::Dense(first) => LongList::state(first),
             Layout::Sparse(sparse) => sparse.store(context, entries),
         };
-        context.put_expanded(self.key, TAG_LIST, &Expanded { state, ..self.all });
+        context.put_expanded(self.key, ValueType::List, &Expanded { state, ..self.all });
     }
 
     /// Pushes elements onto one end, one after the other. Returns the new length.
@@ -450,7 +450,7 @@ impl<'r> LongList<'r> {
     ) -> Result<(), Stop> {
         let mut all = Packer::new(0);
         elements.for_each(|element| all.push(element));
-        context.put_collection(self.key, TAG_LIST, all, self.all.expires_at)
+        context.put_collection(self.key, ValueType::List, all, self.all.expires_at)
     }
 
     /// Replaces the element at `rank`.

@@ -14,7 +14,8 @@ use crate::effects::Effects;
 use crate::error::Stop;
 use crate::reply::Reply;
 use crate::room::ITEM_BYTES;
-use crate::view::{TAG_SORTED_SET, View};
+use crate::value_type::ValueType;
+use crate::view::View;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -85,11 +86,16 @@ fn size(count: u64) -> usize {
 impl Context<'_, '_> {
     /// Prepares a paged reply with all elements of a hash or set that is stored with one entry per element.
     /// Returns `None` if the key holds no such collection.
-    pub(crate) fn paged_all(&self, key: &[u8], tag: u8, items: PageItems) -> Result<Option<LongReply>, Stop> {
-        let found = self.record(key)?.filter(|record| record.tag == tag);
+    pub(crate) fn paged_all(
+        &self,
+        key: &[u8],
+        value_type: ValueType,
+        items: PageItems,
+    ) -> Result<Option<LongReply>, Stop> {
+        let found = self.record(key)?.filter(|record| record.value_type == value_type);
         let all = found.and_then(|record| Expanded::read(&record.value, record.expires_at));
-        let (Some(all), Some(shape)) = (all, Shape::of(tag)) else { return Ok(None) };
-        let due = self.count_expired_fields(key, tag, &all)?;
+        let (Some(all), Some(shape)) = (all, Shape::of(value_type)) else { return Ok(None) };
+        let due = self.count_expired_fields(key, value_type, &all)?;
         let members = Members { key, shape, incarnation: all.incarnation };
         // A small set of integers is returned sorted, which needs all members at once.
         if self.is_expanded_intset(&members, all.count)? {
@@ -107,7 +113,7 @@ impl Context<'_, '_> {
         part: &Part<'_>,
         has_scores: bool,
     ) -> Result<Option<LongReply>, Stop> {
-        let found = self.record(key)?.filter(|record| record.tag == TAG_SORTED_SET);
+        let found = self.record(key)?.filter(|record| record.value_type == ValueType::SortedSet);
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, None)) else { return Ok(None) };
         let members = Members { key, shape: Shape::Sorted, incarnation: all.incarnation };
         let Some((range, selection)) = self.selection(&members, all.count, part)? else { return Ok(None) };

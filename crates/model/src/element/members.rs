@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::effects::Value;
 use crate::float::{score, score_bytes};
 use crate::packed::{Packed, Packer};
-use crate::view::{TAG_HASH, TAG_SET, TAG_SORTED_SET};
+use crate::value_type::ValueType;
 use bytes::Bytes;
 
 /// A name and its value: a field's value, the packed score of a sorted set's member, or empty for a set.
@@ -21,22 +21,22 @@ pub(super) enum Shape {
 }
 
 impl Shape {
-    /// Returns the collection type with this type tag, or `None` unless it is a hash, set or sorted set.
-    pub(super) fn of(tag: u8) -> Option<Shape> {
-        match tag {
-            TAG_HASH => Some(Shape::Hash),
-            TAG_SET => Some(Shape::Set),
-            TAG_SORTED_SET => Some(Shape::Sorted),
+    /// Returns the collection type of this type, or `None` unless it is a hash, set or sorted set.
+    pub(super) fn of(value_type: ValueType) -> Option<Shape> {
+        match value_type {
+            ValueType::Hash => Some(Shape::Hash),
+            ValueType::Set => Some(Shape::Set),
+            ValueType::SortedSet => Some(Shape::Sorted),
             _ => None,
         }
     }
 
-    /// Returns the type tag of this collection type.
-    pub(super) fn tag(self) -> u8 {
+    /// Returns the type of this collection type.
+    pub(super) fn value_type(self) -> ValueType {
         match self {
-            Shape::Hash => TAG_HASH,
-            Shape::Set => TAG_SET,
-            Shape::Sorted => TAG_SORTED_SET,
+            Shape::Hash => ValueType::Hash,
+            Shape::Set => ValueType::Set,
+            Shape::Sorted => ValueType::SortedSet,
         }
     }
 

@@ -6,6 +6,7 @@ use super::members::Shape;
 use crate::context::Context;
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
+use crate::value_type::ValueType;
 use std::collections::HashSet;
 
 /// The cost of looking up one member, as a number of members read sequentially.
@@ -42,39 +43,39 @@ impl ResultBound {
 pub(crate) struct Operand {
     /// The members that can affect the result.
     pub(crate) elements: Packed,
-    /// The type tag, or `None` if the key is absent.
-    pub(crate) tag: Option<u8>,
+    /// The type, or `None` if the key is absent.
+    pub(crate) value_type: Option<ValueType>,
     /// The total number of members.
     pub(crate) size: usize,
     is_expanded: bool,
 }
 
 impl Context<'_, '_> {
-    /// Reads the sets under `keys`, which must have one of `tags`. `admit` is called with each operand after
+    /// Reads the sets under `keys`, which must have one of `value_types`. `admit` is called with each operand after
     /// it has been read, and can abort by returning an error.
     pub(crate) fn operands(
         &self,
         keys: &[&[u8]],
-        tags: &[u8],
+        value_types: &[ValueType],
         within: ResultBound,
         admit: &mut dyn FnMut(&Operand) -> Result<(), ErrorReply>,
     ) -> Result<Vec<Operand>, Stop> {
-        let mut all = keys.iter().map(|key| self.unread(key, tags)).collect::<Result<Vec<_>, _>>()?;
+        let mut all = keys.iter().map(|key| self.unread(key, value_types)).collect::<Result<Vec<_>, _>>()?;
         let bound = within.index_in(&all);
         let mut bounding = None;
         if let Some((key, operand)) = bound.and_then(|at| keys.get(at).zip(all.get_mut(at))) {
             operand.elements = self.all_members(key, operand)?;
             admit(operand)?;
-            bounding = Some((operand.elements.clone(), operand.tag));
+            bounding = Some((operand.elements.clone(), operand.value_type));
         }
         let names: Option<Vec<&[u8]>> =
-            bounding.as_ref().map(|(elements, tag)| names(elements, *tag).collect());
+            bounding.as_ref().map(|(elements, value_type)| names(elements, *value_type).collect());
         for (_, (key, operand)) in keys.iter().zip(&mut all).enumerate().filter(|(at, _)| Some(*at) != bound)
         {
             let few =
                 names.as_ref().filter(|names| names.len().saturating_mul(LOOKUP_MEMBERS) < operand.size);
-            operand.elements = match few.zip(operand.tag).filter(|_| operand.is_expanded) {
-                Some((names, tag)) => self.part(key, tag, &Part::Named(names))?,
+            operand.elements = match few.zip(operand.value_type).filter(|_| operand.is_expanded) {
+                Some((names, value_type)) => self.part(key, value_type, &Part::Named(names))?,
                 None => self.all_members(key, operand)?,
             };
             admit(operand)?;
@@ -87,21 +88,23 @@ impl Context<'_, '_> {
     pub(crate) fn finds_common_members(
         &self,
         keys: &[&[u8]],
-        tags: &[u8],
+        value_types: &[ValueType],
         wanted: usize,
     ) -> Result<bool, Stop> {
-        let sets = keys.iter().map(|key| Ok((*key, self.unread(key, tags)?)));
+        let sets = keys.iter().map(|key| Ok((*key, self.unread(key, value_types)?)));
         let mut sets = sets.collect::<Result<Vec<_>, Stop>>()?;
         sets.sort_by_key(|(_, set)| set.size);
-        let [(key, Operand { tag: Some(tag), size, .. }), others @ ..] = &sets[..] else { return Ok(false) };
+        let [(key, Operand { value_type: Some(value_type), size, .. }), others @ ..] = &sets[..] else {
+            return Ok(false);
+        };
         let (mut cursor, mut count, mut found) = (0, wanted.max(SEARCHED_FIRST), 0);
         while count <= size / LOOKUP_MEMBERS {
-            let Some((page, next)) = self.scanned(key, *tag, cursor, count)? else { break };
-            let mut common: Vec<&[u8]> = names(&page, Some(*tag)).collect();
+            let Some((page, next)) = self.scanned(key, *value_type, cursor, count)? else { break };
+            let mut common: Vec<&[u8]> = names(&page, Some(*value_type)).collect();
             for (key, set) in others {
-                let Some(tag) = set.tag else { return Ok(false) };
-                let part = self.part(key, tag, &Part::Named(&common))?;
-                let present: HashSet<&[u8]> = names(&part, set.tag).collect();
+                let Some(value_type) = set.value_type else { return Ok(false) };
+                let part = self.part(key, value_type, &Part::Named(&common))?;
+                let present: HashSet<&[u8]> = names(&part, set.value_type).collect();
                 common.retain(|name| present.contains(name));
             }
             found += common.len();
@@ -113,22 +116,26 @@ impl Context<'_, '_> {
         Ok(found >= wanted)
     }
 
-    /// Returns the type and size of the set under `key`, which must have one of `tags`, without its members.
-    pub(crate) fn unread(&self, key: &[u8], tags: &[u8]) -> Result<Operand, Stop> {
-        let Some(tag) = self.record(key)?.map(|record| record.tag) else { return Ok(Operand::default()) };
-        if !tags.contains(&tag) {
+    /// Returns the type and size of the set under `key`, which must have one of `value_types`, without its members.
+    pub(crate) fn unread(&self, key: &[u8], value_types: &[ValueType]) -> Result<Operand, Stop> {
+        let Some(value_type) = self.record(key)?.map(|record| record.value_type) else {
+            return Ok(Operand::default());
+        };
+        if !value_types.contains(&value_type) {
             return Err(ErrorReply::wrong_type().into());
         }
-        let (size, is_expanded) = self.size(key, tag)?;
-        Ok(Operand { elements: Packed::default(), tag: Some(tag), size, is_expanded })
+        let (size, is_expanded) = self.size(key, value_type)?;
+        Ok(Operand { elements: Packed::default(), value_type: Some(value_type), size, is_expanded })
     }
 
     fn all_members(&self, key: &[u8], operand: &Operand) -> Result<Packed, Stop> {
-        operand.tag.map_or_else(|| Ok(Packed::default()), |tag| self.collection(key, tag))
+        operand
+            .value_type
+            .map_or_else(|| Ok(Packed::default()), |value_type| self.collection(key, value_type))
     }
 }
 
-/// Returns the members of a set or sorted set with the type `tag`, without their scores.
-fn names(elements: &Packed, tag: Option<u8>) -> impl Iterator<Item = &[u8]> {
-    tag.and_then(Shape::of).into_iter().flat_map(|shape| shape.unpack(elements)).map(|(name, _)| name)
+/// Returns the members of a set or sorted set with the type `value_type`, without their scores.
+fn names(elements: &Packed, value_type: Option<ValueType>) -> impl Iterator<Item = &[u8]> {
+    value_type.and_then(Shape::of).into_iter().flat_map(|shape| shape.unpack(elements)).map(|(name, _)| name)
 }

@@ -14,7 +14,8 @@ use super::{ElementKey, ElementRange, Expanded, Incarnation, Space};
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::{Cause, ErrorReply, Stop};
-use crate::view::{Record, TAG_PAGED, TAG_STRING};
+use crate::value_type::ValueType;
+use crate::view::Record;
 use bytes::{Bytes, BytesMut};
 use std::ops::{ControlFlow, Range};
 
@@ -46,10 +47,12 @@ enum StringLayout {
     InPages(Incarnation),
 }
 
-/// Returns the length of a string, given its stored value and tag.
-pub fn string_bytes(value: &[u8], tag: u8) -> u64 {
-    match tag {
-        TAG_PAGED => Expanded::read(&Bytes::copy_from_slice(value), None).map_or(0, |all| all.count),
+/// Returns the length of a string, given its stored value and type.
+pub fn string_bytes(value: &[u8], value_type: ValueType) -> u64 {
+    match value_type {
+        ValueType::PagedString => {
+            Expanded::read(&Bytes::copy_from_slice(value), None).map_or(0, |all| all.count)
+        }
         _ => value.len() as u64,
     }
 }
@@ -72,12 +75,14 @@ fn pages(bytes: &Range<usize>) -> Range<usize> {
 impl<'r> Context<'_, 'r> {
     /// The string under a key, for reading or changing parts of it.
     pub(crate) fn text(&self, key: &[u8]) -> Result<Text, Stop> {
-        let Some(Record { value, expires_at, tag, .. }) = self.record(key)? else {
+        let Some(Record { value, expires_at, value_type, .. }) = self.record(key)? else {
             return Ok(Text { length: 0, expires_at: None, kept: StringLayout::Absent });
         };
-        match tag {
-            TAG_STRING => Ok(Text { length: value.len(), expires_at, kept: StringLayout::Whole(value) }),
-            TAG_PAGED => {
+        match value_type {
+            ValueType::String => {
+                Ok(Text { length: value.len(), expires_at, kept: StringLayout::Whole(value) })
+            }
+            ValueType::PagedString => {
                 let all = Expanded::read(&value, expires_at).ok_or_else(|| damaged(key, "is damaged"))?;
                 let length = usize::try_from(all.count).map_err(|_| damaged(key, "is damaged"))?;
                 Ok(Text { length, expires_at, kept: StringLayout::InPages(all.incarnation) })
@@ -132,10 +137,10 @@ impl<'r> Context<'_, 'r> {
     /// Returns the key's record. A string stored in pages is assembled and returned as an ordinary string.
     pub(crate) fn whole_record(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         match self.record(key)? {
-            Some(record) if record.tag == TAG_PAGED => {
+            Some(record) if record.value_type == ValueType::PagedString => {
                 let text = self.text(key)?;
                 let value = self.text_part(key, &text, 0..text.length)?;
-                Ok(Some(Record { value, tag: TAG_STRING, ..record }))
+                Ok(Some(Record { value, value_type: ValueType::String, ..record }))
             }
             found => Ok(found),
         }
@@ -196,7 +201,7 @@ impl<'r> Context<'_, 'r> {
         }
         let all =
             Expanded { incarnation, count: length as u64, state: Bytes::new(), expires_at: text.expires_at };
-        self.put_expanded(key, TAG_PAGED, &all);
+        self.put_expanded(key, ValueType::PagedString, &all);
         Ok((outcome, length))
     }
 

@@ -17,7 +17,8 @@ use crate::hints::WholeRead;
 use crate::number::places;
 use crate::packed::Packed;
 use crate::reply::Reply;
-use crate::view::{Record, TAG_SORTED_SET};
+use crate::value_type::ValueType;
+use crate::view::Record;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
@@ -102,8 +103,8 @@ impl<'r> Context<'_, 'r> {
     /// Reads the part of a collection that a command accesses. A packed (single-value) collection is returned
     /// whole. For an expanded one, which has separate entries for each element, the result holds those of the
     /// requested elements that exist.
-    pub(crate) fn part(&self, key: &[u8], tag: u8, part: &Part<'_>) -> Result<Packed, Stop> {
-        match self.read_part(key, self.record(key)?, tag, part)? {
+    pub(crate) fn part(&self, key: &[u8], value_type: ValueType, part: &Part<'_>) -> Result<Packed, Stop> {
+        match self.read_part(key, self.record(key)?, value_type, part)? {
             ReadPart::Whole(whole) => Ok(whole),
             ReadPart::Elements(shape, elements, expires_at) => {
                 let packed = shape.pack(elements).into_packed(expires_at)?;
@@ -121,14 +122,14 @@ impl<'r> Context<'_, 'r> {
         has_scores: bool,
     ) -> Result<SortedPart, Stop> {
         let found = self.record(key)?;
-        let sorted_set = found.as_ref().filter(|record| record.tag == TAG_SORTED_SET);
+        let sorted_set = found.as_ref().filter(|record| record.value_type == ValueType::SortedSet);
         if let Some(all) = sorted_set.and_then(|record| Expanded::read(&record.value, None))
             && let Some(reply) = self.range_reply(key, &all, part, has_scores)?
         {
             return Ok(SortedPart::Reply(reply));
         }
 
-        let mut members = match self.read_part(key, found, TAG_SORTED_SET, part)? {
+        let mut members = match self.read_part(key, found, ValueType::SortedSet, part)? {
             ReadPart::Whole(whole) => return Ok(SortedPart::Whole(whole)),
             ReadPart::Elements(_, members, _) => members,
         };
@@ -141,13 +142,13 @@ impl<'r> Context<'_, 'r> {
         &self,
         key: &[u8],
         found: Option<Record>,
-        tag: u8,
+        value_type: ValueType,
         part: &Part<'_>,
     ) -> Result<ReadPart, Stop> {
-        let all = found.as_ref().filter(|record| record.tag == tag);
+        let all = found.as_ref().filter(|record| record.value_type == value_type);
         let all = all.and_then(|record| Expanded::read(&record.value, record.expires_at));
-        let (Some(all), Some(shape)) = (all, Shape::of(tag)) else {
-            return self.collection_of(key, found, tag).map(ReadPart::Whole);
+        let (Some(all), Some(shape)) = (all, Shape::of(value_type)) else {
+            return self.collection_of(key, found, value_type).map(ReadPart::Whole);
         };
 
         let members = Members { key, shape, incarnation: all.incarnation };
@@ -173,7 +174,7 @@ impl<'r> Context<'_, 'r> {
                     let selection = Selection { is_reversed: *is_reversed, skip: *skip, count: *count };
                     self.selected(&members, range, selection, all.count)?
                 }
-                None => return self.collection_of(key, found, tag).map(ReadPart::Whole),
+                None => return self.collection_of(key, found, value_type).map(ReadPart::Whole),
             },
         };
 
@@ -203,13 +204,13 @@ impl<'r> Context<'_, 'r> {
     pub(crate) fn scanned(
         &self,
         key: &[u8],
-        tag: u8,
+        value_type: ValueType,
         cursor: u64,
         count: usize,
     ) -> Result<Option<(Packed, u64)>, Stop> {
-        let found = self.record(key)?.filter(|record| record.tag == tag);
+        let found = self.record(key)?.filter(|record| record.value_type == value_type);
         let all = found.and_then(|record| Expanded::read(&record.value, record.expires_at));
-        let (Some(all), Some(shape)) = (all, Shape::of(tag)) else { return Ok(None) };
+        let (Some(all), Some(shape)) = (all, Shape::of(value_type)) else { return Ok(None) };
         let members = Members { key, shape, incarnation: all.incarnation };
         let Ok(from) = u32::try_from(cursor) else { return Ok(Some((Packed::default(), 0))) };
         let count = if self.is_scanned_whole(&members, all.count)? { usize::MAX } else { count };
@@ -256,15 +257,15 @@ impl<'r> Context<'_, 'r> {
 
     /// Returns the number of fields, members or elements of a collection, and whether it is expanded (stored
     /// as separate entries for each element).
-    pub(crate) fn size(&self, key: &[u8], tag: u8) -> Result<(usize, bool), Stop> {
+    pub(crate) fn size(&self, key: &[u8], value_type: ValueType) -> Result<(usize, bool), Stop> {
         let found = self.record(key)?;
-        let all = found.as_ref().filter(|record| record.tag == tag);
+        let all = found.as_ref().filter(|record| record.value_type == value_type);
         if let Some(all) = all.and_then(|record| Expanded::read(&record.value, None)) {
-            let count = all.count.saturating_sub(self.count_expired_fields(key, tag, &all)?);
+            let count = all.count.saturating_sub(self.count_expired_fields(key, value_type, &all)?);
             return Ok((usize::try_from(count).unwrap_or(usize::MAX), true));
         }
-        let width = Shape::of(tag).map_or(1, Shape::width);
-        Ok((self.collection_of(key, found, tag)?.len() / width, false))
+        let width = Shape::of(value_type).map_or(1, Shape::width);
+        Ok((self.collection_of(key, found, value_type)?.len() / width, false))
     }
 
     fn named(&self, members: &Members<'_>, names: &[&[u8]]) -> Result<Vec<Member>, Stop> {
@@ -413,7 +414,7 @@ impl<'r> Context<'_, 'r> {
     /// the subset that it produced (`new`).
     pub(super) fn put_part(
         &mut self,
-        (key, shape, tag): (&'r [u8], Shape, u8),
+        (key, shape, value_type): (&'r [u8], Shape, ValueType),
         (old, incarnation, count): (&Packed, Incarnation, u64),
         new: &Packed,
     ) -> Result<(), Stop> {
@@ -422,7 +423,7 @@ impl<'r> Context<'_, 'r> {
             shape.unpack(old).map(|(name, value)| (name, Some(value))).collect();
         former.sort_unstable_by_key(|(name, _)| *name);
         let size = |part: &Packed| (part.len() / shape.width()) as u64;
-        let bytes = || expanded_bytes_min(tag, old).max(expanded_bytes_min(tag, new));
+        let bytes = || expanded_bytes_min(value_type, old).max(expanded_bytes_min(value_type, new));
         if self.is_long() && self.should_rebuild(size(old).max(size(new)), count, bytes()) {
             let is_kept = |name: &[u8]| former.binary_search_by_key(&name, |(name, _)| *name).is_err();
             return self.rebuild(&members, count, is_kept, new);
@@ -446,7 +447,7 @@ impl<'r> Context<'_, 'r> {
             self.check_written(0)?;
         }
         let (state, expires_at) = (Bytes::new(), new.expires_at());
-        self.put_expanded(key, tag, &Expanded { incarnation, count, state, expires_at });
+        self.put_expanded(key, value_type, &Expanded { incarnation, count, state, expires_at });
         Ok(())
     }
 

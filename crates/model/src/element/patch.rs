@@ -14,7 +14,8 @@ use super::{ElementKey, Expanded, INCARNATION_BYTES, Incarnation, Space, put_var
 use crate::context::{Context, damaged};
 use crate::effects::Value;
 use crate::error::{ErrorReply, Stop};
-use crate::view::{Record, TAG_STRING, expired_since};
+use crate::value_type::ValueType;
+use crate::view::{Record, expired_since};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -40,7 +41,7 @@ pub struct Patch<'p> {
     pub kind: PatchKind,
     /// The key's expiry time afterwards, in Unix milliseconds.
     pub expires_at: Option<u64>,
-    tag: u8,
+    value_type: ValueType,
     value: &'p [u8],
     entries: &'p [u8],
 }
@@ -50,8 +51,8 @@ pub struct Patch<'p> {
 pub struct PatchBuilder(Vec<u8>);
 
 /// Returns the incarnation that holds the elements of a key's value, or `None` if the value holds everything.
-pub fn incarnation_of_value(tag: u8, value: &[u8]) -> Option<Incarnation> {
-    Expanded::incarnation(value).filter(|_| tag != TAG_STRING)
+pub fn incarnation_of_value(value_type: ValueType, value: &[u8]) -> Option<Incarnation> {
+    Expanded::incarnation(value).filter(|_| value_type != ValueType::String)
 }
 
 /// Returns the part of the tree key of an element or a purge marker that follows the incarnation.
@@ -75,12 +76,24 @@ impl<'p> Patch<'p> {
         let kind = *[PatchKind::Delete, PatchKind::Replace, PatchKind::Update].get(usize::from(*kind))?;
         let (expires_at, mut entries) = varint(rest)?;
         let value = take_counted(&mut entries)?;
-        Some(Patch { kind, expires_at: (expires_at > 0).then_some(expires_at), tag: *tag, value, entries })
+        Some(Patch {
+            kind,
+            expires_at: (expires_at > 0).then_some(expires_at),
+            value_type: ValueType::from_tag(*tag),
+            value,
+            entries,
+        })
     }
 
     /// Returns the patch that sets a string.
     pub fn of_string(value: &'p [u8]) -> Patch<'p> {
-        Patch { kind: PatchKind::Replace, expires_at: None, tag: TAG_STRING, value, entries: &[] }
+        Patch {
+            kind: PatchKind::Replace,
+            expires_at: None,
+            value_type: ValueType::String,
+            value,
+            entries: &[],
+        }
     }
 
     /// Returns this patch with another expiry time.
@@ -109,11 +122,11 @@ impl<'p> Patch<'p> {
 
     fn digest_of_head(self) -> u64 {
         // Each cluster chooses its own incarnations.
-        let value = match incarnation_of_value(self.tag, self.value) {
+        let value = match incarnation_of_value(self.value_type, self.value) {
             Some(_) => self.value.get(1 + INCARNATION_BYTES..).unwrap_or_default(),
             None => self.value,
         };
-        let seed = xxh3_64_with_seed(&[self.tag], self.expires_at.unwrap_or(0));
+        let seed = xxh3_64_with_seed(&[self.value_type.tag()], self.expires_at.unwrap_or(0));
         xxh3_64_with_seed(value, seed)
     }
 
@@ -124,7 +137,7 @@ impl<'p> Patch<'p> {
 
     fn builder(self) -> PatchBuilder {
         let mut builder = PatchBuilder(Vec::with_capacity(16 + self.value.len() + self.entries.len()));
-        builder.0.extend([self.kind as u8, self.tag]);
+        builder.0.extend([self.kind as u8, self.value_type.tag()]);
         put_varint(&mut builder.0, self.expires_at.unwrap_or(0));
         builder.put_counted(self.value);
         builder.0.extend_from_slice(self.entries);
@@ -135,8 +148,14 @@ impl<'p> Patch<'p> {
 impl PatchBuilder {
     /// Begins a patch after which the key has this record.
     pub fn new(kind: PatchKind, record: &Record) -> PatchBuilder {
-        Patch { kind, expires_at: record.expires_at, tag: record.tag, value: &record.value, entries: &[] }
-            .builder()
+        Patch {
+            kind,
+            expires_at: record.expires_at,
+            value_type: record.value_type,
+            value: &record.value,
+            entries: &[],
+        }
+        .builder()
     }
 
     /// Adds the write of an element, or its deletion.
@@ -165,9 +184,10 @@ impl<'r> Context<'_, 'r> {
     /// Applies an encoded patch to `key`.
     pub(crate) fn apply_patch(&mut self, key: &'r [u8], patch: &'r [u8]) -> Result<(), Stop> {
         let malformed = || damaged(key, "has a malformed patch");
-        let Patch { kind, expires_at, tag, value, mut entries } = Patch::read(patch).ok_or_else(malformed)?;
+        let Patch { kind, expires_at, value_type, value, mut entries } =
+            Patch::read(patch).ok_or_else(malformed)?;
         // Like `SET`, a string is written without a read, and leaves a former collection to the orphan sweep.
-        let is_blind = tag == TAG_STRING && kind == PatchKind::Replace;
+        let is_blind = value_type == ValueType::String && kind == PatchKind::Replace;
         if !is_blind {
             self.replace(key)?;
         }
@@ -175,8 +195,8 @@ impl<'r> Context<'_, 'r> {
             self.delete(key);
             return Ok(());
         }
-        if incarnation_of_value(tag, value).is_none() {
-            self.put_value(key, Value::Borrowed(value), expires_at, tag);
+        if incarnation_of_value(value_type, value).is_none() {
+            self.put_value(key, Value::Borrowed(value), expires_at, value_type);
             return Ok(());
         }
         let incarnation = match kind {
@@ -187,7 +207,7 @@ impl<'r> Context<'_, 'r> {
             self.apply_entry(key, incarnation, &mut entries).ok_or_else(malformed)?;
         }
         let all = Expanded::read(&Bytes::copy_from_slice(value), expires_at).ok_or_else(malformed)?;
-        self.put_expanded(key, tag, &Expanded { incarnation, ..all });
+        self.put_expanded(key, value_type, &Expanded { incarnation, ..all });
         Ok(())
     }
 
@@ -232,7 +252,7 @@ impl<'r> Context<'_, 'r> {
             self.keep_elements(from);
             self.set_owner(to, incarnation);
         }
-        self.put_value(to, Value::Owned(record.value), expires_at, record.tag);
+        self.put_value(to, Value::Owned(record.value), expires_at, record.value_type);
         self.delete(from);
         Ok(())
     }

@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::error::Stop;
 use crate::float::score;
 use crate::number::places;
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 use std::ops::Range;
 
 /// A lexicographical range of member names, in a sorted set whose scores are all equal.
@@ -44,7 +44,7 @@ impl Context<'_, '_> {
     /// Returns the number of members in a part of a sorted set that is stored with one entry per member, or
     /// `None` if they have to be read to be counted.
     pub(crate) fn counted(&self, key: &[u8], part: &Part<'_>) -> Result<Option<usize>, Stop> {
-        let found = self.record(key)?.filter(|record| record.tag == TAG_SORTED_SET);
+        let found = self.record(key)?.filter(|record| record.value_type == ValueType::SortedSet);
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, None)) else { return Ok(None) };
         let members = Members { key, shape: Shape::Sorted, incarnation: all.incarnation };
         let range = match part {

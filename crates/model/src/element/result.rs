@@ -9,6 +9,7 @@ use super::members::{Members, Shape};
 use crate::context::{Context, damaged};
 use crate::error::Stop;
 use crate::packed::{Packed, Packer};
+use crate::value_type::ValueType;
 use foldhash::HashMap;
 use std::ops::ControlFlow;
 
@@ -27,20 +28,25 @@ impl ChangedMembers {
 
 impl<'r> Context<'_, 'r> {
     /// Replaces any value of `key`, and its expiry, with a set or sorted set that is not empty.
-    pub(crate) fn put_result(&mut self, key: &'r [u8], tag: u8, result: Packer) -> Result<(), Stop> {
+    pub(crate) fn put_result(
+        &mut self,
+        key: &'r [u8],
+        value_type: ValueType,
+        result: Packer,
+    ) -> Result<(), Stop> {
         self.replace(key)?;
-        let Some((former, count)) = self.set_of_similar_size(key, tag, &result)? else {
-            return self.put_collection(key, tag, result, None);
+        let Some((former, count)) = self.set_of_similar_size(key, value_type, &result)? else {
+            return self.put_collection(key, value_type, result, None);
         };
 
         let result = result.into_packed(None)?;
         let Some(changed) = self.changed_members(&former, &result)? else {
-            return self.expand(key, tag, &result);
+            return self.expand(key, value_type, &result);
         };
 
         let old = changed.old.into_packed(None)?;
         let new = changed.new.into_packed(None)?;
-        self.put_part((key, former.shape, tag), (&old, former.incarnation, count), &new)
+        self.put_part((key, former.shape, value_type), (&old, former.incarnation, count), &new)
     }
 
     /// Returns the set under `key` and its size, if it and `result` both need an entry for each member, and comparing
@@ -48,7 +54,7 @@ impl<'r> Context<'_, 'r> {
     fn set_of_similar_size(
         &self,
         key: &'r [u8],
-        tag: u8,
+        value_type: ValueType,
         result: &Packer,
     ) -> Result<Option<(Members<'r>, u64)>, Stop> {
         // A long command stages its result, which delays no other command.
@@ -56,9 +62,9 @@ impl<'r> Context<'_, 'r> {
             return Ok(None);
         }
 
-        let record = self.record(key)?.filter(|record| record.tag == tag);
+        let record = self.record(key)?.filter(|record| record.value_type == value_type);
         let former = record.and_then(|record| Expanded::read(&record.value, None));
-        let (Some(former), Some(shape)) = (former, Shape::of(tag)) else { return Ok(None) };
+        let (Some(former), Some(shape)) = (former, Shape::of(value_type)) else { return Ok(None) };
 
         let limits = self.view().settings().packed_limits;
         let is_large = limits.is_some_and(|limits| result.exceeds(limits, shape.width()));

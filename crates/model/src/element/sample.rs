@@ -9,6 +9,7 @@ use super::{Choice, Expanded};
 use crate::context::{Context, damaged};
 use crate::error::Stop;
 use crate::packed::Packed;
+use crate::value_type::ValueType;
 use fastrand::Rng;
 use std::collections::HashSet;
 use std::ops::ControlFlow;
@@ -35,14 +36,14 @@ pub(crate) struct Sample {
 
 impl Context<'_, '_> {
     /// Returns at least `count` distinct random elements of a collection, or all if it has fewer.
-    pub(crate) fn sample(&self, key: &[u8], tag: u8, count: usize) -> Result<Sample, Stop> {
+    pub(crate) fn sample(&self, key: &[u8], value_type: ValueType, count: usize) -> Result<Sample, Stop> {
         let found = self.record(key)?;
-        let all = found.as_ref().filter(|record| record.tag == tag);
+        let all = found.as_ref().filter(|record| record.value_type == value_type);
         let all = all.and_then(|record| Expanded::read(&record.value, record.expires_at));
-        let Some((all, shape)) = all.zip(Shape::of(tag)) else {
-            let elements = self.collection_of(key, found, tag)?;
+        let Some((all, shape)) = all.zip(Shape::of(value_type)) else {
+            let elements = self.collection_of(key, found, value_type)?;
             return Ok(Sample {
-                population: elements.len() / Shape::of(tag).map_or(1, Shape::width),
+                population: elements.len() / Shape::of(value_type).map_or(1, Shape::width),
                 elements,
             });
         };

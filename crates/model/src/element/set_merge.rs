@@ -8,6 +8,7 @@ use super::{Expanded, Incarnation, Space, TreeKey, name, rest_of};
 use crate::context::{Context, damaged};
 use crate::error::Stop;
 use crate::float::score;
+use crate::value_type::ValueType;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
@@ -40,14 +41,14 @@ enum Input<'k> {
 }
 
 impl<'k> SetMerge<'k> {
-    /// Opens the sets under `keys`, which must have one of `tags`.
+    /// Opens the sets under `keys`, which must have one of `value_types`.
     pub(crate) fn new(
         context: &Context<'_, '_>,
         keys: &[&'k [u8]],
-        tags: &[u8],
+        value_types: &[ValueType],
         bound: ResultBound,
     ) -> Result<SetMerge<'k>, Stop> {
-        let sets = keys.iter().map(|key| context.unread(key, tags)).collect::<Result<Vec<_>, _>>()?;
+        let sets = keys.iter().map(|key| context.unread(key, value_types)).collect::<Result<Vec<_>, _>>()?;
         let first = bound.index_in(&sets);
         let scanned_max =
             first.and_then(|at| sets.get(at)).map(|set| set.size.saturating_mul(LOOKUP_MEMBERS));
@@ -122,7 +123,7 @@ impl<'k> Input<'k> {
     /// Opens the set under `key`. An expanded set is scanned in pages of `page_bytes`, if that is given.
     fn open(context: &Context<'_, '_>, key: &'k [u8], page_bytes: Option<usize>) -> Result<Input<'k>, Stop> {
         let Some(record) = context.record(key)? else { return Ok(Input::Packed(Vec::new())) };
-        let shape = Shape::of(record.tag).ok_or_else(|| damaged(key, "is damaged"))?;
+        let shape = Shape::of(record.value_type).ok_or_else(|| damaged(key, "is damaged"))?;
         if let Some(incarnation) = Expanded::incarnation(&record.value) {
             let members = Members { key, shape, incarnation };
             return Ok(match page_bytes {

@@ -9,7 +9,7 @@ use super::ties::Slice;
 use super::{Expanded, Part};
 use crate::context::{Context, damaged};
 use crate::error::Stop;
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 
 /// Adjacent members of an expanded sorted set.
 pub(crate) struct Span<'r> {
@@ -28,7 +28,7 @@ impl<'r> Context<'_, 'r> {
         if !self.is_long() {
             return Ok(None);
         }
-        let found = self.record(key)?.filter(|record| record.tag == TAG_SORTED_SET);
+        let found = self.record(key)?.filter(|record| record.value_type == ValueType::SortedSet);
         let Some(all) = found.and_then(|record| Expanded::read(&record.value, record.expires_at)) else {
             return Ok(None);
         };

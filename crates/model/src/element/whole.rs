@@ -11,7 +11,8 @@ use crate::context::{Context, damaged, read_packed};
 use crate::effects::Value;
 use crate::error::Stop;
 use crate::packed::{Packed, Packer};
-use crate::view::{Record, TAG_HASH, TAG_LIST, TAG_PAGED, TAG_STRING, expired_since};
+use crate::value_type::ValueType;
+use crate::view::{Record, expired_since};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
@@ -20,8 +21,8 @@ const KEY_BYTES: usize = super::REST;
 
 /// Returns whether collections of this type can be stored with one entry per element (expanded) instead of as
 /// a single value. All commands for such a type support both encodings.
-fn is_expandable(tag: u8) -> bool {
-    tag == TAG_LIST || Shape::of(tag).is_some()
+fn is_expandable(value_type: ValueType) -> bool {
+    value_type == ValueType::List || Shape::of(value_type).is_some()
 }
 
 impl<'r> Context<'_, 'r> {
@@ -31,10 +32,11 @@ impl<'r> Context<'_, 'r> {
         if !Expanded::is(&record.value) {
             return read_packed(key, record);
         }
-        let all = Expanded::read(&record.value, record.expires_at).filter(|_| is_expandable(record.tag));
+        let all =
+            Expanded::read(&record.value, record.expires_at).filter(|_| is_expandable(record.value_type));
         let all = all.ok_or_else(|| damaged(key, "is damaged"))?;
         self.expect_work(usize::try_from(all.count).unwrap_or(usize::MAX))?;
-        let Some(shape) = Shape::of(record.tag) else { return self.gather_list(key, &all) };
+        let Some(shape) = Shape::of(record.value_type) else { return self.gather_list(key, &all) };
         self.gather_members(&Members { key, shape, incarnation: all.incarnation }, &all)
     }
 
@@ -81,48 +83,54 @@ impl<'r> Context<'_, 'r> {
         Ok(packer.into_packed(all.expires_at)?)
     }
 
-    /// Sets `key` to a collection of the type with this tag. Depending on its size, it is stored as a single
+    /// Sets `key` to a collection of this type. Depending on its size, it is stored as a single
     /// value or with one entry per element. An empty collection deletes the key.
     pub(crate) fn put_collection(
         &mut self,
         key: &'r [u8],
-        tag: u8,
+        value_type: ValueType,
         elements: Packer,
         expires_at: Option<u64>,
     ) -> Result<(), Stop> {
-        if let (Some((old, incarnation, count)), Some(shape)) = (self.part_of(key), Shape::of(tag)) {
+        if let (Some((old, incarnation, count)), Some(shape)) = (self.part_of(key), Shape::of(value_type)) {
             let new = elements.into_packed(expires_at)?;
-            return self.put_part((key, shape, tag), (&old, incarnation, count), &new);
+            return self.put_part((key, shape, value_type), (&old, incarnation, count), &new);
         }
-        let limits = self.view().settings().packed_limits.filter(|_| is_expandable(tag));
-        let width = Shape::of(tag).map_or(1, Shape::width);
+        let limits = self.view().settings().packed_limits.filter(|_| is_expandable(value_type));
+        let width = Shape::of(value_type).map_or(1, Shape::width);
         let is_large = limits.is_some_and(|limits| {
-            elements.exceeds(limits, width) && !(tag == TAG_HASH && self.is_small_hash(&elements, limits))
+            elements.exceeds(limits, width)
+                && !(value_type == ValueType::Hash && self.is_small_hash(&elements, limits))
         });
         if is_large && expired_since(expires_at, self.expiry_ms()).is_none() {
-            return self.expand(key, tag, &elements.into_packed(expires_at)?);
+            return self.expand(key, value_type, &elements.into_packed(expires_at)?);
         }
         match elements.finish()? {
-            Some(value) => self.put_value(key, Value::Owned(value), expires_at, tag),
+            Some(value) => self.put_value(key, Value::Owned(value), expires_at, value_type),
             None => self.delete(key),
         }
         Ok(())
     }
 
     /// Writes a collection with one entry per element (the expanded encoding).
-    pub(super) fn expand(&mut self, key: &'r [u8], tag: u8, elements: &Packed) -> Result<(), Stop> {
-        self.expect_work(elements.len() / Shape::of(tag).map_or(1, Shape::width))?;
+    pub(super) fn expand(
+        &mut self,
+        key: &'r [u8],
+        value_type: ValueType,
+        elements: &Packed,
+    ) -> Result<(), Stop> {
+        self.expect_work(elements.len() / Shape::of(value_type).map_or(1, Shape::width))?;
         if !self.is_long() {
-            self.check_written(expanded_bytes_min(tag, elements))?;
+            self.check_written(expanded_bytes_min(value_type, elements))?;
         }
         let incarnation = self.new_incarnation(key)?;
-        if let Some(shape) = Shape::of(tag) {
+        if let Some(shape) = Shape::of(value_type) {
             let members = Members { key, shape, incarnation };
             shape.unpack(elements).for_each(|(name, value)| members.set(self, elements, name, value, None));
             let (count, state) = ((elements.len() / shape.width()) as u64, Bytes::new());
             self.put_expanded(
                 key,
-                tag,
+                value_type,
                 &Expanded { incarnation, count, state, expires_at: elements.expires_at() },
             );
             return Ok(());
@@ -137,7 +145,7 @@ impl<'r> Context<'_, 'r> {
             state: LongList::state(position(0)),
             expires_at: elements.expires_at(),
         };
-        self.put_expanded(key, TAG_LIST, &all);
+        self.put_expanded(key, ValueType::List, &all);
         Ok(())
     }
 
@@ -149,13 +157,15 @@ impl<'r> Context<'_, 'r> {
         record: &Record,
         samples: usize,
     ) -> Result<(usize, usize), Stop> {
-        let all = Expanded::read(&record.value, None).filter(|_| record.tag != TAG_STRING);
+        let all = Expanded::read(&record.value, None).filter(|_| record.value_type != ValueType::String);
         let Some(all) = all else { return Ok((0, 0)) };
         let samples = if samples == 0 { usize::MAX } else { samples };
         let (mut seen, mut bytes) = (0usize, 0usize);
-        let range = match Shape::of(record.tag) {
+        let range = match Shape::of(record.value_type) {
             Some(shape) => Members { key, shape, incarnation: all.incarnation }.by_name(),
-            None if record.tag == TAG_PAGED => ElementRange::all(key, all.incarnation, Space::PAGES),
+            None if record.value_type == ValueType::PagedString => {
+                ElementRange::all(key, all.incarnation, Space::PAGES)
+            }
             None => ElementRange::all(key, all.incarnation, Space::LIST),
         };
         let range = range.limit(samples);
@@ -164,14 +174,14 @@ impl<'r> Context<'_, 'r> {
             bytes = bytes.saturating_add(KEY_BYTES + rest.len() + element.len());
             ControlFlow::Continue(())
         })?;
-        let count = if record.tag == TAG_PAGED { pages_of(all.count) } else { all.count };
+        let count = if record.value_type == ValueType::PagedString { pages_of(all.count) } else { all.count };
         Ok((usize::try_from(count).unwrap_or(usize::MAX), bytes / seen.max(1)))
     }
 
     /// Reads a key that the command is about to overwrite or delete, so that, if it holds a collection whose
     /// elements are stored as separate entries, those entries are purged too.
     pub(crate) fn replace(&self, key: &[u8]) -> Result<(), Stop> {
-        if self.meta(key)?.is_some_and(|meta| meta.tag != TAG_STRING) {
+        if self.meta(key)?.is_some_and(|meta| meta.value_type != ValueType::String) {
             self.record(key)?;
             self.forget_part(key);
         }

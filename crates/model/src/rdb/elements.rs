@@ -1,7 +1,7 @@
 //! Reads and writes values one element at a time, for files whose values need not fit into memory.
 
 use super::hash_times::{has_times, with_times};
-use super::load::{collection, tag_of};
+use super::load::{collection, type_of};
 use super::reader::Reader;
 use super::save::{length, string};
 use super::stream::{self, DumpedStream, StreamEntry};
@@ -9,7 +9,7 @@ use super::{
     Read, Unreadable, VERSION, VERSION_WITH_TIMES, foreign, kind, seal_as, unseal_any_version, wrong_footer,
 };
 use crate::float::score;
-use crate::view::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
+use crate::value_type::ValueType;
 use bytes::Bytes;
 
 /// A part of a value.
@@ -28,8 +28,8 @@ pub enum Element<'e> {
 /// The description of a value whose elements have been read.
 #[derive(Debug)]
 pub enum Decoded {
-    /// A string or collection with this tag.
-    Plain(u8),
+    /// A string or collection of this type.
+    Plain(ValueType),
     /// A stream, without its entries.
     Stream(DumpedStream),
     /// A valid value that Kvorum cannot store, with the name of its type.
@@ -61,27 +61,29 @@ pub fn read_value(
     each: &mut dyn FnMut(Element<'_>) -> Read<()>,
 ) -> Read<Decoded> {
     if kind == kind::STRING {
-        return each(Element::Item(&from.string()?)).map(|()| Decoded::Plain(TAG_STRING));
+        return each(Element::Item(&from.string()?)).map(|()| Decoded::Plain(ValueType::String));
     }
     if has_times(kind, version) {
         with_times(kind, version, from, &mut |field, value, time| each(Element::Field(field, value, time)))?;
-        return Ok(Decoded::Plain(TAG_HASH));
+        return Ok(Decoded::Plain(ValueType::Hash));
     }
     if stream::is_stream(kind, version) {
         let state = stream::read(kind, from, &mut |(id, words)| each(Element::Entry(id, &words)))?;
         return Ok(Decoded::Stream(stream::without_unsupported(state)));
     }
-    let Some(tag) = tag_of(kind) else { return foreign::skip(kind, version, from).map(Decoded::Unsupported) };
+    let Some(value_type) = type_of(kind) else {
+        return foreign::skip(kind, version, from).map(Decoded::Unsupported);
+    };
     let (mut name, mut has_name) = (Vec::new(), false);
     collection(kind, from, &mut |word| {
-        if matches!(tag, TAG_LIST | TAG_SET) {
+        if matches!(value_type, ValueType::List | ValueType::Set) {
             return each(Element::Item(word));
         }
         has_name = !has_name;
         if has_name {
             word.clone_into(&mut name);
             Ok(())
-        } else if tag == TAG_HASH {
+        } else if value_type == ValueType::Hash {
             each(Element::Field(&name, word, None))
         } else if score(word).is_nan() {
             Err(Unreadable::Damaged)
@@ -89,19 +91,20 @@ pub fn read_value(
             each(Element::Scored(&name, score(word)))
         }
     })?;
-    if has_name { Err(Unreadable::Damaged) } else { Ok(Decoded::Plain(tag)) }
+    if has_name { Err(Unreadable::Damaged) } else { Ok(Decoded::Plain(value_type)) }
 }
 
 /// Returns the type in which elements follow each other without any packing.
-pub fn type_byte(tag: u8, has_field_times: bool) -> u8 {
-    match tag {
-        TAG_LIST => kind::LIST,
-        TAG_SET => kind::SET,
-        TAG_SORTED_SET => kind::SORTED_SET,
-        TAG_HASH if has_field_times => kind::HASH_WITH_TIMES,
-        TAG_HASH => kind::HASH,
-        TAG_STREAM => kind::STREAM,
-        _ => kind::STRING,
+pub fn type_byte(value_type: ValueType, has_field_times: bool) -> u8 {
+    match value_type {
+        ValueType::List => kind::LIST,
+        ValueType::Set => kind::SET,
+        ValueType::SortedSet => kind::SORTED_SET,
+        ValueType::Hash if has_field_times => kind::HASH_WITH_TIMES,
+        ValueType::Hash => kind::HASH,
+        ValueType::Stream => kind::STREAM,
+        ValueType::String | ValueType::PagedString => kind::STRING,
+        ValueType::Unknown(tag) => unreachable!("no value with the unknown tag {tag} is read from a file"),
     }
 }
 

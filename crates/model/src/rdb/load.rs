@@ -10,7 +10,7 @@ use crate::element::{DueTimes, expanded_bytes_min};
 use crate::error::ErrorReply;
 use crate::float::{parse, score_bytes};
 use crate::packed::{Packed, Packer};
-use crate::view::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
+use crate::value_type::ValueType;
 use crate::write_limits::WriteLimits;
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ const PACKED_PIECE: u64 = 2;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Loaded {
     pub(crate) value: Bytes,
-    pub(crate) tag: u8,
+    pub(crate) value_type: ValueType,
     /// The expiry times of the fields, for a hash that has any.
     pub(crate) times: DueTimes,
     /// The contents of a stream. `value` is empty in that case.
@@ -34,8 +34,8 @@ pub(crate) struct Loaded {
 }
 
 impl Loaded {
-    fn new(value: Bytes, tag: u8) -> Loaded {
-        Loaded { value, tag, times: DueTimes::new(), stream: None }
+    fn new(value: Bytes, value_type: ValueType) -> Loaded {
+        Loaded { value, value_type, times: DueTimes::new(), stream: None }
     }
 }
 
@@ -65,7 +65,7 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
         let mut reader = Reader::new(rest, string_bytes_max);
         let value = Bytes::from(reader.string()?.into_owned());
         return if reader.is_at_end() {
-            Ok(Loaded::new(value, TAG_STRING))
+            Ok(Loaded::new(value, ValueType::String))
         } else {
             Err(Unreadable::Damaged)
         };
@@ -77,23 +77,23 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
         if let Some(feature) = stream.unsupported {
             return Err(unsupported(&format!("stream with {feature}")));
         }
-        return Ok(Loaded { stream: Some(stream), ..Loaded::new(Bytes::new(), TAG_STREAM) });
+        return Ok(Loaded { stream: Some(stream), ..Loaded::new(Bytes::new(), ValueType::Stream) });
     }
     let (mut all, mut times) = (Packer::new(rest.len()), DueTimes::new());
-    let tag = if has_times(*kind, version) {
+    let value_type = if has_times(*kind, version) {
         with_times(*kind, version, &mut reader, &mut |field, value, time| {
             all.push(field);
             all.push(value);
             times.extend(time.map(|at| (field.to_vec(), at)));
             Ok(())
         })?;
-        TAG_HASH
-    } else if let Some(tag) = tag_of(*kind) {
+        ValueType::Hash
+    } else if let Some(value_type) = type_of(*kind) {
         collection(*kind, &mut reader, &mut |element| {
             all.push(element);
             Ok(())
         })?;
-        tag
+        value_type
     } else {
         return Err(
             foreign::skip(*kind, version, &mut reader).map_or(Unreadable::Damaged, |name| unsupported(&name))
@@ -105,14 +105,17 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
     // An empty collection is not valid.
     let all = all.into_packed(None).map_err(Unreadable::Refused)?;
     let value = Some(all.value()).filter(|_| !all.is_empty()).ok_or(Unreadable::Damaged)?;
-    limits.check_batch(expanded_bytes_min(tag, &all)).map_err(Unreadable::Refused)?;
-    let is_right = match tag {
-        TAG_LIST => true,
-        TAG_SET => are_distinct(all.iter()),
-        TAG_HASH => all.len().is_multiple_of(2) && are_distinct(all.pairs().map(|(field, _)| field)),
-        _ => return sorted(&all).map(|value| Loaded { times, ..Loaded::new(value, tag) }),
+    limits.check_batch(expanded_bytes_min(value_type, &all)).map_err(Unreadable::Refused)?;
+    let is_right = match value_type {
+        ValueType::List => true,
+        ValueType::Set => are_distinct(all.iter()),
+        ValueType::Hash => all.len().is_multiple_of(2) && are_distinct(all.pairs().map(|(field, _)| field)),
+        ValueType::SortedSet => {
+            return sorted(&all).map(|value| Loaded { times, ..Loaded::new(value, value_type) });
+        }
+        ValueType::String | ValueType::PagedString | ValueType::Stream | ValueType::Unknown(_) => false,
     };
-    if is_right { Ok(Loaded { times, ..Loaded::new(value, tag) }) } else { Err(Unreadable::Damaged) }
+    if is_right { Ok(Loaded { times, ..Loaded::new(value, value_type) }) } else { Err(Unreadable::Damaged) }
 }
 
 fn are_distinct<'e>(names: impl Iterator<Item = &'e [u8]>) -> bool {
@@ -122,16 +125,16 @@ fn are_distinct<'e>(names: impl Iterator<Item = &'e [u8]>) -> bool {
     names.is_sorted_by(|one, other| one < other)
 }
 
-/// Returns the tag of a type that [`collection`] reads.
-pub(super) fn tag_of(kind: u8) -> Option<u8> {
+/// Returns the type of the values that [`collection`] reads.
+pub(super) fn type_of(kind: u8) -> Option<ValueType> {
     Some(match kind {
-        kind::LIST | kind::LIST_ZIPLIST | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => TAG_LIST,
-        kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => TAG_SET,
-        kind::HASH | kind::HASH_ZIPMAP | kind::HASH_ZIPLIST | kind::HASH_LISTPACK => TAG_HASH,
+        kind::LIST | kind::LIST_ZIPLIST | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => ValueType::List,
+        kind::SET | kind::SET_INTSET | kind::SET_LISTPACK => ValueType::Set,
+        kind::HASH | kind::HASH_ZIPMAP | kind::HASH_ZIPLIST | kind::HASH_LISTPACK => ValueType::Hash,
         kind::SORTED_SET
         | kind::SORTED_SET_OF_TEXTS
         | kind::SORTED_SET_ZIPLIST
-        | kind::SORTED_SET_LISTPACK => TAG_SORTED_SET,
+        | kind::SORTED_SET_LISTPACK => ValueType::SortedSet,
         _ => return None,
     })
 }

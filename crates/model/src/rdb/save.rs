@@ -5,7 +5,7 @@ use super::{kind, room_for, seal, special};
 use crate::command::sorted_set::entry::entries;
 use crate::number::parse_i64;
 use crate::packed::Packed;
-use crate::view::{TAG_HASH, TAG_SET, TAG_SORTED_SET};
+use crate::value_type::ValueType;
 use bytes::Bytes;
 
 /// The maximum size of an element of a listpack-encoded hash or sorted set, in bytes.
@@ -31,14 +31,17 @@ pub(crate) fn save_string(value: &[u8]) -> Bytes {
     seal(body)
 }
 
-/// The payload of a collection of the type with this tag.
-pub(crate) fn save_collection(all: &Packed, tag: u8) -> Bytes {
+/// The payload of a collection of this type.
+pub(crate) fn save_collection(all: &Packed, value_type: ValueType) -> Bytes {
     let mut body = room_for(all.bytes() + all.bytes() / 4);
-    match tag {
-        TAG_HASH => hash(&mut body, all),
-        TAG_SET => set(&mut body, all),
-        TAG_SORTED_SET => sorted_set(&mut body, all),
-        _ => list(&mut body, all),
+    match value_type {
+        ValueType::Hash => hash(&mut body, all),
+        ValueType::Set => set(&mut body, all),
+        ValueType::SortedSet => sorted_set(&mut body, all),
+        ValueType::List => list(&mut body, all),
+        ValueType::String | ValueType::PagedString | ValueType::Stream | ValueType::Unknown(_) => {
+            unreachable!("a {} is not stored as a packed collection", value_type.name())
+        }
     }
     seal(body)
 }

@@ -11,7 +11,7 @@ use super::elements::{Decoded, Element};
 use super::reader::Reader;
 use super::{Read, Unreadable, is_of_valkey, kind, too_large};
 use crate::number::parse_u64;
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 use std::collections::BTreeMap;
 
 const BYTES_MAX: usize = 256 << 20;
@@ -60,13 +60,15 @@ impl Templates {
             fields_of(Some(from.length()?))?
                 .iter()
                 .try_for_each(|field| each(Element::Field(field, &from.string()?, None)))?;
-            return Ok(Decoded::Plain(TAG_HASH));
+            return Ok(Decoded::Plain(ValueType::Hash));
         }
         let mut left: Option<std::slice::Iter<'_, Vec<u8>>> = None;
         listpack(&from.string()?, &mut |word| match &mut left {
             None => fields_of(parse_u64(word)).map(|fields| left = Some(fields.iter())),
             Some(fields) => each(Element::Field(fields.next().ok_or(Unreadable::Damaged)?, word, None)),
         })?;
-        left.filter(|fields| fields.len() == 0).map(|_| Decoded::Plain(TAG_HASH)).ok_or(Unreadable::Damaged)
+        left.filter(|fields| fields.len() == 0)
+            .map(|_| Decoded::Plain(ValueType::Hash))
+            .ok_or(Unreadable::Damaged)
     }
 }

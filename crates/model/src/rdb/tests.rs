@@ -4,21 +4,21 @@
 use super::*;
 use crate::float::score_bytes;
 use crate::packed::{Packed, Packer};
-use crate::view::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STRING};
+use crate::value_type::ValueType;
 use crate::write_limits::WriteLimits;
 use proptest::prelude::*;
 
 const STRING_BYTES_MAX: usize = 1 << 20;
 
 /// Formats the elements of a value, with scores as numbers.
-fn shown(value: &[u8], tag: u8) -> String {
-    if tag == TAG_STRING {
+fn shown(value: &[u8], value_type: ValueType) -> String {
+    if value_type == ValueType::String {
         return value.escape_ascii().to_string();
     }
     let all = Packed::read(Bytes::copy_from_slice(value), None).unwrap();
     let text = |element: &[u8]| element.escape_ascii().to_string();
-    let words: Vec<String> = match tag {
-        TAG_SORTED_SET => all
+    let words: Vec<String> = match value_type {
+        ValueType::SortedSet => all
             .pairs()
             .map(|(score, member)| format!("{}={}", text(member), crate::float::score(score)))
             .collect(),
@@ -27,60 +27,60 @@ fn shown(value: &[u8], tag: u8) -> String {
     words.join(" ")
 }
 
-fn read(body: &[u8]) -> Result<(u8, String), String> {
+fn read(body: &[u8]) -> Result<(ValueType, String), String> {
     let loaded = load_value(&seal(body.to_vec()), STRING_BYTES_MAX, WriteLimits::NONE)
         .map_err(|error| error.text().to_owned())?;
-    Ok((loaded.tag, shown(&loaded.value, loaded.tag)))
+    Ok((loaded.value_type, shown(&loaded.value, loaded.value_type)))
 }
 
 /// The payloads were dumped by `redis-server` 7.0.15.
 #[test]
 fn payloads_of_redis_are_read_and_written_alike() {
-    let cases: [(&[u8], u8, &str, bool); 8] = [
-        (b"\0\xc190\n\0\x9d\x94\xea'\x93\xfc\x08\xb9", TAG_STRING, "12345", true),
+    let cases: [(&[u8], ValueType, &str, bool); 8] = [
+        (b"\0\xc190\n\0\x9d\x94\xea'\x93\xfc\x08\xb9", ValueType::String, "12345", true),
         (
             b"\0\xc3\t>\x01aa\xe01\0\x01aa\n\0\xecIB\xd6\xb3'_|",
-            TAG_STRING,
+            ValueType::String,
             "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
             false,
         ),
         (
             b"\x12\x01\x02\x1e\x1e\0\0\0\x06\0\x81a\x02\x05\x01\xdf\xfd\x02\xc1,\x02\xf2\xa0\x86\x01\x04\x85hello\x06\xff\n\0\xd7\xee\x97\xce\xa57\x95\xc3",
-            TAG_LIST,
+            ValueType::List,
             "a 5 -3 300 100000 hello",
             true,
         ),
         (
             b"\x10\x12\x12\0\0\0\x04\0\x81f\x02\x81v\x02\x81g\x02\x0c\x01\xff\n\0\xde\x139\x93\xf7\x83\x81~",
-            TAG_HASH,
+            ValueType::Hash,
             "f v g 12",
             true,
         ),
-        (b"\x0b\x0e\x02\0\0\0\x03\0\0\0\x01\0\x02\0,\x01\n\0\xe5\x10\xb2\x8e{\x95)\xaa", TAG_SET, "1 2 300", true),
-        (b"\x02\x02\x01b\x01a\n\0u\xd9\x9d\x83^\xf8_e", TAG_SET, "b a", true),
+        (b"\x0b\x0e\x02\0\0\0\x03\0\0\0\x01\0\x02\0,\x01\n\0\xe5\x10\xb2\x8e{\x95)\xaa", ValueType::Set, "1 2 300", true),
+        (b"\x02\x02\x01b\x01a\n\0u\xd9\x9d\x83^\xf8_e", ValueType::Set, "b a", true),
         (
             b"\x11\xc3@K@Z\x12Z\0\0\0\x0e\0\x81d\x02\0\x01\x81f\x02\x930.10\xe0\x05\0\x1a1\x14\x81a\x02\x01\x01\x81b\x02\x831.5\x04\x81e\x02\x923.141589\xe0\x01\0\x13\x13\x81g\x02\x851e+30\x06\x81c\x02\x83inf\x04\xff\n\0\xb4\xa3\xb6\xa6`vrC",
-            TAG_SORTED_SET,
+            ValueType::SortedSet,
             "d=0 f=0.1 a=1 b=1.5 e=3.14159 g=1000000000000000000000000000000 c=inf",
             false,
         ),
-        (b"\0\0\n\0", TAG_STRING, "", false),
+        (b"\0\0\n\0", ValueType::String, "", false),
     ];
-    for (payload, tag, value, is_written_so) in cases {
+    for (payload, value_type, value, is_written_so) in cases {
         let payload =
             if payload.len() < FOOTER_BYTES { seal(vec![0, 0]) } else { Bytes::from_static(payload) };
         let loaded = load_value(&payload, STRING_BYTES_MAX, WriteLimits::NONE).unwrap();
-        assert_eq!((loaded.tag, shown(&loaded.value, tag).as_str()), (tag, value));
+        assert_eq!((loaded.value_type, shown(&loaded.value, value_type).as_str()), (value_type, value));
         if is_written_so {
-            assert_eq!(written(&loaded.value, tag), payload, "{value}");
+            assert_eq!(written(&loaded.value, value_type), payload, "{value}");
         }
     }
 }
 
-fn written(value: &Bytes, tag: u8) -> Bytes {
-    match tag {
-        TAG_STRING => save_string(value),
-        _ => save_collection(&Packed::read(value.clone(), None).unwrap(), tag),
+fn written(value: &Bytes, value_type: ValueType) -> Bytes {
+    match value_type {
+        ValueType::String => save_string(value),
+        _ => save_collection(&Packed::read(value.clone(), None).unwrap(), value_type),
     }
 }
 
@@ -93,7 +93,10 @@ fn encodings_of_earlier_releases_are_read() {
     let blob = |kind: u8, blob: &[u8]| [&[kind, blob.len() as u8][..], blob].concat();
     let numbers = b"\0\xf1\x02\xfe\x85\x03\xc0\x2c\x01\x04\xf0\xa0\x86\x01\x05\xd0\x15\xcd\x5b\x07\x06\xe0\0\0\0\0\x01\0\0\0\x0a\x01z";
     let list = ziplist(numbers, 7);
-    assert_eq!(read(&blob(10, &list)), Ok((TAG_LIST, "0 -123 300 100000 123456789 4294967296 z".into())));
+    assert_eq!(
+        read(&blob(10, &list)),
+        Ok((ValueType::List, "0 -123 300 100000 123456789 4294967296 z".into()))
+    );
     assert_eq!(
         read(&[&[14, 2][..], &blob(10, &list)[1..], &blob(10, &ziplist(b"\0\x01a", 1))[1..]].concat())
             .unwrap()
@@ -101,19 +104,22 @@ fn encodings_of_earlier_releases_are_read() {
             .len(),
         42
     );
-    assert_eq!(read(&blob(13, &ziplist(b"\0\x01f\x03\x02vv", 2))), Ok((TAG_HASH, "f vv".into())));
+    assert_eq!(read(&blob(13, &ziplist(b"\0\x01f\x03\x02vv", 2))), Ok((ValueType::Hash, "f vv".into())));
     assert_eq!(
         read(&blob(12, &ziplist(b"\0\x01b\x03\xf3\x02\x01a\x03\x03-.5", 4))),
-        Ok((TAG_SORTED_SET, "a=-0.5 b=2".into()))
+        Ok((ValueType::SortedSet, "a=-0.5 b=2".into()))
     );
-    assert_eq!(read(&blob(9, b"\x02\x01f\x02\x01vv.\x01g\x00\0\xff")), Ok((TAG_HASH, "f vv g ".into())));
+    assert_eq!(
+        read(&blob(9, b"\x02\x01f\x02\x01vv.\x01g\x00\0\xff")),
+        Ok((ValueType::Hash, "f vv g ".into()))
+    );
     assert_eq!(
         read(b"\x03\x03\x01a\x031.5\x01b\xfe\x01c\xff"),
-        Ok((TAG_SORTED_SET, "c=-inf a=1.5 b=inf".into()))
+        Ok((ValueType::SortedSet, "c=-inf a=1.5 b=inf".into()))
     );
-    assert_eq!(read(b"\x01\x02\x01a\x01a"), Ok((TAG_LIST, "a a".into())));
+    assert_eq!(read(b"\x01\x02\x01a\x01a"), Ok((ValueType::List, "a a".into())));
     // A listpack-encoded set, as written since Redis 7.2.
-    assert_eq!(read(b"\x14\x0c\x0c\0\0\0\x02\0\x81a\x02\x07\x01\xff"), Ok((TAG_SET, "a 7".into())));
+    assert_eq!(read(b"\x14\x0c\x0c\0\0\0\x02\0\x81a\x02\x07\x01\xff"), Ok((ValueType::Set, "a 7".into())));
 }
 
 #[test]
@@ -121,7 +127,7 @@ fn the_version_selects_the_types_of_valkey() {
     // Dumped by Valkey 9.1.
     let payload = b"\x16\x02\x01a\xc0\x01\xbd\xe9\xfe\xbc\xa2\x01\0\0\x01b\xc0\x02\xff\xff\xff\xff\xff\xff\xff\xffP\x004\xffn\xcd\xac\x10\xb2%";
     let loaded = load_value(payload, 100, WriteLimits::NONE).unwrap();
-    assert_eq!(shown(&loaded.value, loaded.tag), "a 1 b 2");
+    assert_eq!(shown(&loaded.value, loaded.value_type), "a 1 b 2");
     assert_eq!(loaded.times, [(b"a".to_vec(), 1_798_467_152_317)].into());
     assert!(read(&payload[..payload.len() - FOOTER_BYTES]).is_err());
 }
@@ -215,12 +221,12 @@ proptest! {
             sorted.push(&score_bytes(score));
             sorted.push(member);
         }
-        for (all, tag) in [(list, TAG_LIST), (set, TAG_SET), (hash, TAG_HASH), (sorted, TAG_SORTED_SET)] {
+        for (all, value_type) in [(list, ValueType::List), (set, ValueType::Set), (hash, ValueType::Hash), (sorted, ValueType::SortedSet)] {
             // Skip collections that exceed the size limit.
             let Ok(Some(value)) = all.finish() else { continue };
-            let loaded = load_value(&written(&value, tag), STRING_BYTES_MAX, WriteLimits::NONE).unwrap();
-            prop_assert_eq!(loaded.tag, tag);
-            let is_set_of_numbers = tag == TAG_SET && loaded.value != value;
+            let loaded = load_value(&written(&value, value_type), STRING_BYTES_MAX, WriteLimits::NONE).unwrap();
+            prop_assert_eq!(loaded.value_type, value_type);
+            let is_set_of_numbers = value_type == ValueType::Set && loaded.value != value;
             if is_set_of_numbers {
                 prop_assert_eq!(loaded.value.len(), value.len());
             } else {

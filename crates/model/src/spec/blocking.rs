@@ -7,7 +7,7 @@ use super::{CommandSpec, Run};
 use crate::args::Args;
 use crate::error::ErrorReply;
 use crate::reply::Reply;
-use crate::view::TAG_STREAM;
+use crate::value_type::ValueType;
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ pub struct BlockingCall<'r> {
     /// The keys that the command takes elements from, in the order in which they are tried.
     pub keys: &'r [&'r [u8]],
     /// The type of collection that the command waits for.
-    pub tag: u8,
+    pub value_type: ValueType,
     /// The timeout, or `None` to wait indefinitely.
     pub timeout: Option<Duration>,
     /// The group and consumer, for `XREADGROUP`.
@@ -70,9 +70,14 @@ pub struct BlockingCall<'r> {
 }
 
 impl<'r> BlockingCall<'r> {
-    /// Creates a call that waits for a collection of the type `tag` at one of `keys`.
-    pub(crate) fn new(args: Args<'r>, keys: &'r [&'r [u8]], tag: u8, timeout: Option<Duration>) -> Self {
-        BlockingCall { args, keys, tag, timeout, reader: None, claim_idle: None, may_wait: true }
+    /// Creates a call that waits for a collection of the type `value_type` at one of `keys`.
+    pub(crate) fn new(
+        args: Args<'r>,
+        keys: &'r [&'r [u8]],
+        value_type: ValueType,
+        timeout: Option<Duration>,
+    ) -> Self {
+        BlockingCall { args, keys, value_type, timeout, reader: None, claim_idle: None, may_wait: true }
     }
 
     /// Whether a command waits for elements.
@@ -110,7 +115,7 @@ impl<'r> BlockingCall<'r> {
     /// Returns the words of the same command, restricted to one of its keys.
     pub fn only(&self, key: &'r [u8]) -> Vec<&'r [u8]> {
         let args = self.args;
-        if self.tag == TAG_STREAM {
+        if self.value_type == ValueType::Stream {
             let options = args.len().saturating_sub(2 * self.keys.len());
             let at = self.keys.iter().position(|each| *each == key).unwrap_or(0);
             let id = args.at(options + self.keys.len() + at);
@@ -126,7 +131,7 @@ impl<'r> BlockingCall<'r> {
 
     /// Returns the streams that are read from `$` (new entries only), each with the index of that word.
     pub fn last_ids(&self) -> Vec<(usize, &'r [u8])> {
-        if self.tag != TAG_STREAM {
+        if self.value_type != ValueType::Stream {
             return Vec::new();
         }
         let ids = self.args.len().saturating_sub(self.keys.len());

@@ -4,7 +4,7 @@
 //! ```text
 //! = title        an empty store; the time is 1,000,000 ms, the next version 1
 //! @ 1000500      the time from here on, Unix ms
-//! plant k 7 "…"  k holds this value (without one: a question mark) of the type with this tag
+//! plant k 7 "…"  k holds this value (without one: a question mark) of this type
 //! > SET k "a b"  a command; words in quotes may hold \n, \r, \t, \\, \" and \xHH
 //! begin … end    the commands between are one transaction
 //! ```
@@ -13,7 +13,7 @@
 
 use crate::store::{Store, show};
 use bytes::Bytes;
-use kvorum_model::{Record, parse_u64};
+use kvorum_model::{Record, ValueType, parse_u64};
 use std::fmt::Write;
 use std::path::Path;
 
@@ -97,8 +97,9 @@ fn plant(store: &mut Store, what: &str) {
     let words = split(what);
     let [key, tag, value @ ..] = &words[..] else { panic!("plant KEY TAG [VALUE]") };
     let tag = parse_u64(tag).and_then(|tag| u8::try_from(tag).ok()).expect("a tag");
+    let value_type = ValueType::from_tag(tag);
     let value = value.first().map_or(Bytes::from_static(b"?"), |value| Bytes::copy_from_slice(value));
-    store.plant(key, Record { version: 77, value, expires_at: None, tag });
+    store.plant(key, Record { version: 77, value, expires_at: None, value_type });
 }
 
 /// Splits a line at spaces, with quoting as described in the module comment.

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use kvorum_model::{
-    ELEMENT_KIND, ElementChanges, ElementKey, ElementRange, Incarnation, PURGE_KIND, Record, Stop, TAG_PAGED,
-    TAG_STRING, Value, Visit, covered, incarnation_of, rest_of,
+    ELEMENT_KIND, ElementChanges, ElementKey, ElementRange, Incarnation, PURGE_KIND, Record, Stop, Value,
+    ValueType, Visit, covered, incarnation_of, rest_of,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,7 +88,9 @@ impl Elements {
     pub(crate) fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
         // Skip long strings stored in chunks: their metadata entry holds a length in bytes, not an element
         // count.
-        for (incarnation, count) in records.filter(|record| record.tag != TAG_PAGED).filter_map(expanded) {
+        for (incarnation, count) in
+            records.filter(|record| record.value_type != ValueType::PagedString).filter_map(expanded)
+        {
             let mut prefix = vec![ELEMENT_KIND];
             prefix.extend_from_slice(incarnation.as_bytes());
             let of_it = self.entries.range(prefix.clone()..).map(|(key, _)| key);
@@ -116,7 +118,7 @@ impl Elements {
 /// Returns the id (incarnation) and element count of a collection, if it is stored with one entry per
 /// element.
 fn expanded(record: &Record) -> Option<(Incarnation, u64)> {
-    if record.tag == TAG_STRING || record.value.first() != Some(&1) {
+    if record.value_type == ValueType::String || record.value.first() != Some(&1) {
         return None;
     }
     let count = record.value.get(11..)?;

@@ -4,7 +4,7 @@ use crate::elements::Elements;
 use kvorum_model::{
     Args, DataFn, Effect, Effects, ElementChanges, ElementKey, ElementRange, Hints, Incarnation, Label,
     LongReply, LongReplyFn, Meta, Pace, PackedLimits, Record, Reply, Run, ScriptCall, StagedView, Staging,
-    Stop, StringWrite, TAG_STRING, Value, View, ViewSettings, Visit, WRITE_OVERHEAD_BYTES, WriteLimits,
+    Stop, StringWrite, Value, ValueType, View, ViewSettings, Visit, WRITE_OVERHEAD_BYTES, WriteLimits,
     evaluate_at, no_scripts, resolve, slot,
 };
 use std::cell::{Cell, RefCell};
@@ -263,7 +263,7 @@ impl Store {
         if let Some(write) = spec.writes_string.and_then(|write| write(args, self.now_ms)) {
             let StringWrite { value, expires_at } = write;
             let (key, value) = (Value::Borrowed(args.at(1)), Value::Borrowed(value));
-            let put = Effect::Put { key, value, expires_at, tag: TAG_STRING };
+            let put = Effect::Put { key, value, expires_at, value_type: ValueType::String };
             assert_eq!(warm.0, Reply::Ok, "written plainly, but answered otherwise: {words:?}");
             assert_eq!(warm.1.as_slice(), [put], "written plainly, but evaluated otherwise: {words:?}");
             assert!(warm.1.elements().is_empty(), "written plainly in spite of elements: {words:?}");
@@ -325,9 +325,9 @@ impl Store {
         self.last_version += 1;
         for effect in effects.as_slice() {
             match effect {
-                Effect::Put { key, value, expires_at, tag } => {
+                Effect::Put { key, value, expires_at, value_type } => {
                     let (value, version) = (value.to_bytes(), self.last_version);
-                    let record = Record { version, value, expires_at: *expires_at, tag: *tag };
+                    let record = Record { version, value, expires_at: *expires_at, value_type: *value_type };
                     self.keys.insert(key.as_slice().to_vec(), record);
                 }
                 Effect::Delete { key } => {
@@ -353,9 +353,13 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
 fn show_effect(effect: &Effect<'_>) -> String {
     match effect {
         Effect::Delete { key } => format!("delete {}", quote(key.as_slice())),
-        Effect::Put { key, value, expires_at, tag } => {
+        Effect::Put { key, value, expires_at, value_type } => {
             let until = expires_at.map_or(String::new(), |at| format!(" until {at}"));
-            let kind = if *tag == TAG_STRING { String::new() } else { format!(" tag {tag}") };
+            let kind = if *value_type == ValueType::String {
+                String::new()
+            } else {
+                format!(" tag {}", value_type.tag())
+            };
             format!("put {} {}{until}{kind}", quote(key.as_slice()), quote(value.as_slice()))
         }
     }

@@ -6,7 +6,7 @@ use kvorum_catalog::keys::{USER_KEYS_END, user_key};
 use kvorum_catalog::{Mode, NamespaceId, Result};
 use kvorum_engine::{ChangeMark, Direction, Snapshot, Tree, TreeId, View};
 use kvorum_execute::LocalStore;
-use kvorum_model::{expired_since, key_expiry};
+use kvorum_model::{ValueType, expired_since, key_expiry};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -191,8 +191,8 @@ impl KeyCounts {
             if expired_since(found.expires_at, now_ms).is_some() {
                 continue;
             }
-            let ttl_ms =
-                key_expiry(found.tag, &found.value, found.expires_at).map(|at| at.saturating_sub(now_ms));
+            let ttl_ms = key_expiry(ValueType::from_tag(found.tag), &found.value, found.expires_at)
+                .map(|at| at.saturating_sub(now_ms));
             self.note_expiry(found.expires_at);
             self.keys += 1;
             self.expires += u64::from(ttl_ms.is_some());

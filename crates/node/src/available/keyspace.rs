@@ -9,7 +9,7 @@ use kvorum_execute::{Consistency, Quorum, Request, SCAN_BYTES_MAX, SCAN_COUNT_MA
 use kvorum_leaderless::{
     KEYS_MAX, KeyRange, LeaderlessService, MergedRange, ReplicaRequest, ReplicaResponse, RequestContext,
 };
-use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, TAG_STRING, literal_prefix, pattern_matches};
+use kvorum_model::{ErrorReply, Keyspace, Reply, ScanOptions, ValueType, literal_prefix, pattern_matches};
 use std::sync::Arc;
 
 /// The minimum number of keys requested from each node at a time.
@@ -93,7 +93,7 @@ impl Keys<'_> {
                 if is_full {
                     cursor = self.service.cursor(self.namespace, &key);
                 }
-                if value.is_some() && options.wants(&key, TAG_STRING) {
+                if value.is_some() && options.wants(&key, ValueType::String) {
                     keys.push(Reply::Bulk(key));
                 }
                 if is_full {

@@ -10,7 +10,7 @@ use kvorum_engine::Durability;
 use kvorum_execute::{Consistency, ExecutionPath, Quorum, ReplySizeCounter, Request};
 use kvorum_leaderless::{COPIES_MAX, ClientRequest, Entry, LeaderlessService, Operation, Outcome, TRIES};
 use kvorum_model::{
-    Code, DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, TAG_STRING,
+    Code, DataFn, Effect, Effects, ErrorReply, Invariant, Record, Reply, Run, Stop, StringView, ValueType,
     expired_since,
 };
 use std::cell::LazyCell;
@@ -195,7 +195,7 @@ impl<'n> QuorumRequest<'n> {
         let stamp = LazyCell::new(|| inner.hybrid.stamp(inner.time.now()));
         let record = |entry: &Entry| {
             let Entry { version, expires_at, .. } = *entry;
-            Some(Record { version, value: entry.value.clone()?, expires_at, tag: TAG_STRING })
+            Some(Record { version, value: entry.value.clone()?, expires_at, value_type: ValueType::String })
         };
         let view = StringView {
             settings: inner.limits.view_settings(),

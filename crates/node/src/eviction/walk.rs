@@ -8,7 +8,7 @@ use crate::orphans::PurgeFilter;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{KeyKind, USER_KEYS_END, end_of_prefix, user_key};
 use kvorum_engine::{Direction, Found, ScanLimit, Tree, View, Visited};
-use kvorum_model::{Incarnation, Invariant, TAG_STRING, expired_since, incarnation_in, key_expiry};
+use kvorum_model::{Incarnation, Invariant, ValueType, expired_since, incarnation_in, key_expiry};
 use std::ops::{Bound, ControlFlow};
 
 /// The work that one step may do, in entries. Tests take many small steps.
@@ -58,7 +58,7 @@ impl KeyInfo {
     /// Describes the entry of a key, without any elements. Returns `None` if the key has expired at `now_ms`.
     fn of(found: &Found, bytes: u64, now_ms: u64) -> Option<KeyInfo> {
         let Found { version, expires_at, tag, .. } = *found;
-        let has_expiry = key_expiry(tag, &found.value, expires_at).is_some();
+        let has_expiry = key_expiry(ValueType::from_tag(tag), &found.value, expires_at).is_some();
         expired_since(expires_at, now_ms).is_none().then_some(KeyInfo {
             version,
             has_expiry,
@@ -204,7 +204,8 @@ impl KeyLookup {
 impl Collection {
     /// Returns the collection of a key, if it stores its elements as separate entries.
     fn of(found: &Found, info: KeyInfo) -> Option<Collection> {
-        let incarnation = (found.tag != TAG_STRING).then(|| incarnation_in(&found.value))??;
+        let incarnation =
+            (ValueType::from_tag(found.tag) != ValueType::String).then(|| incarnation_in(&found.value))??;
         Some(Collection { incarnation, info, element_bytes: 0, last: None })
     }
 

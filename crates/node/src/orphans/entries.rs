@@ -8,15 +8,10 @@
 //! ```
 
 use kvorum_catalog::keys::KeyKind;
-use kvorum_model::TAG_STRING;
+use kvorum_model::ValueType;
 
 /// The first key byte of an owner record, the entry that maps a large collection's id back to its user key.
 pub(super) const OWNER: u8 = KeyKind::Owner as u8;
-
-/// The type tags of JSON values, which are never split into several entries, and of long strings that are
-/// stored in pages.
-const TAG_JSON: u8 = 6;
-const TAG_PAGED: u8 = 7;
 
 /// The first byte of the value under a collection's key if the collection is expanded, that is, stored as one
 /// entry per element.
@@ -25,7 +20,7 @@ const EXPANDED: u8 = 1;
 /// Returns whether a value with this type tag may be expanded, that is, stored as one entry per element or
 /// page.
 pub(super) fn may_be_expanded(tag: u8) -> bool {
-    tag != TAG_STRING && tag != TAG_JSON && tag <= TAG_PAGED
+    ValueType::from_tag(tag).may_be_expanded()
 }
 
 /// Returns whether `value`, the metadata under a collection's key, refers to `incarnation`: the unique id

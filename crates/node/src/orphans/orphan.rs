@@ -15,7 +15,7 @@ use kvorum_engine::{
     Cached, Direction, Found, FoundKind, FoundVersion, ScanLimit, Scanned, Snapshot, Tree, Version, View,
 };
 use kvorum_execute::{LocalStore, STAGED_TAG};
-use kvorum_model::{TAG_HASH, earliest_field_expiry, expired_since};
+use kvorum_model::{ValueType, earliest_field_expiry, expired_since};
 use std::ops::Bound;
 
 /// The grace period after a key has expired, because replies that read it may still be in flight.
@@ -107,7 +107,7 @@ impl OwnerRecord {
         let Some(found) = found.filter(|found| names(&found.value, self.incarnation())) else {
             return Ok(Some(CollectionState::IsOrphan));
         };
-        let is_hash = version.is_some_and(|version| version.tag == TAG_HASH);
+        let is_hash = version.is_some_and(|version| ValueType::from_tag(version.tag) == ValueType::Hash);
         let has_due = is_hash && earliest_field_expiry(&found.value).is_some_and(|at| at < expiry.fields_ms);
         Ok(Some(if has_due { CollectionState::HasDueFields } else { CollectionState::Live }))
     }

@@ -9,8 +9,7 @@ use kvorum_catalog::NamespaceId;
 use kvorum_catalog::keys::{KeyKind, PURGE_KEYS, shard_of, user_key};
 use kvorum_engine::{Attributes, Batch, Direction, Durability, PurgeKeys, View};
 use kvorum_model::{
-    Args, Code, ErrorReply, PATCH, PatchBuilder, PatchKind, Record, Reply, TAG_SET, TAG_STRING,
-    resolve_forwarded,
+    Args, Code, ErrorReply, PATCH, PatchBuilder, PatchKind, Record, Reply, ValueType, resolve_forwarded,
 };
 use tempfile::TempDir;
 
@@ -65,7 +64,7 @@ fn incarnations_with(node: &Node, kind: u8) -> Vec<u8> {
 #[test]
 fn only_collections_that_no_key_refers_to_are_purged() {
     let (_dir, node) = open();
-    let set = Attributes { expires_at: None, tag: TAG_SET };
+    let set = Attributes { expires_at: None, tag: ValueType::Set.tag() };
     let expired = |ago_ms| Attributes { expires_at: Some(node.now_ms() - ago_ms), ..set };
     expand(&node, "lives", 1, set);
     expand(&node, "overwritten", 2, set);
@@ -75,7 +74,7 @@ fn only_collections_that_no_key_refers_to_are_purged() {
     expand(&node, "made anew", 5, set);
     expand(&node, "made anew", 6, set);
     // A string whose bytes look like a collection's metadata entry must not keep the elements alive.
-    expand(&node, "a string", 7, Attributes { expires_at: None, tag: TAG_STRING });
+    expand(&node, "a string", 7, Attributes { expires_at: None, tag: ValueType::String.tag() });
     assert_eq!(node.sweep_orphans().unwrap(), 4);
     assert_eq!(incarnations_with(&node, PURGE_KEYS.marker), [2, 3, 5, 7]);
     assert_eq!(incarnations_with(&node, OWNER), [1, 4, 6]);
@@ -91,7 +90,7 @@ fn a_value_that_is_older_than_the_owner_record_purges_nothing() {
     run(&node, "RPUSH list packed");
     let shard = shard_of(NamespaceId::ZERO, b"list");
     let (tree, key) = (node.inner.tree(shard).unwrap(), user_key(b"list"));
-    expand(&node, "list", 1, Attributes { expires_at: None, tag: TAG_SET });
+    expand(&node, "list", 1, Attributes { expires_at: None, tag: ValueType::Set.tag() });
     // Undo the newer write of the key, so that every read finds the older value that `RPUSH` wrote.
     let mut batch = Batch::new();
     batch.retract(tree, &key, tree.version_of(&key, &View::newest()).unwrap().unwrap().version);
@@ -129,7 +128,7 @@ fn hashes_with_expired_fields_are_found() {
 #[test]
 fn an_incremental_sweep_misses_no_orphan() {
     let (_dir, node) = open();
-    let set = Attributes { expires_at: None, tag: TAG_SET };
+    let set = Attributes { expires_at: None, tag: ValueType::Set.tag() };
     (0..150).for_each(|number| expand(&node, &format!("key {number}"), number, set));
     // Recreate every third key.
     (0..50).for_each(|number| expand(&node, &format!("key {}", number * 3), 150 + number, set));
@@ -146,7 +145,7 @@ fn an_incremental_sweep_misses_no_orphan() {
 #[test]
 fn elements_are_not_counted_as_keys() {
     let (_dir, node) = open();
-    let set = Attributes { expires_at: None, tag: TAG_SET };
+    let set = Attributes { expires_at: None, tag: ValueType::Set.tag() };
     expand(&node, "large", 1, set);
     node.flush().unwrap();
     expand(&node, "another", 2, set);
@@ -162,7 +161,7 @@ fn elements_are_not_counted_as_keys() {
 #[test]
 fn staging_a_collection_brings_the_next_sweep_forward() {
     let (_dir, node) = open();
-    expand(&node, "overwritten", 1, Attributes { expires_at: None, tag: TAG_SET });
+    expand(&node, "overwritten", 1, Attributes { expires_at: None, tag: ValueType::Set.tag() });
     node.inner.sweep();
 
     run(&node, "SET overwritten 1");
@@ -180,10 +179,11 @@ fn staging_a_collection_brings_the_next_sweep_forward() {
 #[test]
 fn a_patch_cannot_update_a_collection_that_has_been_purged() {
     let (_dir, node) = open();
-    let expired = Attributes { expires_at: Some(node.now_ms() - 120_000), tag: TAG_SET };
+    let expired = Attributes { expires_at: Some(node.now_ms() - 120_000), tag: ValueType::Set.tag() };
     let renew = |name: &str| {
         let metadata = [&[1], &incarnation(0)[..], &[ELEMENTS, 1]].concat();
-        let record = Record { version: 1, value: metadata.into(), expires_at: None, tag: TAG_SET };
+        let record =
+            Record { version: 1, value: metadata.into(), expires_at: None, value_type: ValueType::Set };
         let patch = PatchBuilder::new(PatchKind::Update, &record).finish();
         let words = [PATCH.as_bytes(), name.as_bytes(), &patch];
         let args = Args::new(&words);

@@ -71,7 +71,7 @@ fn a_folder_costs_one_seek_in_each_shard_however_many_keys_it_has() {
         assert_eq!(all(&node, NamespaceId::ZERO, query("none", ":", 64)).await.0, [""; 0]);
         let list = node.folders(NamespaceId::ZERO, &query("f07:list", "", 1)).await.unwrap();
         let [FolderEntry::Key(_, Some(facts))] = list.entries.as_slice() else { panic!("{list:?}") };
-        assert_eq!((kvorum_model::type_name(facts.tag), facts.expires_at), ("list", None));
+        assert_eq!((facts.value_type.name(), facts.expires_at), ("list", None));
     });
 }
 

@@ -9,6 +9,7 @@ use kvorum_catalog::keys::user_key;
 use kvorum_commit::{Participant, Rules};
 use kvorum_engine::Snapshot;
 use kvorum_history::{Change, FeedQuery, Position, Retention, ShardHistory, Stamp, WindowChange, feed};
+use kvorum_model::ValueType;
 use kvorum_replica::{Draft, Outbox, RecoveredHistory, ReplicaMutations, ReplicaRule, ShardReplica};
 use kvorum_sync::{Moment, OpId, StoreId};
 use kvorum_testkit::sized;
@@ -51,7 +52,8 @@ struct Run {
 fn changes(member: &ShardReplica, snapshot: &Snapshot, after: Stamp, upto: Stamp) -> Vec<Change> {
     let open = |tree| ShardHistory::open(tree, snapshot).unwrap().unwrap();
     let shards: Vec<_> = (0..).zip(member.trees().as_slice().iter().map(open)).collect();
-    let query = FeedQuery { count: u64::MAX, bytes_max: u64::MAX, value_tag: Some(0), wanted: None };
+    let query =
+        FeedQuery { count: u64::MAX, bytes_max: u64::MAX, values_of: Some(ValueType::String), wanted: None };
     feed(&shards, Position::end_of(after), upto, b"", &query).unwrap().changes
 }
 

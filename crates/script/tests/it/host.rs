@@ -1,8 +1,7 @@
 //! A host that keeps strings in memory, and helpers to run scripts with it.
 
 use kvorum_model::{
-    Args, CommandSpec, Effect, Effects, ErrorReply, Record, Reply, Run, Stop, StringView, TAG_STRING,
-    evaluate,
+    Args, CommandSpec, Effect, Effects, ErrorReply, Record, Reply, Run, Stop, StringView, ValueType, evaluate,
 };
 use kvorum_script::{Call, Ended, Host, Interpreter, Limits, LogLevel, Script};
 use std::cell::Cell;
@@ -39,7 +38,7 @@ impl Store {
             version: 1,
             value: value.clone().into(),
             expires_at: None,
-            tag: TAG_STRING,
+            value_type: ValueType::String,
         };
         let view = StringView {
             get: &|key| Ok(self.keys.get(key).map(record)),

@@ -8,7 +8,7 @@
 use crate::blocking::waiter::{Claim, Waiter};
 use crate::clients::Client;
 use bytes::Bytes;
-use kvorum_model::{ErrorReply, Publication, TAG_STREAM};
+use kvorum_model::{ErrorReply, Publication, ValueType};
 use kvorum_node::{NamespaceId, Node, Request, Subscriber, Topic};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -59,7 +59,7 @@ struct Queue {
 pub(crate) struct WaitKind {
     pub(crate) namespace: NamespaceId,
     /// The type of collection that the clients wait for: a list, a sorted set or a stream.
-    pub(crate) tag: u8,
+    pub(crate) value_type: ValueType,
     /// The consumer group that reads a stream.
     pub(crate) group: Option<Bytes>,
     /// The idle time from which the group's readers also take pending entries.
@@ -69,7 +69,7 @@ pub(crate) struct WaitKind {
 impl WaitKind {
     /// Returns whether the clients consume nothing, as with `XREAD`, so that all of them can try at once.
     fn is_shared(&self) -> bool {
-        self.tag == TAG_STREAM && self.group.is_none()
+        self.value_type == ValueType::Stream && self.group.is_none()
     }
 }
 
@@ -138,7 +138,7 @@ impl WaitQueues {
         let queue = state.queue(kind, key)?;
         let (ticket, waiter) = queue.waiting.first_key_value()?;
         let has_turn = |key: &Bytes| state.queue(kind, key).is_some_and(|queue| queue.has_turn(*ticket));
-        if kind.tag == TAG_STREAM || !waiter.keys.iter().all(has_turn) {
+        if kind.value_type == ValueType::Stream || !waiter.keys.iter().all(has_turn) {
             queue.wake();
             return None;
         }

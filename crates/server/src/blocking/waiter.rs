@@ -268,7 +268,7 @@ mod tests {
     use crate::base::endpoint::Endpoint;
     use crate::blocking::wait_queues::{QueueMembership, WaitKind};
     use crate::shared::Shared;
-    use kvorum_model::TAG_LIST;
+    use kvorum_model::ValueType;
 
     fn call(shared: &Shared, line: &str) -> Reply {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -285,7 +285,12 @@ mod tests {
     fn wait(shared: &Arc<Shared>, line: &str) -> QueueMembership {
         let address = (std::net::Ipv4Addr::LOCALHOST, 1).into();
         let client = shared.clients.open(shared.memory.account(address), 0, address, Endpoint::Resp);
-        let kind = WaitKind { namespace: NamespaceId::ZERO, tag: TAG_LIST, group: None, claim_idle: None };
+        let kind = WaitKind {
+            namespace: NamespaceId::ZERO,
+            value_type: ValueType::List,
+            group: None,
+            claim_idle: None,
+        };
         let place = shared.wait_queues.join(&client, kind, vec![Bytes::from("k")]).unwrap();
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let spec = kvorum_model::lookup(&words[0]).unwrap();

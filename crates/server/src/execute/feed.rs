@@ -5,7 +5,7 @@ use crate::acl::{Denied, Identity, KeyVisibility, Namespace, Rights, STALE_USERS
 use crate::memory::Reservation;
 use crate::shared::Shared;
 use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, resolve, type_name};
+use kvorum_model::{Args, CommandSpec, ErrorReply, resolve};
 use kvorum_node::{Change, ChangeKind, ChangeOptions, HistoryPoint, NamespaceId, Position};
 use kvorum_node::{ChangePage, FeedRequest, FeedWait, KeyFilter, ReplyMemory};
 use std::sync::Arc;
@@ -156,7 +156,7 @@ fn command() -> Result<(&'static CommandSpec, Args<'static>), ErrorReply> {
 /// Returns the name of a change's event, and that of the key's type after it.
 pub(crate) fn names_of(change: &Change) -> (&'static str, &'static str) {
     match change.kind {
-        ChangeKind::Write => ("write", type_name(change.tag)),
+        ChangeKind::Write => ("write", change.value_type.name()),
         ChangeKind::Delete => ("delete", "none"),
         ChangeKind::Flush => ("flush", "none"),
     }

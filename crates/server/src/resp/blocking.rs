@@ -17,7 +17,7 @@ use crate::clients::blocked::Unblock;
 use crate::execute::retryable_errors;
 use crate::memory::overhead::{BLOCKED_BYTES, Overhead};
 use bytes::Bytes;
-use kvorum_model::{Args, BlockingCall, Code, ErrorReply, Reply, TAG_LIST, TAG_SORTED_SET, lookup};
+use kvorum_model::{Args, BlockingCall, Code, ErrorReply, Reply, ValueType, lookup};
 use kvorum_node::{Commit, NamespaceId, Request, Waited};
 use std::io;
 use std::sync::Arc;
@@ -426,9 +426,9 @@ impl Pipeline {
         at: usize,
         wire: &mut ClientSocket,
     ) -> io::Result<Option<Reply>> {
-        let name = match call.tag {
-            TAG_LIST => &b"LLEN"[..],
-            TAG_SORTED_SET => b"ZCARD",
+        let name = match call.value_type {
+            ValueType::List => &b"LLEN"[..],
+            ValueType::SortedSet => b"ZCARD",
             _ => b"XLEN",
         };
         let (Some(spec), Some(key)) = (lookup(name), call.keys.get(at)) else { return Ok(None) };
@@ -556,7 +556,7 @@ fn reader_pause(call: &BlockingCall<'_>, until_expiry: Option<Duration>) -> Opti
 /// it waits for, and its consumer group, if any.
 pub(super) fn wait_kind(namespace: NamespaceId, call: &BlockingCall<'_>) -> WaitKind {
     let group = call.reader.map(|[group, _]| Bytes::copy_from_slice(group));
-    WaitKind { namespace, tag: call.tag, group, claim_idle: call.claim_idle }
+    WaitKind { namespace, value_type: call.value_type, group, claim_idle: call.claim_idle }
 }
 
 impl RetryState {

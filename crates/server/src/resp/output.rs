@@ -427,7 +427,7 @@ mod tests {
     use super::*;
     use crate::base::endpoint::Endpoint;
     use crate::blocking::wait_queues::WaitKind;
-    use kvorum_model::TAG_LIST;
+    use kvorum_model::ValueType;
     use kvorum_node::{NamespaceId, Request, Session};
     use std::pin::Pin;
     use std::task::Poll;
@@ -481,7 +481,12 @@ mod tests {
         let shared = Shared::in_directory(folder.path());
         let address = (std::net::Ipv4Addr::LOCALHOST, 1).into();
         let client = shared.clients.open(shared.memory.account(address), 0, address, Endpoint::Resp);
-        let kind = WaitKind { namespace: NamespaceId::ZERO, tag: TAG_LIST, group: None, claim_idle: None };
+        let kind = WaitKind {
+            namespace: NamespaceId::ZERO,
+            value_type: ValueType::List,
+            group: None,
+            claim_idle: None,
+        };
         let place = shared.wait_queues.join(&client, kind, vec![Bytes::from("k")]).unwrap();
 
         let request = Request::resolve(NamespaceId::ZERO, &[b"RPUSH", b"k", b"1"]).unwrap();

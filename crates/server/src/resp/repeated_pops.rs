@@ -9,7 +9,7 @@ use super::caller::CLIENT_GONE;
 use super::pipeline::Pipeline;
 use super::wire::ClientSocket;
 use crate::blocking::pop_guard::is_unknown;
-use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, TAG_STREAM, as_block_of_pops, can_be_block};
+use kvorum_model::{Args, BlockingCall, ErrorReply, Reply, ValueType, as_block_of_pops, can_be_block};
 use kvorum_node::Request;
 use std::io;
 use std::iter::repeat_n;
@@ -67,7 +67,7 @@ impl Pipeline {
     /// Returns whether a blocking command is a pop in a cluster for whose keys no client of this node is waiting.
     fn may_pop_at_once(&self, request: Request<'_>) -> bool {
         let is_free = |call: BlockingCall<'_>| {
-            call.tag != TAG_STREAM
+            call.value_type != ValueType::Stream
                 && self.shared().wait_queues.is_free(&wait_kind(request.namespace, &call), call.keys)
         };
         self.may_defer() && BlockingCall::parse(request.spec, request.args).is_ok_and(is_free)

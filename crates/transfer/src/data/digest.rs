@@ -2,8 +2,8 @@
 
 use super::record::Record;
 use crate::error::Result;
+use kvorum_model::ValueType;
 use kvorum_model::rdb::Element;
-use kvorum_model::{TAG_LIST, TAG_STRING};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 /// The number of registers of a HyperLogLog.
@@ -24,8 +24,10 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
     value.for_each_piece(&mut |elements| {
         for element in elements {
             sum = sum.wrapping_add(match *element {
-                Element::Item(word) if value.tag == TAG_LIST => hash(&(count, word)),
-                Element::Item(word) if value.tag == TAG_STRING => hash(&registers(word).ok_or(word)),
+                Element::Item(word) if value.value_type == ValueType::List => hash(&(count, word)),
+                Element::Item(word) if value.value_type == ValueType::String => {
+                    hash(&registers(word).ok_or(word))
+                }
                 Element::Item(word) => hash(&word),
                 // Adding zero turns a negative zero into a positive one.
                 Element::Scored(member, score) => hash(&(member, (score + 0.0).to_bits())),
@@ -46,7 +48,7 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
         }
     }
     let last_id = value.stream.as_ref().map(|state| state.last_id);
-    Ok((count > 0 || last_id.is_some()).then(|| hash(&(value.tag, sum, last_id))))
+    Ok((count > 0 || last_id.is_some()).then(|| hash(&(value.value_type, sum, last_id))))
 }
 
 /// Like [`digest`], for two values of one Kvorum, which must also agree in what differs between servers. Only the

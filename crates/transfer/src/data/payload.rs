@@ -2,7 +2,7 @@
 
 use super::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Error, Result};
-use kvorum_model::TAG_STREAM;
+use kvorum_model::ValueType;
 use kvorum_model::rdb::{self, Decoded, Element, Reader, Unreadable, write_length, write_string};
 use std::io::Write;
 
@@ -37,8 +37,11 @@ pub(crate) fn collect_value(
     });
     stored?;
     match decoded? {
-        Decoded::Plain(tag) => value.tag = tag,
-        Decoded::Stream(state) => (value.tag, value.stream) = (TAG_STREAM, Some(Box::new(state))),
+        Decoded::Plain(value_type) => value.value_type = value_type,
+        Decoded::Stream(state) => {
+            value.value_type = ValueType::Stream;
+            value.stream = Some(Box::new(state));
+        }
         Decoded::Unsupported(name) => return Ok(Err(name)),
     }
     Ok(Ok(value))
@@ -59,7 +62,7 @@ pub(crate) fn to_payload(value: &Value) -> Result<Vec<u8>> {
 }
 
 pub(crate) fn type_byte(value: &Value) -> u8 {
-    rdb::type_byte(value.tag, value.earliest_field_expiry().is_some())
+    rdb::type_byte(value.value_type, value.earliest_field_expiry().is_some())
 }
 
 /// Writes a value without its type.
@@ -98,7 +101,7 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
 
 fn write_stream(value: &Value, state: &rdb::DumpedStream, to: &mut dyn Write) -> Result<()> {
     // The number of listpacks precedes them, so they are collected first.
-    let (mut packed, mut listpacks, mut first_id) = (Value::new(kvorum_model::TAG_LIST), 0, None);
+    let (mut packed, mut listpacks, mut first_id) = (Value::new(kvorum_model::ValueType::List), 0, None);
     value.for_each_piece(&mut |elements| {
         let entry = |element: &Element<'_>| match *element {
             Element::Entry(id, words) => Some((id, words.to_vec())),

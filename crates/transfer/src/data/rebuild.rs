@@ -5,9 +5,9 @@ use super::payload::to_payload;
 use super::rebuild_stream::rebuild_stream;
 use super::record::Record;
 use super::value::Value;
-use crate::error::Result;
+use crate::error::{Result, fail};
 use kvorum_model::rdb::Element;
-use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, double_text};
+use kvorum_model::{ValueType, double_text};
 use std::borrow::Cow;
 
 /// Appends the `SET` of a string.
@@ -35,16 +35,19 @@ pub(crate) fn rebuild(key: &[u8], value: &Value, each: &mut dyn FnMut(&Batch) ->
     each(&Batch::of(&[b"DEL", key]))?;
     match &value.stream {
         Some(state) => rebuild_stream(key, value, state, each),
-        None => value.for_each_piece(&mut |elements| each(&additions(key, value.tag, elements))),
+        None => value.for_each_piece(&mut |elements| each(&additions(key, value.value_type, elements)?)),
     }
 }
 
-fn additions(key: &[u8], tag: u8, elements: &[Element<'_>]) -> Batch {
-    let name: &[u8] = match tag {
-        TAG_LIST => b"RPUSH",
-        TAG_SET => b"SADD",
-        TAG_HASH => b"HSET",
-        _ => b"ZADD",
+fn additions(key: &[u8], value_type: ValueType, elements: &[Element<'_>]) -> Result<Batch> {
+    let name: &[u8] = match value_type {
+        ValueType::List => b"RPUSH",
+        ValueType::Set => b"SADD",
+        ValueType::Hash => b"HSET",
+        ValueType::SortedSet => b"ZADD",
+        ValueType::String | ValueType::PagedString | ValueType::Stream | ValueType::Unknown(_) => {
+            fail!("a value of the type {} cannot be built from elements", value_type.name())
+        }
     };
     let (mut batch, mut words) = (Batch::default(), vec![Cow::from(name), key.into()]);
     for element in elements {
@@ -65,5 +68,5 @@ fn additions(key: &[u8], tag: u8, elements: &[Element<'_>]) -> Batch {
             batch.push(&[b"HPEXPIREAT", key, at.to_string().as_bytes(), b"FIELDS", b"1", field]);
         }
     }
-    batch
+    Ok(batch)
 }

@@ -1,8 +1,8 @@
 //! A value of any size. Its elements are kept in pieces, of which all but the last are in a temporary file.
 
 use crate::error::{Context as _, Result};
+use kvorum_model::ValueType;
 use kvorum_model::rdb::{DumpedStream, Element, StreamEntry};
-use kvorum_model::{TAG_HASH, TAG_SORTED_SET, TAG_STREAM, TAG_STRING};
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
@@ -22,7 +22,7 @@ const NEVER: u64 = u64::MAX;
 
 #[derive(Default)]
 pub(crate) struct Value {
-    pub(crate) tag: u8,
+    pub(crate) value_type: ValueType,
     /// The ids and consumer groups of a stream.
     pub(crate) stream: Option<Box<DumpedStream>>,
     /// Earlier expiry times of fields are reported as this time.
@@ -38,18 +38,18 @@ pub(crate) struct Value {
 }
 
 impl Value {
-    pub(crate) fn new(tag: u8) -> Value {
-        Value { tag, ..Value::default() }
+    pub(crate) fn new(value_type: ValueType) -> Value {
+        Value { value_type, ..Value::default() }
     }
 
     pub(crate) fn string(bytes: &[u8]) -> Value {
-        let mut value = Value { count: 1, ..Value::new(TAG_STRING) };
+        let mut value = Value { count: 1, ..Value::new(ValueType::String) };
         value.push_word(bytes);
         value
     }
 
     pub(crate) fn as_string(&self) -> Option<&[u8]> {
-        (self.tag == TAG_STRING).then(|| Cursor(&self.piece).word())
+        (self.value_type == ValueType::String).then(|| Cursor(&self.piece).word())
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -58,7 +58,7 @@ impl Value {
 
     /// Returns whether no key can have this value. Only a stream exists without elements.
     pub(crate) fn is_void(&self) -> bool {
-        self.count == 0 && self.tag != TAG_STREAM
+        self.count == 0 && self.value_type != ValueType::Stream
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -71,12 +71,14 @@ impl Value {
 
     /// Returns whether the value is a collection that is too large for one `RESTORE`.
     pub(crate) fn is_large(&self) -> bool {
-        self.spilled.is_some() || self.tag != TAG_STRING && self.payload_bytes() > PIECE_BYTES as u64
+        self.spilled.is_some()
+            || self.value_type != ValueType::String && self.payload_bytes() > PIECE_BYTES as u64
     }
 
     /// Returns whether a server whose arguments have at most `value_bytes_max` must get the value in pieces.
     pub(crate) fn needs_pieces(&self, value_bytes_max: usize) -> bool {
-        self.tag != TAG_STRING && (self.is_large() || self.payload_bytes() > value_bytes_max as u64 / 2)
+        self.value_type != ValueType::String
+            && (self.is_large() || self.payload_bytes() > value_bytes_max as u64 / 2)
     }
 
     fn payload_bytes(&self) -> u64 {
@@ -157,11 +159,11 @@ impl Value {
     fn decode<'p>(&self, piece: &'p [u8], entries: &'p mut Vec<StreamEntry>) -> Vec<Element<'p>> {
         let (mut from, mut elements) = (Cursor(piece), Vec::with_capacity(self.piece_elements));
         while !from.0.is_empty() {
-            match self.tag {
-                TAG_SORTED_SET => {
+            match self.value_type {
+                ValueType::SortedSet => {
                     elements.push(Element::Scored(from.word(), f64::from_le_bytes(from.fixed())));
                 }
-                TAG_HASH => {
+                ValueType::Hash => {
                     let (field, value, at) = (from.word(), from.word(), u64::from_le_bytes(from.fixed()));
                     elements.push(Element::Field(
                         field,
@@ -169,11 +171,15 @@ impl Value {
                         (at != NEVER).then(|| at.max(self.time_floor)),
                     ));
                 }
-                TAG_STREAM => {
+                ValueType::Stream => {
                     let (id, count) = (u128::from_le_bytes(from.fixed()), usize::from_le_bytes(from.fixed()));
                     entries.push((id, (0..count).map(|_| from.word().to_vec()).collect()));
                 }
-                _ => elements.push(Element::Item(from.word())),
+                ValueType::String
+                | ValueType::PagedString
+                | ValueType::List
+                | ValueType::Set
+                | ValueType::Unknown(_) => elements.push(Element::Item(from.word())),
             }
         }
         elements.extend(entries.iter().map(|(id, words)| Element::Entry(*id, words)));

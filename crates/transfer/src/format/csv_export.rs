@@ -2,8 +2,8 @@
 
 use crate::data::record::{Record, stream_id_text};
 use crate::error::{Result, escaped};
+use kvorum_model::double_text;
 use kvorum_model::rdb::Element;
-use kvorum_model::{double_text, type_name};
 use std::io::Write;
 
 /// Without the byte-order mark, Excel would read the file in a legacy encoding.
@@ -25,7 +25,7 @@ pub(crate) fn write_record(record: &Record, to: &mut dyn Write) -> Result<()> {
         "{},{},{}",
         cell(record.namespace.as_bytes()),
         cell(&record.key),
-        type_name(record.value.tag)
+        record.value.value_type.name()
     );
     let mut row = |id: &str, field: &[u8], value: &[u8], time: Option<u64>| {
         let time =

@@ -9,8 +9,8 @@ use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::input_limit::{self, within_memory};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvorum_model::ValueType;
 use kvorum_model::rdb::Element;
-use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM, TAG_STRING, type_name};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
@@ -125,8 +125,7 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
     if line.r#type == "library" {
         return Ok(Some(Item::Library(bytes_of(content)?)));
     }
-    let tags = [TAG_STRING, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_HASH, TAG_STREAM];
-    let Some(tag) = tags.into_iter().find(|tag| type_name(*tag) == line.r#type) else {
+    let Some(value_type) = ValueType::from_name(line.r#type.as_bytes()) else {
         fail!("unknown type {:?}", line.r#type)
     };
     let (namespace, key) =
@@ -135,17 +134,21 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
         namespace: namespace.as_str().into(),
         key: key.clone(),
         expires_at: line.expires_at,
-        value: Value::new(tag),
+        value: Value::new(value_type),
     };
     let mut record = partial.take().unwrap_or_else(new);
-    if (&*record.namespace, &record.key, record.value.tag, record.value.count())
-        != (&*namespace, &key, tag, line.offset)
+    if (&*record.namespace, &record.key, record.value.value_type, record.value.count())
+        != (&*namespace, &key, value_type, line.offset)
     {
         fail!("a part of the {} is missing or out of order", describe_key(&record.namespace, &record.key));
     }
     match content.as_array() {
-        None if tag == TAG_STRING && !line.more => record.value = Value::string(&bytes_of(content)?),
-        Some(all) if tag == TAG_STREAM || tag != TAG_STRING && !all.is_empty() => {
+        None if value_type == ValueType::String && !line.more => {
+            record.value = Value::string(&bytes_of(content)?);
+        }
+        Some(all)
+            if value_type == ValueType::Stream || value_type != ValueType::String && !all.is_empty() =>
+        {
             all.iter().try_for_each(|json| add_element(&mut record.value, json))?;
         }
         _ => fail!("the value does not fit the type {}", line.r#type),
@@ -154,7 +157,7 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
         *partial = Some(record);
         return Ok(None);
     }
-    if tag == TAG_STREAM {
+    if value_type == ValueType::Stream {
         let state = bytes_of(&line.state).and_then(|payload| from_payload(&payload)).context("state")?;
         let Some(state) = state.ok().and_then(|value| value.stream) else {
             fail!("the state is not that of a stream")
@@ -166,21 +169,21 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
 
 fn add_element(value: &mut Value, json: &Json) -> Result<()> {
     let invalid = || Error::Failed(format!("invalid element {}", printable(json.to_string().as_bytes())));
-    match (value.tag, json.as_array().map_or(&[][..], Vec::as_slice)) {
-        (TAG_LIST | TAG_SET, _) => value.push(Element::Item(&bytes_of(json)?)),
-        (TAG_SORTED_SET, [member, score]) => {
+    match (value.value_type, json.as_array().map_or(&[][..], Vec::as_slice)) {
+        (ValueType::List | ValueType::Set, _) => value.push(Element::Item(&bytes_of(json)?)),
+        (ValueType::SortedSet, [member, score]) => {
             let score =
                 score.as_f64().or_else(|| score.as_str()?.parse().ok()).filter(|score| !score.is_nan());
             value.push(Element::Scored(&bytes_of(member)?, score.ok_or_else(invalid)?))
         }
-        (TAG_HASH, [field, text, time @ ..]) if time.len() <= 1 => {
+        (ValueType::Hash, [field, text, time @ ..]) if time.len() <= 1 => {
             let time = time
                 .first()
                 .map(|time| time.as_u64().filter(|at| *at < u64::MAX).ok_or_else(invalid))
                 .transpose()?;
             value.push(Element::Field(&bytes_of(field)?, &bytes_of(text)?, time))
         }
-        (TAG_STREAM, [id, words @ ..]) if !words.is_empty() && words.len().is_multiple_of(2) => {
+        (ValueType::Stream, [id, words @ ..]) if !words.is_empty() && words.len().is_multiple_of(2) => {
             let id = id.as_str().and_then(parse_stream_id).ok_or_else(invalid)?;
             value.push(Element::Entry(id, &words.iter().map(bytes_of).collect::<Result<Vec<_>>>()?))
         }

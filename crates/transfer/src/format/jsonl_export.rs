@@ -4,8 +4,8 @@ use crate::data::record::{Record, stream_id_text};
 use crate::error::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kvorum_model::double_text;
 use kvorum_model::rdb::{Element, save_stream};
-use kvorum_model::{double_text, type_name};
 use serde_json::{Value as Json, json};
 use std::io::Write;
 
@@ -53,7 +53,7 @@ pub(crate) fn write_record(
             r#"{{"namespace":{},"key":{},"type":"{}","value":{content}"#,
             text(namespace.as_bytes()),
             text(key),
-            type_name(value.tag)
+            value.value_type.name()
         )?;
         if let Some(at) = expires_at {
             write!(to, r#","expires_at":{at}"#)?;

@@ -3,7 +3,7 @@
 use crate::data::record::{Item, Namespace, Record};
 use crate::data::value::Value;
 use crate::error::{Result, escaped, fail};
-use kvorum_model::TAG_HASH;
+use kvorum_model::ValueType;
 use kvorum_model::rdb::Element;
 use std::borrow::Cow;
 
@@ -116,7 +116,7 @@ impl<'o> RowMapper<'o> {
         } else if self.options.as_json {
             Value::string(document.map_or_else(|| json_object(&cells, &numeric), str::to_owned).as_bytes())
         } else {
-            let mut hash = Value::new(TAG_HASH);
+            let mut hash = Value::new(ValueType::Hash);
             for (name, text) in &cells {
                 hash.push(Element::Field(name.as_bytes(), text.as_bytes(), None))
                     .map_err(|error| error.to_string())?;

@@ -11,7 +11,7 @@ use crate::data::split::split_by_size;
 use crate::error::Result;
 use crate::import::survey::within_limits;
 use crate::remote::sizes::estimate_sizes;
-use kvorum_model::TAG_STREAM;
+use kvorum_model::ValueType;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
@@ -123,7 +123,7 @@ impl Round<'_, '_> {
             // Consumer groups change without a notification.
             let is_unwatched = options.scan
                 && !self.is_final
-                && matches!(&item, Item::Record(record) if record.value.tag == TAG_STREAM);
+                && matches!(&item, Item::Record(record) if record.value.value_type == ValueType::Stream);
             if is_unwatched {
                 self.primary.pending.add(database, key, true);
             } else if !entry.is_written {
@@ -136,7 +136,8 @@ impl Round<'_, '_> {
                 // The summary leaves out the details of consumer groups that Redis does not replicate.
                 Item::Record(record)
                     if differs
-                        || (entry.is_wrong || record.value.tag == TAG_STREAM) && !record.value.is_large() =>
+                        || (entry.is_wrong || record.value.value_type == ValueType::Stream)
+                            && !record.value.is_large() =>
                 {
                     self.target.loader.put(Record { namespace: namespace.clone(), ..record })?;
                 }

@@ -8,8 +8,8 @@ use crate::data::record::{parse_stream_id, stream_id_text};
 use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::reply::Reply;
+use kvorum_model::ValueType;
 use kvorum_model::rdb::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, Element};
-use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET, TAG_STREAM};
 
 /// The approximate size of a key that is read in pages, and a callback that receives the size of each page.
 type Paging<'p> = (u64, &'p mut dyn FnMut(u64));
@@ -35,7 +35,7 @@ fn fetch(
     key: &[u8],
     mut paging: Option<Paging<'_>>,
 ) -> Result<Option<MaybeValue>> {
-    let (tag, command): (_, &[&[u8]]) = match connection.call(&[b"TYPE", key])?.bytes() {
+    let (value_type, command): (_, &[&[u8]]) = match connection.call(&[b"TYPE", key])?.bytes() {
         b"none" => return Ok(None),
         b"string" => {
             if let Some((_, after_page)) = paging {
@@ -44,18 +44,18 @@ fn fetch(
             let reply = connection.call(&[b"GET", key])?;
             return Ok((reply != Reply::Nil).then(|| Ok(Value::string(reply.bytes()))));
         }
-        b"list" => (TAG_LIST, &[b"LRANGE", key, b"0", b"-1"]),
-        b"set" => (TAG_SET, &[b"SMEMBERS", key]),
-        b"zset" => (TAG_SORTED_SET, &[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
-        b"hash" => (TAG_HASH, &[b"HGETALL", key]),
-        b"stream" => (TAG_STREAM, &[b"XRANGE", key, b"-", b"+"]),
+        b"list" => (ValueType::List, &[b"LRANGE", key, b"0", b"-1"]),
+        b"set" => (ValueType::Set, &[b"SMEMBERS", key]),
+        b"zset" => (ValueType::SortedSet, &[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
+        b"hash" => (ValueType::Hash, &[b"HGETALL", key]),
+        b"stream" => (ValueType::Stream, &[b"XRANGE", key, b"-", b"+"]),
         other => return Ok(Some(Err(printable(other)))),
     };
-    let width = if matches!(tag, TAG_HASH | TAG_SORTED_SET) { 2 } else { 1 };
-    let (mut value, mut top_id) = (Value::new(tag), 0);
+    let width = if matches!(value_type, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 };
+    let (mut value, mut top_id) = (Value::new(value_type), 0);
     if connection.moment().is_some() || paging.is_some() {
         let bytes = paging.as_ref().map_or(0, |(bytes, _)| *bytes);
-        let length = read_pages(connection, key, tag, bytes, &mut |items| {
+        let length = read_pages(connection, key, value_type, bytes, &mut |items| {
             let (count, mut items, before) = (items.len() as u64 / width, items.into_iter(), value.bytes());
             let mut next = || Ok(items.next().unwrap_or(Reply::Nil));
             (0..count).try_for_each(|_| push_element(&mut value, &mut top_id, &mut next))?;
@@ -76,13 +76,13 @@ fn fetch(
             push_element(&mut value, &mut top_id, &mut || connection.read())?;
         }
     }
-    if tag == TAG_STREAM {
+    if value_type == ValueType::Stream {
         let mut state = stream_state(connection, key)?;
         // The stream may have been replaced since its entries were read.
         state.last_id = state.last_id.max(top_id);
         state.entries_added = state.entries_added.max(value.count());
         value.stream = Some(Box::new(state));
-    } else if tag == TAG_HASH && !value.is_void() {
+    } else if value_type == ValueType::Hash && !value.is_void() {
         value = with_field_times(connection, key, &value)?;
     }
     Ok(Some(Ok(value)))
@@ -91,13 +91,13 @@ fn fetch(
 /// Appends the element that consists of the next one or two items of a reply.
 fn push_element(value: &mut Value, top_id: &mut u128, next: &mut dyn FnMut() -> Result<Reply>) -> Result<()> {
     let first = next()?;
-    match value.tag {
-        TAG_HASH => value.push(Element::Field(first.bytes(), next()?.bytes(), None)),
-        TAG_SORTED_SET => {
+    match value.value_type {
+        ValueType::Hash => value.push(Element::Field(first.bytes(), next()?.bytes(), None)),
+        ValueType::SortedSet => {
             let score = next()?.text().parse::<f64>().context("invalid score")?;
             value.push(Element::Scored(first.bytes(), score))
         }
-        TAG_STREAM => {
+        ValueType::Stream => {
             let words: Vec<_> = first.at(1).items().iter().map(|word| word.bytes().to_vec()).collect();
             *top_id = id_of(first.at(0));
             value.push(Element::Entry(*top_id, &words))
@@ -111,7 +111,7 @@ fn id_of(reply: &Reply) -> u128 {
 }
 
 fn with_field_times(connection: &mut Connection, key: &[u8], hash: &Value) -> Result<Value> {
-    let mut timed = Value::new(TAG_HASH);
+    let mut timed = Value::new(ValueType::Hash);
     hash.for_each_piece(&mut |elements| {
         let pairs = elements.iter().filter_map(|element| match *element {
             Element::Field(field, value, _) => Some((field, value)),

@@ -6,7 +6,7 @@ use crate::data::record::{parse_stream_id, stream_id_text};
 use crate::data::value::STRING_BYTES_MAX;
 use crate::error::{Error, Result, fail};
 use crate::reply::Reply;
-use kvorum_model::{TAG_HASH, TAG_LIST, TAG_SET, TAG_SORTED_SET};
+use kvorum_model::ValueType;
 
 const PAGE_ELEMENTS_MAX: u64 = 1000;
 
@@ -41,16 +41,19 @@ pub(super) fn read_string(
 pub(super) fn read_pages(
     connection: &mut Connection,
     key: &[u8],
-    tag: u8,
+    value_type: ValueType,
     bytes: u64,
     each: &mut dyn FnMut(Vec<Reply>) -> Result<()>,
 ) -> Result<u64> {
-    let (length_command, page_command): (&[u8], &[u8]) = match tag {
-        TAG_LIST => (b"LLEN", b"LRANGE"),
-        TAG_SET => (b"SCARD", b"SSCAN"),
-        TAG_SORTED_SET => (b"ZCARD", b"ZSCAN"),
-        TAG_HASH => (b"HLEN", b"HSCAN"),
-        _ => (b"XLEN", b"XRANGE"),
+    let (length_command, page_command): (&[u8], &[u8]) = match value_type {
+        ValueType::List => (b"LLEN", b"LRANGE"),
+        ValueType::Set => (b"SCARD", b"SSCAN"),
+        ValueType::SortedSet => (b"ZCARD", b"ZSCAN"),
+        ValueType::Hash => (b"HLEN", b"HSCAN"),
+        ValueType::Stream => (b"XLEN", b"XRANGE"),
+        ValueType::String | ValueType::PagedString | ValueType::Unknown(_) => {
+            fail!("a value of the type {} has no elements", value_type.name())
+        }
     };
     let Some(length) = connection.call(&[length_command, key])?.number() else {
         fail!("invalid reply to {}", length_command.escape_ascii())

@@ -8,7 +8,7 @@ use crate::data::rebuild::rebuild;
 use crate::data::record::Record;
 use crate::error::{Error, Result};
 use crate::reply::Reply;
-use kvorum_model::TAG_LIST;
+use kvorum_model::ValueType;
 
 /// A temporary key expires this many seconds after its last piece, in case the process is killed.
 const LIFETIME_SECONDS: &[u8] = b"600";
@@ -67,7 +67,9 @@ fn publish(connection: &mut Connection, temporary: &[u8], record: &Record) -> Re
     let Record { key, value, .. } = record;
     connection.call(&[b"WATCH", temporary])?;
     // A write of an earlier attempt, whose outcome was unknown, may have arrived late.
-    if value.tag == TAG_LIST && connection.call(&[b"LLEN", temporary])?.number() != Some(value.count()) {
+    if value.value_type == ValueType::List
+        && connection.call(&[b"LLEN", temporary])?.number() != Some(value.count())
+    {
         return Err(disturbed());
     }
     let mut batch = Batch::of(&[b"MULTI"]);

@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::remote::client::Client;
 use crate::remote::fetch::Fetcher;
 use kvorum_model::rdb::Element;
-use kvorum_model::{TAG_HASH, TAG_SET, TAG_SORTED_SET, double_text, type_name};
+use kvorum_model::{ValueType, double_text};
 use std::collections::HashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -58,8 +58,11 @@ impl ElementRestorer {
             record_of(item)?,
         ) {
             (Some(past), Some(until))
-                if past.value.tag == until.value.tag
-                    && matches!(past.value.tag, TAG_HASH | TAG_SET | TAG_SORTED_SET) =>
+                if past.value.value_type == until.value.value_type
+                    && matches!(
+                        past.value.value_type,
+                        ValueType::Hash | ValueType::Set | ValueType::SortedSet
+                    ) =>
             {
                 scripts.totals[index].get_or_insert_default();
                 writer.undo(&mut scripts, index, keys[index], past, &until, now_ms)
@@ -91,7 +94,9 @@ impl ElementWriter {
     /// Returns whether a key had only selected elements, with the last of which it may have been deleted.
     fn selects_all_of(&self, past: &PastKey) -> Result<bool> {
         let is_small = |record: &&Record| record.value.count() <= self.names.len() as u64;
-        let has_names = |record: &&Record| matches!(record.value.tag, TAG_HASH | TAG_SET | TAG_SORTED_SET);
+        let has_names = |record: &&Record| {
+            matches!(record.value.value_type, ValueType::Hash | ValueType::Set | ValueType::SortedSet)
+        };
         let Some(record) = past.record.as_ref().filter(is_small).filter(has_names) else {
             return Ok(self.names.is_empty());
         };
@@ -126,7 +131,7 @@ impl ElementWriter {
             SCRIPT,
             b"1",
             key,
-            type_name(values[0].tag).as_bytes(),
+            values[0].value_type.name().as_bytes(),
             flag(!self.is_dry_run),
             flag(self.overwrites),
             &times[0],

@@ -78,7 +78,7 @@ pub(super) fn renew(past: &mut Record, present: &Record, now_ms: u64) -> Result<
     if !has_ended(past.value.earliest_field_expiry()) {
         return Ok(());
     }
-    let (mut times, mut renewed) = (HashMap::new(), Value::new(past.value.tag));
+    let (mut times, mut renewed) = (HashMap::new(), Value::new(past.value.value_type));
     present.value.for_each_piece(&mut |elements| {
         for element in elements {
             if let Element::Field(field, _, time) = *element {

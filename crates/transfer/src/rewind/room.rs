@@ -7,7 +7,7 @@ use crate::data::record::Record;
 use crate::data::value::{PIECE_BYTES, Value};
 use crate::error::Result;
 use crate::remote::client::Usage;
-use kvorum_model::TAG_LIST;
+use kvorum_model::ValueType;
 use kvorum_model::rdb::Element;
 
 /// The approximate size that the server counts for each element, beyond what a [`Value`] does.
@@ -41,7 +41,7 @@ pub(super) struct Postponed {
 
 impl Postponed {
     pub(super) fn new() -> Postponed {
-        Postponed { shrinking: Value::new(TAG_LIST), growing: Value::new(TAG_LIST) }
+        Postponed { shrinking: Value::new(ValueType::List), growing: Value::new(ValueType::List) }
     }
 
     pub(super) fn push(&mut self, record: &Record, present_bytes: u64) -> Result<()> {

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::{ShardId, ShardRange};
 use kvorum_commit::{BatchId, Scope};
 use kvorum_history::Stamp;
-use kvorum_model::{ErrorReply, Reply};
+use kvorum_model::{ErrorReply, Reply, ValueType};
 use kvorum_sync::{Epoch, Holders, OpId, StoreId};
 
 /// A value with a binary encoding of at least one byte.
@@ -141,6 +141,16 @@ impl<A: Field, B: Field> Field for (A, B) {
 
     fn get(from: &mut Reader) -> Result<Self> {
         Ok((A::get(from)?, B::get(from)?))
+    }
+}
+
+impl Field for ValueType {
+    fn put(&self, to: &mut BytesMut) {
+        to.put_u8(self.tag());
+    }
+
+    fn get(from: &mut Reader) -> Result<Self> {
+        from.byte().map(ValueType::from_tag)
     }
 }
 

@@ -8,7 +8,7 @@
 use super::{Ranks, SetId, VersionedSet};
 use kvorum_catalog::keys::with_user_key;
 use kvorum_engine::{Cached, FoundKind, Tree, Version, View};
-use kvorum_model::{Effect, ElementChanges, TAG_SORTED_SET, TAG_STREAM, TreeKey, incarnation_in};
+use kvorum_model::{Effect, ElementChanges, TreeKey, ValueType, incarnation_in};
 use smallvec::SmallVec;
 
 /// The changes that a write batch makes to sorted sets, in version order. They are applied to the sets'
@@ -42,7 +42,7 @@ pub(crate) fn version_in(tree: &Tree, key: &[u8], is_write: bool) -> Option<Vers
 impl RankChanges {
     /// Returns whether [`RankChanges::add`] may record anything for this effect.
     pub fn may_concern(effect: &Effect<'_>) -> bool {
-        matches!(effect, Effect::Put { tag: TAG_SORTED_SET | TAG_STREAM, .. })
+        matches!(effect, Effect::Put { value_type: ValueType::SortedSet | ValueType::Stream, .. })
     }
 
     /// If `effect` writes the metadata entry (the entry under the user's key) of a large sorted set or
@@ -56,11 +56,19 @@ impl RankChanges {
         shard: u16,
         elements: &ElementChanges<'_>,
     ) {
-        let Effect::Put { key, value, tag: tag @ (TAG_SORTED_SET | TAG_STREAM), .. } = effect else { return };
+        let Effect::Put {
+            key,
+            value,
+            value_type: value_type @ (ValueType::SortedSet | ValueType::Stream),
+            ..
+        } = effect
+        else {
+            return;
+        };
         let Some(incarnation) = incarnation_in(value.as_slice()).filter(|_| ranks.every().is_some()) else {
             return;
         };
-        let members = if *tag == TAG_STREAM {
+        let members = if *value_type == ValueType::Stream {
             // For a stream, the cache holds only the key ranges that contain no pending entries. Only a write
             // can invalidate such a range, so record the writes and ignore the deletions.
             let added = elements.pending(shard, incarnation).filter(|(_, change)| change.value.is_some());

@@ -21,7 +21,9 @@ use kvorum_catalog::boot_time::now;
 use kvorum_catalog::should_panic;
 use kvorum_catalog::{NamespaceId, ShardId};
 use kvorum_model::containment::contain;
-use kvorum_model::{Args, Effect, Effects, ErrorReply, Keyspace, Reply, Run, Stop, View, check_flush};
+use kvorum_model::{
+    Args, Effect, Effects, ErrorReply, Keyspace, Reply, Run, Stop, ValueType, View, check_flush,
+};
 use kvorum_sync::Moment;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -304,7 +306,7 @@ impl Evaluation<'_> {
                 key: key.into(),
                 value: Some(value.into()),
                 expires_at: Some(expires_at),
-                tag: 0,
+                value_type: ValueType::String,
             };
             self.records.insert((place.shard, place.tree_key.clone()), change);
         }

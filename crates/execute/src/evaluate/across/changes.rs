@@ -6,7 +6,7 @@ use crate::evaluate::leader::Item;
 use bytes::Bytes;
 use kvorum_catalog::keys::shard_of;
 use kvorum_catalog::{NamespaceId, ShardId};
-use kvorum_model::{Effect, Effects, ElementChange, ElementChanges, Value};
+use kvorum_model::{Effect, Effects, ElementChange, ElementChanges, Value, ValueType};
 use std::collections::BTreeMap;
 
 /// The effects of commands in each of their namespaces.
@@ -23,15 +23,18 @@ pub(super) fn divide(
     }
     for effect in effects.as_slice() {
         shards.entry(shard_of(namespace, effect.key())).or_default().keys.push(match effect {
-            Effect::Put { key, value, expires_at, tag } => KeyChange {
+            Effect::Put { key, value, expires_at, value_type } => KeyChange {
                 key: key.to_bytes(),
                 value: Some(value.to_bytes()),
                 expires_at: *expires_at,
-                tag: *tag,
+                value_type: *value_type,
             },
-            Effect::Delete { key } => {
-                KeyChange { key: key.to_bytes(), value: None, expires_at: None, tag: 0 }
-            }
+            Effect::Delete { key } => KeyChange {
+                key: key.to_bytes(),
+                value: None,
+                expires_at: None,
+                value_type: ValueType::String,
+            },
         });
     }
     // In descending order the purge markers come first. Added after the elements, they would remove those that the
@@ -64,14 +67,14 @@ impl Item<'static> {
         let shard = ShardId { namespace: namespace.id(), index: changes.index };
         (self.bytes, self.stamp) = (self.bytes + changes.bytes(), Some(changes.stamp));
         self.clears.extend(changes.clears.then_some(shard));
-        self.effects.extend(changes.keys.iter().cloned().map(|KeyChange { key, value, expires_at, tag }| {
-            match value {
+        self.effects.extend(changes.keys.iter().cloned().map(
+            |KeyChange { key, value, expires_at, value_type }| match value {
                 Some(value) => {
-                    Effect::Put { key: Value::Owned(key), value: Value::Owned(value), expires_at, tag }
+                    Effect::Put { key: Value::Owned(key), value: Value::Owned(value), expires_at, value_type }
                 }
                 None => Effect::Delete { key: Value::Owned(key) },
-            }
-        }));
+            },
+        ));
         for (owner, run) in &changes.elements {
             add_elements(&mut self.elements, shard.index, owner, run);
         }

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use kvorum_catalog::keys::USER_KEYS_END;
 use kvorum_catalog::{Error, NamespaceId, Result, ShardRange};
 use kvorum_engine::{Cached, Direction, FoundKind, FoundVersion, Tree, View};
-use kvorum_model::{Args, ErrorReply, Run, resolve_forwarded};
+use kvorum_model::{Args, ErrorReply, Run, ValueType, resolve_forwarded};
 use std::ops::Bound;
 
 /// The size at which a page of elements ends.
@@ -152,11 +152,11 @@ pub struct StoredEntry {
     /// The version of the value. Without one, no later item has written the key.
     pub version: u64,
     pub expires_at: Option<u64>,
-    pub tag: u8,
+    pub value_type: ValueType,
     /// `None` if the value was not read.
     pub value: Option<Bytes>,
 }
-fields!(struct StoredEntry { exists, version, expires_at, tag, value });
+fields!(struct StoredEntry { exists, version, expires_at, value_type, value });
 
 /// A shard's tree on the leader.
 pub struct LockedTree<'t> {
@@ -218,7 +218,8 @@ impl LockedTree<'_> {
 
     fn describe(&self, found: Option<FoundVersion>, value: Option<Bytes>) -> StoredEntry {
         if let Some(FoundVersion { kind: FoundKind::Value, version, expires_at, tag, .. }) = found {
-            return StoredEntry { exists: true, version, expires_at, tag, value };
+            let value_type = ValueType::from_tag(tag);
+            return StoredEntry { exists: true, version, expires_at, value_type, value };
         }
         // The watermark is read after the key, because it rises before a tombstone is dropped.
         let unknown = self.tree.dropped_tombstones().max(self.without_tombstones);

@@ -14,7 +14,7 @@ use kvorum_commit::{GrantId, SERIAL_MAX};
 use kvorum_model::{Anchor, CommandSpec};
 use kvorum_model::{
     Effects, ElementChanges, ElementKey, ElementRange, Hints, Incarnation, Label, Meta, Record, Reply,
-    ScriptCall, Staging, Stop, TAG_HASH, View, ViewSettings, Visit, no_scripts, rest_of,
+    ScriptCall, Staging, Stop, ValueType, View, ViewSettings, Visit, no_scripts, rest_of,
 };
 use kvorum_sync::Epoch;
 use std::cell::RefCell;
@@ -153,8 +153,8 @@ fn bounds(range: &ElementRange<'_>) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(low), Bytes::copy_from_slice(high))
 }
 
-fn record(StoredEntry { version, value, expires_at, tag, .. }: StoredEntry) -> Record {
-    Record { version, value: value.unwrap_or_default(), expires_at, tag }
+fn record(StoredEntry { version, value, expires_at, value_type, .. }: StoredEntry) -> Record {
+    Record { version, value: value.unwrap_or_default(), expires_at, value_type }
 }
 
 impl Staging for GroupsView<'_> {
@@ -193,7 +193,7 @@ impl View for GroupsView<'_> {
         Ok(self.is_live(&entry).then_some(Meta {
             version: entry.version,
             expires_at: entry.expires_at,
-            tag: entry.tag,
+            value_type: entry.value_type,
         }))
     }
 
@@ -242,7 +242,7 @@ impl View for GroupsView<'_> {
     fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let entry = self.entry(key, false)?;
         let is_expired = self.groups.is_expired_in(self.namespace, entry.expires_at);
-        is_expired.then(|| self.entry(key, entry.tag == TAG_HASH).map(record)).transpose()
+        is_expired.then(|| self.entry(key, entry.value_type == ValueType::Hash).map(record)).transpose()
     }
 
     fn label(&self, _key: &[u8]) -> Label {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kvorum_catalog::Result;
 use kvorum_catalog::keys::{USER_KEYS_END, end_of_prefix, user_key};
 use kvorum_engine::{Direction, Found, Snapshot, Tree, View};
-use kvorum_model::{Invariant, Reply, key_expiry, parse_u64};
+use kvorum_model::{Invariant, Reply, ValueType, key_expiry, parse_u64};
 use std::collections::BTreeMap;
 
 /// The maximum number of keys that a shard examines for one page. Folders may be full of expired keys.
@@ -57,8 +57,8 @@ pub enum FolderEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyMetadata {
-    /// The type tag of the key's value.
-    pub tag: u8,
+    /// The type value_type of the key's value.
+    pub value_type: ValueType,
     /// The key's expiry time, in Unix milliseconds.
     pub expires_at: Option<u64>,
     /// The key's version.
@@ -123,7 +123,7 @@ impl FolderQuery {
                 }
                 part.looked_at += 1;
                 if walk.exists(&key, &found) {
-                    let entry = self.entry(&key, Some(KeyMetadata::of(&found, walk.tag(&found))));
+                    let entry = self.entry(&key, Some(KeyMetadata::of(&found, walk.value_type(&found))));
                     let (behind, is_folder) = (entry.end(), matches!(entry, FolderEntry::Folder(_)));
                     part.entries.push(entry);
                     if part.entries.len() >= self.entries_max as usize {
@@ -172,10 +172,10 @@ pub fn behind(key: &[u8]) -> Bytes {
 }
 
 impl KeyMetadata {
-    fn of(found: &Found, tag: u8) -> KeyMetadata {
+    fn of(found: &Found, value_type: ValueType) -> KeyMetadata {
         KeyMetadata {
-            tag,
-            expires_at: key_expiry(tag, &found.value, found.expires_at),
+            value_type,
+            expires_at: key_expiry(value_type, &found.value, found.expires_at),
             version: found.version,
         }
     }
@@ -204,7 +204,7 @@ impl FolderEntry {
             FolderEntry::Key(key, None) => Reply::Array(vec![Reply::Bulk(key)]),
             FolderEntry::Key(key, Some(facts)) => Reply::Array(vec![
                 Reply::Bulk(key),
-                Reply::Integer(facts.tag.into()),
+                Reply::Integer(facts.value_type.tag().into()),
                 facts.expires_at.map_or(Reply::Nil, number),
                 number(facts.version),
             ]),
@@ -225,7 +225,7 @@ impl FolderEntry {
             [Reply::Bulk(key)] => Some(FolderEntry::Key(key.clone(), None)),
             [Reply::Bulk(key), Reply::Integer(tag), expires_at, version] => {
                 let facts = KeyMetadata {
-                    tag: u8::try_from(*tag).ok()?,
+                    value_type: ValueType::from_tag(u8::try_from(*tag).ok()?),
                     expires_at: number(expires_at),
                     version: number(version)?,
                 };
@@ -264,7 +264,10 @@ mod tests {
     use super::*;
 
     fn key(name: &'static str) -> FolderEntry {
-        FolderEntry::Key(name.into(), Some(KeyMetadata { tag: 1, expires_at: None, version: u64::MAX }))
+        FolderEntry::Key(
+            name.into(),
+            Some(KeyMetadata { value_type: ValueType::Hash, expires_at: None, version: u64::MAX }),
+        )
     }
 
     fn folder(name: &'static str) -> FolderEntry {
@@ -312,7 +315,7 @@ mod tests {
 
     #[test]
     fn a_partial_listing_round_trips_through_a_reply() {
-        let facts = KeyMetadata { tag: 3, expires_at: Some(7), version: 1 };
+        let facts = KeyMetadata { value_type: ValueType::Set, expires_at: Some(7), version: 1 };
         let entries = vec![
             folder("a:"),
             key("b"),

@@ -10,7 +10,7 @@ use kvorum_catalog::{Error, Mode, Result, ShardId};
 use kvorum_engine::{Found, FoundKind, Snapshot, Tree, View};
 use kvorum_history::PastState;
 use kvorum_model::is_internal_key;
-use kvorum_model::{Invariant, ScanOptions, TAG_STRING, expired_since, literal_prefix, pattern_matches};
+use kvorum_model::{Invariant, ScanOptions, ValueType, expired_since, literal_prefix, pattern_matches};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
@@ -121,8 +121,8 @@ impl<'w> Walk<'w> {
 
     /// Returns the type tag of an entry. In an available namespace the stored tag holds the replica count
     /// instead, and all values are strings.
-    pub(crate) fn tag(&self, found: &Found) -> u8 {
-        if self.mode == Mode::Available { TAG_STRING } else { found.tag }
+    pub(crate) fn value_type(&self, found: &Found) -> ValueType {
+        if self.mode == Mode::Available { ValueType::String } else { ValueType::from_tag(found.tag) }
     }
 
     /// Returns the number of keys in `trees`.
@@ -233,7 +233,7 @@ impl<'w> Walk<'w> {
             }
             page.looked_at += 1;
             page.bytes += key.len();
-            if self.exists(&key, &found) && options.wants(&key, self.tag(&found)) {
+            if self.exists(&key, &found) && options.wants(&key, self.value_type(&found)) {
                 page.keys.push(key.clone());
             }
             if page.looked_at >= options.count || page.bytes >= SCAN_BYTES_MAX {

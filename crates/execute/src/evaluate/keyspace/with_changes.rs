@@ -4,7 +4,9 @@ use super::{Answer, KeyspaceCommand, Kind};
 use crate::local_store::LocalStore;
 use bytes::Bytes;
 use kvorum_catalog::keys::keys_estimate;
-use kvorum_model::{Effect, Effects, Reply, Stop, View, expired_since, is_internal_key, pattern_matches};
+use kvorum_model::{
+    Effect, Effects, Reply, Stop, ValueType, View, expired_since, is_internal_key, pattern_matches,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of rejected draws after which `RANDOMKEY` looks at all changes.
@@ -52,10 +54,10 @@ impl KeyspaceCommand {
         Ok(answer.into_reply())
     }
 
-    fn matches(&self, key: &[u8], tag: u8) -> bool {
+    fn matches(&self, key: &[u8], value_type: ValueType) -> bool {
         match &self.kind {
             Kind::Keys { pattern } => pattern_matches(pattern, key),
-            _ => self.options().is_none_or(|options| options.wants(key, tag)),
+            _ => self.options().is_none_or(|options| options.wants(key, value_type)),
         }
     }
 }
@@ -73,11 +75,11 @@ impl<'c> WithChanges<'c> {
     }
 
     fn is_wanted(&self, effect: &Effect<'_>) -> bool {
-        let Effect::Put { key, tag, expires_at, .. } = effect else { return false };
+        let Effect::Put { key, value_type, expires_at, .. } = effect else { return false };
         // The writes of a standby can be in the same batch as a client's transaction.
         !is_internal_key(key.as_slice())
             && expired_since(*expires_at, self.expiry_ms).is_none()
-            && self.command.matches(key.as_slice(), *tag)
+            && self.command.matches(key.as_slice(), *value_type)
     }
 
     /// Returns whether the writes have left a key in the result, or not touched it.
@@ -89,7 +91,7 @@ impl<'c> WithChanges<'c> {
     /// Returns whether the stored keys do not contribute `key` to the result.
     fn is_new(&self, key: &[u8]) -> Result<bool, Stop> {
         let Some(stored) = self.stored else { return Ok(true) };
-        Ok(stored.view.meta(key)?.is_none_or(|meta| !self.command.matches(key, meta.tag)))
+        Ok(stored.view.meta(key)?.is_none_or(|meta| !self.command.matches(key, meta.value_type)))
     }
 
     fn read_stored(&self, hidden: BTreeSet<Vec<u8>>) -> Result<Answer, Stop> {

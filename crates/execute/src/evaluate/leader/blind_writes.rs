@@ -7,7 +7,7 @@ use crate::local_store::LocalStore;
 use foldhash::fast::FixedState;
 use hashbrown::HashSet;
 use kvorum_catalog::{is_mutated, reach};
-use kvorum_model::{Effect, Reply, StringWrite, TAG_STRING, Value};
+use kvorum_model::{Effect, Reply, StringWrite, Value, ValueType};
 
 /// The minimum number of writes for which the fast path pays.
 const WRITES_MIN: usize = 8;
@@ -40,7 +40,7 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
                     key: Value::Borrowed(key),
                     value: Value::Borrowed(value),
                     expires_at: expires_at.filter(|_| !local.mutation.is(ExecutionPath::BlindWrite)),
-                    tag: TAG_STRING,
+                    value_type: ValueType::String,
                 });
             }
         }

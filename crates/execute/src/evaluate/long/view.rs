@@ -17,7 +17,7 @@ use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_commit::Contact;
 use kvorum_engine::{Found, FoundKind, FoundVersion, Tree, View as TreeView};
 use kvorum_model::{
-    CommandSpec, Effects, ElementKey, ElementRange, Label, Meta, Record, Reply, ScriptCall, Stop, TAG_HASH,
+    CommandSpec, Effects, ElementKey, ElementRange, Label, Meta, Record, Reply, ScriptCall, Stop, ValueType,
     View, ViewSettings, Visit, expired_since, incarnation_of, no_scripts,
 };
 
@@ -188,7 +188,7 @@ impl<'v> UnitView<'v> {
 }
 
 fn record(Found { version, value, expires_at, tag, .. }: Found) -> Record {
-    Record { version, value, expires_at, tag }
+    Record { version, value, expires_at, value_type: ValueType::from_tag(tag) }
 }
 
 impl View for UnitView<'_> {
@@ -209,7 +209,11 @@ impl View for UnitView<'_> {
         self.use_key(key)?;
         let value = self.entry(key, &self.snapshot())?.filter(|found| found.kind == FoundKind::Value);
         let live = value.filter(|found| self.is_live(found.expires_at, found.expires_at));
-        Ok(live.map(|FoundVersion { version, expires_at, tag, .. }| Meta { version, expires_at, tag }))
+        Ok(live.map(|FoundVersion { version, expires_at, tag, .. }| Meta {
+            version,
+            expires_at,
+            value_type: ValueType::from_tag(tag),
+        }))
     }
 
     fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
@@ -221,9 +225,14 @@ impl View for UnitView<'_> {
         }
 
         self.run.local.timings.expired.found(shard_of(self.namespace, key), key, version);
-        match tag {
-            TAG_HASH => Ok(self.stored(key)?.map(record)),
-            _ => Ok(Some(Record { version, value: Bytes::new(), expires_at, tag })),
+        match ValueType::from_tag(tag) {
+            ValueType::Hash => Ok(self.stored(key)?.map(record)),
+            _ => Ok(Some(Record {
+                version,
+                value: Bytes::new(),
+                expires_at,
+                value_type: ValueType::from_tag(tag),
+            })),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::evaluate::admission::Admission;
 use crate::evaluate::call::Call;
 use bytes::Bytes;
 use kvorum_model::{
-    Args, Effect, Effects, Incarnation, StagedView, Stop, TAG_STRING, incarnation_in, resolve, restage,
+    Args, Effect, Effects, Incarnation, StagedView, Stop, ValueType, incarnation_in, resolve, restage,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -99,8 +99,8 @@ impl Running<'_, '_, '_> {
         self.env.pacing.evaluate(&call, &mut effects)?;
 
         // A string is not copied, and its bytes may look like a collection's metadata.
-        if let Some(Effect::Put { value, tag, .. }) = effects.get(key)
-            && *tag != TAG_STRING
+        if let Some(Effect::Put { value, value_type, .. }) = effects.get(key)
+            && *value_type != ValueType::String
             && let Some(copy) = incarnation_in(value.as_slice()).filter(|copy| !copy.is_requested())
         {
             self.large_writes.copies.insert(Bytes::copy_from_slice(key), copy);

@@ -15,7 +15,7 @@ use crate::session::{Request, Session};
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{is_mutated, reach};
 use kvorum_engine::{Cached, Durability, FoundKind, FoundVersion, Sequence, Tree};
-use kvorum_model::{Invariant, TAG_STRING, expired_since};
+use kvorum_model::{Invariant, ValueType, expired_since};
 use smallvec::SmallVec;
 
 /// Serves as many leading requests as possible. Returns their number, the log sequence that the replies
@@ -107,7 +107,7 @@ pub fn read<'t>(
                     found.expires_at.is_some()
                         && expired_since(found.expires_at, local.time.now().max(group_ms)).is_some()
                 };
-                if found.tag != TAG_STRING && !is_mutated!("plain-read-of-any-type")
+                if found.tag != ValueType::String.tag() && !is_mutated!("plain-read-of-any-type")
                     || has_expired() && !is_mutated!("plain-read-of-expired")
                 {
                     strings.undo_last();

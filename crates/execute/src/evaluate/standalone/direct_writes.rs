@@ -16,7 +16,7 @@ use crate::session::{Request, Session};
 use kvorum_catalog::keys::with_user_key;
 use kvorum_catalog::{ShardId, SpareBatch, is_mutated, reach};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence};
-use kvorum_model::{Reply, StringWrite, TAG_STRING, slot};
+use kvorum_model::{Reply, StringWrite, ValueType, slot};
 use smallvec::SmallVec;
 
 /// The maximum number of writes under one acquisition of the latches. More take several rounds, so that other
@@ -144,12 +144,12 @@ fn fill<'s, 'r: 's>(
         }
         let version = writer.write();
         let expires_at = expires_at.filter(|_| !local.mutation.is(ExecutionPath::DirectWrite));
-        let attributes = Attributes { expires_at, tag: TAG_STRING };
+        let attributes = Attributes { expires_at, tag: ValueType::String.tag() };
         with_user_key(key, |key| batch.put(tree, key, version, value, attributes));
         if writer.window.is_some() && !is_mutated!("direct-write-without-history") {
             let keys = records.of(shard);
             if !(may_repeat && keys.contains(key)) {
-                keys.add_write(key, Some((TAG_STRING, value)));
+                keys.add_write(key, Some((attributes.tag, value)));
             }
         }
         if writer.window.is_none() && !wants_history {

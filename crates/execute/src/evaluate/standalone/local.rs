@@ -330,8 +330,8 @@ impl LocalSite<'_> {
             Mode::Available => local.default_copies(namespace),
         };
         with_user_key(effect.key(), |key| match effect {
-            Effect::Put { value, expires_at, tag, .. } => {
-                let attributes = Attributes { expires_at: *expires_at, tag: of(*tag) };
+            Effect::Put { value, expires_at, value_type, .. } => {
+                let attributes = Attributes { expires_at: *expires_at, tag: of(value_type.tag()) };
                 batch.put(tree, key, version, value.as_slice(), attributes);
             }
             Effect::Delete { .. } => {

@@ -19,7 +19,7 @@ use crate::spec::argument::{Argument, ArgumentKind, KEY};
 use crate::spec::flags::Flags;
 use crate::spec::keys::{KeyPlace, KeySpec};
 use crate::spec::{CommandSpec, DataFn};
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 use std::ops::Range;
 
 const fn double(name: &'static str) -> Argument {
@@ -161,7 +161,7 @@ struct Found<'v> {
 
 fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<Reply, Stop> {
     let source = if form == Form::SearchStore { args.at(2) } else { args.at(1) };
-    let named = context.part(source, TAG_SORTED_SET, &Part::Named(&centres(args, form)))?;
+    let named = context.part(source, ValueType::SortedSet, &Part::Named(&centres(args, form)))?;
     let is_expanded = context.is_part(source);
     let known = Source { is_empty: named.is_empty() && !is_expanded, named };
     let request = Request::parse(args, form, &known)?;
@@ -170,7 +170,7 @@ fn run<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, form: Form) -> Result<
             let range =
                 |scores: Range<u64>| ScoreRange::new((scores.start as f64, true), (scores.end as f64, false));
             let ranges: Vec<_> = cover::scores(&area).into_iter().map(range).collect();
-            context.part(source, TAG_SORTED_SET, &Part::AllScores(&ranges))?
+            context.part(source, ValueType::SortedSet, &Part::AllScores(&ranges))?
         }
         None => known.named,
     };

@@ -11,7 +11,7 @@ use crate::long_double::LongDouble;
 use crate::number;
 use crate::packed::{Packed, Packer};
 use crate::reply::Reply;
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 use smallvec::SmallVec;
 
 /// The estimated overhead of a short packed element, in bytes.
@@ -82,7 +82,7 @@ fn set_all<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, name: &str) -> Res
     if !pairs.len().is_multiple_of(2) {
         return Err(ErrorReply::wrong_arity(name).into());
     }
-    match context.by_name(args.at(1), TAG_HASH, pairs.iter().step_by(2).copied())? {
+    match context.by_name(args.at(1), ValueType::Hash, pairs.iter().step_by(2).copied())? {
         ByName::Packed(hash) => set(context, args.at(1), &hash, pairs, &Due::Never),
         ByName::Expanded(hash) => {
             hash.add(context, pairs.as_chunks().0.iter().map(|[field, value]| (*field, *value)))
@@ -99,7 +99,7 @@ pub(super) fn hmset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
 }
 
 pub(super) fn hsetnx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(&[args.at(2)]))?;
+    let hash = context.part(args.at(1), ValueType::Hash, &Part::Named(&[args.at(2)]))?;
     if value(&hash, args.at(2)).is_some() {
         return Ok(Reply::Integer(0));
     }
@@ -108,7 +108,7 @@ pub(super) fn hsetnx<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
 
 pub(super) fn hincrby<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let increment = number::integer(args.at(3))?;
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(&[args.at(2)]))?;
+    let hash = context.part(args.at(1), ValueType::Hash, &Part::Named(&[args.at(2)]))?;
     let current = match value(&hash, args.at(2)) {
         None => 0,
         Some(text) => {
@@ -127,7 +127,7 @@ pub(super) fn hincrbyfloat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) ->
     if !increment.is_finite() {
         return Err(ErrorReply::new("ERR value is NaN or Infinity").into());
     }
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(&[args.at(2)]))?;
+    let hash = context.part(args.at(1), ValueType::Hash, &Part::Named(&[args.at(2)]))?;
     let current = match value(&hash, args.at(2)) {
         None => LongDouble::ZERO,
         Some(text) => {

@@ -10,7 +10,7 @@ use crate::element::{Due, Part};
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packer;
 use crate::reply::Reply;
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 use std::collections::{BTreeMap, BTreeSet};
 
 const NO_FIELD: i64 = -2;
@@ -68,7 +68,7 @@ fn expire_at<'r>(
             Ok(true)
         })?;
     let key = args.at(1);
-    let hash = context.part(key, TAG_HASH, &Part::Named(fields))?;
+    let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let times = context.due_times(key, fields)?;
     let is_past = context.is_past(Some(wanted));
     let mut left: BTreeMap<&[u8], Option<u64>> =
@@ -125,7 +125,7 @@ pub(super) fn hpexpireat<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 
 pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, fields) = (args.at(1), only_fields(args.from(2))?);
-    let hash = context.part(key, TAG_HASH, &Part::Named(fields))?;
+    let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let mut times = context.due_times(key, fields)?;
     let reply = |field: &&[u8]| match value(&hash, field) {
         None => NO_FIELD,
@@ -144,7 +144,7 @@ pub(super) fn hpersist<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Res
 /// `told(expires_at, now)`.
 fn lifetimes(context: &Context<'_, '_>, args: Args<'_>, told: fn(u64, u64) -> u64) -> Result<Reply, Stop> {
     let (key, fields) = (args.at(1), only_fields(args.from(2))?);
-    let hash = context.part(key, TAG_HASH, &Part::Named(fields))?;
+    let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let (times, now_ms) = (context.due_times(key, fields)?, context.now_ms());
     let reply = |field: &&[u8]| {
         Reply::Integer(match (value(&hash, field), times.get(*field)) {

@@ -6,18 +6,18 @@ use crate::context::Context;
 use crate::element::Sample;
 use crate::error::Stop;
 use crate::reply::Reply;
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 
 pub(super) fn hrandfield<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() == 2 {
-        let hash = context.sample(args.at(1), TAG_HASH, 1)?.elements;
+        let hash = context.sample(args.at(1), ValueType::Hash, 1)?.elements;
         let fields = hash.len() / 2;
         let place = if fields == 0 { 0 } else { context.random().usize(..fields) };
         let field = hash.pairs().nth(place);
         return Ok(field.map_or(Reply::Nil, |(field, _)| Reply::Bulk(hash.share(field))));
     }
     let (wanted, with_values) = count_of_pairs(args.from(2), b"WITHVALUES")?;
-    let Sample { elements: hash, population } = context.sample(args.at(1), TAG_HASH, wanted.size())?;
+    let Sample { elements: hash, population } = context.sample(args.at(1), ValueType::Hash, wanted.size())?;
     let mut room = context.room();
     let chosen = chosen(hash.pairs().collect(), population, wanted, context.random(), &mut room)?;
     for (field, value) in &chosen {

@@ -8,7 +8,7 @@ use crate::element::{ByName, LongReply, PageItems, read_each};
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
 use crate::reply::{Container, Reply};
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 use bytes::Bytes;
 
 /// Up to this number of fields are searched one by one, which is faster than collecting them for a single pass.
@@ -51,7 +51,7 @@ pub(super) fn values(
 /// Returns the value of the field that follows the key.
 fn named_value(context: &Context<'_, '_>, args: Args<'_>) -> Result<Option<Bytes>, Stop> {
     let field = args.at(2);
-    match context.by_name(args.at(1), TAG_HASH, [field])? {
+    match context.by_name(args.at(1), ValueType::Hash, [field])? {
         ByName::Packed(hash) => Ok(value(&hash, field).map(|value| hash.share(value))),
         ByName::Expanded(hash) => hash.value(context, field),
     }
@@ -63,7 +63,7 @@ pub(super) fn hget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
 
 pub(super) fn hmget<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let fields = args.from(2);
-    let hash = match context.by_name(args.at(1), TAG_HASH, fields.iter().copied())? {
+    let hash = match context.by_name(args.at(1), ValueType::Hash, fields.iter().copied())? {
         ByName::Packed(hash) => return Ok(Reply::Array(values(context, &hash, fields)?)),
         ByName::Expanded(hash) => hash,
     };
@@ -86,39 +86,39 @@ pub(super) fn hstrlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
 }
 
 pub(super) fn hlen<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    Ok(Reply::count(context.size(args.at(1), TAG_HASH)?.0))
+    Ok(Reply::count(context.size(args.at(1), ValueType::Hash)?.0))
 }
 
 pub(super) fn hgetall<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.collection(args.at(1), TAG_HASH)?;
+    let hash = context.collection(args.at(1), ValueType::Hash)?;
     Ok(Reply::strings(Container::Map, &hash, hash.iter().rest()))
 }
 
 pub(super) fn hkeys<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.collection(args.at(1), TAG_HASH)?;
+    let hash = context.collection(args.at(1), ValueType::Hash)?;
     Ok(Reply::Array(hash.pairs().map(|(field, _)| Reply::Bulk(hash.share(field))).collect()))
 }
 
 pub(super) fn hvals<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.collection(args.at(1), TAG_HASH)?;
+    let hash = context.collection(args.at(1), ValueType::Hash)?;
     Ok(Reply::Array(hash.pairs().map(|(_, value)| Reply::Bulk(hash.share(value))).collect()))
 }
 
 pub(super) fn paged_all<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    context.paged_all(args.at(1), TAG_HASH, PageItems::Fields)
+    context.paged_all(args.at(1), ValueType::Hash, PageItems::Fields)
 }
 
 pub(super) fn paged_names<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    context.paged_all(args.at(1), TAG_HASH, PageItems::FieldNames)
+    context.paged_all(args.at(1), ValueType::Hash, PageItems::FieldNames)
 }
 
 pub(super) fn paged_values<'r>(context: &Context<'_, 'r>, args: Args<'r>) -> Result<Option<LongReply>, Stop> {
-    context.paged_all(args.at(1), TAG_HASH, PageItems::FieldValues)
+    context.paged_all(args.at(1), ValueType::Hash, PageItems::FieldValues)
 }
 
 pub(super) fn hscan<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    scan::scan(context, args, TAG_HASH, |hash, options| {
-        let wanted = hash.pairs().filter(|(field, _)| options.wants(field, TAG_HASH));
+    scan::scan(context, args, ValueType::Hash, |hash, options| {
+        let wanted = hash.pairs().filter(|(field, _)| options.wants(field, ValueType::Hash));
         if options.no_values {
             return wanted.map(|(field, _)| Reply::Bulk(hash.share(field))).collect();
         }

@@ -12,7 +12,7 @@ use crate::element::{Due, Part};
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packer;
 use crate::reply::Reply;
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 
 const BAD_COUNT: &str = "ERR invalid number of fields";
 
@@ -65,7 +65,7 @@ pub(super) fn hgetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
     let fields = fields_among(args.from(2), 1, BAD_COUNT, |word, behind| {
         take(&mut lifetime, word, behind, "PERSIST", Lifetime::Endless, now_ms, "hgetex")
     })?;
-    let hash = context.part(key, TAG_HASH, &Part::Named(fields))?;
+    let hash = context.part(key, ValueType::Hash, &Part::Named(fields))?;
     let is_past = matches!(lifetime, Some(Lifetime::Until(at)) if context.is_past(Some(at)));
     let replies =
         if is_past { last_values(context, &hash, fields)? } else { values(context, &hash, fields)? };
@@ -109,7 +109,7 @@ pub(super) fn hsetex<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resul
         take(&mut lifetime, word, behind, "KEEPTTL", Lifetime::Kept, now_ms, "hsetex")
     })?;
     let names = fields_of(pairs);
-    let hash = context.part(key, TAG_HASH, &Part::Named(&names))?;
+    let hash = context.part(key, ValueType::Hash, &Part::Named(&names))?;
     let mut fields = Distinct::of(names.iter().copied());
     let found = hash.pairs().filter(|(field, _)| fields.find(field).is_some()).count();
     let is_satisfied = match must_exist {

@@ -9,7 +9,7 @@ use crate::element::{Due, Part};
 use crate::error::{ErrorReply, Stop};
 use crate::packed::Packed;
 use crate::reply::Reply;
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 
 /// Deletes fields and returns how many of them existed.
 pub(super) fn delete<'r>(
@@ -26,7 +26,7 @@ pub(super) fn delete<'r>(
 }
 
 pub(super) fn hdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(args.from(2)))?;
+    let hash = context.part(args.at(1), ValueType::Hash, &Part::Named(args.from(2)))?;
     delete(context, args.at(1), &hash, args.from(2)).map(Reply::count)
 }
 
@@ -50,7 +50,7 @@ pub(super) fn last_values(
 
 pub(super) fn hgetdel<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let fields = only_fields(args.from(2))?;
-    let hash = context.part(args.at(1), TAG_HASH, &Part::Named(fields))?;
+    let hash = context.part(args.at(1), ValueType::Hash, &Part::Named(fields))?;
     let values = last_values(context, &hash, fields)?;
     delete(context, args.at(1), &hash, fields)?;
     Ok(Reply::Array(values))

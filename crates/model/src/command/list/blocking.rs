@@ -18,7 +18,7 @@ use crate::spec::blocking::{BlockingCall, Undo};
 use crate::spec::flags::{Categories, Flags};
 use crate::spec::keys::KeySpec;
 use crate::spec::{CommandSpec, DataFn};
-use crate::view::TAG_LIST;
+use crate::value_type::ValueType;
 
 const WAITS: Flags = Flags::WRITE.with(Flags::BLOCKING);
 
@@ -90,12 +90,12 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 /// Parses `key … timeout`.
 fn parse_pop(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
     let [keys @ .., seconds] = args.from(1) else { return Err(ErrorReply::syntax()) };
-    Ok(BlockingCall::new(args, keys, TAG_LIST, timeout(seconds)?))
+    Ok(BlockingCall::new(args, keys, ValueType::List, timeout(seconds)?))
 }
 
 fn parse_blmpop(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
     let (keys, ..) = parse_several(args.from(2))?;
-    Ok(BlockingCall::new(args, keys, TAG_LIST, timeout(args.at(1))?))
+    Ok(BlockingCall::new(args, keys, ValueType::List, timeout(args.at(1))?))
 }
 
 fn parse_blmove(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
@@ -106,7 +106,7 @@ fn parse_blmove(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
 /// Parses `source … timeout`. A move waits only for its source.
 fn parse_brpoplpush(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
     let [source, .., seconds] = args.from(1) else { return Err(ErrorReply::syntax()) };
-    Ok(BlockingCall::new(args, std::slice::from_ref(source), TAG_LIST, timeout(seconds)?))
+    Ok(BlockingCall::new(args, std::slice::from_ref(source), ValueType::List, timeout(seconds)?))
 }
 
 fn push_back(elements: &[Reply], end: End) -> Option<Undo> {

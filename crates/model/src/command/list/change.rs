@@ -10,7 +10,7 @@ use crate::error::{ErrorReply, Stop};
 use crate::number;
 use crate::packed::Packer;
 use crate::reply::Reply;
-use crate::view::TAG_LIST;
+use crate::value_type::ValueType;
 
 pub(super) fn lset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, element) = (args.at(1), args.at(3));
@@ -38,7 +38,7 @@ pub(super) fn lset<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
     changed.run(list.iter().until(&old));
     changed.push(element);
     changed.run(behind.rest());
-    context.put_collection(key, TAG_LIST, changed, list.expires_at())?;
+    context.put_collection(key, ValueType::List, changed, list.expires_at())?;
     Ok(Reply::Ok)
 }
 
@@ -67,7 +67,7 @@ pub(super) fn linsert<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Resu
     longer.push(element);
     longer.run(gap.rest());
     let length = longer.len();
-    context.put_collection(key, TAG_LIST, longer, list.expires_at())?;
+    context.put_collection(key, ValueType::List, longer, list.expires_at())?;
     Ok(Reply::count(length))
 }
 
@@ -110,7 +110,7 @@ pub(super) fn lrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         seen += 1;
     }
     left.run(kept.rest());
-    context.put_collection(key, TAG_LIST, left, list.expires_at())?;
+    context.put_collection(key, ValueType::List, left, list.expires_at())?;
     Ok(Reply::count(removed))
 }
 
@@ -129,7 +129,7 @@ pub(super) fn ltrim<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
         };
         let mut left = Packer::new(list.bytes());
         left.run(from(&list, kept.start).until(&from(&list, kept.end)));
-        context.put_collection(key, TAG_LIST, left, list.expires_at())?;
+        context.put_collection(key, ValueType::List, left, list.expires_at())?;
     }
     Ok(Reply::Ok)
 }

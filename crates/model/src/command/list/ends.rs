@@ -10,7 +10,7 @@ use crate::event::{Event, EventClasses, KeyChange};
 use crate::number::{at_least, count_option};
 use crate::packed::{Elements, Packed, Packer, Run};
 use crate::reply::Reply;
-use crate::view::TAG_LIST;
+use crate::value_type::ValueType;
 use std::iter::Take;
 
 /// The maximum overhead per element, in bytes, in a list that is stored as a single value.
@@ -61,7 +61,7 @@ fn push<'r>(
         }
     }
     let length = all.len();
-    context.put_collection(key, TAG_LIST, all, list.expires_at())?;
+    context.put_collection(key, ValueType::List, all, list.expires_at())?;
     Ok(Reply::count(length))
 }
 
@@ -109,7 +109,7 @@ fn take<'r>(
             let replies = taken.map(|element| Reply::Bulk(list.share(element))).collect();
             let mut left = Packer::new(list.bytes());
             left.run(others);
-            context.put_collection(key, TAG_LIST, left, list.expires_at())?;
+            context.put_collection(key, ValueType::List, left, list.expires_at())?;
             replies
         }
     };
@@ -196,7 +196,7 @@ pub(super) fn move_between<'r>(
         match target {
             List::Packed(target) => {
                 let longer = with(&element, to, target.iter().rest(), target.bytes());
-                context.put_collection(destination, TAG_LIST, longer, target.expires_at())?;
+                context.put_collection(destination, ValueType::List, longer, target.expires_at())?;
             }
             List::Long(target) => {
                 target.push(context, std::iter::once(Value::Owned(element.clone())), to)?;
@@ -215,7 +215,7 @@ pub(super) fn move_between<'r>(
     if off != to && list.len() > 1 {
         context.put_collection(
             source,
-            TAG_LIST,
+            ValueType::List,
             with(element, to, others, list.bytes()),
             list.expires_at(),
         )?;

@@ -8,7 +8,7 @@ use crate::error::Stop;
 use crate::event::{Event, EventClasses, KeyChange};
 use crate::packed::{Packed, Packer};
 use crate::reply::Reply;
-use crate::view::TAG_SET;
+use crate::value_type::ValueType;
 
 /// The estimated overhead of a short packed element, in bytes.
 const LENGTH_BYTES: usize = 2;
@@ -34,7 +34,7 @@ fn add<'r>(
     let mut new = Packer::new(lengths.fold(set.bytes(), usize::saturating_add));
     new.run(set.iter().rest());
     members.missing().for_each(|(_, member)| new.push(member));
-    context.put_collection(key, TAG_SET, new, set.expires_at())?;
+    context.put_collection(key, ValueType::Set, new, set.expires_at())?;
     Ok(members.left())
 }
 
@@ -47,14 +47,14 @@ fn remove<'r>(
 ) -> Result<usize, Stop> {
     let mut members = Distinct::of(members.iter().copied());
     if let Some(rest) = without(set, 1, |member| members.find(member).is_some()) {
-        context.put_collection(key, TAG_SET, rest, set.expires_at())?;
+        context.put_collection(key, ValueType::Set, rest, set.expires_at())?;
     }
     Ok(members.len() - members.left())
 }
 
 pub(super) fn sadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let (key, members) = (args.at(1), args.from(2));
-    let added = match context.by_name(key, TAG_SET, members.iter().copied())? {
+    let added = match context.by_name(key, ValueType::Set, members.iter().copied())? {
         ByName::Packed(set) => add(context, key, &set, members),
         ByName::Expanded(set) => set.add(context, members.iter().map(|member| (*member, &[][..]))),
     };
@@ -62,7 +62,7 @@ pub(super) fn sadd<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
 }
 
 pub(super) fn srem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let set = context.part(args.at(1), TAG_SET, &Part::Named(args.from(2)))?;
+    let set = context.part(args.at(1), ValueType::Set, &Part::Named(args.from(2)))?;
     remove(context, args.at(1), &set, args.from(2)).map(Reply::count)
 }
 
@@ -71,8 +71,8 @@ pub(super) fn smove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result
     if context.meta(from)?.is_none() {
         return Ok(Reply::Integer(0));
     }
-    let source = context.part(from, TAG_SET, &Part::Named(member))?;
-    let destination = context.part(to, TAG_SET, &Part::Named(member))?;
+    let source = context.part(from, ValueType::Set, &Part::Named(member))?;
+    let destination = context.part(to, ValueType::Set, &Part::Named(member))?;
     if from == to {
         return Ok(Reply::Integer(i64::from(source.iter().any(|each| each == args.at(3)))));
     }

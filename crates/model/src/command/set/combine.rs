@@ -8,7 +8,7 @@ use crate::error::{Cause, ErrorReply, Stop};
 use crate::number::at_least;
 use crate::packed::{Packed, Packer};
 use crate::reply::{Container, Reply};
-use crate::view::TAG_SET;
+use crate::value_type::ValueType;
 
 /// A member, and the set that contains it.
 type Found<'s> = (&'s Packed, &'s [u8]);
@@ -25,7 +25,7 @@ const DIFFERENCE: Combine = (difference, ResultBound::First);
 /// their total size is bounded by the reply limit.
 fn sets(context: &Context<'_, '_>, keys: &[&[u8]], within: ResultBound) -> Result<Vec<Packed>, Stop> {
     let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
-    let all = context.operands(keys, &[TAG_SET], within, &mut |set| {
+    let all = context.operands(keys, &[ValueType::Set], within, &mut |set| {
         bytes = bytes.saturating_add(set.elements.bytes() as u64);
         if bytes > bytes_max {
             let text =
@@ -86,7 +86,7 @@ fn difference(sets: &[Packed]) -> Vec<Found<'_>> {
 
 fn reply(context: &Context<'_, '_>, args: Args<'_>, (combine, within): Combine) -> Result<Reply, Stop> {
     if context.is_long() {
-        let mut merge = SetMerge::new(context, args.from(1), &[TAG_SET], within)?;
+        let mut merge = SetMerge::new(context, args.from(1), &[ValueType::Set], within)?;
         let mut result = Packer::unlimited(0);
         let mut room = context.room();
         while let Some(member) = merge.next(context)? {
@@ -108,7 +108,7 @@ fn store<'r>(
     (combine, within): Combine,
 ) -> Result<Reply, Stop> {
     if context.is_long() {
-        let mut merge = SetMerge::new(context, args.from(2), &[TAG_SET], within)?;
+        let mut merge = SetMerge::new(context, args.from(2), &[ValueType::Set], within)?;
         let mut result = Builder::set(args.at(1));
         while let Some(member) = merge.next(context)? {
             result.add(context, (member.name, Vec::new()))?;
@@ -121,7 +121,7 @@ fn store<'r>(
         context.delete_present(args.at(1))?;
     } else {
         let result = Packer::of(members.iter().map(|(_, member)| *member));
-        context.put_result(args.at(1), TAG_SET, result)?;
+        context.put_result(args.at(1), ValueType::Set, result)?;
     }
     Ok(Reply::count(members.len()))
 }
@@ -157,10 +157,10 @@ pub(super) fn sintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
     };
     let limit = intersection_limit(options)?;
     if context.is_long() {
-        let merge = SetMerge::new(context, keys, &[TAG_SET], ResultBound::Smallest)?;
+        let merge = SetMerge::new(context, keys, &[ValueType::Set], ResultBound::Smallest)?;
         return merge.count(context, limit).map(Reply::count);
     }
-    if context.finds_common_members(keys, &[TAG_SET], limit)? {
+    if context.finds_common_members(keys, &[ValueType::Set], limit)? {
         return Ok(Reply::count(limit));
     }
     Ok(Reply::count(intersection(&sets(context, keys, ResultBound::Smallest)?).len().min(limit)))

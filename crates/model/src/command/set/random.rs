@@ -10,7 +10,7 @@ use crate::hints::WholeRead;
 use crate::number::at_least;
 use crate::packed::Packed;
 use crate::reply::Reply;
-use crate::view::TAG_SET;
+use crate::value_type::ValueType;
 
 /// The maximum size of a set that `SPOP` rewrites in order to get rid of its tombstones.
 const REWRITTEN_MAX: u64 = INDEPENDENT_POPS_MEMBERS_MAX;
@@ -31,7 +31,7 @@ pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> 
         _ => return Err(ErrorReply::syntax().into()),
     };
     let count = wanted.map_or(1, Count::size);
-    let Sample { elements: set, population } = context.sample(args.at(1), TAG_SET, count)?;
+    let Sample { elements: set, population } = context.sample(args.at(1), ValueType::Set, count)?;
     let share = |member| Reply::Bulk(set.share(member));
     let Some(wanted) = wanted else {
         let place = if set.is_empty() { 0 } else { context.random().usize(..set.len()) };
@@ -49,7 +49,7 @@ pub(super) fn srandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> 
 /// previously popped members costs more than rewriting the remaining ones.
 fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<Packed, Stop> {
     let before = context.view().crossed();
-    let part = context.part(key, TAG_SET, &Part::Random(wanted));
+    let part = context.part(key, ValueType::Set, &Part::Random(wanted));
     let crossed = context.view().crossed() - before;
     let is_worth = match context.whole_read(key, REWRITTEN_MAX) {
         None => false,
@@ -63,7 +63,7 @@ fn part_to_pop(context: &Context<'_, '_>, key: &[u8], wanted: usize) -> Result<P
         return part;
     }
     context.forget_part(key);
-    context.collection(key, TAG_SET)
+    context.collection(key, ValueType::Set)
 }
 
 pub(super) fn spop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -83,7 +83,7 @@ pub(super) fn spop<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<
         is_taken
     });
     if let Some(rest) = rest {
-        context.put_collection(args.at(1), TAG_SET, rest, set.expires_at())?;
+        context.put_collection(args.at(1), ValueType::Set, rest, set.expires_at())?;
     }
     Ok(if wanted.is_some() { Reply::Set(popped) } else { popped.pop().unwrap_or(Reply::Nil) })
 }

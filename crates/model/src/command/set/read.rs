@@ -8,15 +8,15 @@ use crate::element::{ByName, LongReply, PageItems, Part, in_reply_order, sort_if
 use crate::error::Stop;
 use crate::packed::is_same;
 use crate::reply::{Container, Reply};
-use crate::view::TAG_SET;
+use crate::value_type::ValueType;
 
 pub(super) fn scard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    Ok(Reply::count(context.size(args.at(1), TAG_SET)?.0))
+    Ok(Reply::count(context.size(args.at(1), ValueType::Set)?.0))
 }
 
 pub(super) fn sismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     let wanted = args.at(2);
-    let is_member = match context.by_name(args.at(1), TAG_SET, [wanted])? {
+    let is_member = match context.by_name(args.at(1), ValueType::Set, [wanted])? {
         ByName::Packed(set) => set.iter().any(|member| is_same(member, wanted)),
         ByName::Expanded(set) => set.value(context, wanted)?.is_some(),
     };
@@ -24,7 +24,7 @@ pub(super) fn sismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Re
 }
 
 pub(super) fn smismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let set = context.part(args.at(1), TAG_SET, &Part::Named(args.from(2)))?;
+    let set = context.part(args.at(1), ValueType::Set, &Part::Named(args.from(2)))?;
     let mut asked = Distinct::default();
     let places: Vec<usize> = args.from(2).iter().map(|member| asked.insert(member)).collect();
     let mut is_member = vec![0; asked.len()];
@@ -38,7 +38,7 @@ pub(super) fn smismember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> R
 }
 
 pub(super) fn smembers<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    let set = in_reply_order(context.collection(args.at(1), TAG_SET)?)?;
+    let set = in_reply_order(context.collection(args.at(1), ValueType::Set)?)?;
     Ok(Reply::strings(Container::Set, &set, set.iter().rest()))
 }
 
@@ -46,12 +46,12 @@ pub(super) fn paged_members<'r>(
     context: &Context<'_, 'r>,
     args: Args<'r>,
 ) -> Result<Option<LongReply>, Stop> {
-    context.paged_all(args.at(1), TAG_SET, PageItems::Members)
+    context.paged_all(args.at(1), ValueType::Set, PageItems::Members)
 }
 
 pub(super) fn sscan<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    scan::scan(context, args, TAG_SET, |set, options| {
-        let mut wanted: Vec<_> = set.iter().filter(|member| options.wants(member, TAG_SET)).collect();
+    scan::scan(context, args, ValueType::Set, |set, options| {
+        let mut wanted: Vec<_> = set.iter().filter(|member| options.wants(member, ValueType::Set)).collect();
         sort_if_intset(&mut wanted, |member| member);
         wanted.into_iter().map(|member| Reply::Bulk(set.share(member))).collect()
     })

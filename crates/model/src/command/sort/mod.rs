@@ -15,7 +15,7 @@ use crate::spec::argument::{Argument, KEY};
 use crate::spec::flags::{Categories, Flags, Group};
 use crate::spec::keys::{KeyPlace, KeySpec};
 use crate::spec::{Available, CommandSpec, DataFn, Run};
-use crate::view::{TAG_LIST, TAG_SET, TAG_SORTED_SET};
+use crate::value_type::ValueType;
 use bytes::Bytes;
 use options::Options;
 use pattern::{LookupBudget, Pattern};
@@ -75,13 +75,15 @@ fn sort_ro<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
     answer(context, args.at(1), &options)
 }
 
-/// Returns the collection to sort and its type tag. An absent key is an empty list.
-fn source(context: &Context<'_, '_>, key: &[u8]) -> Result<(Packed, u8), Stop> {
+/// Returns the collection to sort and its type. An absent key is an empty list.
+fn source(context: &Context<'_, '_>, key: &[u8]) -> Result<(Packed, ValueType), Stop> {
     match context.record(key)? {
-        None => Ok((Packed::default(), TAG_LIST)),
-        Some(record) if matches!(record.tag, TAG_LIST | TAG_SET | TAG_SORTED_SET) => {
-            let tag = record.tag;
-            Ok((context.elements_of(key, record)?, tag))
+        None => Ok((Packed::default(), ValueType::List)),
+        Some(record)
+            if matches!(record.value_type, ValueType::List | ValueType::Set | ValueType::SortedSet) =>
+        {
+            let value_type = record.value_type;
+            Ok((context.elements_of(key, record)?, value_type))
         }
         Some(_) => Err(ErrorReply::wrong_type().into()),
     }
@@ -96,13 +98,13 @@ fn answer<'r>(context: &mut Context<'_, 'r>, key: &'r [u8], options: &Options<'r
         );
         return Err(ErrorReply::new(text).into());
     }
-    let (collection, tag) = source(context, key)?;
-    let elements: Vec<&[u8]> = match tag {
-        TAG_SORTED_SET => collection.pairs().map(|(_, member)| member).collect(),
+    let (collection, value_type) = source(context, key)?;
+    let elements: Vec<&[u8]> = match value_type {
+        ValueType::SortedSet => collection.pairs().map(|(_, member)| member).collect(),
         _ => collection.iter().collect(),
     };
     let mut allowance = LookupBudget::new(context);
-    let ordered = order::ordered(context, elements, tag, options, &mut allowance)?;
+    let ordered = order::ordered(context, elements, value_type, options, &mut allowance)?;
     let chosen = ordered.get(options.chosen(ordered.len())).unwrap_or_default();
     // Without `GET`, the elements themselves are returned.
     let patterns = if options.get.is_empty() { &[Pattern::Element][..] } else { &options.get };
@@ -144,7 +146,7 @@ fn store<'r>(
         context.delete_present(key)?;
     } else {
         context.replace(key)?;
-        context.put_collection(key, TAG_LIST, list, None)?;
+        context.put_collection(key, ValueType::List, list, None)?;
     }
     Ok(Reply::count(length))
 }

@@ -7,23 +7,23 @@ use crate::element::sort_if_intset;
 use crate::error::{ErrorReply, Stop};
 use crate::float;
 use crate::invariant::Invariant;
-use crate::view::TAG_SET;
+use crate::value_type::ValueType;
 use std::cmp::Ordering;
 
-/// Sorts the elements of a collection of type `tag` as the options specify.
+/// Sorts the elements of a collection of type `value_type` as the options specify.
 pub(super) fn ordered<'l>(
     context: &Context<'_, '_>,
     mut elements: Vec<&'l [u8]>,
-    tag: u8,
+    value_type: ValueType,
     options: &Options<'_>,
     allowance: &mut LookupBudget,
 ) -> Result<Vec<&'l [u8]>, Stop> {
     let is_descending = options.is_descending;
     if options.keeps_order {
-        if tag == TAG_SET && (options.store.is_some() || context.view().settings().is_script) {
+        if value_type == ValueType::Set && (options.store.is_some() || context.view().settings().is_script) {
             // A set has no order of its own, so it is sorted where the result must be deterministic.
             sort(&mut elements, is_descending, Ord::cmp);
-        } else if tag == TAG_SET {
+        } else if value_type == ValueType::Set {
             sort_if_intset(&mut elements, |member| member);
         } else if is_descending {
             elements.reverse();

@@ -6,7 +6,7 @@ use crate::invariant::Invariant;
 use crate::packed::Packed;
 use crate::room::ReplyBudget;
 use crate::slot::{hashed_part, slot};
-use crate::view::{TAG_HASH, TAG_STRING};
+use crate::value_type::ValueType;
 use bytes::Bytes;
 use std::collections::HashMap;
 
@@ -88,8 +88,8 @@ impl<'r> Pattern<'r> {
 fn value(context: &Context<'_, '_>, key: &[u8], field: Option<&[u8]>) -> Result<Option<Bytes>, Stop> {
     let Some(record) = context.whole_record(key)? else { return Ok(None) };
     match field {
-        None => Ok((record.tag == TAG_STRING).then_some(record.value)),
-        Some(_) if record.tag != TAG_HASH => Ok(None),
+        None => Ok((record.value_type == ValueType::String).then_some(record.value)),
+        Some(_) if record.value_type != ValueType::Hash => Ok(None),
         Some(field) => {
             let hash = context.elements_of(key, record)?;
             let found = hash.pairs().find(|(name, _)| *name == field);

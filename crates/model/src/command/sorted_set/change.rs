@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::error::Stop;
 use crate::packed::{Packed, Packer};
 use crate::reply::Reply;
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 use std::ops::Range;
 
 /// Returns `old` without the members for which `goes` returns true, merged with `new`. The new entries must
@@ -66,6 +66,6 @@ pub(crate) fn store<'r>(
     let bytes = entries.iter().fold(0usize, |sum, entry| sum.saturating_add(entry.packed_bytes()));
     let mut packer = Packer::new(bytes);
     entries.iter().for_each(|entry| entry.pack(&mut packer));
-    context.put_result(key, TAG_SORTED_SET, packer)?;
+    context.put_result(key, ValueType::SortedSet, packer)?;
     Ok(Reply::count(entries.len()))
 }

@@ -19,7 +19,7 @@ use crate::room::ITEM_BYTES;
 use crate::spec::argument::{Argument, KEYS};
 use crate::spec::keys::KeySpec;
 use crate::spec::{CommandSpec, DataFn};
-use crate::view::{TAG_SET, TAG_SORTED_SET};
+use crate::value_type::ValueType;
 use foldhash::{HashMap, HashMapExt};
 
 const SOURCES: &[KeySpec] = &[KeySpec::counted(1, RO_ACCESS)];
@@ -38,7 +38,7 @@ const AGGREGATE: Argument = Argument::one_of(
 const WITH_SCORES: Argument = Argument::word("withscores", "WITHSCORES").optional();
 
 const ALL_INPUTS: &str = "O(N log(N)) where N is the number of members of all sets.";
-const TAGS: &[u8] = &[TAG_SET, TAG_SORTED_SET];
+const OPERAND_TYPES: &[ValueType] = &[ValueType::Set, ValueType::SortedSet];
 
 const fn read(name: &'static str, run: DataFn) -> CommandSpec {
     spec(name, -3, run).key_specs(SOURCES).flags(READ).costs(ALL_INPUTS)
@@ -131,7 +131,7 @@ struct Input<'r> {
 
 impl<'r> Input<'r> {
     fn of(key: &&'r [u8], operand: Operand) -> Input<'r> {
-        let is_set = operand.tag == Some(TAG_SET);
+        let is_set = operand.value_type == Some(ValueType::Set);
         Input { key, elements: operand.elements, is_set, size: operand.size, weight: 1.0 }
     }
 
@@ -234,7 +234,7 @@ impl<'r> Request<'r> {
     fn merge(&mut self, context: &Context<'_, '_>, operation: Operation) -> Result<SetMerge<'r>, Stop> {
         self.order_inputs(operation);
         let keys: Vec<&[u8]> = self.inputs.iter().map(|input| input.key).collect();
-        SetMerge::new(context, &keys, TAGS, operation.bound())
+        SetMerge::new(context, &keys, OPERAND_TYPES, operation.bound())
     }
 
     /// Returns the score of a member that [`merge`](Self::merge) has found.
@@ -311,11 +311,11 @@ fn read_inputs<'r>(
     operation: Operation,
 ) -> Result<Vec<Input<'r>>, Stop> {
     if context.is_long() {
-        return keys.iter().map(|key| Ok(Input::of(key, context.unread(key, TAGS)?))).collect();
+        return keys.iter().map(|key| Ok(Input::of(key, context.unread(key, OPERAND_TYPES)?))).collect();
     }
     let (mut bytes, bytes_max) = (0u64, context.reply_bytes_max());
-    let all = context.operands(keys, TAGS, operation.bound(), &mut |set| {
-        let members = set.elements.len() / if set.tag == Some(TAG_SET) { 1 } else { 2 };
+    let all = context.operands(keys, OPERAND_TYPES, operation.bound(), &mut |set| {
+        let members = set.elements.len() / if set.value_type == Some(ValueType::Set) { 1 } else { 2 };
         bytes = bytes.saturating_add(set.elements.bytes() as u64 + ITEM_BYTES * members as u64);
         if bytes > bytes_max {
             let text = format!("ERR the input sets are over the limit of {bytes_max} bytes");
@@ -376,11 +376,11 @@ fn zintercard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply
     // As in Redis, a key of the wrong type is reported before an invalid option.
     let limit = intersection_limit(args.from(2 + keys.len()));
     if context.is_long() {
-        let merge = SetMerge::new(context, keys, TAGS, ResultBound::Smallest)?;
+        let merge = SetMerge::new(context, keys, OPERAND_TYPES, ResultBound::Smallest)?;
         return merge.count(context, limit?).map(Reply::count);
     }
     if let Ok(limit) = limit
-        && context.finds_common_members(keys, TAGS, limit)?
+        && context.finds_common_members(keys, OPERAND_TYPES, limit)?
     {
         return Ok(Reply::count(limit));
     }

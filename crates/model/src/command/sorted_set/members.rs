@@ -13,7 +13,7 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY};
 use crate::spec::flags::Flags;
 use crate::spec::{CommandSpec, DataFn};
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 
 const MEMBER: Argument = Argument::string("member");
 
@@ -60,7 +60,7 @@ fn zrem<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
 }
 
 fn zcard<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    Ok(Reply::count(context.size(args.at(1), TAG_SORTED_SET)?.0))
+    Ok(Reply::count(context.size(args.at(1), ValueType::SortedSet)?.0))
 }
 
 fn zscore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
@@ -108,7 +108,7 @@ fn rank_of<'r>(
 
 /// Returns the number of members below a member, its score, and the total number of members.
 fn locate(context: &Context<'_, '_>, key: &[u8], member: &[u8]) -> Result<Option<(usize, f64, usize)>, Stop> {
-    let score = match context.by_name(key, TAG_SORTED_SET, [member])? {
+    let score = match context.by_name(key, ValueType::SortedSet, [member])? {
         ByName::Expanded(set) => set.score(context, member)?,
         ByName::Packed(part) if context.is_part(key) => entries(&part).next().map(|entry| entry.score),
         ByName::Packed(set) => {

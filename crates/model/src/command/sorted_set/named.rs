@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::element::{ByName, PerName, read_each};
 use crate::error::Stop;
 use crate::packed::Packed;
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 
 /// The distinct members that a command names, each with its score if it is in the sorted set.
 pub(crate) struct Named<'r> {
@@ -26,7 +26,7 @@ impl<'r> Named<'r> {
         members: impl IntoIterator<Item = &'r [u8]>,
     ) -> Result<Named<'r>, Stop> {
         let mut members = Distinct::of(members);
-        let set = context.by_name(key, TAG_SORTED_SET, members.words())?;
+        let set = context.by_name(key, ValueType::SortedSet, members.words())?;
         let scores = match &set {
             ByName::Packed(set) => find(set, &mut members),
             ByName::Expanded(set) => read_each(members.words(), |member| set.score(context, member))?,
@@ -68,7 +68,7 @@ impl<'r> Named<'r> {
 
         // Storing many members fills the write buffers, so free the lookup tables first.
         drop((members, former, scores, new));
-        context.put_collection(key, TAG_SORTED_SET, changed, set.expires_at())
+        context.put_collection(key, ValueType::SortedSet, changed, set.expires_at())
     }
 
     /// Returns the index of `member` among the distinct members that the command names.

@@ -12,7 +12,7 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
 use crate::spec::flags::Flags;
 use crate::spec::{CommandSpec, DataFn};
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 use std::ops::Range;
 
 const SCORES: &[Argument] =
@@ -69,7 +69,7 @@ fn count<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>) 
     if let Some(count) = context.counted(args.at(1), &part)? {
         return Ok(Reply::count(count));
     }
-    let set = context.part(args.at(1), TAG_SORTED_SET, &part)?;
+    let set = context.part(args.at(1), ValueType::SortedSet, &part)?;
     Ok(Reply::count(places(context, args.at(1), &set, bounds).len()))
 }
 
@@ -92,10 +92,10 @@ fn remove<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, bounds: Bounds<'r>)
     {
         return Ok(Reply::count(removed));
     }
-    let set = context.part(args.at(1), TAG_SORTED_SET, &part)?;
+    let set = context.part(args.at(1), ValueType::SortedSet, &part)?;
     let places = places(context, args.at(1), &set, bounds);
     if !places.is_empty() {
-        context.put_collection(args.at(1), TAG_SORTED_SET, without(&set, &places), set.expires_at())?;
+        context.put_collection(args.at(1), ValueType::SortedSet, without(&set, &places), set.expires_at())?;
     }
     Ok(Reply::count(places.len()))
 }

@@ -18,7 +18,7 @@ use crate::spec::blocking::{BlockingCall, Undo};
 use crate::spec::flags::{Categories, Flags};
 use crate::spec::keys::KeySpec;
 use crate::spec::{CommandSpec, DataFn};
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 
 const KEY_AND_COUNT: &[Argument] = &[KEY, Argument::integer("count").optional()];
 
@@ -119,7 +119,7 @@ fn pop_one_key<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> R
         [count] => Some(at_least(0, count, "ERR value is out of range, must be positive")?),
         _ => return Err(ErrorReply::syntax().into()),
     };
-    let set = context.part(args.at(1), TAG_SORTED_SET, &end.part(wanted.unwrap_or(1)))?;
+    let set = context.part(args.at(1), ValueType::SortedSet, &end.part(wanted.unwrap_or(1)))?;
     let taken = take(context, args.at(1), &set, end, wanted.unwrap_or(1))?;
     let pairs = taken.iter().map(|entry| (Reply::Bulk(set.share(entry.member)), Reply::Double(entry.score)));
     // Without a count, the reply is a flat array, even in RESP3.
@@ -144,7 +144,7 @@ fn take<'v, 'r>(
         return Ok(Vec::new());
     }
     let places = if end == End::Lowest { 0..taken } else { all - taken..all };
-    context.put_collection(key, TAG_SORTED_SET, without(set, &places), set.expires_at())?;
+    context.put_collection(key, ValueType::SortedSet, without(set, &places), set.expires_at())?;
     let mut entries: Vec<_> = entries(set).skip(places.start).take(taken).collect();
     if end == End::Highest {
         entries.reverse();
@@ -168,12 +168,12 @@ fn parse_several<'r>(words: &'r [&'r [u8]]) -> Result<(&'r [&'r [u8]], End, usiz
 /// Parses `key … timeout`.
 fn parse_bzpop(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
     let [keys @ .., seconds] = args.from(1) else { return Err(ErrorReply::syntax()) };
-    Ok(BlockingCall::new(args, keys, TAG_SORTED_SET, timeout(seconds)?))
+    Ok(BlockingCall::new(args, keys, ValueType::SortedSet, timeout(seconds)?))
 }
 
 fn parse_bzmpop(args: Args<'_>) -> Result<BlockingCall<'_>, ErrorReply> {
     let (keys, ..) = parse_several(args.from(2))?;
-    Ok(BlockingCall::new(args, keys, TAG_SORTED_SET, timeout(args.at(1))?))
+    Ok(BlockingCall::new(args, keys, ValueType::SortedSet, timeout(args.at(1))?))
 }
 
 fn undo_bzmpop(_: Args<'_>, popped: &[Reply]) -> Option<Undo> {
@@ -197,7 +197,7 @@ fn pop_several<'r>(
     (keys, end, wanted): (&'r [&'r [u8]], End, usize),
 ) -> Result<Reply, Stop> {
     for key in keys {
-        let set = context.part(key, TAG_SORTED_SET, &end.part(wanted))?;
+        let set = context.part(key, ValueType::SortedSet, &end.part(wanted))?;
         if set.is_empty() {
             continue;
         }
@@ -220,7 +220,7 @@ fn bzpopmax<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, 
 
 fn wait_for_one<'r>(context: &mut Context<'_, 'r>, args: Args<'r>, end: End) -> Result<Reply, Stop> {
     for key in parse_bzpop(args)?.keys {
-        let set = context.part(key, TAG_SORTED_SET, &end.part(1))?;
+        let set = context.part(key, ValueType::SortedSet, &end.part(1))?;
         if let Some(entry) = take(context, key, &set, end, 1)?.first() {
             let member = Reply::Bulk(set.share(entry.member));
             return Ok(Reply::Array(vec![Reply::bulk(key), member, Reply::Double(entry.score)]));

@@ -17,7 +17,7 @@ use crate::reply::Reply;
 use crate::spec::argument::{Argument, ArgumentKind, KEY};
 use crate::spec::keys::KeySpec;
 use crate::spec::{CommandSpec, DataFn};
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 use std::ops::Range;
 
 const LIMIT: Argument = Argument::block("limit", &[Argument::integer("offset"), Argument::integer("count")])
@@ -257,7 +257,7 @@ fn zrangestore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
     if let Some(span) = context.span(args.at(2), &query.part())? {
         return span.store(context, args.at(1)).map(Reply::count);
     }
-    let set = context.part(args.at(2), TAG_SORTED_SET, &query.part())?;
+    let set = context.part(args.at(2), ValueType::SortedSet, &query.part())?;
     let found = query.select(&set, context.is_part(args.at(2)));
     store(context, args.at(1), &found)
 }

@@ -13,7 +13,7 @@ use crate::float::double_text;
 use crate::reply::Reply;
 use crate::spec::CommandSpec;
 use crate::spec::argument::{Argument, KEY};
-use crate::view::TAG_SORTED_SET;
+use crate::value_type::ValueType;
 
 pub(crate) const SPECS: &[CommandSpec] = &[
     spec("zrandmember", -2, zrandmember)
@@ -42,13 +42,14 @@ pub(crate) const SPECS: &[CommandSpec] = &[
 
 fn zrandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
     if args.len() == 2 {
-        let set = context.sample(args.at(1), TAG_SORTED_SET, 1)?.elements;
+        let set = context.sample(args.at(1), ValueType::SortedSet, 1)?.elements;
         let place = if set.is_empty() { 0 } else { context.random().usize(..count(&set)) };
         let found = entries(&set).nth(place);
         return Ok(found.map_or(Reply::Nil, |entry| Reply::Bulk(set.share(entry.member))));
     }
     let (wanted, has_scores) = count_of_pairs(args.from(2), b"WITHSCORES")?;
-    let Sample { elements: set, population } = context.sample(args.at(1), TAG_SORTED_SET, wanted.size())?;
+    let Sample { elements: set, population } =
+        context.sample(args.at(1), ValueType::SortedSet, wanted.size())?;
     let mut room = context.room();
     let mut chosen = chosen(entries(&set).collect(), population, wanted, context.random(), &mut room)?;
     for entry in &chosen {
@@ -62,8 +63,8 @@ fn zrandmember<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Repl
 }
 
 fn zscan<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop> {
-    scan::scan(context, args, TAG_SORTED_SET, |set, options| {
-        let wanted = entries(set).filter(|entry| options.wants(entry.member, TAG_SORTED_SET));
+    scan::scan(context, args, ValueType::SortedSet, |set, options| {
+        let wanted = entries(set).filter(|entry| options.wants(entry.member, ValueType::SortedSet));
         wanted
             .flat_map(|entry| [set.share(entry.member), double_text(entry.score).into()])
             .map(Reply::Bulk)

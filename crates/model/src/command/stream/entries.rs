@@ -22,7 +22,7 @@ use crate::element_value::ElementValue;
 use crate::error::Stop;
 use crate::reply::Reply;
 use crate::room::ReplyBudget;
-use crate::view::TAG_STREAM;
+use crate::value_type::ValueType;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
@@ -65,7 +65,7 @@ pub(super) struct Stream<'r> {
 impl<'r> Stream<'r> {
     /// The stream under this key, if there is one.
     pub(super) fn open(context: &Context<'_, 'r>, key: &'r [u8]) -> Result<Option<Stream<'r>>, Stop> {
-        let Some(all) = context.expanded(key, TAG_STREAM)? else { return Ok(None) };
+        let Some(all) = context.expanded(key, ValueType::Stream)? else { return Ok(None) };
         let Some(state) = State::read(all.count, &all.state) else { return Err(damaged(key, "is damaged")) };
         let Expanded { incarnation, expires_at, .. } = all;
         Ok(Some(Stream { key, state, incarnation, expires_at, is_changed: false }))
@@ -98,7 +98,7 @@ impl<'r> Stream<'r> {
         if self.is_changed {
             let (count, state) = (self.state.length, self.state.to_bytes().into());
             let all = Expanded { incarnation: self.incarnation, count, state, expires_at: self.expires_at };
-            context.put_expanded(self.key, TAG_STREAM, &all);
+            context.put_expanded(self.key, ValueType::Stream, &all);
         }
         self.is_changed
     }

@@ -5,7 +5,7 @@ use crate::args::Args;
 use crate::error::ErrorReply;
 use crate::number::parse_i64;
 use crate::spec::blocking::BlockingCall;
-use crate::view::TAG_STREAM;
+use crate::value_type::ValueType;
 use std::time::Duration;
 
 /// A parsed `XREAD` or `XREADGROUP`.
@@ -107,7 +107,7 @@ impl<'r> ReadCall<'r> {
 /// Parses the command for the server, which waits on its behalf. `is_group` is set for `XREADGROUP`.
 pub(super) fn blocking_call(args: Args<'_>, is_group: bool) -> Result<BlockingCall<'_>, ErrorReply> {
     let read = ReadCall::parse(args, is_group)?;
-    let mut call = BlockingCall::new(args, read.keys, TAG_STREAM, read.block.flatten());
+    let mut call = BlockingCall::new(args, read.keys, ValueType::Stream, read.block.flatten());
     (call.reader, call.may_wait) = (read.reader, read.may_wait());
     call.claim_idle = read.claim_idle_ms.map(Duration::from_millis);
     Ok(call)

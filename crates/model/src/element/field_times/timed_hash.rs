@@ -8,7 +8,7 @@ use crate::element::{ElementKey, Expanded, Incarnation, Space, merge_changes, na
 use crate::element_value::ElementValue;
 use crate::error::Stop;
 use crate::packed::Packed;
-use crate::view::TAG_HASH;
+use crate::value_type::ValueType;
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::ControlFlow;
@@ -178,7 +178,11 @@ impl<'r> TimedHash<'r> {
             }
             state = self.times.to_bytes();
         }
-        context.put_expanded(key, TAG_HASH, &Expanded { incarnation, count: self.count, state, expires_at });
+        context.put_expanded(
+            key,
+            ValueType::Hash,
+            &Expanded { incarnation, count: self.count, state, expires_at },
+        );
         Ok(())
     }
 }

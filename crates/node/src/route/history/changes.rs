@@ -13,7 +13,7 @@ use kvorum_catalog::{NamespaceId, ShardRange};
 use kvorum_execute::{HistoryReply, HistoryRequest, HistoryWork, PastMoment, Request};
 use kvorum_history::Wanted;
 use kvorum_history::{Change, FeedPage, FeedQuery, Position, Stamp};
-use kvorum_model::{Args, Code, ErrorReply, Reply, TAG_STRING, resolve};
+use kvorum_model::{Args, Code, ErrorReply, Reply, ValueType, resolve};
 
 /// The least share of a page that each group may fill, in bytes.
 const GROUP_BYTES_MIN: usize = 16 << 10;
@@ -116,7 +116,7 @@ impl Node {
         Ok(FeedQuery {
             count: options.count as u64,
             bytes_max: PAGE_BYTES as u64,
-            value_tag: fields.values.then_some(TAG_STRING),
+            values_of: fields.values.then_some(ValueType::String),
             wanted: has_details.is_ok().then_some(Wanted {
                 prefixes,
                 cause: fields.cause,

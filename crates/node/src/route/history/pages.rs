@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvorum_catalog::namespace::NamespaceId;
 use kvorum_history::{Change, ChangeKind, FeedPage, Position};
-use kvorum_model::{TAG_PAGED, TAG_STRING};
+use kvorum_model::ValueType;
 
 /// The size at which a page ends, and the size up to which it grows in order to hold a whole transaction.
 pub(super) const PAGE_BYTES: usize = 1 << 20;
@@ -98,7 +98,7 @@ impl ChangeOptions {
     pub(super) fn lacks_value(self, change: &Change) -> bool {
         self.fields.values
             && change.kind == ChangeKind::Write
-            && matches!(change.tag, TAG_STRING | TAG_PAGED)
+            && matches!(change.value_type, ValueType::String | ValueType::PagedString)
             && change.value.is_none()
     }
 

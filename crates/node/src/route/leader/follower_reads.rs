@@ -14,7 +14,7 @@ use kvorum_execute::{
 };
 use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Hints, Label, Meta, Record, Reply, Run,
-    ScriptCall, Stop, TAG_HASH, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,
+    ScriptCall, Stop, ValueType, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,
 };
 use kvorum_replica::{Group, ShardReplica, Trees, key_hash};
 use kvorum_sync::{KeyState, OpId};
@@ -261,7 +261,11 @@ impl View for FollowerView<'_> {
             return Err(self.lose());
         }
         let Some(found) = found.filter(|found| found.kind == FoundKind::Value) else { return Ok(None) };
-        let field_expiry = if found.tag == TAG_HASH { earliest_field_expiry(&found.value) } else { None };
+        let field_expiry = if ValueType::from_tag(found.tag) == ValueType::Hash {
+            earliest_field_expiry(&found.value)
+        } else {
+            None
+        };
         let is_undecided = |last_ms: u64| {
             let is_expired = |time_ms| expired_since(Some(last_ms), time_ms).is_some();
             snapshot.stale.is_none() || is_expired(self.now_ms) != is_expired(snapshot.time_ms)
@@ -272,7 +276,7 @@ impl View for FollowerView<'_> {
             return Err(self.lose());
         }
         let (version, value, expires_at, tag) = (found.version, found.value, found.expires_at, found.tag);
-        Ok(Some(Record { version, value, expires_at, tag }))
+        Ok(Some(Record { version, value, expires_at, value_type: ValueType::from_tag(tag) }))
     }
 
     /// Leaves reads of a large collection's elements to the leader. Only the leader knows which of the writes

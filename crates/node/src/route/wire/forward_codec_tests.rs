@@ -3,7 +3,7 @@ use crate::route::wire::commit_messages::{GroupWrites, SpaceClaim};
 use kvorum_commit::{BatchId, Scope};
 use kvorum_execute::{ElementWrite, HistoryWork, KeyChange, ShardChanges, StoredEntry};
 use kvorum_history::{Change, ChangeKind, FeedPage, FeedQuery, Position, Stamp};
-use kvorum_model::ErrorReply;
+use kvorum_model::{ErrorReply, ValueType};
 use kvorum_sync::OpId;
 use proptest::prelude::*;
 
@@ -57,7 +57,7 @@ fn work() -> impl Strategy<Value = Work<Bytes>> {
 fn prepare(number: u64, key: Bytes, value: Option<Bytes>) -> Work<Bytes> {
     let elements =
         vec![(key.clone(), vec![ElementWrite { key: key.clone(), value: value.clone(), was_there: true }])];
-    let keys = vec![KeyChange { key, value, expires_at: Some(number), tag: 2 }];
+    let keys = vec![KeyChange { key, value, expires_at: Some(number), value_type: ValueType::List }];
     let changes = ShardChanges {
         index: 3,
         used: Scope::from_iter([1, number]),
@@ -85,7 +85,7 @@ fn granted(version: u64, value: Option<Bytes>) -> ForwardReply {
 fn feed_request(stamp: Stamp, prefix: Bytes) -> Work<Bytes> {
     let (shards, query) = (
         ShardId { namespace: 7, index: 3 }.into(),
-        FeedQuery { count: 9, bytes_max: 99, value_tag: Some(0), wanted: None },
+        FeedQuery { count: 9, bytes_max: 99, values_of: Some(ValueType::String), wanted: None },
     );
     let work = HistoryWork::Feed { after: Position::end_of(stamp.previous()), prefix, query };
     Work::History(Box::new(HistoryRequest { shards, stamp, work }))
@@ -98,7 +98,7 @@ fn feed_reply(stamp: Stamp, key: Option<Bytes>) -> ForwardReply {
         kind: ChangeKind::Write,
         key,
         version: 8,
-        tag: 0,
+        value_type: ValueType::String,
         expires_at: Some(5),
         value,
         details: kvorum_history::Details::default(),

@@ -35,7 +35,7 @@ impl Lock {
             key: self.key.into(),
             value: Some(value.to_owned().into()),
             expires_at: None,
-            tag: 0,
+            value_type: kvorum_model::ValueType::String,
         }];
         let used = Scope::from_iter([user_lock(self.key.as_bytes())]);
         let shards = vec![ShardChanges {

@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use hyper::{Response, StatusCode};
-use kvorum_model::{Reply, type_name};
+use kvorum_model::Reply;
 use kvorum_node::{FolderEntry, FolderPage, FolderQuery, KeyMetadata, Mode, NamespaceId, end_of_prefix};
 use serde_json::{Map, Value, json};
 
@@ -183,7 +183,7 @@ fn of_facts(facts: &KeyMetadata, now_ms: u64, replies: &[Reply]) -> Value {
         _ => None,
     };
     json!({
-        "type": type_name(facts.tag),
+        "type": facts.value_type.name(),
         "bytes": bytes,
         "ttl_ms": facts.expires_at.map(|at| at.saturating_sub(now_ms)),
         "version": facts.version.to_string(),

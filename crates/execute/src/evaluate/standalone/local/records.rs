@@ -17,7 +17,9 @@ impl LocalSite<'_> {
     pub(super) fn record_effect(&mut self, shard: ShardId, effect: &Effect<'_>) {
         let Some(keys) = self.changed_keys(shard) else { return };
         match effect {
-            Effect::Put { value, tag, .. } => keys.add_write(effect.key(), Some((*tag, value.as_slice()))),
+            Effect::Put { value, value_type, .. } => {
+                keys.add_write(effect.key(), Some((value_type.tag(), value.as_slice())));
+            }
             Effect::Delete { .. } => keys.add_write(effect.key(), None),
         }
     }
