@@ -77,6 +77,8 @@ pub enum Feature {
     CopiedRequestIds,
     /// Renewals of locks that let the history advance while a transaction across groups is evaluated.
     RisingLockStamps,
+    /// Values that are JSON documents or Bloom filters.
+    Documents,
 }
 
 impl Feature {
@@ -113,6 +115,7 @@ impl Feature {
             Feature::ClusterLinks => (6, "the standby of a whole cluster"),
             Feature::CopiedRequestIds => (6, "keeping request ids across a switch"),
             Feature::RisingLockStamps => (6, "replicating during a long transaction"),
+            Feature::Documents => (6, "a JSON document or a Bloom filter"),
         }
     }
 

@@ -20,7 +20,7 @@ const LETTERS: [(char, EventClasses); 14] = [
     ('x', EventClasses::EXPIRED),
     ('e', EventClasses::EVICTED),
     ('t', EventClasses::STREAM),
-    ('d', EventClasses(1 << 9)),
+    ('d', EventClasses::MODULE),
     ('n', EventClasses::NEW),
     ('K', EventClasses::BY_KEY),
     ('E', EventClasses::BY_EVENT),
@@ -41,6 +41,7 @@ impl EventClasses {
     pub(crate) const EXPIRED: EventClasses = EventClasses(1 << 6);
     pub(crate) const EVICTED: EventClasses = EventClasses(1 << 7);
     pub(crate) const STREAM: EventClasses = EventClasses(1 << 8);
+    pub(crate) const MODULE: EventClasses = EventClasses(1 << 9);
     pub(crate) const NEW: EventClasses = EventClasses(1 << 10);
     pub(crate) const BY_KEY: EventClasses = EventClasses(1 << 11);
     pub(crate) const BY_EVENT: EventClasses = EventClasses(1 << 12);

@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod bloom;
 mod catalogue;
 mod command;
 pub mod containment;
@@ -30,7 +31,9 @@ mod hints;
 mod hyperloglog;
 mod internal_key;
 mod invariant;
+mod json;
 mod long_double;
+mod murmur;
 mod notice;
 mod number;
 mod pace;
@@ -50,6 +53,8 @@ mod view;
 mod write_limits;
 
 pub use args::Args;
+pub use bloom::BloomFilter;
+pub use command::admin::module_list;
 pub use command::block::{as_block, as_block_of_pops, can_be_block, ends_block};
 pub use command::block_parser::commands_of_block;
 pub use command::evict::{EVICT, EVICT_VOLATILE};
@@ -81,6 +86,7 @@ pub use glob::{Case, glob_match, literal_prefix};
 pub use hints::{Anchor, Hints, WholeRead, Window};
 pub use internal_key::{CLAIM_PREFIX, INTERNAL_PREFIX, is_internal_key};
 pub use invariant::Invariant;
+pub use json::{sorted_json, stored_json};
 pub use notice::{Listeners, NotificationSettings};
 pub use number::{parse_i64, parse_u64};
 pub use pace::{Pace, Staging};

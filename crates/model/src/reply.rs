@@ -51,6 +51,8 @@ pub enum Reply {
     Boolean(bool),
     /// Human-readable text (RESP3: verbatim, format `txt`; RESP2: a bulk string).
     Verbatim(String),
+    /// The replies for RESP2 and for RESP3, if they differ in more than their encoding.
+    ByProtocol(Box<[Reply; 2]>),
     /// A reply with messages that are published once the reply may be sent.
     Publishing(Box<Publishing>),
 }
@@ -69,6 +71,11 @@ impl Reply {
     /// A version: a decimal string, because a JavaScript client would round a number.
     pub fn version(version: u64) -> Reply {
         Reply::Bulk(Bytes::from(version.to_string()))
+    }
+
+    /// Creates a reply that has another structure in each version of the protocol.
+    pub fn by_protocol(resp2: Reply, resp3: Reply) -> Reply {
+        Reply::ByProtocol(Box::new([resp2, resp3]))
     }
 
     /// Creates an integer reply from a count.
@@ -123,6 +130,7 @@ impl Reply {
                 pairs.iter().map(|(first, second)| first.value_bytes() + second.value_bytes()).sum()
             }
             Reply::Strings(strings) => strings.value_bytes(),
+            Reply::ByProtocol(both) => both.iter().map(Reply::value_bytes).sum(),
             Reply::Publishing(publishing) => {
                 let messages = publishing.messages.iter().map(Publication::bytes).sum::<u64>();
                 publishing.reply.value_bytes() + messages

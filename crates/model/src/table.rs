@@ -31,6 +31,8 @@ const GROUPS: &[&[CommandSpec]] = &[
     command::stream::SPECS,
     command::geo::member::SPECS,
     command::geo::search::SPECS,
+    command::json::SPECS,
+    command::bloom::SPECS,
     command::expiry::SPECS,
     command::generic::SPECS,
     command::rename::SPECS,

@@ -57,6 +57,7 @@ pub(crate) fn push_reply(stack: &Unlimited<'_>, reply: &Reply, protocol: u8) -> 
             set_field(stack, || string(b"format"), || string(b"txt"))
         }),
         Reply::Verbatim(text) => string(text.as_bytes()),
+        Reply::ByProtocol(both) => push(&both[usize::from(three)]),
         Reply::Publishing(publishing) => push(&publishing.reply),
     }
 }

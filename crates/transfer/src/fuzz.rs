@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn a_module_value_is_named_and_skipped() {
-        let file = b"REDIS0010\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\0\xff\0\0\0\0\0\0\0\0";
+        let file = b"REDIS0010\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x09\x05\x02{}\0\xff\0\0\0\0\0\0\0\0";
         let mut kinds = Vec::new();
         rdb::read(&mut &file[..], &mut |item| {
             if let Item::Unsupported { kind, .. } = item {
@@ -71,6 +71,6 @@ mod tests {
             Ok(())
         })
         .unwrap();
-        assert_eq!(kinds, ["type ReJSON-RL"]);
+        assert_eq!(kinds, ["type ReJSON-RL in encoding 9"]);
     }
 }

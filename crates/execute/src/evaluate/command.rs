@@ -7,7 +7,8 @@ use crate::base::limits::{check_size, effects_bytes};
 use crate::base::request::Request;
 use crate::local_store::LocalStore;
 use kvorum_catalog::NamespaceId;
-use kvorum_model::{DataFn, Effect, Effects, Flags, Group, Pace, Reply, Stop, View};
+use kvorum_catalog::version::Feature;
+use kvorum_model::{DataFn, Effect, Effects, Flags, Group, Pace, Reply, Stop, ValueType, View};
 
 /// The state of the node that a data command depends on, apart from the data.
 pub(super) struct CommandEnv<'e> {
@@ -72,6 +73,7 @@ impl CommandEnv<'_> {
         }
         if !effects.is_empty() {
             check_size(&self.local.limits, effects)?;
+            self.check_types(effects)?;
             let namespace = self.local.namespaces.get(self.namespace.id());
             effects.note_space_use(call.admission.disk_use(spec, effects, namespace));
             if let Some(namespace) = self.local.namespaces.limited(self.namespace) {
@@ -85,6 +87,18 @@ impl CommandEnv<'_> {
             );
         }
         Ok(reply)
+    }
+
+    /// Refuses values of a type that an earlier release would lose, while the data may still go back to one.
+    #[inline]
+    fn check_types(&self, effects: &Effects<'_>) -> Result<(), Stop> {
+        let has_new_type = |effect: &Effect<'_>| {
+            matches!(effect, Effect::Put { value_type: ValueType::Json | ValueType::Bloom, .. })
+        };
+        if effects.as_slice().iter().any(has_new_type) {
+            Feature::Documents.check(self.local.version()).map_err(|error| error.error_reply())?;
+        }
+        Ok(())
     }
 
     #[inline]

@@ -93,7 +93,7 @@ fn bad_input_names_its_cause_and_writes_nothing() {
         ("rdb", b"REDIS0010\0\x01k\x01v\xff12345678", "checksum is wrong"),
         ("rdb", b"REDIS0010\0\x01k\x80\x10\0\0\0v", "truncated"),
         ("aof", b"*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n*2\r\n$4\r\nIN", "redis-check-aof"),
-        ("resp", b"SET a 1\nJSON.SET b . 1\n", "command JSON.SET"),
+        ("resp", b"SET a 1\nTS.ADD b 1 1\n", "command TS.ADD"),
         ("resp --into 9", b"SET a 1\nSELECT 1\nSET b 1\n", "uses several databases"),
     ] {
         rig.write("input", file);

@@ -156,10 +156,10 @@ const MEMORY: &[CommandSpec] = &[
 ];
 
 const MODULE: &[CommandSpec] = &[
-    CommandSpec::new("module|list", 2, Group::Server, Run::Answer(|_| Ok(Reply::Array(Vec::new()))))
+    CommandSpec::new("module|list", 2, Group::Server, Run::Answer(|_| Ok(module_list())))
         .flags(Flags::ADMIN.with(Flags::NOSCRIPT))
         .tips(&["nondeterministic_output_order"])
-        .differs("Always empty, because modules cannot be loaded.")
+        .differs("Lists `ReJSON` and `bf`, whose commands are built in, because clients look for them. Modules cannot be loaded.")
         .docs("4.0.0", "Returns the loaded modules."),
     help("module|help", module_help).docs("5.0.0", "Lists the subcommands of MODULE."),
 ];
@@ -212,6 +212,22 @@ fn hot_keys_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {
 
 fn memory_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {
     Ok(explain::of("memory", MEMORY))
+}
+
+/// Returns the modules of Redis whose commands Kvorum has, as `MODULE LIST` and `HELLO` report them.
+pub fn module_list() -> Reply {
+    /// Release 8.8.0, whose behaviour the commands follow.
+    const VERSION: i64 = 80_800;
+
+    let describe = |name: &'static str| {
+        Reply::Map(vec![
+            (Reply::text("name"), Reply::text(name)),
+            (Reply::text("ver"), Reply::Integer(VERSION)),
+            (Reply::text("path"), Reply::text("")),
+            (Reply::text("args"), Reply::Array(Vec::new())),
+        ])
+    };
+    Reply::Array(vec![describe("ReJSON"), describe("bf")])
 }
 
 fn module_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -6,12 +6,14 @@ use super::part::STRING_BYTES_MAX;
 use super::stream;
 use crate::args::Args;
 use crate::context::Context;
-use crate::element::Due;
+use crate::effects::Value;
+use crate::element::{Due, StoredFilter};
 use crate::error::{Cause, ErrorReply, Stop};
 use crate::number::integer;
 use crate::packed::Packer;
 use crate::rdb::{
-    Loaded, is_string, load_value, save_collection, save_hash_with_times, save_stream, save_string,
+    Loaded, is_string, load_value, save_bloom, save_collection, save_hash_with_times, save_json, save_stream,
+    save_string,
 };
 use crate::reply::Reply;
 use crate::spec::argument::{Argument, KEY, VALUE};
@@ -57,8 +59,8 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         ])
         .costs("O(N) where N is the length of the value; O(N*log(N)) for a sorted set.")
         .differs(
-            "Accepts payloads of Redis 2.6 to 8.8 and Valkey 7 to 9, except module types, arrays, and streams \
-             that use `XNACK` or `XADD … IDMP`. `IDLETIME` and `FREQ` are validated and ignored.",
+            "Accepts payloads of Redis 2.6 to 8.8 and Valkey 7 to 9, except arrays, module types other than \
+             JSON documents and Redis' Bloom filters, and streams that use `XNACK` or `XADD … IDMP`. `IDLETIME` and `FREQ` are validated and ignored.",
         )
         .docs("2.6.0", "Creates a key from a value that DUMP returned in Kvorum or Redis."),
 ];
@@ -82,12 +84,20 @@ fn dump<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, Stop
         ValueType::Stream => {
             stream::dumped(context, key)?.map_or_else(Bytes::new, |stream| save_stream(&stream))
         }
+        ValueType::Json => save_json(&record.value),
+        ValueType::Bloom => dump_filter(context, key)?,
         // The pages of a string have already been joined.
         ValueType::PagedString | ValueType::Unknown(_) => {
             return Err(ErrorReply::new("ERR this type of value has no Redis encoding").into());
         }
     };
     Ok(Reply::Bulk(payload))
+}
+
+fn dump_filter(context: &Context<'_, '_>, key: &[u8]) -> Result<Bytes, Stop> {
+    let stored = StoredFilter::open(context, key)?.expect("the command has found the key");
+    let bits = stored.read_bytes(context, 0..stored.filter.bytes())?;
+    Ok(save_bloom(stored.filter, &bits)?)
 }
 
 /// The options of `RESTORE` that have an effect in Kvorum: `REPLACE` and `ABSTTL`.
@@ -164,8 +174,12 @@ fn restore<'r>(context: &mut Context<'_, 'r>, args: Args<'r>) -> Result<Reply, S
         context.replace(key)?;
         if let Some(dumped) = loaded.stream {
             stream::restore(context, key, &dumped, expires_at)?;
-        } else if loaded.value_type == ValueType::String {
-            context.put_owned(key, loaded.value, expires_at);
+        } else if let Some(filter) = loaded.filter {
+            let mut stored = StoredFilter::create(context, key, filter, expires_at)?;
+            stored.fill(context, &loaded.value)?;
+            stored.store(context);
+        } else if matches!(loaded.value_type, ValueType::String | ValueType::Json) {
+            context.put_value(key, Value::Owned(loaded.value), expires_at, loaded.value_type);
         } else {
             let record =
                 Record { version: 0, value: loaded.value, expires_at, value_type: loaded.value_type };

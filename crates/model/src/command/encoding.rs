@@ -66,7 +66,7 @@ pub(super) fn name_of(context: &Context<'_, '_>, key: &[u8], record: Record) -> 
                 name => name,
             })
         }
-        ValueType::PagedString => Ok("raw"),
+        ValueType::PagedString | ValueType::Json | ValueType::Bloom => Ok("raw"),
         ValueType::Stream => Ok("stream"),
         ValueType::Unknown(_) => Ok("unknown"),
     }

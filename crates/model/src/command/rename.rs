@@ -100,7 +100,9 @@ fn give<'r>(
             context.set_owner(to, incarnation);
         }
         Some(_) if value_type == ValueType::Stream => stream::copy(context, from, to)?,
-        Some(_) if context.is_long() => context.copy_entries(from, to, &record)?,
+        Some(_) if context.is_long() || value_type == ValueType::Bloom => {
+            context.copy_entries(from, to, &record)?;
+        }
         Some(_) if value_type == ValueType::PagedString => {
             if let Some(whole) = context.whole_record(from)? {
                 context.put_owned(to, whole.value, expires_at);

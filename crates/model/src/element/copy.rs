@@ -25,7 +25,7 @@ impl<'r> Context<'_, 'r> {
             }
             Some(Shape::Set) => &[(Space::MEMBERS, true)],
             Some(Shape::Sorted) => &[(Space::MEMBERS, true), (Space::SCORES, true)],
-            None => &[(Space::PAGES, false)],
+            None => &[(Space::PAGES, record.value_type == ValueType::Bloom)],
         };
         let incarnation = self.new_incarnation(to)?;
         for (space, is_counted) in spaces {

@@ -48,7 +48,11 @@ impl Difference {
 fn has_edits(value_type: ValueType) -> bool {
     match value_type {
         ValueType::Hash | ValueType::List | ValueType::Set | ValueType::SortedSet | ValueType::Stream => true,
-        ValueType::String | ValueType::PagedString | ValueType::Unknown(_) => false,
+        ValueType::String
+        | ValueType::PagedString
+        | ValueType::Json
+        | ValueType::Bloom
+        | ValueType::Unknown(_) => false,
     }
 }
 

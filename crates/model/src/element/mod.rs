@@ -11,6 +11,7 @@
 //! an element also writes that entry, so its version is the version of the whole collection.
 
 mod access;
+mod bit_pages;
 mod builder;
 mod by_name;
 mod change_totals;
@@ -46,6 +47,7 @@ mod ties;
 mod tree_key;
 mod whole;
 
+pub(crate) use bit_pages::StoredFilter;
 pub(crate) use builder::Builder;
 pub(crate) use by_name::{ByName, PerName, read_each};
 pub use changes::{ElementChange, ElementChanges, covered};
@@ -151,7 +153,7 @@ impl Space {
     pub(crate) const LIST: Space = Space(b'L');
     /// The entries that record which ranges of positions a list with gaps occupies.
     pub(crate) const RUNS: Space = Space(b'R');
-    /// The fixed-size chunks (pages) of a long string, by page number.
+    /// The fixed-size chunks (pages) of a long string or a Bloom filter, by page number.
     pub(crate) const PAGES: Space = Space(b'B');
     /// Members of a set or sorted set, by the hashes of their names.
     pub(crate) const MEMBERS: Space = Space(b'M');

@@ -163,7 +163,7 @@ impl<'r> Context<'_, 'r> {
         let (mut seen, mut bytes) = (0usize, 0usize);
         let range = match Shape::of(record.value_type) {
             Some(shape) => Members { key, shape, incarnation: all.incarnation }.by_name(),
-            None if record.value_type == ValueType::PagedString => {
+            None if matches!(record.value_type, ValueType::PagedString | ValueType::Bloom) => {
                 ElementRange::all(key, all.incarnation, Space::PAGES)
             }
             None => ElementRange::all(key, all.incarnation, Space::LIST),

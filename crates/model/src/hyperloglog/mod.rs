@@ -10,12 +10,15 @@
 
 mod dense;
 mod estimate;
-mod hash;
 mod recent_counts;
 mod sparse;
 
+use crate::murmur::murmur_64a;
 use bytes::Bytes;
 use sparse::Raised;
+
+/// The seed with which Redis hashes the elements.
+const HASH_SEED: u64 = 0xadc8_3b19;
 
 /// The number of bits of an element's hash that select its register.
 const REGISTER_BITS: u32 = 14;
@@ -125,7 +128,7 @@ impl HyperLogLog {
 
     /// Adds an element. Returns whether a register changed.
     pub(crate) fn add(&mut self, element: &[u8]) -> Result<bool, Fault> {
-        let hash = hash::hash(element);
+        let hash = murmur_64a(element, HASH_SEED);
         let register = (hash & (REGISTERS as u64 - 1)) as usize;
         // The rank is the 1-based position of the lowest set bit among the remaining hash bits.
         let rank = (hash >> REGISTER_BITS).trailing_zeros() + 1;

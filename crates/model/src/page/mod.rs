@@ -32,6 +32,8 @@ pub fn command_reference() -> String {
         (Group::SortedSet, "Sorted sets"),
         (Group::Stream, "Streams"),
         (Group::Geo, "Geospatial indexes"),
+        (Group::Json, "JSON documents"),
+        (Group::Bloom, "Bloom filters"),
         (Group::Generic, "Keys"),
         (Group::Transactions, "Transactions"),
         (Group::Scripting, "Scripts"),

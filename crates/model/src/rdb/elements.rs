@@ -2,20 +2,23 @@
 
 use super::hash_times::{has_times, with_times};
 use super::load::{collection, type_of};
+use super::modules::{self, BLOOM_CHUNK_BYTES, ModuleValue};
 use super::reader::Reader;
-use super::save::{length, string};
+use super::save::{string, write_number};
 use super::stream::{self, DumpedStream, StreamEntry};
 use super::{
     Read, Unreadable, VERSION, VERSION_WITH_TIMES, foreign, kind, seal_as, unseal_any_version, wrong_footer,
 };
 use crate::float::score;
+use crate::json::TOOL_BYTES_MAX;
 use crate::value_type::ValueType;
 use bytes::Bytes;
 
 /// A part of a value.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Element<'e> {
-    /// A whole string, an element of a list, or a member of a set.
+    /// A whole string or JSON document, an element of a list, a member of a set, or a chunk of a Bloom filter as
+    /// `BF.SCANDUMP` returns it.
     Item(&'e [u8]),
     /// A member of a sorted set, with its score.
     Scored(&'e [u8], f64),
@@ -63,6 +66,9 @@ pub fn read_value(
     if kind == kind::STRING {
         return each(Element::Item(&from.string()?)).map(|()| Decoded::Plain(ValueType::String));
     }
+    if kind == kind::MODULE {
+        return read_module_value(from, each);
+    }
     if has_times(kind, version) {
         with_times(kind, version, from, &mut |field, value, time| each(Element::Field(field, value, time)))?;
         return Ok(Decoded::Plain(ValueType::Hash));
@@ -94,6 +100,20 @@ pub fn read_value(
     if has_name { Err(Unreadable::Damaged) } else { Ok(Decoded::Plain(value_type)) }
 }
 
+fn read_module_value(from: &mut Reader<'_>, each: &mut dyn FnMut(Element<'_>) -> Read<()>) -> Read<Decoded> {
+    match modules::read(from, TOOL_BYTES_MAX)? {
+        ModuleValue::Json(text) => each(Element::Item(&text)).map(|()| Decoded::Plain(ValueType::Json)),
+        ModuleValue::Bloom(filter, layers) => {
+            each(Element::Item(&filter.header()))?;
+            for chunk in layers.iter().flat_map(|bits| bits.chunks(BLOOM_CHUNK_BYTES)) {
+                each(Element::Item(chunk))?;
+            }
+            Ok(Decoded::Plain(ValueType::Bloom))
+        }
+        ModuleValue::Unsupported(name) => Ok(Decoded::Unsupported(name)),
+    }
+}
+
 /// Returns the type in which elements follow each other without any packing.
 pub fn type_byte(value_type: ValueType, has_field_times: bool) -> u8 {
     match value_type {
@@ -103,6 +123,7 @@ pub fn type_byte(value_type: ValueType, has_field_times: bool) -> u8 {
         ValueType::Hash if has_field_times => kind::HASH_WITH_TIMES,
         ValueType::Hash => kind::HASH,
         ValueType::Stream => kind::STREAM,
+        ValueType::Json | ValueType::Bloom => kind::MODULE,
         ValueType::String | ValueType::PagedString => kind::STRING,
         ValueType::Unknown(tag) => unreachable!("no value with the unknown tag {tag} is read from a file"),
     }
@@ -110,7 +131,7 @@ pub fn type_byte(value_type: ValueType, has_field_times: bool) -> u8 {
 
 /// Appends a length or a count.
 pub fn write_length(body: &mut Vec<u8>, number: u64) {
-    length(body, usize::try_from(number).unwrap_or(usize::MAX));
+    write_number(body, number);
 }
 
 /// Appends a string.

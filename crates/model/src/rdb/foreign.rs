@@ -4,10 +4,13 @@ use super::reader::Reader;
 use super::{Read, Unreadable, is_of_valkey, kind};
 use crate::error::ErrorReply;
 
+/// The id of a module's type consists of nine of these letters, of six bits each, and the version of its encoding.
+pub(super) const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+pub(super) const VERSION_BITS: u32 = 10;
+
 /// Skips a value, and returns the name of its type.
 pub(super) fn skip(kind: u8, version: u16, from: &mut Reader<'_>) -> Read<String> {
     match kind {
-        kind::MODULE => skip_module_data(from),
         kind::ARRAY if !is_of_valkey(version) => skip_array(from).map(|()| "array".to_owned()),
         _ => Err(Unreadable::Refused(ErrorReply::new(format!("ERR unknown value type {kind}")))),
     }
@@ -15,11 +18,14 @@ pub(super) fn skip(kind: u8, version: u16, from: &mut Reader<'_>) -> Read<String
 
 /// Skips a module's id and the tagged items that follow it. Returns the name of the module's type.
 pub fn skip_module_data(from: &mut Reader<'_>) -> Read<String> {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    // An id consists of nine letters of six bits each, and a version of ten bits.
-    let id = from.length()?;
-    let name = (0..9).map(|index| char::from(LETTERS[(id >> (58 - 6 * index)) as usize & 63])).collect();
+    let name = module_name(from.length()?);
     skip_module_items(from).map(|()| name)
+}
+
+/// Returns the name of the type with this id.
+pub(super) fn module_name(id: u64) -> String {
+    let letter = |index: u32| LETTERS[(id >> (VERSION_BITS + 6 * index)) as usize % LETTERS.len()];
+    (0..9).rev().map(letter).map(char::from).collect()
 }
 
 /// Skips what modules have attached to the next key: for each, a class and tagged items.
@@ -27,7 +33,7 @@ pub fn skip_key_metadata(from: &mut Reader<'_>) -> Read<()> {
     (0..from.length()?).try_for_each(|_| from.fixed::<4>().and_then(|_| skip_module_items(from)))
 }
 
-fn skip_module_items(from: &mut Reader<'_>) -> Read<()> {
+pub(super) fn skip_module_items(from: &mut Reader<'_>) -> Read<()> {
     loop {
         match from.length()? {
             0 => return Ok(()),

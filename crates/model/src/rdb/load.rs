@@ -2,9 +2,11 @@
 
 use super::blobs::{Each, intset, listpack, ziplist, zipmap};
 use super::hash_times::{has_times, with_times};
+use super::modules::{self, ModuleValue};
 use super::reader::Reader;
 use super::stream::{DumpedStream, is_stream, stream};
 use super::{Read, Unreadable, foreign, kind, unseal_with_version};
+use crate::bloom::BloomFilter;
 use crate::command::sorted_set::entry::Entry;
 use crate::element::{DueTimes, expanded_bytes_min};
 use crate::error::ErrorReply;
@@ -23,7 +25,7 @@ const PLAIN_PIECE: u64 = 1;
 const PACKED_PIECE: u64 = 2;
 
 /// A loaded value, in Kvorum's encoding.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Loaded {
     pub(crate) value: Bytes,
     pub(crate) value_type: ValueType,
@@ -31,11 +33,13 @@ pub(crate) struct Loaded {
     pub(crate) times: DueTimes,
     /// The contents of a stream. `value` is empty in that case.
     pub(crate) stream: Option<DumpedStream>,
+    /// The parameters of a Bloom filter. `value` has its bits in that case.
+    pub(crate) filter: Option<BloomFilter>,
 }
 
 impl Loaded {
     fn new(value: Bytes, value_type: ValueType) -> Loaded {
-        Loaded { value, value_type, times: DueTimes::new(), stream: None }
+        Loaded { value, value_type, times: DueTimes::new(), stream: None, filter: None }
     }
 }
 
@@ -69,6 +73,9 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
         } else {
             Err(Unreadable::Damaged)
         };
+    }
+    if *kind == kind::MODULE {
+        return module_value(rest, string_bytes_max);
     }
     let mut reader = Reader::new(rest, COLLECTION_BYTES_MAX.max(string_bytes_max));
     if is_stream(*kind, version) {
@@ -113,9 +120,27 @@ fn body(body: &[u8], version: u16, string_bytes_max: usize, limits: WriteLimits)
         ValueType::SortedSet => {
             return sorted(&all).map(|value| Loaded { times, ..Loaded::new(value, value_type) });
         }
-        ValueType::String | ValueType::PagedString | ValueType::Stream | ValueType::Unknown(_) => false,
+        ValueType::String
+        | ValueType::PagedString
+        | ValueType::Stream
+        | ValueType::Json
+        | ValueType::Bloom
+        | ValueType::Unknown(_) => false,
     };
     if is_right { Ok(Loaded { times, ..Loaded::new(value, value_type) }) } else { Err(Unreadable::Damaged) }
+}
+
+fn module_value(body: &[u8], bytes_max: usize) -> Read<Loaded> {
+    let mut reader = Reader::new(body, bytes_max);
+    let value = modules::read(&mut reader, bytes_max as u64)?;
+    match value {
+        ModuleValue::Unsupported(name) => Err(unsupported(&name)),
+        _ if !reader.is_at_end() => Err(Unreadable::Damaged),
+        ModuleValue::Json(text) => Ok(Loaded::new(text.into(), ValueType::Json)),
+        ModuleValue::Bloom(filter, layers) => {
+            Ok(Loaded { filter: Some(filter), ..Loaded::new(layers.concat().into(), ValueType::Bloom) })
+        }
+    }
 }
 
 fn are_distinct<'e>(names: impl Iterator<Item = &'e [u8]>) -> bool {

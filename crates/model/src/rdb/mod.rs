@@ -20,6 +20,7 @@ mod libraries;
 mod listpack;
 mod load;
 mod lzf;
+mod modules;
 mod reader;
 mod save;
 mod stream;
@@ -33,6 +34,8 @@ pub use foreign::{skip_key_metadata, skip_module_data};
 pub(crate) use hash_times::save_hash_with_times;
 pub use libraries::{dumped_libraries, restored_libraries};
 pub(crate) use load::{Loaded, is_string, load_value};
+pub use modules::{BLOOM_CHUNK_BYTES, BloomWriter, write_json};
+pub(crate) use modules::{save_bloom, save_json};
 pub use reader::Reader;
 pub(crate) use save::{save_collection, save_string};
 pub use stream::{

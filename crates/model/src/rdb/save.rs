@@ -39,7 +39,12 @@ pub(crate) fn save_collection(all: &Packed, value_type: ValueType) -> Bytes {
         ValueType::Set => set(&mut body, all),
         ValueType::SortedSet => sorted_set(&mut body, all),
         ValueType::List => list(&mut body, all),
-        ValueType::String | ValueType::PagedString | ValueType::Stream | ValueType::Unknown(_) => {
+        ValueType::String
+        | ValueType::PagedString
+        | ValueType::Stream
+        | ValueType::Json
+        | ValueType::Bloom
+        | ValueType::Unknown(_) => {
             unreachable!("a {} is not stored as a packed collection", value_type.name())
         }
     }
@@ -71,6 +76,10 @@ pub(super) fn length(body: &mut Vec<u8>, length: usize) {
             }
         },
     }
+}
+
+pub(super) fn write_number(body: &mut Vec<u8>, number: u64) {
+    length(body, usize::try_from(number).unwrap_or(usize::MAX));
 }
 
 pub(super) fn string(body: &mut Vec<u8>, value: &[u8]) {

@@ -124,9 +124,11 @@ impl Categories {
     pub const SCRIPTING: Categories = Categories(1 << 18);
     pub const PUBSUB: Categories = Categories(1 << 19);
     pub const STREAM: Categories = Categories(1 << 20);
+    pub const JSON: Categories = Categories(1 << 21);
+    pub const BLOOM: Categories = Categories(1 << 22);
 }
 
-const CATEGORY_NAMES: [(Categories, &str); 21] = [
+const CATEGORY_NAMES: [(Categories, &str); 23] = [
     (Categories::KEYSPACE, "keyspace"),
     (Categories::READ, "read"),
     (Categories::WRITE, "write"),
@@ -148,6 +150,8 @@ const CATEGORY_NAMES: [(Categories, &str); 21] = [
     (Categories::SCRIPTING, "scripting"),
     (Categories::PUBSUB, "pubsub"),
     (Categories::STREAM, "stream"),
+    (Categories::JSON, "json"),
+    (Categories::BLOOM, "bloom"),
 ];
 
 impl Categories {
@@ -198,6 +202,8 @@ pub enum Group {
     HyperLogLog,
     Scripting,
     PubSub,
+    Json,
+    Bloom,
 }
 
 impl Group {
@@ -220,6 +226,8 @@ impl Group {
             Group::HyperLogLog => "hyperloglog",
             Group::Scripting => "scripting",
             Group::PubSub => "pubsub",
+            Group::Json => "json",
+            Group::Bloom => "bf",
         }
     }
 }

@@ -95,9 +95,9 @@ impl Elements {
             prefix.extend_from_slice(incarnation.as_bytes());
             let of_it = self.entries.range(prefix.clone()..).map(|(key, _)| key);
             let spaces = of_it.take_while(|key| key.starts_with(&prefix)).map(|key| key[prefix.len()]);
-            // Count the entries that hold hash fields (`F`), members (`M`), list elements (`L`) and stream
-            // entries (`S`).
-            let stored = spaces.filter(|space| b"FMLS".contains(space)).count();
+            // Count the entries that hold hash fields (`F`), members (`M`), list elements (`L`), stream
+            // entries (`S`) and pages of Bloom filters (`B`).
+            let stored = spaces.filter(|space| b"FMLSB".contains(space)).count();
             assert_eq!(stored as u64, count, "a collection has another number of elements than it says");
             let spaces = || {
                 let of_it = self.entries.range(prefix.clone()..).map(|(key, _)| key);

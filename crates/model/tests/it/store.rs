@@ -393,6 +393,7 @@ pub(crate) fn show(reply: &Reply) -> String {
         Reply::Decimal(number) => kvorum_model::decimal_text(*number),
         Reply::Boolean(truth) => format!("{truth}"),
         Reply::Verbatim(text) => quote(text.as_bytes()),
+        Reply::ByProtocol(both) => format!("{} or in RESP3 {}", show(&both[0]), show(&both[1])),
         Reply::Publishing(publishing) => show(&publishing.reply),
     }
 }

@@ -112,6 +112,8 @@ fn flags_are_consistent_with_how_a_command_runs() {
             Categories::SORTED_SET,
             Categories::STREAM,
             Categories::GEO,
+            Categories::JSON,
+            Categories::BLOOM,
         ];
         let is_collection = collections.iter().any(|kind| all.has(*kind)) || spec.runs_scripts();
         let is_refused = matches!(spec.available, Available::No);
@@ -126,7 +128,7 @@ fn pops_and_hgetdel_are_flagged_as_taking_data() {
     let taking: Vec<_> = all().filter(|spec| spec.flags.has(Flags::TAKES)).map(|spec| spec.name).collect();
     assert_eq!(
         taking.join(" "),
-        "getdel hgetdel lpop rpop lmpop lmove rpoplpush spop zpopmin zpopmax zmpop xreadgroup"
+        "getdel hgetdel lpop rpop lmpop lmove rpoplpush spop zpopmin zpopmax zmpop xreadgroup json.arrpop"
     );
     assert_eq!(Flags::TAKES.names().count(), 0, "COMMAND shows an internal flag");
 }

@@ -149,6 +149,7 @@ pub(crate) fn show(reply: &Reply) -> String {
         Reply::Double(number) | Reply::Decimal(number) => format!("\"{number}\""),
         Reply::Boolean(truth) => u8::from(*truth).to_string(),
         Reply::Verbatim(text) => format!("\"{}\"", text.escape_default()),
+        Reply::ByProtocol(both) => show(&both[0]),
         Reply::Publishing(publishing) => show(&publishing.reply),
     }
 }

@@ -77,6 +77,7 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
             out.extend_from_slice(b"\r\n");
         }
         Reply::Verbatim(text) => bulk(out, text.as_bytes()),
+        Reply::ByProtocol(both) => write(out, &both[usize::from(three)], protocol),
         Reply::Publishing(publishing) => write(out, &publishing.reply, protocol),
     }
 }

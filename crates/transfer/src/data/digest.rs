@@ -2,8 +2,8 @@
 
 use super::record::Record;
 use crate::error::Result;
-use kvorum_model::ValueType;
-use kvorum_model::rdb::Element;
+use kvorum_model::rdb::{Element, Unreadable};
+use kvorum_model::{ValueType, sorted_json};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 /// The number of registers of a HyperLogLog.
@@ -24,7 +24,13 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
     value.for_each_piece(&mut |elements| {
         for element in elements {
             sum = sum.wrapping_add(match *element {
-                Element::Item(word) if value.value_type == ValueType::List => hash(&(count, word)),
+                Element::Item(word) if matches!(value.value_type, ValueType::List | ValueType::Bloom) => {
+                    hash(&(count, word))
+                }
+                // Redis changes the order of the members of an object when it removes one.
+                Element::Item(text) if value.value_type == ValueType::Json => {
+                    hash(&sorted_json(text).map_err(Unreadable::Refused)?)
+                }
                 Element::Item(word) if value.value_type == ValueType::String => {
                     hash(&registers(word).ok_or(word))
                 }
@@ -55,7 +61,7 @@ pub(crate) fn digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
 /// times of consumers and deliveries are left out, because a large stream is read with idle times.
 pub(crate) fn exact_digest(record: &Record, time_ms: u64) -> Result<Option<u64>> {
     let Some(content) = digest(record, time_ms)? else { return Ok(None) };
-    let mut sum = hash(&(content, record.value.as_string()));
+    let mut sum = hash(&(content, record.value.as_string(), record.value.as_document()));
     if let Some(state) = &record.value.stream {
         sum = hash(&(sum, state.entries_added, state.max_deleted_id));
         for group in &state.groups {

@@ -1,6 +1,7 @@
 //! Keys and commands on their way from a source to a destination.
 
 pub(crate) mod batch;
+pub(crate) mod bloom;
 pub(crate) mod digest;
 pub(crate) mod payload;
 pub(crate) mod rebuild;

@@ -1,5 +1,6 @@
 //! Converts values from and to the encoding that `DUMP` payloads and RDB files share.
 
+use super::bloom::write_filter;
 use super::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Error, Result};
 use kvorum_model::ValueType;
@@ -70,6 +71,15 @@ pub(crate) fn write_value(value: &Value, to: &mut dyn Write) -> Result<()> {
     if let Some(state) = &value.stream {
         return write_stream(value, state, to);
     }
+    if value.value_type == ValueType::Bloom {
+        return write_filter(value, to);
+    }
+    if let Some(text) = value.as_document() {
+        let mut body = Vec::with_capacity(text.len() + BUFFER_BYTES);
+        rdb::write_json(&mut body, text);
+        return Ok(to.write_all(&body)?);
+    }
+
     let (mut body, earliest) = (Vec::with_capacity(BUFFER_BYTES), value.earliest_field_expiry());
     body.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
     if value.as_string().is_none() {

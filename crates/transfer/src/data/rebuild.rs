@@ -1,6 +1,7 @@
 //! The ordinary commands that build a value, a piece at a time.
 
 use super::batch::Batch;
+use super::bloom::rebuild_filter;
 use super::payload::to_payload;
 use super::rebuild_stream::rebuild_stream;
 use super::record::Record;
@@ -30,10 +31,14 @@ pub(crate) fn push_record(batch: &mut Batch, record: &Record) -> Result<()> {
     Ok(())
 }
 
-/// Passes `each` the commands that replace `key` with a collection.
+/// Passes `each` the commands that replace `key` with a value that is not a string.
 pub(crate) fn rebuild(key: &[u8], value: &Value, each: &mut dyn FnMut(&Batch) -> Result<()>) -> Result<()> {
     each(&Batch::of(&[b"DEL", key]))?;
+    if let Some(text) = value.as_document() {
+        return each(&Batch::of(&[b"JSON.SET", key, b"$", text]));
+    }
     match &value.stream {
+        None if value.value_type == ValueType::Bloom => rebuild_filter(key, value, each),
         Some(state) => rebuild_stream(key, value, state, each),
         None => value.for_each_piece(&mut |elements| each(&additions(key, value.value_type, elements)?)),
     }
@@ -45,7 +50,12 @@ fn additions(key: &[u8], value_type: ValueType, elements: &[Element<'_>]) -> Res
         ValueType::Set => b"SADD",
         ValueType::Hash => b"HSET",
         ValueType::SortedSet => b"ZADD",
-        ValueType::String | ValueType::PagedString | ValueType::Stream | ValueType::Unknown(_) => {
+        ValueType::String
+        | ValueType::PagedString
+        | ValueType::Stream
+        | ValueType::Json
+        | ValueType::Bloom
+        | ValueType::Unknown(_) => {
             fail!("a value of the type {} cannot be built from elements", value_type.name())
         }
     };

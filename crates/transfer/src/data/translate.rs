@@ -47,7 +47,7 @@ pub(crate) fn may_be_expiration(words: &Words) -> bool {
 fn begins_with_key(words: &Words) -> bool {
     match lookup(&words[0]) {
         Some(spec) => spec.first_key == 1,
-        // Modules name their commands like `JSON.SET`.
+        // Modules name their commands like `TS.ADD`.
         None => words[0].contains(&b'.') && words[0].iter().all(is_name_byte),
     }
 }

@@ -1,8 +1,8 @@
 //! A value of any size. Its elements are kept in pieces, of which all but the last are in a temporary file.
 
 use crate::error::{Context as _, Result};
-use kvorum_model::ValueType;
-use kvorum_model::rdb::{DumpedStream, Element, StreamEntry};
+use kvorum_model::rdb::{DumpedStream, Element, StreamEntry, Unreadable};
+use kvorum_model::{ValueType, stored_json};
 use std::fs::File;
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
@@ -50,6 +50,16 @@ impl Value {
 
     pub(crate) fn as_string(&self) -> Option<&[u8]> {
         (self.value_type == ValueType::String).then(|| Cursor(&self.piece).word())
+    }
+
+    /// Returns a document, with its text in the form in which Kvorum stores it.
+    pub(crate) fn document(text: &[u8]) -> Result<Value> {
+        let text = stored_json(text).map_err(Unreadable::Refused)?;
+        Ok(Value { value_type: ValueType::Json, ..Value::string(&text) })
+    }
+
+    pub(crate) fn as_document(&self) -> Option<&[u8]> {
+        (self.value_type == ValueType::Json).then(|| Cursor(&self.piece).word())
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -179,6 +189,8 @@ impl Value {
                 | ValueType::PagedString
                 | ValueType::List
                 | ValueType::Set
+                | ValueType::Json
+                | ValueType::Bloom
                 | ValueType::Unknown(_) => elements.push(Element::Item(from.word())),
             }
         }

@@ -2,6 +2,7 @@
 
 use super::rows::{RowMapper, TableOptions, invalid};
 use super::text::{NOT_UTF8, ROW_BYTES_MAX};
+use crate::data::bloom::check_filter;
 use crate::data::payload::from_payload;
 use crate::data::record::{Item, Record, Sink, describe_key, parse_stream_id};
 use crate::data::value::{STRING_BYTES_MAX, Value};
@@ -146,6 +147,9 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
         None if value_type == ValueType::String && !line.more => {
             record.value = Value::string(&bytes_of(content)?);
         }
+        None if value_type == ValueType::Json && !line.more => {
+            record.value = Value::document(&bytes_of(content)?)?;
+        }
         Some(all)
             if value_type == ValueType::Stream || value_type != ValueType::String && !all.is_empty() =>
         {
@@ -156,6 +160,9 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
     if line.more {
         *partial = Some(record);
         return Ok(None);
+    }
+    if value_type == ValueType::Bloom {
+        check_filter(&record.value)?;
     }
     if value_type == ValueType::Stream {
         let state = bytes_of(&line.state).and_then(|payload| from_payload(&payload)).context("state")?;
@@ -170,7 +177,9 @@ fn add_line(line: &Line, partial: &mut Option<Record>) -> Result<Option<Item>> {
 fn add_element(value: &mut Value, json: &Json) -> Result<()> {
     let invalid = || Error::Failed(format!("invalid element {}", printable(json.to_string().as_bytes())));
     match (value.value_type, json.as_array().map_or(&[][..], Vec::as_slice)) {
-        (ValueType::List | ValueType::Set, _) => value.push(Element::Item(&bytes_of(json)?)),
+        (ValueType::List | ValueType::Set | ValueType::Bloom, _) => {
+            value.push(Element::Item(&bytes_of(json)?))
+        }
         (ValueType::SortedSet, [member, score]) => {
             let score =
                 score.as_f64().or_else(|| score.as_str()?.parse().ok()).filter(|score| !score.is_nan());

@@ -47,7 +47,10 @@ pub(crate) fn write_record(
 ) -> Result<()> {
     let mut offset = 0;
     value.for_each_piece(&mut |elements| {
-        let content = value.as_string().map_or_else(|| elements.iter().map(element).collect(), text);
+        let content = value
+            .as_string()
+            .or(value.as_document())
+            .map_or_else(|| elements.iter().map(element).collect(), text);
         write!(
             to,
             r#"{{"namespace":{},"key":{},"type":"{}","value":{content}"#,

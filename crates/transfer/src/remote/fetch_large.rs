@@ -3,13 +3,16 @@
 use super::connection::{Connection, refusable};
 use super::fetch_pages::{read_pages, read_string};
 use crate::data::batch::Batch;
+use crate::data::bloom::check_filter;
 use crate::data::payload::MaybeValue;
 use crate::data::record::{parse_stream_id, stream_id_text};
 use crate::data::value::{STRING_BYTES_MAX, Value};
 use crate::error::{Context as _, Error, Result, fail, printable};
 use crate::reply::Reply;
-use kvorum_model::ValueType;
-use kvorum_model::rdb::{DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, Element};
+use kvorum_model::rdb::{
+    BLOOM_CHUNK_BYTES, DumpedConsumer, DumpedGroup, DumpedPending, DumpedStream, Element, Unreadable,
+};
+use kvorum_model::{BloomFilter, ValueType};
 
 /// The approximate size of a key that is read in pages, and a callback that receives the size of each page.
 type Paging<'p> = (u64, &'p mut dyn FnMut(u64));
@@ -49,7 +52,13 @@ fn fetch(
         b"zset" => (ValueType::SortedSet, &[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]),
         b"hash" => (ValueType::Hash, &[b"HGETALL", key]),
         b"stream" => (ValueType::Stream, &[b"XRANGE", key, b"-", b"+"]),
-        other => return Ok(Some(Err(printable(other)))),
+        other => {
+            return match ValueType::from_name(other) {
+                Some(ValueType::Json) => Ok(read_document(connection, key)?.map(Ok)),
+                Some(ValueType::Bloom) => Ok(Some(Ok(read_filter(connection, key, paging)?))),
+                _ => Ok(Some(Err(printable(other)))),
+            };
+        }
     };
     let width = if matches!(value_type, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 };
     let (mut value, mut top_id) = (Value::new(value_type), 0);
@@ -86,6 +95,41 @@ fn fetch(
         value = with_field_times(connection, key, &value)?;
     }
     Ok(Some(Ok(value)))
+}
+
+fn read_document(connection: &mut Connection, key: &[u8]) -> Result<Option<Value>> {
+    match connection.call(&[b"JSON.GET", key])? {
+        Reply::Nil => Ok(None),
+        text => Value::document(text.bytes()).map(Some),
+    }
+}
+
+/// Reads a Bloom filter in chunks. Bits are only ever set, so the result has all items that its header counts.
+fn read_filter(connection: &mut Connection, key: &[u8], mut paging: Option<Paging<'_>>) -> Result<Value> {
+    let mut value = Value::new(ValueType::Bloom);
+    let first = connection.call(&[b"BF.SCANDUMP", key, b"0"])?;
+    let header = first.at(1).bytes();
+    let bytes = BloomFilter::from_header(header).map_err(Unreadable::Refused)?.bytes();
+    value.push(Element::Item(header))?;
+
+    let mut offset = 0;
+    while offset < bytes {
+        let reply = connection.call(&[b"BF.SCANDUMP", key, (offset + 1).to_string().as_bytes()])?;
+        let bits = reply.at(1).bytes();
+        if bits.is_empty() {
+            break;
+        }
+
+        offset += bits.len() as u64;
+        bits.chunks(BLOOM_CHUNK_BYTES).try_for_each(|chunk| value.push(Element::Item(chunk)))?;
+        if let Some((_, after_page)) = &mut paging {
+            after_page(bits.len() as u64);
+        }
+    }
+
+    check_filter(&value)
+        .map_err(|_| Error::Refused("the Bloom filter was replaced while it was read".to_owned()))?;
+    Ok(value)
 }
 
 /// Appends the element that consists of the next one or two items of a reply.

@@ -51,7 +51,11 @@ pub(super) fn read_pages(
         ValueType::SortedSet => (b"ZCARD", b"ZSCAN"),
         ValueType::Hash => (b"HLEN", b"HSCAN"),
         ValueType::Stream => (b"XLEN", b"XRANGE"),
-        ValueType::String | ValueType::PagedString | ValueType::Unknown(_) => {
+        ValueType::String
+        | ValueType::PagedString
+        | ValueType::Json
+        | ValueType::Bloom
+        | ValueType::Unknown(_) => {
             fail!("a value of the type {} has no elements", value_type.name())
         }
     };

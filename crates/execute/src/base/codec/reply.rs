@@ -7,6 +7,7 @@
 //! error      := see error.rs
 //! array      := count (4) · replies     also set
 //! map        := count of pairs (4) · keys and values alternating      also pairs and by key
+//! by protocol := reply for RESP2 · reply for RESP3
 //! publishing := reply · count (4) · messages
 //! message    := audience (1) · channel: length (4) · bytes · content: length (4) · bytes
 //! ```
@@ -38,6 +39,8 @@ const PAIRS: u8 = 14;
 const DECIMAL: u8 = 15;
 const PUBLISHING: u8 = 16;
 const BY_KEY: u8 = 17;
+/// Only commands that earlier releases lack have such a reply.
+const BY_PROTOCOL: u8 = 18;
 
 /// Appends an encoded reply.
 pub fn put(reply: &Reply, format: ErrorFormat, to: &mut BytesMut) {
@@ -69,6 +72,10 @@ pub fn put(reply: &Reply, format: ErrorFormat, to: &mut BytesMut) {
         Reply::Strings(strings) => put_strings(strings, to),
         Reply::Pairs(pairs) => put_pairs(PAIRS, pairs, format, to),
         Reply::ByKey(pairs) => put_pairs(BY_KEY, pairs, format, to),
+        Reply::ByProtocol(both) => {
+            to.put_u8(BY_PROTOCOL);
+            both.iter().for_each(|reply| put(reply, format, to));
+        }
         Reply::Publishing(publishing) => {
             to.put_u8(PUBLISHING);
             put(&publishing.reply, format, to);
@@ -103,6 +110,7 @@ pub fn reply_bytes(reply: &Reply) -> u64 {
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             5 + pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value)).sum::<u64>()
         }
+        Reply::ByProtocol(both) => 1 + all(&both[..]),
         Reply::Strings(strings) => 5 + 5 * strings.iter().len() as u64 + strings.value_bytes(),
         Reply::Publishing(publishing) => {
             5 + reply_bytes(&publishing.reply)
@@ -173,6 +181,7 @@ fn get_nested(from: &mut Reader, depth: u32) -> Result<Reply> {
         MAP => Reply::Map(get_pairs(from, depth)?),
         PAIRS => Reply::Pairs(get_pairs(from, depth)?),
         BY_KEY => Reply::ByKey(get_pairs(from, depth)?),
+        BY_PROTOCOL => Reply::by_protocol(get_nested(from, depth + 1)?, get_nested(from, depth + 1)?),
         DOUBLE => Reply::Double(f64::from_bits(from.number()?)),
         DECIMAL => Reply::Decimal(f64::from_bits(from.number()?)),
         BOOLEAN => Reply::Boolean(from.flag()?),

@@ -26,7 +26,7 @@ fn passwords_in_commands_are_not_shown() {
         }
         assert_eq!(fs::read_dir(&rig.directory).unwrap().count(), 2, "only the input and the node's data");
     }
-    rig.write("in.resp", "JSON.SET document . 1\n");
+    rig.write("in.resp", "TS.ADD document 1 1\n");
     rig.expect("import in.resp", 1, "key \"document\"");
 }
 

@@ -116,6 +116,7 @@ fn reply() -> impl Strategy<Value = Reply> {
         Just(Reply::Ok),
         Just(Reply::Nil),
         Just(Reply::NilArray),
+        Just(Reply::by_protocol(Reply::bulk("[1]"), Reply::Array(vec![Reply::Integer(1)]))),
         any::<i64>().prop_map(Reply::Integer),
         any::<bool>().prop_map(Reply::Boolean),
         (-1e300..1e300f64).prop_map(Reply::Double),

@@ -116,7 +116,7 @@ impl Session {
             (Reply::text("id"), Reply::Integer(i64::try_from(self.client.id).unwrap_or(i64::MAX))),
             (Reply::text("mode"), Reply::text(self.client.endpoint.redis_mode())),
             (Reply::text("role"), Reply::text(role)),
-            (Reply::text("modules"), Reply::Array(Vec::new())),
+            (Reply::text("modules"), kvorum_model::module_list()),
             (Reply::text("kvorum_version"), Reply::text(env!("CARGO_PKG_VERSION"))),
         ])
     }

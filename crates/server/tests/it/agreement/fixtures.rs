@@ -9,8 +9,16 @@ pub(super) const PACKED: PackedLimits = PackedLimits { bytes_max: 1024, elements
 pub(super) const SHORT_ELEMENTS_MAX: usize = 8;
 const SIZES: [usize; 2] = [3, 12];
 
-const TYPES: [Group; 6] =
-    [Group::String, Group::Hash, Group::List, Group::Set, Group::SortedSet, Group::Stream];
+const TYPES: [Group; 8] = [
+    Group::String,
+    Group::Hash,
+    Group::List,
+    Group::Set,
+    Group::SortedSet,
+    Group::Stream,
+    Group::Json,
+    Group::Bloom,
+];
 
 #[derive(Debug)]
 pub(super) struct Fixture {
@@ -53,6 +61,8 @@ impl Fixture {
             Some(Group::SortedSet) => format!("ZADD {key}{}", each(" # #")),
             Some(Group::Geo) => format!("GEOADD {key}{}", each(" # # #")),
             Some(Group::HyperLogLog) => format!("PFADD {key}{}", each(" #")),
+            Some(Group::Json) => format!("JSON.SET {key} $ {}", document(&each(",#"))),
+            Some(Group::Bloom) => format!("BF.INSERT {key} CAPACITY 5 ERROR 1e-40 ITEMS{}", each(" #")),
             Some(Group::Stream) => format!(
                 "{}XGROUP CREATE {key} readers 0\nXREADGROUP GROUP readers 1 COUNT 2 STREAMS {key} >",
                 each(&format!("XADD {key} #-1 field #\n"))
@@ -62,6 +72,11 @@ impl Fixture {
         lines.extend(self.expires.then(|| format!("\nPEXPIREAT {key} {FUTURE_MS}")));
         lines.lines().map(words).collect()
     }
+}
+
+/// Returns a document with a member of each type. Its array has `more_elements`, each of which follows a comma.
+pub(super) fn document(more_elements: &str) -> String {
+    format!(r#"{{"n":1,"s":"text","b":true,"a":[0{more_elements}],"o":{{"n":2.5,"a":[]}}}}"#)
 }
 
 /// Returns the commands that read all that is stored under a key of this type.
@@ -74,6 +89,8 @@ pub(super) fn reads_of(key: &str, type_name: &str) -> Vec<Words> {
         "set" => &["SORT_RO #"],
         "zset" => &["ZRANGE # 0 -1 WITHSCORES"],
         "stream" => &["XINFO STREAM # FULL COUNT 0"],
+        "ReJSON-RL" => &["JSON.GET #"],
+        "MBbloom--" => &["BF.DEBUG #", "BF.MEXISTS # 1 2 3 12 77"],
         _ => panic!("{key} has the type {type_name}"),
     };
     reads.iter().chain(&["PEXPIRETIME #"]).map(|read| words(&read.replace('#', key))).collect()

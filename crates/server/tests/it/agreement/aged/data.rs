@@ -1,5 +1,6 @@
 //! The keys, their live data, and their past.
 
+use super::super::fixtures::document;
 use super::super::grammar::{Words, words};
 use super::super::values::pipeline;
 use super::clock::HOUR_MS;
@@ -10,7 +11,7 @@ use kvorum_model::Group;
 /// Programs and the writer beside them increment this key, so a lost update shows in its sum.
 pub(super) const COUNTER: &str = "counter";
 
-const TYPES: [&str; 6] = ["string", "hash", "list", "set", "zset", "stream"];
+const TYPES: [&str; 8] = ["string", "hash", "list", "set", "zset", "stream", "ReJSON-RL", "MBbloom--"];
 
 pub(super) fn all_keys() -> Vec<String> {
     TYPES.into_iter().chain(["geo", "registers"]).flat_map(keys_of_type).collect()
@@ -29,6 +30,8 @@ pub(super) fn keys_for(group: Group) -> Vec<String> {
         Group::Set => "set",
         Group::SortedSet => "zset",
         Group::Stream => "stream",
+        Group::Json => "ReJSON-RL",
+        Group::Bloom => "MBbloom--",
         Group::Geo => "geo",
         Group::HyperLogLog => "registers",
         _ => return all_keys(),
@@ -87,6 +90,11 @@ fn additions(kind: &str, key: &str, hour_ms: u64, rng: &mut Rng) -> Vec<String> 
         }
         "list" => vec![format!("RPUSH {key} {}", names.join(" "))],
         "set" => vec![format!("SADD {key} {}", names.join(" "))],
+        "ReJSON-RL" => vec![
+            format!("JSON.SET {key} $ {} NX", document("")),
+            format!("JSON.ARRAPPEND {key} $..a {}", joined(&names, |name| format!("{name:?}"))),
+        ],
+        "MBbloom--" => vec![format!("BF.MADD {key} {}", names.join(" "))],
         "zset" => {
             let scores = [1, 2, expiry(hour_ms, rng), 50];
             let scores = &scores[..rng.usize(1..=scores.len())];

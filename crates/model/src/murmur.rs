@@ -1,6 +1,5 @@
-//! MurmurHash64A, by Austin Appleby, as Redis uses it for elements.
+//! MurmurHash64A, by Austin Appleby, which Redis uses for HyperLogLogs and Bloom filters.
 
-const SEED: u64 = 0xadc8_3b19;
 const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
 const SHIFT: u32 = 47;
 
@@ -8,9 +7,9 @@ fn shifted(bits: u64) -> u64 {
     bits ^ bits >> SHIFT
 }
 
-pub(super) fn hash(element: &[u8]) -> u64 {
+pub(crate) fn murmur_64a(element: &[u8], seed: u64) -> u64 {
     let (words, rest) = element.as_chunks::<8>();
-    let mut hash = SEED ^ (element.len() as u64).wrapping_mul(FACTOR);
+    let mut hash = seed ^ (element.len() as u64).wrapping_mul(FACTOR);
     for word in words {
         let word = shifted(u64::from_le_bytes(*word).wrapping_mul(FACTOR)).wrapping_mul(FACTOR);
         hash = (hash ^ word).wrapping_mul(FACTOR);

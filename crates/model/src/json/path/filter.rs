@@ -1,0 +1,184 @@
+//! The conditions of `[?…]`.
+
+use super::select::Selection;
+use super::{Place, Segment};
+use crate::error::{ErrorReply, Stop};
+use crate::json::{Budget, Json};
+use regex_lite::{Regex, RegexBuilder};
+use smallvec::{SmallVec, smallvec};
+use std::cmp::Ordering;
+
+/// The limit for the size of a compiled regular expression, in bytes.
+const REGEX_BYTES_MAX: usize = 64 << 10;
+/// The size up to which a regular expression counts as a small one.
+const SMALL_REGEX_BYTES: usize = 4 << 10;
+/// The number of bytes of a compiled expression that may take one step for each byte of a text.
+const REGEX_BYTES_PER_STEP: usize = 512;
+/// The number of bytes of two values that are compared in the time of one step.
+const COMPARED_BYTES_PER_STEP: usize = 32;
+
+pub(super) enum Filter<'p> {
+    Any(Vec<Filter<'p>>),
+    All(Vec<Filter<'p>>),
+    Exists(Term<'p>),
+    /// Holds if any value of the first term has this relation to any value of the second.
+    Compares(Term<'p>, Relation, Term<'p>),
+    /// `!=`, which also holds if a term has no value.
+    Differs(Term<'p>, Term<'p>),
+    Matches(Term<'p>, Pattern),
+    /// `=~` with an expression that is in the document.
+    MatchesSelected(Term<'p>, Term<'p>),
+}
+
+pub(super) enum Term<'p> {
+    Literal(Json<'p>),
+    /// A path that begins with `@`.
+    Current(Vec<Segment<'p>>),
+    Root(Vec<Segment<'p>>),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Relation {
+    Equal,
+    Ordered(IsWanted),
+}
+
+/// Returns whether an order between two values satisfies an operator.
+pub(super) type IsWanted = fn(Ordering) -> bool;
+
+pub(super) struct Pattern {
+    regex: Regex,
+    /// An upper bound for the compiled size, to which the time of a search is proportional.
+    bytes: usize,
+}
+
+impl Pattern {
+    pub(super) fn compile(text: &str, budget: &Budget) -> Result<Pattern, Stop> {
+        let build =
+            |bytes| RegexBuilder::new(text).size_limit(bytes).build().map(|regex| Pattern { regex, bytes });
+        let pattern = build(SMALL_REGEX_BYTES).or_else(|_| build(REGEX_BYTES_MAX));
+        let pattern = pattern
+            .map_err(|error| ErrorReply::new(format!("ERR unsupported regular expression: {error}")))?;
+
+        budget.step(text.len() + pattern.bytes / 16)?;
+        budget.allocate(pattern.bytes)?;
+        Ok(pattern)
+    }
+
+    fn matches_any(&self, values: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
+        for value in values {
+            if let Json::String(text) = value {
+                budget.step((1 + text.len()).saturating_mul(self.bytes / REGEX_BYTES_PER_STEP))?;
+                if self.regex.is_match(text) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Relation {
+    fn holds(self, one: &Json<'_>, other: &Json<'_>) -> bool {
+        let Relation::Ordered(is_wanted) = self else {
+            return one.equals(other, |one, other| one.compare(other).is_eq());
+        };
+        match (one, other) {
+            (Json::Null, Json::Null) => is_wanted(Ordering::Equal),
+            (Json::Boolean(one), Json::Boolean(other)) => is_wanted(one.cmp(other)),
+            (Json::Number(one), Json::Number(other)) => is_wanted(one.compare(*other)),
+            (Json::String(one), Json::String(other)) => is_wanted(one.cmp(other)),
+            _ => false,
+        }
+    }
+
+    fn holds_for_any(self, left: &[&Json<'_>], right: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
+        for other in right {
+            // A comparison takes at most as long as reading one of its values.
+            let steps = 1 + other.memory_bytes() / COMPARED_BYTES_PER_STEP;
+            budget.step(steps)?;
+            for one in left {
+                budget.step(steps)?;
+                if self.holds(one, other) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Term<'_> {
+    fn values<'d>(
+        &'d self,
+        current: &'d Json<'d>,
+        selection: Selection<'d, '_>,
+    ) -> Result<SmallVec<[&'d Json<'d>; 2]>, Stop> {
+        let (segments, start) = match self {
+            Term::Literal(value) => return Ok(smallvec![value]),
+            Term::Current(segments) => (segments, current),
+            Term::Root(segments) => (segments, selection.root),
+        };
+
+        let mut values = SmallVec::new();
+        selection.visit(segments, start, &mut Place::new(), &mut |value, _| {
+            values.push(value);
+            selection.budget.check_room(2 * size_of_val(&values[..]))
+        })?;
+        Ok(values)
+    }
+}
+
+impl Filter<'_> {
+    pub(super) fn accepts<'d>(
+        &'d self,
+        current: &'d Json<'d>,
+        selection: Selection<'d, '_>,
+    ) -> Result<bool, Stop> {
+        let budget = selection.budget;
+        budget.step(1)?;
+        let values = |term: &'d Term<'_>| term.values(current, selection);
+
+        match self {
+            Filter::Any(filters) => any_gives(filters, true, current, selection),
+            Filter::All(filters) => Ok(!any_gives(filters, false, current, selection)?),
+            Filter::Exists(term) => Ok(!values(term)?.is_empty()),
+            Filter::Compares(left, relation, right) => {
+                relation.holds_for_any(&values(left)?, &values(right)?, budget)
+            }
+            Filter::Differs(left, right) => {
+                Ok(!Relation::Equal.holds_for_any(&values(left)?, &values(right)?, budget)?)
+            }
+            Filter::Matches(term, pattern) => pattern.matches_any(&values(term)?, budget),
+            Filter::MatchesSelected(term, patterns) => {
+                matches_selected(&values(term)?, &values(patterns)?, budget)
+            }
+        }
+    }
+}
+
+/// Returns whether one of the filters gives `result`.
+fn any_gives<'d>(
+    filters: &'d [Filter<'_>],
+    result: bool,
+    current: &'d Json<'d>,
+    selection: Selection<'d, '_>,
+) -> Result<bool, Stop> {
+    for filter in filters {
+        if filter.accepts(current, selection)? == result {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn matches_selected(values: &[&Json<'_>], patterns: &[&Json<'_>], budget: &Budget) -> Result<bool, Stop> {
+    for pattern in patterns {
+        if let Json::String(text) = pattern
+            && budget.scoped(|| Pattern::compile(text, budget)?.matches_any(values, budget))?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
