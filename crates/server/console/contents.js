@@ -2,6 +2,7 @@
 import { request } from "./api.js";
 import { percent, wrapped } from "./bytes.js";
 import { ConsumerGroups } from "./consumers.js";
+import { DOCUMENT_TYPES } from "./documents.js";
 import { Elements } from "./elements.js";
 import { indented } from "./json.js";
 import { Tabs } from "./parts.js";
@@ -76,4 +77,4 @@ function Collection(props) {
 }
 
 /** @param {Parameters<typeof Collection>[0]} props */
-export const Contents = (props) => html`<${props.found.value ? Value : Collection} key=${props.found.type} ...${props} />`;
+export const Contents = (props) => html`<${props.found.value ? Value : (DOCUMENT_TYPES.get(props.found.type)?.View ?? Collection)} key=${props.found.type} ...${props} />`;

@@ -1,6 +1,7 @@
 // The form for a new key of any type.
 import { Inputs, valuesOf } from "./change.js";
 import { Conflict, expiryCommand, transact } from "./data.js";
+import { DOCUMENT_TYPES } from "./documents.js";
 import { Editor, Expiry, ttlOf } from "./edit.js";
 import { focused, Form } from "./parts.js";
 import { go, link } from "./route.js";
@@ -22,7 +23,7 @@ export function NewKey({ namespace, params, onChange }) {
     onChange();
     go(link("keys", { ...params, new: null, key: id }));
   };
-  const add = TYPES.get(type)?.add(id);
+  const add = (TYPES.get(type) ?? DOCUMENT_TYPES.get(type))?.add(id);
   /** @param {FormData} form */
   const create = (form) => add && transact(namespace, id, "0", [...add.commands(valuesOf(form), form), expiryCommand(id, ttlOf(form, null))]).then(saved, (error) => {
     throw error instanceof Conflict ? new Error("This key already exists. Nothing was written.") : error;

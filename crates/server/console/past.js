@@ -68,6 +68,7 @@ export async function readEarlier(namespace, key, cursor) {
   const earlier = { key, type, bytes, cursor, deadline: deadline > 0 ? deadline : null, ttl: null, readAt: Date.now(), version: "", value: null, isWhole: true, siblings: [] };
   const counting = LENGTH_COMMANDS.get(type);
   if (counting) return { ...earlier, length: await query(namespace, [counting, key], cursor) };
+  if (type !== "string") return earlier;
   // A sparse string is longer than the space that it takes.
   const length = await query(namespace, ["STRLEN", key], cursor);
   const isWhole = length <= WHOLE_BYTES;

@@ -118,4 +118,4 @@ const stream = {
 };
 
 export const TYPES = new Map(Object.entries({ hash, list, set, zset, stream }));
-export const TYPE_NAMES = ["string", ...TYPES.keys()];
+export const TYPE_NAMES = ["string", ...TYPES.keys(), "ReJSON-RL", "MBbloom--"];

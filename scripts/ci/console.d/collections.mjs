@@ -39,6 +39,28 @@ async function hashes(keys) {
 }
 
 /** @param {KeysPage} keys */
+async function documents(keys) {
+  const { page, cli } = keys;
+  await keys.create("c:document", "ReJSON-RL", [`{"id":18446744073709551615,"note":"${MARKUP}"}`]);
+  await page.waitForSelector("pre.value:has-text('18446744073709551615')");
+  assert.ok((await page.innerText("pre.value")).includes(MARKUP));
+  await keys.press("Edit …");
+  await keys.submit(["{"]);
+  await page.waitForSelector("dialog >> text=EOF while parsing");
+  await keys.submit(['{"id": 2}']);
+  await page.waitForSelector("dialog[open]", { state: "detached" });
+  await page.waitForSelector("pre.value:not(:has-text('note'))");
+  assert.equal(cli("JSON.GET", "c:document"), '{"id":2}');
+  await keys.inspect("document");
+
+  await keys.create("c:filter", "MBbloom--", ["a"]);
+  await keys.press("Add …");
+  await keys.submit(["b"]);
+  await page.waitForSelector("dt:text-is('Items') + dd:text-is('2')");
+  assert.equal(cli("BF.EXISTS", "c:filter", "b"), "1");
+}
+
+/** @param {KeysPage} keys */
 async function lists(keys) {
   const { page, cli } = keys;
   await keys.create("c:list", "list", ["a"]);
@@ -164,6 +186,7 @@ export async function collections(browser, [node, other], check, directory) {
     ["a set is created, edited and renamed without overwriting a key", sets],
     ["a large sorted set is counted, paged, edited and searched", sortedSets],
     ["a stream and its consumer groups are edited", streams],
+    ["a JSON document and a Bloom filter are created and changed", documents],
     ["keys are found by pattern and type, without entries in the slow log", searches],
   ]) await check(name, () => run(new KeysPage(page, other, directory), node));
   assert.deepEqual(page.findings, []);

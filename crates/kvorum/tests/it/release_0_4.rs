@@ -15,6 +15,14 @@ fn assert_recorded(running: &Running, list: &str) {
     assert_replies(&mut Client::connect(running.resp), &RELEASE.fixture(list));
 }
 
+/// Release 0.4.0 would delete the pages of a Bloom filter as garbage.
+fn assert_new_types_are_refused(running: &Running) {
+    let mut client = Client::connect(running.resp);
+    for command in ["JSON.SET new $ 1", "BF.ADD new a", "EVAL return(redis.call('BF.ADD',KEYS[1],1)) 1 new"] {
+        assert!(text(&call(&mut client, command)).contains("needs cluster version 6"), "{command}");
+    }
+}
+
 fn assert_writes_reach_the_standby(running: &Running) {
     let standby = running.node.namespace(b"spare");
     let mut client = Client::connect(running.resp);
@@ -34,6 +42,7 @@ fn a_standalone_node_opens_before_and_after_finalizing() {
 
     let running = Running::start(dir.path(), &clock, None);
     assert_recorded(&running, "node.tsv");
+    assert_new_types_are_refused(&running);
     running.finalize(&RELEASE);
     drop(running);
 
@@ -50,6 +59,7 @@ fn a_cluster_opens_before_and_after_finalizing() {
     let nodes = RELEASE.start_cluster(dir.path());
     for node in &nodes {
         assert_recorded(node, "cluster.tsv");
+        assert_new_types_are_refused(node);
     }
 
     nodes[0].finalize(&RELEASE);

@@ -12,6 +12,7 @@ mod compare_newer;
 mod compare_sorted_sets;
 mod compare_streams;
 mod compare_strings;
+mod documents;
 mod elements;
 mod encodings;
 mod field_expiry;

@@ -48,6 +48,7 @@ static FILES: &[File] = files! {
     "contents.js"
     "create.js"
     "data.js"
+    "documents.js"
     "edit.js"
     "elements.js"
     "format.js"

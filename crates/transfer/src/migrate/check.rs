@@ -130,12 +130,27 @@ pub(super) fn has_sentinels(source: &mut Client) -> Result<bool> {
     Ok(source.ask(&[b"PUBSUB", b"NUMSUB", b"__sentinel__:hello"])?.at(1).number() > Some(0))
 }
 
-/// Returns `None` if the source hides its settings.
-pub(super) fn notifies_of_all_writes(source: &mut Client) -> Result<Option<bool>> {
+/// Returns whether the source notifies of these classes of events, or `None` if it hides its settings.
+fn notifies_of(source: &mut Client, classes: &[u8]) -> Result<Option<bool>> {
     let reply = refusable(source.ask(&[b"CONFIG", b"GET", b"notify-keyspace-events"]))?.ok();
     Ok(reply
         .filter(|reply| !reply.items().is_empty())
-        .map(|reply| b"EA".iter().all(|flag| reply.at(1).bytes().contains(flag))))
+        .map(|reply| classes.iter().all(|class| reply.at(1).bytes().contains(class))))
+}
+
+/// Returns `None` if the source hides its settings.
+pub(super) fn notifies_of_all_writes(source: &mut Client) -> Result<Option<bool>> {
+    notifies_of(source, b"EA")
+}
+
+/// Returns whether the source may have created a Bloom filter without a notification. The only event of their commands is
+/// that of a new key, which the class `A` does not include.
+pub(super) fn may_hide_new_filters(source: &mut Client) -> Result<bool> {
+    if notifies_of(source, b"n")? == Some(true) {
+        return Ok(false);
+    }
+    let Ok(statistics) = refusable(source.info("commandstats"))? else { return Ok(true) };
+    Ok(statistics.0.keys().any(|name| name.starts_with("cmdstat_bf.")))
 }
 
 /// Returns the data commands in the source's statistics that the command table does not have.

@@ -120,10 +120,12 @@ impl Round<'_, '_> {
             if differs && !entry.is_wrong && !options.scan && !has_expired {
                 self.note_difference(key);
             }
-            // Consumer groups change without a notification.
+            // Consumer groups and Bloom filters change without a notification.
+            let changes_silently =
+                |record: &Record| matches!(record.value.value_type, ValueType::Stream | ValueType::Bloom);
             let is_unwatched = options.scan
                 && !self.is_final
-                && matches!(&item, Item::Record(record) if record.value.value_type == ValueType::Stream);
+                && matches!(&item, Item::Record(record) if changes_silently(record));
             if is_unwatched {
                 self.primary.pending.add(database, key, true);
             } else if !entry.is_written {

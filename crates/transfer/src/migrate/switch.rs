@@ -1,6 +1,6 @@
 //! Compares all keys, pauses the source, settles the rest, and releases the target for clients.
 
-use super::check::notifies_of_all_writes;
+use super::check::{may_hide_new_filters, notifies_of_all_writes};
 use super::control::Request;
 use super::migration::{Check, Migration};
 use super::pause;
@@ -62,6 +62,10 @@ pub(super) fn switch(
         .and_then(|()| {
             migration.final_deadline = Some(paused + request.pause / 2);
             migration.catch_up()?;
+            for primary in migration.primaries.iter_mut().filter(|_| options.scan) {
+                is_blind = is_blind || primary.ask(may_hide_new_filters)?;
+            }
+
             // A source that keeps flushing a database always leaves a gap.
             let compares_all = is_blind || fits_in_pause && migration.has_gap();
             conclude(migration, request.pause.saturating_sub(paused.elapsed()), compares_all, &is_wanted)

@@ -28,7 +28,7 @@ from kvtools.harness.network import free_ports
 from kvtools.harness.paths import ROOT
 from kvtools.harness.processes import kill_group
 
-PAGES = ["README.md", "docs/guide/tutorial.md", "docs/guide/clients.md", "docs/guide/import-export.md", "docs/guide/migrating.md", "docs/operations/production.md", "docs/operations/regions.md"]
+PAGES = ["README.md", "docs/guide/tutorial.md", "docs/guide/clients.md", "docs/guide/documents.md", "docs/guide/import-export.md", "docs/guide/migrating.md", "docs/operations/production.md", "docs/operations/regions.md"]
 # The limit for one example. It only ends a hang.
 TIMEOUT_SECONDS = 180
 POLL_SECONDS = 0.2

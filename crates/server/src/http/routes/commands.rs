@@ -362,8 +362,8 @@ fn add(to: &mut JsonText, reply: Reply) {
         Reply::Double(number) | Reply::Decimal(number) => to.push(&text(&double_text(number))),
         Reply::Boolean(truth) => to.push(if truth { "true" } else { "false" }),
         Reply::ByProtocol(both) => {
-            let [_, resp3] = *both;
-            add(to, resp3);
+            let [resp2, _] = *both;
+            add(to, resp2);
         }
         Reply::Publishing(publishing) => add(to, publishing.reply),
     }

@@ -69,7 +69,7 @@ pub(super) fn creation(group: Group, key: &str) -> String {
         Group::Set => format!("SADD {key} 1"),
         Group::SortedSet | Group::Geo => format!("ZADD {key} 1 1"),
         Group::Stream => format!("XADD {key} 2-1 1 1"),
-        Group::Json => format!("JSON.SET {key} $ {{\"1\":[1]}}"),
+        Group::Json => format!("JSON.SET {key} $ '{{\"1\":[1]}}'"),
         Group::Bloom => format!("BF.ADD {key} 1"),
         Group::HyperLogLog => format!("PFADD {key} 1"),
         _ => format!("SET {key} 1"),

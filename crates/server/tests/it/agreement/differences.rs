@@ -11,7 +11,12 @@ pub(super) fn is_accepted(path: Path, case: &Case) -> bool {
     let spec = case.spec;
     let is_available = case.with_args(|args| spec.check_available(args)).is_ok()
         && case.fixtures.iter().all(|fixture| fixture.group.is_none_or(|group| group == Group::String));
+    let mut groups = case.fixtures.iter().filter_map(|fixture| fixture.group).chain([spec.group]);
+    let has_documents = groups.any(|group| matches!(group, Group::Json | Group::Bloom));
+
     let refusals = [
+        // These types need a later cluster version.
+        path.place == Place::SoleReplica && has_documents,
         path.way.is_for_reads() && spec.is_write(),
         path.way == Way::Strings && !has_fast_path(spec),
         path.place == Place::SoleReplica
