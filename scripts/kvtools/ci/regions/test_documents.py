@@ -33,7 +33,7 @@ def test_documents(cluster: Cluster, count: int) -> None:
     assert source.call("EVAL", script, 2, "order", "large") == ["number", 1]
     source.call("RENAME", "seen", "moved")
     later = contents(source)
-    assert contents(source, ["ASOF", cursor]) == earlier != later
+    assert contents(source, ["ASOF", "CURSOR", cursor]) == earlier != later
 
     standby.catch_up()
     assert contents(standby) == later

@@ -382,10 +382,12 @@ def test_retry_across_switch(cluster: Cluster, count: int, is_whole: bool) -> No
     assert send(standby) == [1] * 100
 
 
-def test_previous_release(cluster: Cluster) -> None:
+def test_previous_release(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """A namespace is linked with one of release 0.4.0, in both directions. KVORUM_PREVIOUS names its program."""
     if not (previous := os.environ.get("KVORUM_PREVIOUS")):
         pytest.skip("KVORUM_PREVIOUS is not set")
+    # A node refuses to start with a variable that resembles one of its settings.
+    monkeypatch.delenv("KVORUM_PREVIOUS")
     node = cluster.add(standalone=True)
     node.program = previous
     old, new = Site([node.start()]), start(cluster, 3)
