@@ -77,7 +77,10 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
             out.extend_from_slice(b"\r\n");
         }
         Reply::Verbatim(text) => bulk(out, text.as_bytes()),
-        Reply::ByProtocol(both) => write(out, &both[usize::from(three)], protocol),
+        Reply::ByProtocol(both) => {
+            let [resp2, resp3] = &**both;
+            write(out, if three { resp3 } else { resp2 }, protocol);
+        }
         Reply::Publishing(publishing) => write(out, &publishing.reply, protocol),
     }
 }
