@@ -70,12 +70,7 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
         Reply::Decimal(number) => double(out, decimal_text(*number).as_bytes(), three),
         Reply::Boolean(truth) if three => out.extend_from_slice(if *truth { b"#t\r\n" } else { b"#f\r\n" }),
         Reply::Boolean(truth) => prefixed(out, b':', i64::from(*truth)),
-        Reply::Verbatim(text) if three => {
-            length(out, b'=', text.len() + 4);
-            out.extend_from_slice(b"txt:");
-            out.extend_from_slice(text.as_bytes());
-            out.extend_from_slice(b"\r\n");
-        }
+        Reply::Verbatim(text) if three => verbatim(out, text),
         Reply::Verbatim(text) => bulk(out, text.as_bytes()),
         Reply::ByProtocol(both) => {
             let [resp2, resp3] = &**both;
@@ -91,6 +86,14 @@ pub(crate) fn bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 16);
     length(out, b'$', bytes.len());
     out.extend_from_slice(bytes);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Appends a verbatim string of RESP3.
+fn verbatim(out: &mut Vec<u8>, text: &str) {
+    length(out, b'=', text.len() + 4);
+    out.extend_from_slice(b"txt:");
+    out.extend_from_slice(text.as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 
