@@ -112,7 +112,10 @@ class Crate:
             here = at[:-1]
         elif (*at, first) in self.modules:
             here = (*at, first)
-        elif first in self.modules[at].scope and (at, self.modules[at].scope[first]) not in seen:
+        elif self.modules[at].scope.get(first, (first,))[0] == first:
+            # The name is another crate's, even if an import has the same name, as in `use smallvec::smallvec`.
+            return None
+        elif (at, self.modules[at].scope[first]) not in seen:
             return self.define(at, (*self.modules[at].scope[first], *rest), seen)
         else:
             return None
