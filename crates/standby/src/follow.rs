@@ -5,7 +5,7 @@ use crate::backlog::{Advance, Backlog};
 use crate::members::Members;
 use crate::messages::{Changes, Cut, Description, MemberChange, PAGE_BYTES, Request};
 use crate::page_size;
-use crate::peer::{Peer, is_gone, unreadable};
+use crate::peer::{NAMESPACES_CHANGED, Peer, is_gone, unreadable};
 use crate::site::{Result, failure, subject_of, text_of};
 use crate::source::WAIT;
 use crate::target::Target;
@@ -144,12 +144,17 @@ impl Task<'_> {
                     break;
                 }
             }
-            Ok(())
+            Ok::<_, ErrorReply>(())
         };
 
         // What has arrived is applied even if the source is then lost.
         let (read, written) = tokio::join!(read, write);
-        written.and(read)
+        written?;
+        match read {
+            // Restarting the task would lose the backlog's goal, and its pauses grow while namespaces keep being dropped.
+            Err(error) if error.text() == NAMESPACES_CHANGED => Ok(()),
+            read => read,
+        }
     }
 
     /// Returns whether the members have stayed the same.

@@ -37,11 +37,16 @@ impl Command<'_> {
     /// Returns whether every other node would give the same error.
     fn is_answered_by(self, error: &ErrorReply) -> bool {
         match self {
-            Command::Read(_) => is_gone(error) || error.code() == Code::RolledBack,
+            Command::Read(_) => {
+                is_gone(error) || error.code() == Code::RolledBack || error.text() == NAMESPACES_CHANGED
+            }
             Command::Users => error.code() == Code::NoPerm,
         }
     }
 }
+
+/// The error of a cut that a change of the source's namespaces has interrupted.
+pub(crate) const NAMESPACES_CHANGED: &str = "TRYAGAIN the namespaces have changed during the read";
 
 /// Returns whether the error says that a position has left the history.
 pub(crate) fn is_gone(error: &ErrorReply) -> bool {

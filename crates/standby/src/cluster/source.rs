@@ -3,7 +3,7 @@
 use super::cut::CutReader;
 use crate::concurrency::for_each;
 use crate::messages::{Description, Request, encode, to_json};
-use crate::peer::is_gone;
+use crate::peer::NAMESPACES_CHANGED;
 use crate::site::{Result, Site, failure};
 use crate::target::{Write, internal_key};
 use bytes::Bytes;
@@ -51,11 +51,12 @@ impl Site {
                 let mut changes = namespaces.changes();
                 changes.mark_unchanged();
                 let cut = current.read(self, &holder, revision, bytes, memory).await;
-                // A member that is dropped during the read loses its history too, but the standby need not copy again.
-                if cut.as_ref().is_err_and(is_gone) {
+                // A member that is dropped during the read makes it fail, perhaps for lack of a history, but the standby
+                // need neither copy again nor pause.
+                if cut.as_ref().is_err_and(|error| error.code() != Code::RolledBack) {
                     namespaces.refresh().await?;
                     if changes.has_changed().unwrap_or(true) {
-                        return Err(ErrorReply::new("TRYAGAIN the namespaces have changed during the read"));
+                        return Err(ErrorReply::new(NAMESPACES_CHANGED));
                     }
                 }
 

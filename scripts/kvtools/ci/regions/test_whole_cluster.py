@@ -287,7 +287,8 @@ def test_rolled_back_cluster(cluster: Cluster, lost: str) -> None:
 
 
 def test_new_namespaces(cluster: Cluster) -> None:
-    """Regression test: STANDBY WAIT did not return while namespaces were created faster than the standby admitted them."""
+    """Regression test: STANDBY WAIT did not return while namespaces were created faster than the standby admitted them,
+    or while drops kept interrupting its reads."""
     source, standby = (Site(start(cluster).nodes, 0.05, is_whole=True) for _ in range(2))
     standby.follow(source)
 
