@@ -289,6 +289,10 @@ fn any_node_reports_on_all_nodes_and_lists_those_that_do_not_respond() {
     for number in 0..30 {
         assert_eq!(clients[number % 3].call(&format!("SET k{}:{number} v", number % 2)), "+OK|");
     }
+    // A write needs only a majority, so the third node may still be catching up.
+    kvorum_testkit::until("all nodes are ready", || {
+        (0..3).all(|at| cluster.server(at).node.unready().is_none())
+    });
     let (_, status) = get(cluster.server(1), "/v1/status?scope=cluster", "");
     let nodes = status["nodes"].as_array().unwrap();
     let mut names: Vec<_> = nodes.iter().map(|node| node["node"].as_str().unwrap()).collect();

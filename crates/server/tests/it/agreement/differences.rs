@@ -52,6 +52,16 @@ pub(super) fn remove_differences(path: Path, is_reference: bool, case: &Case, ou
     {
         outcome.retry.clear();
     }
+    // The idle time of a claimed entry, which follows its value, depends on when the call runs.
+    if case.spec.name == "xreadgroup" && case.call.iter().any(|word| word == b"CLAIM") {
+        for reply in [&mut outcome.reply, &mut outcome.retry] {
+            for index in 2..reply.len() {
+                if reply[index - 2] == "field" {
+                    reply[index].clear();
+                }
+            }
+        }
+    }
     if path.way == Way::StaleRead && case.spec.flags.has(Flags::LABELLED) {
         outcome.reply.retain(|label| label != "stable" && !label.starts_with("stale:"));
     }
