@@ -124,6 +124,9 @@ pub fn shard_of_tree(name: &str) -> Option<ShardId> {
     Some(ShardId { namespace: namespace.parse().ok()?, index: index.parse().ok()? })
 }
 
+/// The start of the names of the trees that hold search indexes. They can be built again from the data.
+pub const INDEX_TREES: &str = "search/";
+
 /// The tree that holds the control plane's log and state.
 pub const CONTROL_TREE: &str = "control";
 

@@ -10,6 +10,7 @@ pub mod eviction;
 pub mod files;
 pub mod full_disk;
 pub mod functions;
+pub mod indexes;
 pub mod keys;
 pub mod link;
 mod linked_settings;

@@ -43,6 +43,7 @@ impl NamespaceSettings {
             expiry_held_since,
             eviction,
             history_bytes_max,
+            ref indexes,
         } = *self;
 
         vec![
@@ -57,6 +58,7 @@ impl NamespaceSettings {
             NamespaceChange::ExpiryHeldSince(expiry_held_since),
             NamespaceChange::Eviction(eviction),
             NamespaceChange::HistoryBytesMax(history_bytes_max),
+            NamespaceChange::Indexes(indexes.clone()),
         ]
     }
 }

@@ -55,6 +55,11 @@ impl Row {
             if let Some(link) = &settings.link {
                 row.extend_from_slice(format!("link={}\n", serde_json::json!(link)).as_bytes());
             }
+            if !settings.indexes.is_empty() {
+                row.extend_from_slice(
+                    format!("indexes={}\n", serde_json::json!(settings.indexes)).as_bytes(),
+                );
+            }
         }
         row
     }
@@ -86,6 +91,7 @@ impl Row {
             changes.push(match word {
                 "expiry" => NamespaceChange::ExpiryHeldSince(Some(value.parse().map_err(|_| "a time")?)),
                 "link" => NamespaceChange::Link(serde_json::from_str(value).map_err(|_| "a link")?),
+                "indexes" => NamespaceChange::Indexes(serde_json::from_str(value).map_err(|_| "indexes")?),
                 _ => NamespaceChange::parse(word, value).map_err(|_| "known settings")?,
             });
         }

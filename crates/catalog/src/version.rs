@@ -79,6 +79,8 @@ pub enum Feature {
     RisingLockStamps,
     /// Values that are JSON documents or Bloom filters.
     Documents,
+    /// The definitions of search indexes, and the requests of a search.
+    Search,
 }
 
 impl Feature {
@@ -116,6 +118,7 @@ impl Feature {
             Feature::CopiedRequestIds => (6, "keeping request ids across a switch"),
             Feature::RisingLockStamps => (6, "replicating during a long transaction"),
             Feature::Documents => (6, "a JSON document or a Bloom filter"),
+            Feature::Search => (6, "a search index"),
         }
     }
 

@@ -17,6 +17,7 @@ mod history;
 mod local_store;
 mod namespaces;
 mod pubsub;
+mod search;
 mod session;
 mod settings;
 #[cfg(test)]
@@ -105,6 +106,9 @@ pub use namespaces::{
 };
 pub use pubsub::wire::is_list;
 pub use pubsub::{PubSub, PubSubStats, Subscriber, Topic, wire};
+pub use search::indexer::Indexer;
+pub use search::job::{SearchJob, SearchRequest, SearchStep, SearchedShards};
+pub use search::shard_indexer::Activity;
 pub use session::{
     HeldReplies, Progress, Request, Session, Step, Transaction, TransactionOutcome, Watched, Written,
 };

@@ -26,6 +26,8 @@ use crate::namespaces::Table;
 use crate::namespaces::shard::Shard;
 use crate::namespaces::standalone::{StandaloneGuard, StandaloneMode};
 use crate::pubsub::PubSub;
+use crate::search::job::SearchPermits;
+use crate::search::published::PublishedIndexes;
 use crate::settings::{Durability, NodeSettings};
 use kvorum_catalog::clock::{HybridClock, Time};
 use kvorum_catalog::full_disk::reserve_bytes;
@@ -63,6 +65,8 @@ pub struct LocalStore {
     pub changing_namespaces: Mutex<()>,
     pub cursors: Mutex<Cursors>,
     pub key_counts: KeyCounts,
+    pub(crate) published_indexes: PublishedIndexes,
+    pub search_permits: SearchPermits,
     /// Limits the concurrent reads of the history that load values.
     pub(crate) history_reads: Arc<tokio::sync::Semaphore>,
     pub scripts: CodeRegistry,
@@ -133,6 +137,8 @@ impl LocalStore {
             changing_namespaces: Mutex::new(()),
             cursors: Mutex::new(Cursors::new(parts.seed as u64 ^ epoch, found.version)),
             key_counts: KeyCounts::new(settings.memory_bytes / 128),
+            published_indexes: PublishedIndexes::default(),
+            search_permits: SearchPermits::default(),
             history_reads: Arc::new(tokio::sync::Semaphore::new(2)),
             scripts: CodeRegistry::new(SCRIPTS_BYTES_MAX, Functions::new(found.functions)),
             users: UserCache::new(found.users),

@@ -86,7 +86,7 @@ pub use glob::{Case, glob_match, literal_prefix};
 pub use hints::{Anchor, Hints, WholeRead, Window};
 pub use internal_key::{CLAIM_PREFIX, INTERNAL_PREFIX, is_internal_key};
 pub use invariant::Invariant;
-pub use json::{sorted_json, stored_json};
+pub use json::{JsonDocument, JsonKind, JsonValue, sorted_json, stored_json};
 pub use notice::{Listeners, NotificationSettings};
 pub use number::{parse_i64, parse_u64};
 pub use pace::{Pace, Staging};

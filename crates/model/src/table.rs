@@ -33,6 +33,7 @@ const GROUPS: &[&[CommandSpec]] = &[
     command::geo::search::SPECS,
     command::json::SPECS,
     command::bloom::SPECS,
+    command::search::SPECS,
     command::expiry::SPECS,
     command::generic::SPECS,
     command::rename::SPECS,

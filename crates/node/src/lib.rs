@@ -52,6 +52,7 @@ pub use eviction::{EvictionStep, Evictor, Victims};
 pub use kvorum_catalog::eviction::Eviction;
 pub use kvorum_catalog::files::replace_settings_file;
 pub use kvorum_catalog::functions::{FunctionRow, Libraries, LibraryRow, RestorePolicy};
+pub use kvorum_catalog::indexes::IndexDefinition;
 pub use kvorum_catalog::keys::end_of_prefix;
 pub use kvorum_catalog::keys::{PURGE_KEYS, store_settings};
 pub use kvorum_catalog::namespace::{

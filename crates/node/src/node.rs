@@ -56,6 +56,7 @@ pub(crate) struct Inner {
     pub(crate) links: parking_lot::Mutex<Vec<crate::admin::link_status::LinkStatus>>,
     pub(crate) watcher: Worker,
     pub(crate) scrubber: Worker,
+    pub(crate) indexer: Worker,
     /// Set when a backup has met a damaged file, which the next scrub will find too.
     pub(crate) wants_scrub: AtomicBool,
     /// Set when the node must be started again to replace its store.
@@ -158,6 +159,7 @@ impl Node {
             links: parking_lot::Mutex::default(),
             watcher: Worker::default(),
             scrubber: Worker::default(),
+            indexer: Worker::default(),
             wants_scrub: AtomicBool::default(),
             wants_restart: tokio::sync::watch::Sender::new(false),
             saves: Arc::new(saves),
@@ -439,6 +441,7 @@ impl Node {
         self.inner.sweeper.stop();
         self.inner.watcher.stop();
         self.inner.scrubber.stop();
+        self.inner.indexer.stop();
         let inner = &*self.inner;
         let mut batch = Batch::new();
         inner.system.put_time(&mut batch, inner.time.now());

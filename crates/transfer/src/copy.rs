@@ -3,14 +3,16 @@
 use crate::data::record::{Item, Namespace, Record, describe_unsupported};
 use crate::error::{Error, Result, fail};
 use crate::remote::bookmark::{Bookmark, describe_loss};
+use crate::remote::client::Client;
 use crate::remote::connection::Endpoint;
+use crate::remote::indexes::copy_indexes;
 use crate::remote::load_large::discard;
 use crate::remote::loader::Loader;
 use crate::remote::scan::{ScanOptions, Scanner};
 use crate::report::{Counts, Observer, Progress};
 
-/// Copies the keys of namespace `from` into the existing namespace `into`, and replaces keys of the same name.
-/// Each key is written atomically, so the copy can be repeated after a failure.
+/// Copies the keys and search indexes of namespace `from` into the existing namespace `into`, and replaces those of the
+/// same name. Each key is written atomically, so the copy can be repeated after a failure.
 ///
 /// # Errors
 /// Fails if a server stays unavailable, or with [`Error::Refused`] if the target cannot store a key.
@@ -31,7 +33,13 @@ pub fn copy_namespace(
         if let Some(namespace) = bookmark.advance(&mut loader.client)? {
             fail!("{}", describe_loss(&namespace));
         }
-        bookmark.remove(&mut loader.client).map(|()| counts)
+        bookmark.remove(&mut loader.client)?;
+
+        let refused = copy_indexes(&mut Client::connect(source)?, from, &mut loader.client, into)?;
+        for why in refused.unwrap_or_else(|why| vec![why]) {
+            observer.note(&format!("warning: not copied: {why}"));
+        }
+        Ok(counts)
     });
     result.inspect_err(|_| discard(target, into, &bookmark.key()))
 }

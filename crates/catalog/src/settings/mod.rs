@@ -6,6 +6,7 @@ pub use text::{MAX_SIZE_MIN_BYTES, size_text};
 
 use crate::error::{Error, Result};
 use crate::eviction::Eviction;
+use crate::indexes::Indexes;
 use crate::link::Link;
 use crate::namespace::{Mode, SHARDS_DEFAULT, SHARDS_MAX};
 use crate::version::Feature;
@@ -94,6 +95,9 @@ pub struct NamespaceSettings {
     /// Strong namespaces only: the role towards standbys, which only the `STANDBY` commands change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Box<Link>>,
+    /// Strong namespaces only: the search indexes, which only the `FT` commands change.
+    #[serde(default, skip_serializing_if = "Indexes::is_empty")]
+    pub indexes: Indexes,
 }
 
 /// A change of one setting.
@@ -119,6 +123,7 @@ pub enum NamespaceChange {
     HistoryBytesMax(Option<u64>),
     /// Has no effect unless its revision is higher than the current one.
     Link(Box<Link>),
+    Indexes(Indexes),
 }
 
 impl NamespaceSettings {
@@ -142,6 +147,7 @@ impl NamespaceSettings {
             leader_zone: None,
             history_bytes_max: None,
             link: None,
+            indexes: Indexes::default(),
         }
     }
 
@@ -204,6 +210,7 @@ impl NamespaceSettings {
             NamespaceChange::HistoryBytesMax(bytes) => self.history_bytes_max = bytes,
             NamespaceChange::Link(link) if link.revision > self.link().revision => self.link = Some(link),
             NamespaceChange::Link(_) => {}
+            NamespaceChange::Indexes(indexes) => self.indexes = indexes,
             NamespaceChange::Eviction(policy) => self.eviction = policy,
             NamespaceChange::ExpiryHeldSince(since) => {
                 self.expiry_held_since = since.map(|since| self.expiry_held_since.unwrap_or(since));
@@ -236,6 +243,7 @@ impl NamespaceSettings {
             Mode::Available if self.groups != plain.groups => invalid(only("groups", "strong")),
             Mode::Available if self.leader_zone.is_some() => invalid(only("leader-zone", "strong")),
             Mode::Available if self.history_bytes_max.is_some() => invalid(only("history-size", "strong")),
+            Mode::Available if !self.indexes.is_empty() => Err(Error::NeedsStrong),
             Mode::Available if self.link.is_some() => {
                 invalid("only strong namespaces can have or be a standby".to_owned())
             }
@@ -272,6 +280,7 @@ impl NamespaceSettings {
             .max(self.leader_zone.as_ref().map(|_| Feature::LeaderZone))
             .max(self.history_bytes_max.map(|_| Feature::HistorySize))
             .max(self.link.as_deref().map(Link::feature))
+            .max((!self.indexes.is_empty()).then_some(Feature::Search))
     }
 }
 
@@ -286,6 +295,7 @@ impl NamespaceChange {
             NamespaceChange::LeaderZone(_) => Some(Feature::LeaderZone),
             NamespaceChange::HistoryBytesMax(_) => Some(Feature::HistorySize),
             NamespaceChange::Link(link) => Some(link.feature()),
+            NamespaceChange::Indexes(_) => Some(Feature::Search),
             NamespaceChange::Eviction(_) => Some(Feature::Eviction),
             NamespaceChange::Mode(_)
             | NamespaceChange::Shards(_)

@@ -41,6 +41,16 @@ impl Store {
         self.checkpoint_where(dir.as_ref(), &|tree| trees.contains(&tree))
     }
 
+    /// Like [`Store::checkpoint`], but leaves out the existing trees whose names begin with `prefix`.
+    ///
+    /// # Errors
+    /// As [`Store::checkpoint`].
+    pub fn checkpoint_without(&self, dir: impl AsRef<Path>, prefix: &str) -> Result<Checkpoint> {
+        let names = self.tree_names_with(prefix);
+        let trees: HashSet<_> = names.iter().filter_map(|name| Some(self.find_tree(name)?.id())).collect();
+        self.checkpoint_where(dir.as_ref(), &|tree| !trees.contains(&tree))
+    }
+
     fn checkpoint_where(&self, dir: &Path, is_wanted: &dyn Fn(TreeId) -> bool) -> Result<Checkpoint> {
         let shared = &self.shared;
         shared.check_open()?;

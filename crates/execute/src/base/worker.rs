@@ -61,7 +61,7 @@ impl Pause {
     /// Waits for this long. Returns `false`, at once, if the thread is to end.
     pub fn wait(&self, time: Duration) -> bool {
         let mut stopped = self.stopped.lock();
-        if !*stopped {
+        if !*stopped && !time.is_zero() {
             self.changed.wait_for(&mut stopped, time);
         }
         !*stopped

@@ -87,10 +87,21 @@ impl LocalStore {
         expected_id: Option<u16>,
         changes: &[NamespaceChange],
     ) -> Result<NamespaceInfo> {
+        self.derive_namespace(name, |id, _| {
+            check_not_replaced(name, id, expected_id).map(|()| changes.to_vec())
+        })
+    }
+
+    /// Atomically applies the changes that `derive` returns for the id and the settings of a namespace.
+    pub fn derive_namespace(
+        &self,
+        name: &str,
+        derive: impl FnOnce(u16, &NamespaceSettings) -> Result<Vec<NamespaceChange>>,
+    ) -> Result<NamespaceInfo> {
         let _one = self.changing_namespaces.lock();
         let namespace = self.find_namespace(name)?;
-        check_not_replaced(name, namespace.id().id(), expected_id)?;
-        let settings = namespace.settings().with(changes)?;
+        let old = namespace.settings();
+        let settings = old.with(&derive(namespace.id().id(), &old)?)?;
         self.check_version(&settings)?;
         self.install(namespace.id().id(), name, &settings).map(info)
     }

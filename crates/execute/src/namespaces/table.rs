@@ -9,6 +9,7 @@ use super::last_uses::LastUses;
 use super::observation::Observation;
 use super::space::Space;
 use crate::namespaces::shard::Shard;
+use kvorum_catalog::indexes::Indexes;
 use kvorum_catalog::keys::tree_name;
 use kvorum_catalog::namespace::{NamespaceId, database_number};
 use kvorum_catalog::namespace_row::Row;
@@ -152,6 +153,10 @@ impl Namespace {
 
     pub fn settings(&self) -> NamespaceSettings {
         self.described.read().1.clone()
+    }
+
+    pub fn indexes(&self) -> Indexes {
+        self.described.read().1.indexes.clone()
     }
 
     /// Returns whether the namespace has this name and these settings, without copying its own.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const ARROWS: &[(&str, &[&str])] = &[
     ("kvorum", &["kvorum-server", "kvorum-node", "kvorum-engine", "kvorum-transfer"]),
     ("kvorum-transfer", &["kvorum-model"]),
-    ("kvorum-server", &["kvorum-model", "kvorum-node", "kvorum-standby"]),
+    ("kvorum-server", &["kvorum-model", "kvorum-node", "kvorum-search", "kvorum-standby"]),
     (
         "kvorum-standby",
         &["kvorum-node", "kvorum-execute", "kvorum-history", "kvorum-catalog", "kvorum-model"],
@@ -27,6 +27,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kvorum-transport",
             "kvorum-catalog",
             "kvorum-script",
+            "kvorum-search",
             "kvorum-sync",
             "kvorum-engine",
             "kvorum-model",
@@ -51,6 +52,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "kvorum-history",
             "kvorum-replica",
             "kvorum-script",
+            "kvorum-search",
             "kvorum-sync",
             "kvorum-engine",
             "kvorum-model",
@@ -72,6 +74,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("kvorum-guest", &["kvorum-world"]),
     ("kvorum-world", &[]),
     ("kvorum-script", &["kvorum-model"]),
+    ("kvorum-search", &["kvorum-model"]),
     ("kvorum-engine", &[]),
     ("kvorum-sync", &[]),
     ("kvorum-model", &[]),

@@ -159,7 +159,7 @@ const MODULE: &[CommandSpec] = &[
     CommandSpec::new("module|list", 2, Group::Server, Run::Answer(|_| Ok(module_list())))
         .flags(Flags::ADMIN.with(Flags::NOSCRIPT))
         .tips(&["nondeterministic_output_order"])
-        .differs("Lists `ReJSON` and `bf`, whose commands are built in, because clients look for them. Modules cannot be loaded.")
+        .differs("Lists `ReJSON`, `bf` and `search`, whose commands are built in, because clients look for them. Modules cannot be loaded.")
         .docs("4.0.0", "Returns the loaded modules."),
     help("module|help", module_help).docs("5.0.0", "Lists the subcommands of MODULE."),
 ];
@@ -227,7 +227,7 @@ pub fn module_list() -> Reply {
             (Reply::text("args"), Reply::Array(Vec::new())),
         ])
     };
-    Reply::Array(vec![describe("ReJSON"), describe("bf")])
+    Reply::Array(vec![describe("ReJSON"), describe("bf"), describe("search")])
 }
 
 fn module_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

@@ -41,6 +41,7 @@ pub(crate) mod rename;
 pub(crate) mod replicate;
 mod scan;
 pub(crate) mod script;
+pub(crate) mod search;
 pub(crate) mod server;
 pub(crate) mod set;
 mod set_options;

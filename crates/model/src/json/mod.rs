@@ -6,6 +6,7 @@ mod merge;
 mod number;
 mod parse;
 mod path;
+mod reader;
 mod write;
 
 pub(crate) use budget::{Budget, TOOL_BYTES_MAX, error_of};
@@ -13,6 +14,7 @@ pub(crate) use cbor::from_cbor;
 pub(crate) use number::{Arithmetic, FloatFormat, Number};
 pub(crate) use parse::{parse, parse_stored};
 pub(crate) use path::{Last, Path, Place};
+pub use reader::{JsonDocument, JsonKind, JsonValue};
 pub(crate) use write::{Layout, Writer, compact_text};
 
 use crate::error::ErrorReply;

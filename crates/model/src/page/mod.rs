@@ -34,6 +34,7 @@ pub fn command_reference() -> String {
         (Group::Geo, "Geospatial indexes"),
         (Group::Json, "JSON documents"),
         (Group::Bloom, "Bloom filters"),
+        (Group::Search, "Search"),
         (Group::Generic, "Keys"),
         (Group::Transactions, "Transactions"),
         (Group::Scripting, "Scripts"),

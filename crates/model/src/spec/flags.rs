@@ -126,9 +126,10 @@ impl Categories {
     pub const STREAM: Categories = Categories(1 << 20);
     pub const JSON: Categories = Categories(1 << 21);
     pub const BLOOM: Categories = Categories(1 << 22);
+    pub const SEARCH: Categories = Categories(1 << 23);
 }
 
-const CATEGORY_NAMES: [(Categories, &str); 23] = [
+const CATEGORY_NAMES: [(Categories, &str); 24] = [
     (Categories::KEYSPACE, "keyspace"),
     (Categories::READ, "read"),
     (Categories::WRITE, "write"),
@@ -152,6 +153,7 @@ const CATEGORY_NAMES: [(Categories, &str); 23] = [
     (Categories::STREAM, "stream"),
     (Categories::JSON, "json"),
     (Categories::BLOOM, "bloom"),
+    (Categories::SEARCH, "search"),
 ];
 
 impl Categories {
@@ -204,6 +206,7 @@ pub enum Group {
     PubSub,
     Json,
     Bloom,
+    Search,
 }
 
 impl Group {
@@ -228,6 +231,7 @@ impl Group {
             Group::PubSub => "pubsub",
             Group::Json => "json",
             Group::Bloom => "bf",
+            Group::Search => "search",
         }
     }
 }

@@ -71,6 +71,13 @@ pub enum SessionCommand {
     NamespaceSet,
     NamespaceDrop,
     Consistency,
+    Search,
+    IndexCreate,
+    IndexInfo,
+    IndexList,
+    IndexDrop,
+    /// `FLUSHDB` or `FLUSHALL`, if there are indexes to drop afterwards.
+    FlushWithIndexes,
     History,
     AsOf,
     Changes,

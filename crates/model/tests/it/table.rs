@@ -114,6 +114,7 @@ fn flags_are_consistent_with_how_a_command_runs() {
             Categories::GEO,
             Categories::JSON,
             Categories::BLOOM,
+            Categories::SEARCH,
         ];
         let is_collection = collections.iter().any(|kind| all.has(*kind)) || spec.runs_scripts();
         let is_refused = matches!(spec.available, Available::No);

@@ -9,16 +9,20 @@ use kvorum_catalog::is_mutated;
 use kvorum_catalog::version::Feature;
 use kvorum_catalog::{Mode, NamespaceId, Result, ShardId};
 use kvorum_engine::{Sequence, Tree, Version};
-use kvorum_execute::{Namespace, Shard, adjust_windows};
+use kvorum_execute::{Activity, Indexer, Namespace, Shard, adjust_windows};
 use kvorum_history::Retention;
 use kvorum_replica::{Draft, ShardReplica};
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// The time for which replicas keep overwritten versions for a member that is behind, and tombstones in any case.
 const MEMBER_HISTORY_MS: u64 = 5_000;
 
 /// The number of resting namespaces that one round of upkeep visits. Further ones take turns.
 const RESTING_PER_ROUND: usize = 128;
+
+/// The pause between two rounds of the indexer while few keys change.
+const INDEXING_PAUSE: Duration = Duration::from_millis(50);
 
 impl Node {
     /// Sweeps all large collections that this node is responsible for and marks those that no key refers to
@@ -50,6 +54,7 @@ impl Inner {
             let node = std::sync::Arc::downgrade(self);
             worker.start(name, move |_| node.upgrade().map(|inner| round(&inner)).is_some())?;
         }
+        self.start_indexer()?;
         let (node, mut scrubber) = (
             std::sync::Arc::downgrade(self),
             Scrubber::new(&self.clock, &self.settings, self.operations.clone()),
@@ -60,6 +65,31 @@ impl Inner {
             let store =
                 node.upgrade().map(|inner| (inner.store.clone(), inner.wants_scrub.swap(false, Relaxed)));
             store.map(|(store, is_requested)| scrubber.run_if_due(&store, pause, is_requested)).is_some()
+        })
+    }
+
+    /// Starts the thread that keeps the search indexes up to date. While keys change, its rounds follow each other sooner.
+    fn start_indexer(self: &std::sync::Arc<Inner>) -> Result<()> {
+        let node = std::sync::Arc::downgrade(self);
+        let mut indexer = Indexer::default();
+
+        self.indexer.start("indexer", move |pause| {
+            let is_stopped = || !pause.wait(Duration::ZERO);
+            loop {
+                let Some(activity) = node.upgrade().map(|inner| indexer.round(&inner.local, &is_stopped))
+                else {
+                    return false;
+                };
+
+                let rest = match activity {
+                    Activity::Idle => return true,
+                    Activity::Updated => INDEXING_PAUSE,
+                    Activity::Behind => Duration::ZERO,
+                };
+                if !pause.wait(rest) {
+                    return false;
+                }
+            }
         })
     }
 

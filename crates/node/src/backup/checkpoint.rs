@@ -3,11 +3,12 @@
 use super::page::{BackupFile, FILES, Page};
 use kvorum_catalog::Result;
 use kvorum_catalog::files::{self, hash_file, join, list};
+use kvorum_catalog::keys::INDEX_TREES;
 use kvorum_engine::TreeId;
 use kvorum_execute::LocalStore;
 use std::path::Path;
 
-/// Creates a checkpoint of `trees`, or of all trees, in `dir/files`. Returns its page (the backup manifest)
+/// Creates a checkpoint of `trees`, or of all but those of search indexes, in `dir/files`. Returns its page (the backup manifest)
 /// without writing it.
 pub(super) fn checkpoint(local: &LocalStore, dir: &Path, trees: Option<&[TreeId]>) -> Result<Page> {
     let fs = &*local.fs;
@@ -17,7 +18,7 @@ pub(super) fn checkpoint(local: &LocalStore, dir: &Path, trees: Option<&[TreeId]
     let taken_ms = local.time.now();
     let made = match trees {
         Some(trees) => local.store.checkpoint_of(&root, trees)?,
-        None => local.store.checkpoint(&root)?,
+        None => local.store.checkpoint_without(&root, INDEX_TREES)?,
     };
     let mut entries = Vec::with_capacity(made.files.len() + 3);
     for (path, bytes, hash) in made.files {

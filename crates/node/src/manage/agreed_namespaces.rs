@@ -167,7 +167,7 @@ impl Namespaces {
     /// Waits until this node's map satisfies `is_so` and its namespace table matches the map, and then
     /// for the other running nodes, because the client's next command may reach any of them. Returns the nodes
     /// that have not confirmed the change.
-    async fn follow(
+    pub(super) async fn follow(
         &self,
         control: &Control,
         id: u16,

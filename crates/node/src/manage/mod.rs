@@ -4,5 +4,6 @@ mod agreed_namespaces;
 mod cluster_link;
 mod epochs;
 mod functions;
+mod indexes;
 pub(crate) mod links;
 pub(crate) mod namespaces;

@@ -2,7 +2,7 @@
 //! effect, so that existing ACL files load while a misspelled name is still refused.
 
 const NAMES: &str = "\
-    @array @cms @cuckoo @search @tdigest @timeseries @topk arcount ardel ardelrange arget \
+    @array @cms @cuckoo @tdigest @timeseries @topk arcount ardel ardelrange arget \
     argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring arscan arseek arset \
     bgrewriteaof client|capa client|import-source clusterscan cluster|addslots cluster|addslotsrange \
     cluster|bumpepoch cluster|cancelslotmigrations cluster|count-failure-reports cluster|delslots \

@@ -94,6 +94,11 @@ impl Session {
             Run::Keyspace(Keyspace::Scan) if self.scans_hidden_keys(spec, args) => {
                 Admitted::Own(as_permitted_scan(spec), args)
             }
+            Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll)
+                if !self.flushed_with_indexes(spec).is_empty() =>
+            {
+                Admitted::Own(as_flush_with_indexes(spec), args)
+            }
             Run::Data(_) | Run::Keyspace(_) => {
                 Admitted::Request(Request { namespace: self.namespace, spec, args })
             }
@@ -206,6 +211,20 @@ fn as_permitted_scan(scan: &CommandSpec) -> &'static CommandSpec {
     SPEC.get_or_init(|| {
         let mut spec = *scan;
         spec.run = Run::Session(SessionCommand::ScanPermitted);
+        spec
+    })
+}
+
+/// Returns the specification of `FLUSHDB` or `FLUSHALL` under which the session executes it.
+fn as_flush_with_indexes(flush: &CommandSpec) -> &'static CommandSpec {
+    static FLUSH_ALL: OnceLock<CommandSpec> = OnceLock::new();
+    static FLUSH_DB: OnceLock<CommandSpec> = OnceLock::new();
+
+    let is_all = matches!(flush.run, Run::Keyspace(Keyspace::FlushAll));
+    let cell = if is_all { &FLUSH_ALL } else { &FLUSH_DB };
+    cell.get_or_init(|| {
+        let mut spec = *flush;
+        spec.run = Run::Session(SessionCommand::FlushWithIndexes);
         spec
     })
 }

@@ -35,6 +35,12 @@ pub(crate) fn is_waiting(command: SessionCommand) -> bool {
             | C::AsOf
             | C::Changes
             | C::Standby
+            | C::Search
+            | C::IndexCreate
+            | C::IndexInfo
+            | C::IndexList
+            | C::IndexDrop
+            | C::FlushWithIndexes
     )
 }
 

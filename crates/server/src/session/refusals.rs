@@ -97,9 +97,14 @@ impl Session {
     }
 }
 
-/// Returns whether a command of the session writes keys, which it does with transactions.
+/// Returns whether a command of the session writes keys, which it does under the request id.
 fn writes_keys(run: Run) -> bool {
-    matches!(run, Run::Session(SessionCommand::Move | SessionCommand::CopyToDatabase))
+    matches!(
+        run,
+        Run::Session(
+            SessionCommand::Move | SessionCommand::CopyToDatabase | SessionCommand::FlushWithIndexes
+        )
+    )
 }
 
 fn drops_namespace(run: Run) -> bool {

@@ -231,7 +231,9 @@ impl Session {
     pub(super) fn check_limits(&mut self, spec: &CommandSpec) -> Result<(), ErrorReply> {
         if !matches!(
             spec.run,
-            Run::Data(_) | Run::Keyspace(_) | Run::Session(SessionCommand::History | SessionCommand::Changes)
+            Run::Data(_)
+                | Run::Keyspace(_)
+                | Run::Session(SessionCommand::History | SessionCommand::Changes | SessionCommand::Search)
         ) && !spec.is_publish()
         {
             return Ok(());
@@ -331,6 +333,11 @@ impl Session {
                 Err(rights.error(spec, &denied))
             }
         }
+    }
+
+    /// Logs that a command was denied because of keys that it does not name.
+    pub(super) fn deny_keys(&self, spec: &CommandSpec, pattern: Bytes) {
+        self.deny(spec, &Denied::Key(0, pattern), &self.shared.name_of(self.namespace), false);
     }
 
     fn deny(&self, spec: &CommandSpec, denied: &Denied, namespace: &str, is_exec: bool) {

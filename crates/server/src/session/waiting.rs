@@ -90,6 +90,16 @@ impl Session {
             SessionCommand::Standby => {
                 Box::pin(self.standby(args, std::future::pending())).await.unwrap_or_else(Reply::Error)
             }
+            SessionCommand::Search
+            | SessionCommand::IndexCreate
+            | SessionCommand::IndexInfo
+            | SessionCommand::IndexList
+            | SessionCommand::IndexDrop => {
+                Box::pin(self.search_command(command, args)).await.unwrap_or_else(Reply::Error)
+            }
+            SessionCommand::FlushWithIndexes => {
+                Box::pin(self.flush_with_indexes(args)).await.unwrap_or_else(Reply::Error)
+            }
             SessionCommand::AsOf => self.as_of(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::History => self.history(args).await.unwrap_or_else(Reply::Error),
             SessionCommand::Changes => {

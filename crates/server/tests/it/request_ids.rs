@@ -31,6 +31,10 @@ const WRITES: &str = "
     XGROUP CREATECONSUMER x g c, XREADGROUP GROUP g c COUNT 4 STREAMS x >, XREADGROUP GROUP g c BLOCK 1 STREAMS x >,
     XCLAIM x g d 0 1-0, XAUTOCLAIM x g e 0 0, XACK x g 1-0, XACKDEL x g IDS 1 2-0, XDEL x 3-0, XDELEX x IDS 1 4-0,
     XTRIM x MAXLEN 1, XSETID x 9-0, XGROUP SETID x g 0, XGROUP DELCONSUMER x g c, XGROUP DESTROY x g,
+    JSON.SET j $ [1], JSON.ARRAPPEND j $ 2 3, JSON.ARRINSERT j $ 0 true, JSON.TOGGLE j $[0], JSON.NUMINCRBY j $[1] 1,
+    JSON.NUMMULTBY j $[1] 2, JSON.NUMPOWBY j $[1] 2, JSON.ARRPOP j, JSON.ARRTRIM j $ 0 1, JSON.MERGE j $[0] 5,
+    JSON.DEL j $[0], JSON.CLEAR j, JSON.FORGET j, JSON.MSET j $ \"a\", JSON.STRAPPEND j $ \"b\",
+    BF.RESERVE f 0.01 100, BF.ADD f a, BF.MADD f b c, BF.INSERT f ITEMS d, BF.LOADCHUNK f 2 x,
     EVAL return(redis.call('INCR','n')) 0, EVALSHA SHA 0, FCALL count 0, EVAL return(redis.call('FLUSHDB')) 0";
 
 const SCRIPT: &str = "return(redis.call('INCR','n'))";
@@ -38,7 +42,15 @@ const LIBRARY: &[u8] =
     b"#!lua name=counter\nredis.register_function('count', function() return redis.call('INCR', 'n') end)";
 
 /// Writes without an example: `REAP` deletes only what has expired, and the others refuse a request id.
-const OTHERS: [&str; 5] = ["reap", "function|load", "function|delete", "function|flush", "function|restore"];
+const OTHERS: [&str; 7] = [
+    "reap",
+    "ft.create",
+    "ft.dropindex",
+    "function|load",
+    "function|delete",
+    "function|flush",
+    "function|restore",
+];
 
 fn examples() -> impl Iterator<Item = Vec<&'static [u8]>> {
     let lines = WRITES.split(",\n").flat_map(|line| line.trim().split(", "));
@@ -135,7 +147,11 @@ fn a_write_that_cannot_be_remembered_refuses_and_consumes_its_request_id() {
     let (mut client, mut of_cluster) = (cluster.connect(0), cluster.server(0).connect_cluster());
     for name in &OTHERS[1..] {
         client.script(&[("CLIENT REQUESTID id", "+OK|")]);
-        let reply = client.call(&format!("{} sync", name.replace('|', " ")));
+        let reply = client.call(&format!(
+            "{} sync{}",
+            name.replace('|', " "),
+            if *name == "ft.create" { " SCHEMA a TAG" } else { "" }
+        ));
         assert!(reply.starts_with("-ERR request ids"), "{name}: {reply}");
         client.script(&[("INCR n", ":1|"), ("DEL n", ":1|")]);
     }

@@ -64,6 +64,9 @@ fn compare_catalogs(primary: &Catalog, standby: &Catalog) -> Vec<String> {
             found.push(format!("the keys of the {kind} {name} are not replicated"));
         }
         compare_settings(&format!("namespace {name}"), &settings_of(entry), &settings_of(other), &mut found);
+        if entry.settings.indexes != other.settings.indexes {
+            found.push(format!("the search indexes of namespace {name} are different at the standby"));
+        }
     }
 
     let is_extra = |other: &&CatalogEntry| primary.namespaces.iter().all(|entry| entry.name != other.name);

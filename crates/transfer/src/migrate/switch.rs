@@ -9,6 +9,7 @@ use super::sentinels::Sentinels;
 use crate::clock;
 use crate::data::record::describe_key;
 use crate::error::Result;
+use crate::remote::indexes::copy_indexes;
 use crate::remote::scan::libraries;
 use crate::state::open_at;
 use std::io::Write as _;
@@ -49,6 +50,8 @@ pub(super) fn switch(
             break;
         }
     }
+    // The target builds its indexes meanwhile, and one that it refuses ends the switch before the pause.
+    copy_search_indexes(migration)?;
     describe_unsupported(migration)?;
     let mut is_blind = false;
     for primary in migration.primaries.iter_mut().filter(|_| options.scan) {
@@ -109,6 +112,7 @@ fn conclude(
         migration.compare_all(&is_in_time)?;
     }
     copy_libraries(migration)?;
+    copy_search_indexes(migration)?;
     let bytes_max =
         || if began.elapsed() < pause / 4 { pause.as_secs().max(1) * COMPARED_BYTES_PER_SECOND } else { 0 };
     migration.catch_up()?;
@@ -160,6 +164,29 @@ fn copy_libraries(migration: &mut Migration<'_>) -> Attempt<()> {
             findings
                 .note_unsupported(text + " (if the target has an obsolete library, delete that one there)");
         });
+    }
+    Ok(())
+}
+
+fn copy_search_indexes(migration: &mut Migration<'_>) -> Attempt<()> {
+    let Migration { target, primaries, findings, .. } = migration;
+    // Redis has indexes only in database 0, but lists them in the others too.
+    let server = primaries[0].ask(|source| source.info("server"))?;
+    let is_redis = server.get("kvorum_version").is_empty() && server.get("valkey_version").is_empty();
+
+    for namespace in target.state.claimed.clone() {
+        let database = target.options.database_of(&namespace);
+        if is_redis && &*database != "0" {
+            continue;
+        }
+
+        let client = &mut target.loader.client;
+        match primaries[0].ask(|source| copy_indexes(source, &database, client, &namespace))? {
+            Ok(refused) => refused.into_iter().for_each(|text| findings.note_unsupported(text)),
+            Err(why) => {
+                target.observer.note(&format!("warning: the source does not list its search indexes: {why}"));
+            }
+        }
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ mod fetch_large;
 mod fetch_pages;
 pub(crate) mod history;
 pub(crate) mod hold;
+pub(crate) mod indexes;
 pub(crate) mod load_large;
 pub(crate) mod loader;
 pub(crate) mod own_keys;

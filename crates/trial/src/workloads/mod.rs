@@ -15,6 +15,7 @@ mod moves;
 mod past;
 mod pipelines;
 mod queues;
+mod search;
 mod sessions;
 mod strings;
 mod workload;
@@ -116,6 +117,10 @@ pub(crate) const WORKLOADS: &[WorkloadEntry] = &[
     entry::<max_size::MaxSize>(
         "max-size",
         "A namespace that keeps reaching its max-size leaves no half of a transaction or script.",
+    ),
+    entry::<search::Searches>(
+        "search",
+        "A search sees every acknowledged write, and its index agrees with a scan.",
     ),
     WorkloadEntry {
         is_solitary: true,

@@ -77,7 +77,9 @@ pub(super) fn stalled(node: &Inner) -> Option<Finding> {
 
 /// Reports that a file of the store is damaged.
 pub(super) fn damaged(node: &Inner) -> Option<Finding> {
-    let damage = node.store.damage();
+    let mut damage = node.store.damage();
+    // The indexer drops a damaged index, and logs that.
+    damage.retain(|(tree, _)| !tree.starts_with(kvorum_catalog::keys::INDEX_TREES));
     let (_, first) = damage.first()?;
     let more = if damage.len() > 1 { " (and more files)" } else { "" };
     let is_repaired = node.cluster.get().filter(|_| node.standalone().is_none()).is_some_and(|cluster| {

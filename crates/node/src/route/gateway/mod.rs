@@ -20,6 +20,7 @@ pub(super) mod retry;
 pub(super) mod router;
 pub(super) mod scan;
 pub(super) mod scripts;
+mod search;
 pub(super) mod single_member;
 pub(super) mod split;
 pub(super) mod transactions;

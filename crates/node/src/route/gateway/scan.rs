@@ -88,7 +88,7 @@ impl Router<'_> {
 
     /// Sends one request to each replica group of the namespaces, and returns the results. `work` makes the
     /// request for a number of shards.
-    async fn ask_each_group(
+    pub(super) async fn ask_each_group(
         &self,
         namespaces: &[NamespaceId],
         kind: RetrySafety,

@@ -16,12 +16,13 @@ use kvorum_catalog::{Error, Mode, Result, ShardRange};
 use kvorum_commit::Contact;
 use kvorum_engine::{Found, Snapshot, Tree, View};
 use kvorum_execute::{
-    Cursor, Cursors, FolderQuery, KeyCounts, Leader, Ops, Page, ReadDependencies, ScanPosition, Walk,
-    idempotency_record_key,
+    Cursor, Cursors, FolderQuery, Leader, LocalStore, Ops, Page, ReadDependencies, ScanPosition, SearchJob,
+    SearchRequest, SearchedShards, Walk, idempotency_record_key,
 };
 use kvorum_model::{ScanOptions, expired_since};
 use kvorum_replica::ShardReplica;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// The number of keys that a scan can be expected to read within the usual timeout, even from the disk.
 const QUICK_KEYS_MAX: u64 = 200_000;
@@ -37,6 +38,7 @@ pub(crate) enum ShardScan {
     },
     Keys(Bytes),
     Folders(FolderQuery),
+    Search(Arc<SearchJob>),
     /// The key that a cursor names.
     ResolveCursor(Cursor),
     Count,
@@ -50,8 +52,11 @@ pub(crate) enum ShardScan {
 
 /// A shard as it was at one moment.
 pub(crate) struct ShardSnapshot {
-    /// The trees of the shards, in order. Only `Page`, `Count`, `Keys` and `Records` read more than the first.
+    /// The trees of the shards, in order. Only `Page`, `Count`, `Keys`, `Records` and `Search` read more than the
+    /// first.
     trees: Vec<Tree>,
+    /// The index of the first shard.
+    first: u16,
     snapshot: Snapshot,
     now_ms: u64,
     /// The timestamp of the group's last log entry, in Unix milliseconds.
@@ -87,6 +92,16 @@ impl LeaderExecutor<'_> {
             Ok((_, next @ Some(_))) => ForwardReply::Page { next, keys: Vec::new() },
             Ok((cursor, None)) => self.scan(ShardScan::ResolveCursor(cursor)).await,
         }
+    }
+
+    /// Runs a step of a search in several shards of the group.
+    pub(crate) async fn search(&self, shards: ShardRange, request: &SearchRequest) -> ForwardReply {
+        let is_long = is_long_timeout(self.until.micros_since(now()));
+        let job = self.node.inner.search_permits.admit(self.namespace, request.clone(), is_long).await;
+        if now() >= self.until {
+            return NotExecuted::Retry(Hindrance::Unconfirmed).answer(1);
+        }
+        self.scan_shards(shards, ShardScan::Search(Arc::new(job))).await
     }
 
     /// Returns whether a scan may outlast the timeout of its request, and the gateway node can send a longer one.
@@ -146,7 +161,7 @@ impl LeaderExecutor<'_> {
             return Ok(Ok(ForwardReply::one(0, CommandOutcome::NeedsTime)));
         }
         let (is_page, node) = (matches!(whole, ShardScan::Page { .. }), self.node.clone());
-        let walked = kvorum_catalog::tasks::blocking(move || whole.walk(&seen, &node.inner.key_counts)).await;
+        let walked = kvorum_catalog::tasks::blocking(move || whole.walk(&seen, &node.inner.local)).await;
         let walked = walked.map_err(|error| match error {
             Error::Replaced => NotExecuted::NotLeader(None),
             error => NotExecuted::Refused(error.error_reply()),
@@ -178,6 +193,7 @@ impl LeaderExecutor<'_> {
     fn seen(&self, replica: &ShardReplica, shards: ShardRange, now_ms: u64) -> ShardSnapshot {
         ShardSnapshot {
             trees: shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect(),
+            first: shards.first.index,
             snapshot: self.node.inner.store.snapshot(),
             now_ms: self.node.inner.namespaces.expiry_time(self.namespace.id(), now_ms),
             last_time_ms: replica.item_time_ms(now_ms),
@@ -217,13 +233,21 @@ impl ShardSnapshot {
 
 impl ShardScan {
     /// Runs the scan. Blocks.
-    fn walk(self, seen: &ShardSnapshot, known: &KeyCounts) -> Result<ScanOutput> {
+    fn walk(self, seen: &ShardSnapshot, local: &LocalStore) -> Result<ScanOutput> {
         let hidden = BTreeSet::new();
         let tree = seen.trees.first().ok_or_else(|| Error::Invalid("a scan needs a shard".into()))?;
         let mut walk = Walk::new(&seen.snapshot, Mode::Strong, seen.now_ms, &hidden);
         let page = |next, keys| ForwardReply::Page { next, keys };
+        let mut expired = None;
         let answer = match &self {
-            ShardScan::Count => ForwardReply::Count(walk.count(seen.trees.iter(), known)?),
+            ShardScan::Search(job) => {
+                let trees: Vec<_> = (seen.first..).zip(&seen.trees).collect();
+                let shards = SearchedShards { trees: &trees, snapshot: &seen.snapshot, now_ms: seen.now_ms };
+                let result = job.run(local, &shards);
+                expired = result.expired;
+                ForwardReply::one(0, result.reply.map_or(CommandOutcome::NeedsTime, CommandOutcome::Reply))
+            }
+            ShardScan::Count => ForwardReply::Count(walk.count(seen.trees.iter(), &local.key_counts)?),
             ShardScan::RandomKey { seed } => page(None, walk.random(&[tree], *seed)?.into_iter().collect()),
             ShardScan::ResolveCursor(cursor) => page(cursor.search(tree, &walk.view(tree))?, Vec::new()),
             ShardScan::Keys(pattern) => page(None, walk.keys(seen.trees.iter(), pattern, seen.bytes_max)?),
@@ -253,6 +277,6 @@ impl ShardScan {
 
         // The replica may have been removed or rebuilt since the snapshot.
         seen.trees.iter().try_for_each(Tree::check_not_dropped)?;
-        Ok(ScanOutput { answer, expired_at: walk.expired().unwrap_or(0) })
+        Ok(ScanOutput { answer, expired_at: walk.expired().max(expired).unwrap_or(0) })
     }
 }

@@ -61,6 +61,7 @@ pub(crate) async fn execute(
         }
         Work::Keys(pattern) => leader.scan(ShardScan::Keys(pattern.clone())).await,
         Work::Folders(query) => leader.scan(ShardScan::Folders(query.clone())).await,
+        Work::Search(count, request) => Box::pin(leader.search(from_here(*count), request)).await,
         Work::LongRead(words) => leader.begin_long(words).await,
         Work::NextPage(id) => next_page(leader.node, *id).await,
         Work::Count => leader.scan(ShardScan::Count).await,

@@ -15,6 +15,7 @@ use super::hindrance::Hindrance;
 use crate::route::calls::Call;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::ShardId;
+use kvorum_execute::SearchRequest;
 use kvorum_execute::{
     DecodeError, ErrorFormat, Field, FolderQuery, HistoryReply, HistoryRequest, Reader, Result, codec,
     fields, put_bytes, put_count, put_maybe, reply_bytes,
@@ -106,6 +107,8 @@ pub(crate) enum Work<B> {
     History(Box<HistoryRequest>),
     /// Keep the rest of this call from running, and return what it has executed.
     CloseCall(Call),
+    /// A step of a search in this many shards of one replica group, beginning with the addressed one.
+    Search(u16, Box<SearchRequest>),
 }
 
 /// The outcome of a command.
@@ -189,6 +192,7 @@ const COMMIT: u8 = 19;
 const HISTORY: u8 = 20;
 const CLOSE_CALL: u8 = 21;
 const PAGE_OF_SHARDS: u8 = 22;
+const SEARCH: u8 = 23;
 
 /// Encodes a request.
 pub(crate) fn encode_request<B: AsRef<[u8]>>(
@@ -276,6 +280,10 @@ impl<B: AsRef<[u8]>> Work<B> {
             Work::Commit(request) => put_field(COMMIT, request, to),
             Work::History(request) => put_field(HISTORY, request, to),
             Work::CloseCall(call) => put_field(CLOSE_CALL, call, to),
+            Work::Search(shards, request) => {
+                put_field(SEARCH, shards, to);
+                request.put(to);
+            }
             Work::RandomKey => to.put_u8(RANDOM_KEY),
             Work::Scan(words) => {
                 to.put_u8(SCAN);
@@ -397,6 +405,7 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
         COMMIT => Work::Commit(Field::get(from)?),
         HISTORY => Work::History(Field::get(from)?),
         CLOSE_CALL => Work::CloseCall(Field::get(from)?),
+        SEARCH => Work::Search(from.short()?, Field::get(from)?),
         RANDOM_KEY => Work::RandomKey,
         SCAN => Work::Scan(Field::get(from)?),
         BEHIND => Work::ResolveCursor(from.number()?),

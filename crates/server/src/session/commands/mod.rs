@@ -16,6 +16,7 @@ pub(super) mod pubsub;
 pub(super) mod replicas;
 pub(super) mod save;
 pub(super) mod script;
+mod search;
 mod snapshot;
 mod standby;
 pub(super) mod track;

@@ -1,0 +1,242 @@
+//! Runs one step of a search on some shards of this node.
+
+use super::published::Shards;
+use super::source::ShardSource;
+use super::stored::StoredDocuments;
+use crate::base::codec::{DecodeError, Field, Reader, fields};
+use crate::base::limits::REPLIES_BYTES_MAX;
+use crate::local_store::LocalStore;
+use bytes::{Bytes, BytesMut};
+use kvorum_catalog::NamespaceId;
+use kvorum_catalog::indexes::IndexDefinition;
+use kvorum_catalog::keys::keys_estimate;
+use kvorum_engine::{Snapshot, Tree};
+use kvorum_model::{ErrorReply, Reply};
+use kvorum_search::{Meter, Schema, Search, Statistics, Totals, timed_out};
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The time of a first attempt. A search that needs more is repeated as a long one, so that it cannot delay others.
+const SHORT_MS: u64 = 1_000;
+
+/// The numbers of short and long searches that run at once.
+const SHORT_SEARCHES: usize = 4;
+const LONG_SEARCHES: usize = 2;
+
+/// The number of keys that a search may read from the data beside an index. With more, it scans.
+const UNINDEXED_KEYS_MAX: usize = 1 << 18;
+
+/// In a build with debug assertions, a search over at most this many keys is compared with a scan.
+const CHECKED_KEYS_MAX: u64 = 4_096;
+
+/// What a gateway node asks of a replica group.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SearchRequest {
+    /// The words of the definition. They travel with the request, because the nodes may have different maps.
+    pub definition: Vec<String>,
+    /// The query and its options.
+    pub words: Vec<Bytes>,
+    pub step: SearchStep,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum SearchStep {
+    /// Count the documents. The result is [`Statistics`], whose only number of matches is that of the shards that are
+    /// not indexed yet.
+    Count,
+    /// Return the [`Statistics`] of the query.
+    Statistics,
+    /// Return the [`Part`](kvorum_search::Part). If there are several, the request has their [`Statistics`].
+    Find(Option<Reply>),
+}
+
+fields!(struct SearchRequest { definition, words, step });
+fields!(enum SearchStep {
+    0 => Count,
+    1 => Statistics,
+    2 => Find(shared),
+});
+
+/// Limits the number of searches, and thereby their memory.
+pub struct SearchPermits {
+    short: Arc<Semaphore>,
+    long: Arc<Semaphore>,
+}
+
+/// A request whose turn has come.
+pub struct SearchJob {
+    namespace: NamespaceId,
+    request: SearchRequest,
+    is_long: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The shards that a search reads, at one moment.
+pub struct SearchedShards<'s> {
+    /// The index and the tree of each.
+    pub trees: &'s [(u16, &'s Tree)],
+    pub snapshot: &'s Snapshot,
+    /// The time against which expiry is checked.
+    pub now_ms: u64,
+}
+
+pub struct SearchResult {
+    /// `None` if the search must be repeated as a long one.
+    pub reply: Option<Reply>,
+    /// A time by which everything that was left out as expired had expired.
+    pub expired: Option<u64>,
+}
+
+impl Default for SearchPermits {
+    fn default() -> SearchPermits {
+        SearchPermits {
+            short: Arc::new(Semaphore::new(SHORT_SEARCHES)),
+            long: Arc::new(Semaphore::new(LONG_SEARCHES)),
+        }
+    }
+}
+
+impl SearchPermits {
+    /// Waits until a search may run.
+    pub async fn admit(&self, namespace: NamespaceId, request: SearchRequest, is_long: bool) -> SearchJob {
+        let permits = if is_long { &self.long } else { &self.short };
+        let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
+        SearchJob { namespace, request, is_long, _permit: permit }
+    }
+}
+
+/// One execution of a job.
+struct Run<'r> {
+    job: &'r SearchJob,
+    local: &'r LocalStore,
+    shards: &'r SearchedShards<'r>,
+    schema: &'r Schema,
+    /// `None` for [`SearchStep::Count`].
+    search: Option<&'r Search<'r>>,
+    meter: &'r Meter<'r>,
+    expired: &'r Cell<Option<u64>>,
+}
+
+impl SearchJob {
+    /// Runs the search. Blocks.
+    pub fn run(&self, local: &LocalStore, shards: &SearchedShards<'_>) -> SearchResult {
+        let expired = Cell::new(None);
+        let reply = self.try_run(local, shards, &expired).unwrap_or_else(|error| Some(Reply::Error(error)));
+        SearchResult { reply, expired: expired.get() }
+    }
+
+    fn try_run(
+        &self,
+        local: &LocalStore,
+        shards: &SearchedShards<'_>,
+        expired: &Cell<Option<u64>>,
+    ) -> Result<Option<Reply>, ErrorReply> {
+        let schema = Schema::parse(&self.request.definition)?;
+        let search =
+            (self.request.step != SearchStep::Count).then(|| Search::parse(&schema, &self.request.words));
+        let search = search.transpose()?;
+
+        let timeout_ms = search.as_ref().map_or(SHORT_MS, Search::timeout_ms);
+        let allowed_ms = if self.is_long { timeout_ms } else { timeout_ms.min(SHORT_MS) };
+        let deadline = local.clock.monotonic() + Duration::from_millis(allowed_ms);
+        let is_late = || local.clock.monotonic() > deadline;
+
+        let meter = Meter::new(&is_late);
+        let run = Run {
+            job: self,
+            local,
+            shards,
+            schema: &schema,
+            search: search.as_ref(),
+            meter: &meter,
+            expired,
+        };
+        let definition = IndexDefinition::new(self.request.definition.clone());
+        match run.with_any_index(&local.published_indexes.get(&(self.namespace.id(), definition))) {
+            Err(error) if error == timed_out() && allowed_ms < timeout_ms => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
+
+impl Run<'_> {
+    fn with_any_index(&self, indexes: &Shards) -> Result<Reply, ErrorReply> {
+        let result = self.with(indexes);
+        let is_usable = |tree: &Tree| tree.check_not_dropped().is_ok() && tree.damage().is_none();
+        if !indexes.values().all(|index| is_usable(&index.tree)) {
+            return self.with(&Shards::default());
+        }
+
+        let keys = || self.shards.trees.iter().map(|(_, tree)| keys_estimate(tree)).sum::<u64>();
+        if cfg!(debug_assertions)
+            && !indexes.is_empty()
+            && self.search.is_some()
+            && keys() <= CHECKED_KEYS_MAX
+            && let (Ok(indexed), Ok(scanned)) = (&result, self.with(&Shards::default()))
+            && self.shards.trees.iter().all(|(_, tree)| is_usable(tree))
+        {
+            kvorum_catalog::reach!("search/index-compared-with-scan");
+            assert_eq!(*indexed, scanned, "the index of a search differs from a scan");
+        }
+        result
+    }
+
+    fn with(&self, indexes: &Shards) -> Result<Reply, ErrorReply> {
+        let sources = self.sources(indexes)?;
+        let Some(search) = self.search else { return self.count(&sources) };
+
+        let SearchStep::Find(shared) = &self.job.request.step else {
+            return Ok(kvorum_search::statistics(search, &sources, self.meter)?.to_reply());
+        };
+        let malformed = || ErrorReply::new("ERR the statistics of a forwarded search are malformed");
+        let shared =
+            shared.as_ref().map(|shared| Statistics::from_reply(shared).ok_or_else(malformed)).transpose()?;
+
+        let bytes_max = (self.local.limits.reply_bytes_max / 2).min(REPLIES_BYTES_MAX) as usize;
+        Ok(kvorum_search::find(search, &sources, shared.as_ref(), self.meter, bytes_max)?.into_reply())
+    }
+
+    fn sources<'s>(&'s self, indexes: &'s Shards) -> Result<Vec<ShardSource<'s>>, ErrorReply> {
+        let mut sources = Vec::with_capacity(self.shards.trees.len());
+        let mut keys_left = UNINDEXED_KEYS_MAX;
+
+        for (shard, tree) in self.shards.trees {
+            let stored = StoredDocuments {
+                local: self.local,
+                namespace: self.job.namespace,
+                schema: self.schema,
+                tree,
+                snapshot: self.shards.snapshot,
+                now_ms: self.shards.now_ms,
+                expired: self.expired,
+            };
+
+            let mut source = ShardSource::new(stored, self.meter);
+            if let Some(index) = indexes.get(shard) {
+                source.use_index(index, *shard, &mut keys_left)?;
+            }
+            sources.push(source);
+        }
+        Ok(sources)
+    }
+
+    /// Counts the documents, except those of shards that cannot be read in time because they are not indexed yet.
+    fn count(&self, sources: &[ShardSource<'_>]) -> Result<Reply, ErrorReply> {
+        let mut totals = Totals::default();
+        let mut incomplete = 0;
+
+        for source in sources {
+            match kvorum_search::totals(self.schema, source) {
+                Ok(of_shard) => {
+                    totals += of_shard;
+                    incomplete += u64::from(!source.has_index() && of_shard != Totals::default());
+                }
+                Err(error) if error == timed_out() => incomplete += 1,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Statistics { totals, matches: vec![incomplete] }.to_reply())
+    }
+}

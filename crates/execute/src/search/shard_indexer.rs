@@ -1,0 +1,187 @@
+//! Advances the index of one shard to a new snapshot.
+//!
+//! The store can usually name the keys that have changed since the baseline. If it cannot, as after a restart, a flush
+//! or a transfer, the versions in the index are compared with those in the data, some keys in each step.
+
+use super::layout::{Entries, HEAD_BYTES, Header, Section};
+use super::published::ShardIndex;
+use super::stored::StoredDocuments;
+use super::writer::{IndexWriter, STEP_KEYS};
+use bytes::Bytes;
+use kvorum_catalog::Result;
+use kvorum_engine::{Baseline, Tree, View};
+use kvorum_search::{KEY_BYTES_MAX, Totals};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// With more changed keys than this, all versions are compared.
+const CHANGED_KEYS_MAX: usize = 65_536;
+
+/// The keys for which the index agrees with its baseline.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Covered {
+    Nothing,
+    UpTo(Bytes),
+    All,
+}
+
+pub(super) struct ShardIndexer {
+    baseline: Baseline,
+    covered: Covered,
+    /// The totals of the covered keys.
+    totals: Totals,
+    swept_before: u64,
+    expired: Option<u64>,
+}
+
+/// What a step has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Activity {
+    Idle,
+    Updated,
+    /// The next step should follow at once.
+    Behind,
+}
+
+impl ShardIndexer {
+    fn new(stored: &StoredDocuments<'_>) -> ShardIndexer {
+        ShardIndexer {
+            baseline: stored.tree.baseline(stored.snapshot),
+            covered: Covered::Nothing,
+            totals: Totals::default(),
+            swept_before: stored.now_ms,
+            expired: None,
+        }
+    }
+
+    /// Moves the baseline to the snapshot of `stored`. Without a `former` state, nothing in `tree` is trusted.
+    pub(super) fn step(
+        former: Option<ShardIndexer>,
+        stored: &StoredDocuments<'_>,
+        tree: &Tree,
+        shard: u16,
+        is_stopped: &dyn Fn() -> bool,
+    ) -> Result<(ShardIndexer, Activity)> {
+        let baseline = stored.tree.baseline(stored.snapshot);
+        // If the clock was set back, keys that were left out as expired exist again.
+        let former =
+            former.filter(|former| former.swept_before.max(former.expired.unwrap_or(0)) <= stored.now_ms);
+        let changed = former.as_ref().map(|former| stored.changed_keys(&former.baseline, CHANGED_KEYS_MAX));
+        let (mut indexer, changed) = match former.zip(changed.transpose()?.flatten()) {
+            Some(known) => known,
+            None => (ShardIndexer::new(stored), BTreeSet::new()),
+        };
+
+        let entries = Entries { tree, shard, view: &View::newest() };
+        let mut writer = IndexWriter::new(stored.local, stored.schema, entries, indexer.totals, is_stopped);
+        for key in changed.iter().filter(|key| indexer.covers(key)) {
+            writer.update(stored, key)?;
+        }
+        writer.flush()?;
+
+        let has_more = if indexer.covered == Covered::All {
+            indexer.sweep(stored, &mut writer)?
+        } else {
+            indexer.compare(stored, &mut writer)?
+        };
+        writer.flush()?;
+
+        indexer.baseline = baseline;
+        indexer.totals = writer.totals;
+        indexer.expired = indexer.expired.max(stored.expired.get());
+
+        let activity = match writer.updated {
+            updated if has_more || updated >= STEP_KEYS / 8 => Activity::Behind,
+            0 => Activity::Idle,
+            _ => Activity::Updated,
+        };
+        Ok((indexer, activity))
+    }
+
+    /// Returns the state for searches, unless the index is incomplete.
+    pub(super) fn published(&self, stored: &StoredDocuments<'_>, tree: &Tree) -> Option<ShardIndex> {
+        (self.covered == Covered::All).then(|| ShardIndex {
+            tree: tree.clone(),
+            snapshot: stored.local.store.snapshot(),
+            baseline: self.baseline.clone(),
+            totals: self.totals,
+            swept_before: self.swept_before,
+            expired: self.expired,
+        })
+    }
+
+    fn covers(&self, key: &Bytes) -> bool {
+        match &self.covered {
+            Covered::Nothing => false,
+            Covered::UpTo(last) => key <= last,
+            Covered::All => true,
+        }
+    }
+
+    /// Removes keys that have expired. Returns whether there are more.
+    fn sweep(&mut self, stored: &StoredDocuments<'_>, writer: &mut IndexWriter<'_>) -> Result<bool> {
+        let now_ms = stored.now_ms;
+        let due = writer.entries.due(Section::Expiry, self.swept_before, now_ms)?;
+        let due: Vec<(u64, Bytes)> = due.take(STEP_KEYS).collect::<Result<_>>()?;
+
+        for (time, key) in &due {
+            writer.update(stored, key)?;
+            // Compaction may have removed the key, so that reading it does not show that it has expired.
+            stored.note_expired(Some(time + 1));
+            self.swept_before = *time;
+        }
+        Ok(due.len() == STEP_KEYS)
+    }
+
+    /// Extends the covered keys. Returns whether there are more.
+    fn compare(&mut self, stored: &StoredDocuments<'_>, writer: &mut IndexWriter<'_>) -> Result<bool> {
+        let after = if let Covered::UpTo(last) = &self.covered { Some(&last[..]) } else { None };
+        let (versions, last_stored) = stored_versions(stored, after)?;
+        let (headers, last_indexed) = indexed_headers(writer.entries, after)?;
+
+        // Both lists are complete only up to the earlier of their ends.
+        self.covered = last_stored.into_iter().chain(last_indexed).min().map_or(Covered::All, Covered::UpTo);
+
+        for (key, header) in headers.iter().filter(|(key, _)| self.covers(key)) {
+            writer.totals += header.totals;
+            if versions.get(key) != Some(&header.version) {
+                writer.update(stored, key)?;
+            }
+        }
+        for key in versions.keys().filter(|key| self.covers(key) && !headers.contains_key(*key)) {
+            writer.update(stored, key)?;
+        }
+        Ok(self.covered != Covered::All)
+    }
+}
+
+/// The next keys with something about each, and the last key that was examined if others may follow.
+type Page<T> = (BTreeMap<Bytes, T>, Option<Bytes>);
+
+fn stored_versions(stored: &StoredDocuments<'_>, after: Option<&[u8]>) -> Result<Page<u64>> {
+    let mut versions = BTreeMap::new();
+    for (examined, entry) in stored.entries(after).enumerate() {
+        let (key, found) = entry?;
+        let key = Bytes::copy_from_slice(&key);
+        if stored.is_document(&key, &found) {
+            versions.insert(key.clone(), found.version);
+        }
+        if examined >= STEP_KEYS && key.len() <= KEY_BYTES_MAX {
+            return Ok((versions, Some(key)));
+        }
+    }
+    Ok((versions, None))
+}
+
+fn indexed_headers(entries: Entries<'_>, after: Option<&[u8]>) -> Result<Page<Header>> {
+    let first = after.map(|after| [after, &[0]].concat()).unwrap_or_default();
+    let mut headers = BTreeMap::new();
+    for entry in entries.range(Section::Header, &first, b"")? {
+        let (key, found) = entry?;
+        let key = Bytes::copy_from_slice(&key[HEAD_BYTES..]);
+        headers.insert(key.clone(), Header::decode(&found.value)?);
+        if headers.len() > STEP_KEYS {
+            return Ok((headers, Some(key)));
+        }
+    }
+    Ok((headers, None))
+}

@@ -1,0 +1,255 @@
+//! Supplies the documents of a shard to a search: from the index as far as it is up to date, and otherwise from the data.
+
+use super::layout::{Entries, HEAD_BYTES, Section, malformed};
+use super::published::ShardIndex;
+use super::stored::StoredDocuments;
+use bytes::Bytes;
+use kvorum_catalog::{Error, Result, is_mutated};
+use kvorum_engine::View;
+use kvorum_model::ErrorReply;
+use kvorum_search::{
+    Content, Document, KEY_BYTES_MAX, Meter, Plan, Source, Totals, VisitDocument, term_length,
+};
+use std::collections::BTreeSet;
+
+/// The first and the last limit on the keys that are collected for a plan. Raising it in steps finds the smallest part
+/// of an intersection without reading much of the others.
+const CANDIDATES_MIN: usize = 32;
+const CANDIDATES_MAX: usize = 1 << 17;
+const CANDIDATES_FACTOR: usize = 8;
+
+/// A key counts once more towards those limits for this many bytes.
+const KEY_BYTES_PER_CANDIDATE: usize = 128;
+
+/// The steps of a [`Meter`] for reading an entry of an index, and a document.
+const ENTRY_STEPS: usize = 8;
+const DOCUMENT_STEPS: usize = 256;
+
+type Keys = BTreeSet<Bytes>;
+
+pub(super) struct ShardSource<'s> {
+    stored: StoredDocuments<'s>,
+    meter: &'s Meter<'s>,
+    index: Option<UsedIndex<'s>>,
+}
+
+struct UsedIndex<'s> {
+    state: &'s ShardIndex,
+    shard: u16,
+    view: View<'s>,
+    /// The keys for which the index may differ from the data.
+    unindexed: Keys,
+}
+
+impl<'s> ShardSource<'s> {
+    pub(super) fn new(stored: StoredDocuments<'s>, meter: &'s Meter<'s>) -> ShardSource<'s> {
+        ShardSource { stored, meter, index: None }
+    }
+
+    /// Uses an index, unless more than `keys_left` keys would have to be read from the data anyway.
+    pub(super) fn use_index(
+        &mut self,
+        state: &'s ShardIndex,
+        shard: u16,
+        keys_left: &mut usize,
+    ) -> Result<()> {
+        let now_ms = self.stored.now_ms;
+        if state.expired.is_some_and(|since| now_ms < since) {
+            return Ok(());
+        }
+        let Some(mut unindexed) = self.stored.changed_keys(&state.baseline, *keys_left)? else {
+            return Ok(());
+        };
+        if is_mutated!("search-ignores-changed-keys") {
+            unindexed.clear();
+        }
+
+        let view = View::newest().of(&state.snapshot);
+        let entries = Entries { tree: &state.tree, shard, view: &view };
+        let expired = entries.due(Section::Expiry, state.swept_before, now_ms)?;
+        for entry in expired.chain(entries.due(Section::Unindexed, 0, now_ms.max(1))?) {
+            unindexed.insert(entry?.1);
+            if unindexed.len() > *keys_left {
+                return Ok(());
+            }
+        }
+
+        *keys_left -= unindexed.len();
+        self.stored.note_expired(state.expired);
+        self.index = Some(UsedIndex { state, shard, view, unindexed });
+        Ok(())
+    }
+
+    pub(super) fn has_index(&self) -> bool {
+        self.index.is_some()
+    }
+
+    fn visit_stored(&self, key: &[u8], each: VisitDocument<'_>) -> Result<(), ErrorReply> {
+        let Some(found) = self.stored.entry(key)? else { return Ok(()) };
+        self.meter.spend(DOCUMENT_STEPS + found.value.len() / 16)?;
+
+        match self.stored.document(key, &found, self.stored.now_ms)? {
+            Some(document) => each(key, document.as_ref()),
+            None => Ok(()),
+        }
+    }
+
+    fn visit_encoded(&self, key: &[u8], encoded: Bytes, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
+        self.meter.spend(ENTRY_STEPS + encoded.len() / 16)?;
+        let document = Document::decode(self.stored.schema, encoded).ok_or_else(malformed)?;
+        each(key, Some(&document))
+    }
+
+    /// Returns the indexed keys of a plan, or `None` if they are too many.
+    fn candidates(&self, index: &UsedIndex<'_>, plan: &Plan) -> Result<Option<Keys>, ErrorReply> {
+        let mut limit = if has_intersection(plan) { CANDIDATES_MIN } else { CANDIDATES_MAX };
+        loop {
+            if let Some(mut keys) = self.collect(index.entries(), plan, limit)? {
+                keys.retain(|key| !index.unindexed.contains(key));
+                return Ok(Some(keys));
+            }
+            if limit >= CANDIDATES_MAX {
+                return Ok(None);
+            }
+            limit *= CANDIDATES_FACTOR;
+        }
+    }
+
+    /// Returns the keys of a plan and perhaps others, or `None` if that exceeds the limit.
+    fn collect(&self, entries: Entries<'_>, plan: &Plan, limit: usize) -> Result<Option<Keys>, ErrorReply> {
+        if let Plan::Intersection(parts) = plan {
+            let mut common: Option<Keys> = None;
+            for part in parts {
+                let Some(mut keys) = self.collect(entries, part, limit)? else { continue };
+                keys.retain(|key| common.as_ref().is_none_or(|common| common.contains(key)));
+                if keys.len() <= 1 {
+                    return Ok(Some(keys));
+                }
+                common = Some(keys);
+            }
+            return Ok(common);
+        }
+
+        let mut keys = Keys::new();
+        let mut left = limit;
+        Ok(self.add_keys(entries, plan, &mut keys, &mut left)?.then_some(keys))
+    }
+
+    /// Returns `false` if the keys of the plan are more than `left`.
+    fn add_keys(
+        &self,
+        entries: Entries<'_>,
+        plan: &Plan,
+        keys: &mut Keys,
+        left: &mut usize,
+    ) -> Result<bool, ErrorReply> {
+        let limit = *left;
+        let mut add = |key: &[u8]| {
+            *left = left.saturating_sub(1 + key.len() / KEY_BYTES_PER_CANDIDATE);
+            keys.insert(Bytes::copy_from_slice(key));
+            *left > 0
+        };
+
+        match plan {
+            Plan::All => Ok(false),
+            Plan::Keys(all) => Ok(all.iter().filter(|key| key.len() <= KEY_BYTES_MAX).all(|key| add(key))),
+            Plan::Intersection(_) => {
+                Ok(self.collect(entries, plan, limit)?.is_some_and(|all| all.iter().all(|key| add(key))))
+            }
+            Plan::Union(parts) => {
+                for part in parts {
+                    if !self.add_keys(entries, part, keys, left)? {
+                        return Ok(false);
+                    }
+                }
+                Ok(true)
+            }
+            Plan::Terms(terms) => {
+                self.meter.spend(DOCUMENT_STEPS)?;
+                for entry in entries.range(Section::Term, &terms.first, &terms.last)? {
+                    self.meter.spend(ENTRY_STEPS)?;
+                    let (term_and_key, _) = entry.map_err(Error::from)?;
+                    let rest = &term_and_key[HEAD_BYTES..];
+                    if !add(&rest[term_length(rest).ok_or_else(malformed)?..]) {
+                        return Ok(false);
+                    }
+                }
+                Ok(true)
+            }
+        }
+    }
+}
+
+fn has_intersection(plan: &Plan) -> bool {
+    match plan {
+        Plan::Intersection(_) => true,
+        Plan::Union(parts) => parts.iter().any(has_intersection),
+        Plan::All | Plan::Keys(_) | Plan::Terms(_) => false,
+    }
+}
+
+impl UsedIndex<'_> {
+    fn entries(&self) -> Entries<'_> {
+        Entries { tree: &self.state.tree, shard: self.shard, view: &self.view }
+    }
+}
+
+impl Source for ShardSource<'_> {
+    fn visit_unindexed(&self, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
+        if let Some(index) = &self.index {
+            return index.unindexed.iter().try_for_each(|key| self.visit_stored(key, each));
+        }
+
+        for entry in self.stored.entries(None) {
+            let (key, found) = entry?;
+            self.meter.spend(ENTRY_STEPS)?;
+            if self.stored.is_document(&key, &found) {
+                self.visit_stored(&key, each)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn visit_indexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
+        let Some(index) = &self.index else { return Ok(()) };
+        if let Some(keys) = self.candidates(index, plan)? {
+            for key in keys {
+                if let Some(encoded) = index.entries().get(Section::Document, &key)? {
+                    self.visit_encoded(&key, encoded, each)?;
+                }
+            }
+            return Ok(());
+        }
+
+        for entry in index.entries().range(Section::Document, b"", b"")? {
+            let (key, found) = entry.map_err(Error::from)?;
+            let key = &key[HEAD_BYTES..];
+            if !index.unindexed.contains(key) {
+                self.visit_encoded(key, found.value, each)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn count_indexed(&self, plan: &Plan) -> Result<Option<u64>, ErrorReply> {
+        let Some(index) = &self.index else { return Ok(Some(0)) };
+        Ok(self.candidates(index, plan)?.map(|keys| keys.len() as u64))
+    }
+
+    fn indexed_totals(&self) -> Result<Totals, ErrorReply> {
+        let Some(index) = &self.index else { return Ok(Totals::default()) };
+
+        let mut totals = index.state.totals;
+        for key in &index.unindexed {
+            self.meter.spend(ENTRY_STEPS)?;
+            totals -= index.entries().header(key)?.map_or_else(Totals::default, |header| header.totals);
+        }
+        Ok(totals)
+    }
+
+    fn content(&self, key: &[u8], fields: Option<&[&[u8]]>) -> Result<Option<Content>, ErrorReply> {
+        self.meter.spend(DOCUMENT_STEPS)?;
+        let Some(found) = self.stored.entry(key)? else { return Ok(None) };
+        Ok(self.stored.content(key, &found, fields, self.stored.now_ms)?)
+    }
+}

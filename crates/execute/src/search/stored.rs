@@ -1,0 +1,162 @@
+//! Reads the documents of a shard from its data.
+
+use crate::evaluate::SnapshotView;
+use crate::local_store::LocalStore;
+use bytes::Bytes;
+use kvorum_catalog::keys::{range, user_key, with_user_key};
+use kvorum_catalog::{Error, NamespaceId, Result};
+use kvorum_engine::{Baseline, Found, Snapshot, Tree, View};
+use kvorum_model::{
+    Args, Effects, ErrorReply, Reply, Run, Stop, ValueType, earliest_field_expiry, evaluate, expired_since,
+    is_internal_key, resolve,
+};
+use kvorum_search::{Content, Document, KEY_BYTES_MAX, KeyType, Schema};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+/// The keys that a schema covers in one snapshot of a shard. All functions block.
+pub(super) struct StoredDocuments<'s> {
+    pub(super) local: &'s LocalStore,
+    pub(super) namespace: NamespaceId,
+    pub(super) schema: &'s Schema,
+    pub(super) tree: &'s Tree,
+    pub(super) snapshot: &'s Snapshot,
+    /// The time against which expiry is checked.
+    pub(super) now_ms: u64,
+    /// A time by which everything that was skipped as expired had expired.
+    pub(super) expired: &'s Cell<Option<u64>>,
+}
+
+impl StoredDocuments<'_> {
+    pub(super) fn note_expired(&self, since: Option<u64>) {
+        self.expired.set(self.expired.get().max(since));
+    }
+
+    /// Returns whether an entry under one of the prefixes is a document that has not expired.
+    pub(super) fn is_document(&self, key: &[u8], found: &Found) -> bool {
+        if !found.is_value()
+            || is_internal_key(key)
+            || !self.schema.covers(key, ValueType::from_tag(found.tag))
+        {
+            return false;
+        }
+
+        let since = expired_since(found.expires_at, self.now_ms);
+        self.note_expired(since);
+        since.is_none()
+    }
+
+    /// Iterates in order over the entries under the prefixes that follow `after`, without their values.
+    pub(super) fn entries<'e>(
+        &'e self,
+        after: Option<&'e [u8]>,
+    ) -> impl Iterator<Item = Result<(Bytes, Found)>> + 'e {
+        let mut prefixes = self.schema.disjoint_prefixes();
+        prefixes.retain(|prefix| after.is_none_or(|after| after < *prefix || after.starts_with(prefix)));
+
+        prefixes.into_iter().flat_map(move |prefix| {
+            let (entries, failure) = match range(self.tree, prefix, after, self.snapshot) {
+                Ok(entries) => (Some(entries), None),
+                Err(error) => (None, Some(Err(error))),
+            };
+            let entries = entries.into_iter().flatten().map(|entry| {
+                let (key, found) = entry?;
+                Ok((key.slice(1..), found))
+            });
+            failure.into_iter().chain(entries)
+        })
+    }
+
+    /// Returns the keys that may differ from those of `baseline`, or `None` if they are unknown or too many.
+    pub(super) fn changed_keys(
+        &self,
+        baseline: &Baseline,
+        keys_max: usize,
+    ) -> Result<Option<BTreeSet<Bytes>>> {
+        let mut all = BTreeSet::new();
+        for prefix in self.schema.disjoint_prefixes() {
+            let left = keys_max.saturating_sub(all.len());
+            let Some(keys) = self.tree.changed_keys(&user_key(prefix), baseline, self.snapshot, left)? else {
+                return Ok(None);
+            };
+            all.extend(keys.into_iter().map(|key| key.slice(1..)).filter(|key| key.len() <= KEY_BYTES_MAX));
+        }
+        Ok(Some(all))
+    }
+
+    /// Returns the entry of a key if it is a document.
+    pub(super) fn entry(&self, key: &[u8]) -> Result<Option<Found>> {
+        let found = with_user_key(key, |key| self.tree.get(key, &View::newest().of(self.snapshot)))?;
+        Ok(found.filter(|found| self.is_document(key, found)))
+    }
+
+    /// Returns the document of an entry as it is at the time `now_ms`, or `None` if all fields of its hash have expired.
+    /// The inner `None` means that the values do not fit the schema.
+    pub(super) fn document(
+        &self,
+        key: &[u8],
+        found: &Found,
+        now_ms: u64,
+    ) -> Result<Option<Option<Document>>> {
+        let bytes_max = self.local.limits.reply_bytes_max;
+        let content = self.content(key, found, Some(&self.schema.identifiers()), now_ms)?;
+        Ok(content.map(|content| Document::extract(self.schema, &content, bytes_max)))
+    }
+
+    /// Returns the value of an entry at the time `now_ms`. Of a hash, only `fields` are read if they are given.
+    pub(super) fn content(
+        &self,
+        key: &[u8],
+        found: &Found,
+        fields: Option<&[&[u8]]>,
+        now_ms: u64,
+    ) -> Result<Option<Content>> {
+        if self.schema.key_type() == KeyType::Json {
+            return Ok(Some(Content::Json(found.value.clone())));
+        }
+
+        let has_expired_field = expired_since(earliest_field_expiry(&found.value), now_ms).is_some();
+        if has_expired_field && self.read(&[b"HLEN", key], now_ms)? == Reply::Integer(0) {
+            return Ok(None);
+        }
+
+        let mut pairs = Vec::new();
+        if let Some(fields) = fields {
+            let Reply::Array(values) = self.read(&[&[b"HMGET", key], fields].concat(), now_ms)? else {
+                return Ok(None);
+            };
+            for (field, value) in fields.iter().zip(values) {
+                if let Reply::Bulk(value) = value {
+                    pairs.push((Bytes::copy_from_slice(field), value));
+                }
+            }
+        } else if let Reply::Map(all) = self.read(&[b"HGETALL", key], now_ms)? {
+            for pair in all {
+                if let (Reply::Bulk(field), Reply::Bulk(value)) = pair {
+                    pairs.push((field, value));
+                }
+            }
+        }
+        Ok(Some(Content::Hash(pairs)))
+    }
+
+    /// Evaluates a command, which knows both layouts of a hash and the expiry of its fields.
+    fn read(&self, words: &[&[u8]], now_ms: u64) -> Result<Reply> {
+        let failed = |error: ErrorReply| Error::Storage(error.message().to_owned());
+        let args = Args::new(words);
+        let Run::Data(run) = resolve(args).map_err(failed)?.run else { unreachable!("it reads a hash") };
+
+        let view = SnapshotView::new(self.local, self.snapshot, Some(self.tree), self.namespace, now_ms);
+        let outcome = evaluate(run, args, &view, now_ms, &mut Effects::default());
+        self.note_expired(view.expired());
+
+        match outcome {
+            Ok(Reply::Strings(strings)) => Ok(strings.unpack()),
+            Ok(Reply::Error(error)) | Err(Stop::Error(error)) => Err(failed(error)),
+            Ok(reply) => Ok(reply),
+            Err(Stop::WouldRead | Stop::TooLong) => {
+                unreachable!("the view blocks, and the pace is unlimited")
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Creates, finds and drops the definitions of search indexes.
+
+use super::namespaces::Namespaces;
+use kvorum_catalog::indexes::{IndexDefinition, Indexes, no_such_index};
+use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
+use kvorum_catalog::tasks::blocking;
+use kvorum_catalog::version::Feature;
+use kvorum_catalog::{Error, Mode, NamespaceId, Result};
+use kvorum_control::Change;
+use kvorum_execute::Namespace;
+
+impl Namespaces {
+    /// Returns the indexes of a namespace as this node knows them.
+    pub fn indexes(&self, namespace: NamespaceId) -> Indexes {
+        let known = self.node.inner.namespaces.get(self.node.current(namespace).id());
+        known.filter(|known| !known.is_dropped()).map(Namespace::indexes).unwrap_or_default()
+    }
+
+    /// Returns the definition of an index, which another node may have created a moment ago.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if there is no such index.
+    pub async fn index(&self, namespace: NamespaceId, name: &[u8]) -> Result<IndexDefinition> {
+        let find = || self.indexes(namespace).get(std::str::from_utf8(name).ok()?).cloned();
+        if let Some(definition) = find() {
+            return Ok(definition);
+        }
+
+        self.refresh_for_change().await?;
+        find().ok_or_else(|| no_such_index(name))
+    }
+
+    /// Durably adds an index. The caller has checked the definition.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the name is in use, [`Error::TooLarge`] at a limit, and [`Error::NeedsStrong`].
+    pub async fn create_index(
+        &self,
+        namespace: NamespaceId,
+        name: String,
+        definition: IndexDefinition,
+    ) -> Result<()> {
+        if namespace.mode() != Mode::Strong {
+            return Err(Error::NeedsStrong);
+        }
+
+        let own = self.node.current(namespace);
+        let others = self.node.inner.namespaces.all().filter(|other| other.id() != own);
+        let other_bytes = others.map(|other| other.indexes().bytes()).sum();
+        self.change_indexes(namespace, move |indexes| indexes.with(&name, &definition, other_bytes)).await
+    }
+
+    /// Durably removes an index.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if there is no such index.
+    pub async fn drop_index(&self, namespace: NamespaceId, name: String) -> Result<()> {
+        self.change_indexes(namespace, move |indexes| indexes.without(&name)).await
+    }
+
+    /// Durably removes all indexes of a namespace.
+    ///
+    /// # Errors
+    /// Fails if the store or the control plane refuses the change.
+    pub async fn drop_indexes(&self, namespace: NamespaceId) -> Result<()> {
+        self.change_indexes(namespace, |_| Ok(Indexes::default())).await
+    }
+
+    /// Replaces the indexes atomically, so that concurrent changes of different indexes all take effect.
+    async fn change_indexes(
+        &self,
+        namespace: NamespaceId,
+        edit: impl Fn(&Indexes) -> Result<Indexes> + Send + Sync + 'static,
+    ) -> Result<()> {
+        self.begin_copied_change().await?;
+        Feature::Search.check(self.node.inner.cluster_version())?;
+        let info = self.by_id(self.node.current(namespace));
+        let name =
+            info.ok_or_else(|| Error::NoNamespace(format!("with the id {} any more", namespace.id())))?.name;
+
+        let changes = move |old: &NamespaceSettings| Ok(vec![NamespaceChange::Indexes(edit(&old.indexes)?)]);
+        if let Some(cluster) = self.node.inner.cluster.get() {
+            let change =
+                |id, old: &NamespaceSettings| Ok(Change::SetNamespace { id, changes: changes(old)? });
+            let (id, ..) = self.agree_by_name(&cluster.control, &name, change).await?;
+
+            let unknown = |error| {
+                Error::Unknown(format!("the change was made, but this node has not applied it: {error}"))
+            };
+            self.refresh_for_change().await.map_err(unknown)?;
+            self.follow(&cluster.control, id, |_| true).await?;
+        } else {
+            let node = self.node.clone();
+            blocking(move || node.inner.derive_namespace(&name, |_, old| changes(old))).await?;
+        }
+        self.confirm_copied_change().await
+    }
+}

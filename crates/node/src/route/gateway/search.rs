@@ -1,0 +1,215 @@
+//! Runs a search in all replica groups of a namespace, and collects their results.
+
+use super::detached::DetachedRouting;
+use super::retry::RetrySafety;
+use super::router::{Router, ShardResponse};
+use super::scan::unexpected_reply;
+use super::single_member::ExecutionSite;
+use crate::node::Node;
+use crate::route::wire::forward_codec::{CommandOutcome, ForwardReply, Work};
+use bytes::Bytes;
+use kvorum_catalog::indexes::IndexDefinition;
+use kvorum_catalog::tasks::{Boxed, blocking};
+use kvorum_catalog::{NamespaceId, Result, ShardRange};
+use kvorum_control::Map;
+use kvorum_engine::Sequence;
+use kvorum_execute::{SearchJob, SearchRequest, SearchStep, SearchedShards, commit};
+use kvorum_model::{ErrorReply, Reply};
+use kvorum_search::{Part, Search, Statistics, Totals, timed_out};
+
+impl Node {
+    /// Runs `search`, which was parsed from `definition` and `words`. Each group is read at its own moment, and has every
+    /// write that was acknowledged before.
+    ///
+    /// # Errors
+    /// Fails like a read command, and at the limits of a search.
+    pub fn search<'f>(
+        &'f self,
+        namespace: NamespaceId,
+        definition: &'f IndexDefinition,
+        words: &'f [&'f [u8]],
+        search: &'f Search<'f>,
+    ) -> Boxed<'f, Result<Vec<Part>, ErrorReply>> {
+        Box::pin(async move {
+            let words: Vec<Bytes> = words.iter().copied().map(Bytes::copy_from_slice).collect();
+            let request =
+                |step| SearchRequest { definition: definition.words().to_vec(), words: words.clone(), step };
+
+            let mut replies =
+                self.search_groups(namespace, request(SearchStep::Find(None)), Groups::OnlyOne).await?;
+            if replies.is_empty() {
+                // With the statistics of each group by itself, a split would change the scores.
+                let mut shared = Statistics::default();
+                if search.needs_statistics() {
+                    shared = self.sum_statistics(namespace, request(SearchStep::Statistics)).await?;
+                }
+
+                let step = SearchStep::Find(Some(shared.to_reply()));
+                replies = self.search_groups(namespace, request(step), Groups::Any).await?;
+            }
+            replies.into_iter().map(|reply| Part::from_reply(reply).ok_or_else(malformed)).collect()
+        })
+    }
+
+    /// Returns the totals of an index, and the fraction of its shards that need no scan.
+    ///
+    /// # Errors
+    /// Fails like a read command.
+    pub fn count_documents<'f>(
+        &'f self,
+        namespace: NamespaceId,
+        definition: &'f IndexDefinition,
+    ) -> Boxed<'f, Result<(Totals, f64), ErrorReply>> {
+        Box::pin(async move {
+            let definition = definition.words().to_vec();
+            let request = SearchRequest { definition, words: Vec::new(), step: SearchStep::Count };
+            let counted = self.sum_statistics(namespace, request).await?;
+
+            let incomplete = counted.matches.first().copied().unwrap_or(0);
+            Ok((counted.totals, 1.0 - incomplete as f64 / f64::from(self.current(namespace).shards())))
+        })
+    }
+
+    async fn sum_statistics(
+        &self,
+        namespace: NamespaceId,
+        request: SearchRequest,
+    ) -> Result<Statistics, ErrorReply> {
+        let mut sum = Statistics::default();
+        for reply in self.search_groups(namespace, request, Groups::Any).await? {
+            sum.add(&Statistics::from_reply(&reply).ok_or_else(malformed)?);
+        }
+        Ok(sum)
+    }
+
+    /// Returns the reply of each group.
+    async fn search_groups(
+        &self,
+        namespace: NamespaceId,
+        request: SearchRequest,
+        groups: Groups,
+    ) -> Result<Vec<Reply>, ErrorReply> {
+        let namespace = self.current(namespace);
+        let search = kvorum_model::find(b"ft.search").expect("the table has the command");
+        self.inner.namespaces.check_access(namespace, search)?;
+
+        loop {
+            if let Some(cluster) = self.inner.cluster.get() {
+                // A search should not create the shards of a namespace.
+                let is_unused = |map: &Map| {
+                    map.namespaces.get(&namespace.id()).is_some_and(|row| !row.active && !row.dropped)
+                };
+                if is_unused(&cluster.control.map()) && is_unused(&*cluster.current_map().await?) {
+                    return Ok(Vec::new());
+                }
+
+                let detached = DetachedRouting::default();
+                let router = detached.router(self, cluster);
+                match router.execution_site(namespace).await {
+                    ExecutionSite::None(error) => return Err(error),
+                    ExecutionSite::Members => return router.search(namespace, &request, groups).await,
+                    ExecutionSite::Standalone => {}
+                }
+            }
+
+            if let Some(reply) = self.search_standalone(namespace, &request).await? {
+                return Ok(vec![reply]);
+            }
+        }
+    }
+
+    /// Returns `None` if the node is no longer standalone.
+    async fn search_standalone(
+        &self,
+        namespace: NamespaceId,
+        request: &SearchRequest,
+    ) -> Result<Option<Reply>, ErrorReply> {
+        for is_long in [false, true] {
+            let job = self.inner.search_permits.admit(namespace, request.clone(), is_long).await;
+            let node = self.clone();
+            let Some((reply, depends_on)) = blocking(move || node.run_search(namespace, &job)).await? else {
+                return Ok(None);
+            };
+            let Some(reply) = reply else { continue };
+
+            if let Some(commit) = commit(&self.inner.local, depends_on, self.durability()) {
+                commit.durable().await?;
+            }
+            return checked(reply).map(Some);
+        }
+        Err(timed_out())
+    }
+
+    /// Returns the reply unless it needs more time, and the sequence that must be durable before it is sent. Blocks.
+    fn run_search(
+        &self,
+        namespace: NamespaceId,
+        job: &SearchJob,
+    ) -> Result<Option<(Option<Reply>, Sequence)>> {
+        let local = &self.inner.local;
+        let Some((snapshot, now_ms)) = local.standalone().map(|_guard| local.snapshot_for_scan(namespace))
+        else {
+            return Ok(None);
+        };
+
+        let trees: Vec<_> = local.trees(namespace).map(|(shard, tree)| (shard.index, tree)).collect();
+        let expiry_ms = local.namespaces.expiry_time(namespace.id(), now_ms);
+        let result =
+            job.run(local, &SearchedShards { trees: &trees, snapshot: &snapshot, now_ms: expiry_ms });
+        trees.iter().try_for_each(|(_, tree)| tree.check_not_dropped())?;
+
+        // Persist the time, so that the keys that were left out as expired stay expired.
+        let noted = match result.expired {
+            Some(expires_at) => local.note_expiry(expires_at, now_ms, local.durability())?,
+            None => 0,
+        };
+        Ok(Some((result.reply, noted.max(snapshot.sequence()))))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Groups {
+    /// Nothing is asked if the namespace has several groups.
+    OnlyOne,
+    Any,
+}
+
+impl Router<'_> {
+    async fn search(
+        &self,
+        namespace: NamespaceId,
+        request: &SearchRequest,
+        groups: Groups,
+    ) -> Result<Vec<Reply>, ErrorReply> {
+        let work = |shards| Work::Search(shards, Box::new(request.clone()));
+        let responses = if groups == Groups::Any {
+            self.ask_each_group(&[namespace], RetrySafety::Read, work).await
+        } else {
+            let all = ShardRange::all_of(namespace);
+            match self.ask(all, namespace, RetrySafety::Read, &work(all.count), None).await {
+                ShardResponse::SeveralGroups { .. } => Vec::new(),
+                response => vec![(all, response)],
+            }
+        };
+
+        let mut replies = Vec::with_capacity(responses.len());
+        for (group, response) in responses {
+            match self.read(group.first, response)? {
+                ForwardReply::CommandOutcome { mut all, .. } => match all.pop() {
+                    Some(CommandOutcome::Reply(reply)) => replies.push(checked(reply)?),
+                    _ => return Err(malformed()),
+                },
+                other => return Err(unexpected_reply(&other)),
+            }
+        }
+        Ok(replies)
+    }
+}
+
+fn checked(reply: Reply) -> Result<Reply, ErrorReply> {
+    if let Reply::Error(error) = reply { Err(error) } else { Ok(reply) }
+}
+
+fn malformed() -> ErrorReply {
+    ErrorReply::new("ERR the result of a search on another node is malformed")
+}

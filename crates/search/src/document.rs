@@ -1,0 +1,190 @@
+//! The values that a key has in the fields of a schema.
+//!
+//! An index stores them in this form, with little-endian numbers:
+//!
+//! ```text
+//! for each field:  number of values (u32), then for each value:  length (u32)  bytes
+//! ```
+
+use crate::arguments::number;
+use crate::schema::{Field, FieldKind, Flag, Schema};
+use crate::text::{lower_case, words};
+use crate::vector::VectorField;
+use bytes::{Buf, BufMut, Bytes};
+use kvorum_model::{JsonDocument, JsonKind, JsonValue};
+use std::borrow::Cow;
+
+/// The value of a key.
+#[derive(Debug, Clone)]
+pub enum Content {
+    /// The fields of a hash with their values.
+    Hash(Vec<(Bytes, Bytes)>),
+    /// The text of a JSON document.
+    Json(Bytes),
+}
+
+/// The searchable part of a key. A number is stored as the eight bytes of an `f64`, and a vector as its components.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Document {
+    /// The values of each field. Only a JSON document can have several.
+    values: Vec<Vec<Bytes>>,
+}
+
+impl Document {
+    /// Reads the fields of a schema. Returns `None` if a value does not have the type of its field, or if that would take
+    /// more than `bytes_max` of memory. No search finds such a key.
+    pub fn extract(schema: &Schema, content: &Content, bytes_max: u64) -> Option<Document> {
+        let mut values = Vec::with_capacity(schema.fields.len());
+        match content {
+            Content::Hash(pairs) => {
+                for field in &schema.fields {
+                    values.push(of_hash(field, pairs)?);
+                }
+            }
+            Content::Json(text) => {
+                let json = JsonDocument::parse(text, bytes_max).ok()?;
+                let mut room = bytes_max;
+                for field in &schema.fields {
+                    values.push(of_json(field, json.select(&field.identifier).ok()?, &mut room)?);
+                }
+            }
+        }
+
+        let document = Document { values };
+        (document.bytes() as u64 <= bytes_max).then_some(document)
+    }
+
+    /// Returns the size of the stored form.
+    pub fn bytes(&self) -> usize {
+        let of_field = |values: &Vec<Bytes>| 4 + values.iter().map(|value| 4 + value.len()).sum::<usize>();
+        self.values.iter().map(of_field).sum()
+    }
+
+    /// Returns the stored form.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut encoded = Vec::with_capacity(self.bytes());
+        for values in &self.values {
+            encoded.put_u32_le(values.len() as u32);
+            for value in values {
+                encoded.put_u32_le(value.len() as u32);
+                encoded.put_slice(value);
+            }
+        }
+        encoded
+    }
+
+    /// Reads the stored form. Returns `None` if it is malformed.
+    pub fn decode(schema: &Schema, mut encoded: Bytes) -> Option<Document> {
+        let mut all = Vec::with_capacity(schema.fields.len());
+        for _ in &schema.fields {
+            let mut values = Vec::new();
+            for _ in 0..encoded.try_get_u32_le().ok()? {
+                let length = encoded.try_get_u32_le().ok()? as usize;
+                if length > encoded.len() {
+                    return None;
+                }
+                values.push(encoded.split_to(length));
+            }
+            all.push(values);
+        }
+        encoded.is_empty().then_some(Document { values: all })
+    }
+
+    /// Returns the number of words in the text fields, which BM25 calls the length of a document.
+    pub fn length(&self, schema: &Schema) -> u64 {
+        let texts = schema.text_fields().into_iter().flat_map(|field| self.values(field));
+        texts.map(|text| words(text, &schema.stopwords).count() as u64).sum()
+    }
+
+    pub(crate) fn values(&self, field: usize) -> &[Bytes] {
+        &self.values[field]
+    }
+
+    pub(crate) fn numbers(&self, field: usize) -> impl Iterator<Item = f64> {
+        self.values(field).iter().filter_map(|value| Some(f64::from_le_bytes(*value.first_chunk()?)))
+    }
+
+    /// Returns the tags of a field, in the form in which they are compared.
+    pub(crate) fn tags<'d>(
+        &'d self,
+        schema: &'d Schema,
+        position: usize,
+    ) -> impl Iterator<Item = Cow<'d, [u8]>> {
+        let field = &schema.fields[position];
+        let separator = match field.kind {
+            FieldKind::Tag { separator } => separator,
+            _ => None,
+        };
+
+        let values = self.values(position).iter();
+        let tags = values.flat_map(move |value| value.split(move |byte| Some(*byte) == separator));
+        tags.map(|tag| normalized_tag(field, tag))
+            .filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty))
+    }
+}
+
+pub(crate) fn normalized_tag<'t>(field: &Field, tag: &'t [u8]) -> Cow<'t, [u8]> {
+    let tag = tag.trim_ascii();
+    if field.has(Flag::CaseSensitive) { Cow::Borrowed(tag) } else { lower_case(tag) }
+}
+
+fn of_hash(field: &Field, pairs: &[(Bytes, Bytes)]) -> Option<Vec<Bytes>> {
+    let Some((_, value)) = pairs.iter().find(|(name, _)| *name == field.identifier) else {
+        return Some(Vec::new());
+    };
+
+    let value = match &field.kind {
+        FieldKind::Text { .. } | FieldKind::Tag { .. } => value.clone(),
+        FieldKind::Numeric => stored_number(number(value)?),
+        FieldKind::Vector(vector) => vector.checked(value).map(|_| value.clone())?,
+    };
+    Some(vec![value])
+}
+
+/// Converts the values that a field's path has selected. A path can select a value many times, so they count towards
+/// `room`.
+fn of_json(field: &Field, selected: Vec<JsonValue<'_>>, room: &mut u64) -> Option<Vec<Bytes>> {
+    let mut values = Vec::new();
+    for value in selected {
+        let elements = match (value.kind(), &field.kind) {
+            (JsonKind::Array(elements), FieldKind::Vector(_)) if is_vector(&elements) => vec![value],
+            (JsonKind::Array(elements), _) => elements,
+            _ => vec![value],
+        };
+
+        for element in elements {
+            let converted = match (element.kind(), &field.kind) {
+                (JsonKind::Null, _) => continue,
+                (JsonKind::String(text), FieldKind::Text { .. } | FieldKind::Tag { .. }) => {
+                    Bytes::copy_from_slice(text.as_bytes())
+                }
+                (JsonKind::Boolean(value), FieldKind::Tag { .. }) => Bytes::from(value.to_string()),
+                (JsonKind::Number(number), FieldKind::Numeric) => stored_number(number),
+                (JsonKind::Array(numbers), FieldKind::Vector(vector)) => stored_vector(vector, &numbers)?,
+                _ => return None,
+            };
+            *room = room.checked_sub((size_of::<Bytes>() + converted.len()) as u64)?;
+            values.push(converted);
+        }
+    }
+    Some(values)
+}
+
+/// Returns whether an array is one vector, and not a list of them.
+fn is_vector(elements: &[JsonValue<'_>]) -> bool {
+    elements.first().is_some_and(|first| matches!(first.kind(), JsonKind::Number(_)))
+}
+
+fn stored_number(number: f64) -> Bytes {
+    // The addition turns a negative zero into a positive one.
+    Bytes::copy_from_slice(&(number + 0.0).to_le_bytes())
+}
+
+fn stored_vector(field: &VectorField, numbers: &[JsonValue<'_>]) -> Option<Bytes> {
+    let mut blob = Vec::with_capacity(field.bytes());
+    for value in numbers {
+        let JsonKind::Number(number) = value.kind() else { return None };
+        field.push(&mut blob, number);
+    }
+    field.checked(&blob).map(|_| Bytes::from(blob))
+}

@@ -1,0 +1,79 @@
+//! The reply of `FT.INFO`.
+
+use crate::part::Totals;
+use crate::reply::map;
+use crate::schema::{FLAGS, Field, FieldKind, KeyType, Schema};
+use crate::text::Stopwords;
+use crate::vector::{COMPONENTS, METRICS, VectorField};
+use kvorum_model::Reply;
+
+/// Describes an index. `indexed` is the fraction of the shards whose index is complete.
+pub fn describe(name: &str, schema: &Schema, totals: Totals, indexed: f64) -> Reply {
+    let key_type = match schema.key_type {
+        KeyType::Hash => "HASH",
+        KeyType::Json => "JSON",
+    };
+    let definition = map([
+        ("key_type", Reply::text(key_type)),
+        ("prefixes", list(&schema.prefixes)),
+        ("default_score", Reply::Double(schema.score)),
+    ]);
+
+    let mut entries = vec![
+        ("index_name", Reply::bulk(name)),
+        ("index_options", list(&schema.options)),
+        ("index_definition", definition),
+        ("attributes", Reply::Array(schema.fields.iter().map(attribute).collect())),
+        ("num_docs", Reply::count(totals.documents as usize)),
+        ("hash_indexing_failures", Reply::count(totals.failures as usize)),
+        ("indexing", Reply::Integer((indexed < 1.0).into())),
+        ("percent_indexed", Reply::Double(indexed)),
+    ];
+    if let Stopwords::Custom(words) = &schema.stopwords {
+        entries.push(("stopwords_list", list(words)));
+    }
+    map(entries)
+}
+
+fn list(texts: &[impl AsRef<[u8]>]) -> Reply {
+    Reply::Array(texts.iter().map(Reply::bulk).collect())
+}
+
+/// Describes a field. RESP2 has its flags at the end of the array, and RESP3 in an array of their own.
+fn attribute(field: &Field) -> Reply {
+    let mut entries = vec![
+        ("identifier", Reply::bulk(&field.identifier)),
+        ("attribute", Reply::bulk(&field.name)),
+        ("type", Reply::text(field.type_name())),
+    ];
+    match &field.kind {
+        FieldKind::Text { weight } => entries.push(("WEIGHT", Reply::Double(*weight))),
+        FieldKind::Tag { separator } => entries.push(("SEPARATOR", Reply::bulk(separator.as_slice()))),
+        FieldKind::Numeric => {}
+        FieldKind::Vector(vector) => entries.extend(vector_entries(vector)),
+    }
+
+    let flags: Vec<Reply> = field.flags.iter().map(|flag| name_of(&FLAGS, flag)).collect();
+    let pairs = entries.iter().flat_map(|(name, value)| [Reply::text(name), value.clone()]);
+    let flat = Reply::Array(pairs.chain(flags.iter().cloned()).collect());
+
+    entries.push(("flags", Reply::Array(flags)));
+    Reply::by_protocol(flat, map(entries))
+}
+
+fn vector_entries(vector: &VectorField) -> Vec<(&'static str, Reply)> {
+    let mut entries = vec![
+        ("algorithm", Reply::bulk(&vector.algorithm)),
+        ("data_type", name_of(&COMPONENTS, &vector.component)),
+        ("dim", Reply::count(vector.dimensions)),
+        ("distance_metric", name_of(&METRICS, &vector.metric)),
+    ];
+    if vector.algorithm == "HNSW" {
+        entries.extend(["M", "ef_construction"].into_iter().zip(vector.graph.map(Reply::count)));
+    }
+    entries
+}
+
+fn name_of<T: PartialEq>(names: &[(T, &'static str)], value: &T) -> Reply {
+    names.iter().find(|(known, _)| known == value).map_or(Reply::Nil, |(_, name)| Reply::text(name))
+}

@@ -1,0 +1,134 @@
+//! Derives from a query the terms that every matching document must have.
+
+use crate::query::{Expression, Pattern, Query, TextTerm};
+use crate::request::Search;
+use crate::schema::{Flag, Schema};
+use crate::terms::{TermKind, has_own_term, head, number_term, text_prefix, text_term};
+use kvorum_model::literal_prefix;
+use std::ops::Bound;
+
+/// A set of documents that includes all matches of a query. It may include others.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Plan {
+    /// All documents.
+    All,
+    /// The documents with these keys, which are sorted.
+    Keys(Vec<Vec<u8>>),
+    /// The documents that have a term in this range.
+    Terms(TermRange),
+    /// The documents that are in each of these sets.
+    Intersection(Vec<Plan>),
+    /// The documents that are in any of these sets.
+    Union(Vec<Plan>),
+}
+
+/// The terms from `first` up to the last one that begins with `last`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the type describes both")]
+pub struct TermRange {
+    pub first: Vec<u8>,
+    pub last: Vec<u8>,
+}
+
+impl Plan {
+    pub(crate) fn of_search(search: &Search<'_>) -> Plan {
+        let plan = Plan::of(&search.query.filter, &search.query, search.schema);
+        match &search.options.keys {
+            Some(keys) => intersection(vec![Plan::Keys(keys.iter().cloned().collect()), plan]),
+            None => plan,
+        }
+    }
+
+    fn of(expression: &Expression, query: &Query, schema: &Schema) -> Plan {
+        let of_parts =
+            |parts: &[Expression]| parts.iter().map(|part| Plan::of(part, query, schema)).collect();
+        let of_term = |term: &usize| Plan::of_term(&query.terms[*term], schema);
+
+        match expression {
+            Expression::All
+            | Expression::Not(_)
+            | Expression::Optional(_)
+            | Expression::EmptyText(_)
+            | Expression::Within { .. } => Plan::All,
+            Expression::And(parts) => intersection(of_parts(parts)),
+            Expression::Or(parts) => union(of_parts(parts)),
+            Expression::Weighted(_, inner) => Plan::of(inner, query, schema),
+            Expression::Term(term) => of_term(term),
+            Expression::Phrase(terms) => intersection(terms.iter().map(of_term).collect()),
+            Expression::Missing(field) => beginning_with(head(*field, TermKind::Missing)),
+            Expression::Tags { field, exact, patterns } => {
+                let of_exact = exact.iter().map(|tag| beginning_with(text_term(*field, TermKind::Tag, tag)));
+                let of_patterns = patterns.iter().map(|pattern| of_pattern(*field, TermKind::Tag, pattern));
+                union(of_exact.chain(of_patterns).collect())
+            }
+            // `FILTER` can name such a field.
+            Expression::Numbers { field, .. } if schema.fields[*field].has(Flag::NoIndex) => Plan::All,
+            Expression::Numbers { field, low, high } => {
+                let low = number_or(*low, f64::NEG_INFINITY);
+                let high = number_or(*high, f64::INFINITY);
+                if low > high {
+                    return Plan::Union(Vec::new());
+                }
+                Plan::Terms(TermRange { first: number_term(*field, low), last: number_term(*field, high) })
+            }
+        }
+    }
+
+    pub(crate) fn of_term(term: &TextTerm, schema: &Schema) -> Plan {
+        let mut parts = Vec::new();
+        for field in &term.fields {
+            parts.push(of_pattern(*field, TermKind::Word, &term.pattern));
+
+            if let Pattern::Stemmed { word, stem } = &term.pattern
+                && !schema.fields[*field].has(Flag::NoStem)
+            {
+                parts.push(beginning_with(text_term(*field, TermKind::Stem, stem)));
+                if stem != word {
+                    parts.push(beginning_with(text_term(*field, TermKind::Word, stem)));
+                }
+            }
+        }
+        union(parts)
+    }
+}
+
+/// Returns whether all documents of [`Plan::of_term`] match the term.
+pub(crate) fn is_exact(term: &TextTerm) -> bool {
+    match &term.pattern {
+        Pattern::Exact(word) | Pattern::Prefix(word) => has_own_term(word),
+        Pattern::Stemmed { word, stem } => has_own_term(word) && has_own_term(stem),
+        Pattern::Suffix(_) | Pattern::Infix(_) | Pattern::Glob(_) | Pattern::Fuzzy(..) => false,
+    }
+}
+
+fn of_pattern(field: usize, kind: TermKind, pattern: &Pattern) -> Plan {
+    match pattern {
+        Pattern::Exact(word) | Pattern::Stemmed { word, .. } => beginning_with(text_term(field, kind, word)),
+        Pattern::Prefix(prefix) => beginning_with(text_prefix(field, kind, prefix)),
+        Pattern::Glob(glob) => match literal_prefix(glob) {
+            prefix if prefix.is_empty() => Plan::All,
+            prefix => beginning_with(text_prefix(field, kind, &prefix)),
+        },
+        Pattern::Suffix(_) | Pattern::Infix(_) | Pattern::Fuzzy(..) => Plan::All,
+    }
+}
+
+fn beginning_with(prefix: Vec<u8>) -> Plan {
+    Plan::Terms(TermRange { first: prefix.clone(), last: prefix })
+}
+
+fn number_or(bound: Bound<f64>, unbounded: f64) -> f64 {
+    match bound {
+        Bound::Included(number) | Bound::Excluded(number) => number,
+        Bound::Unbounded => unbounded,
+    }
+}
+
+fn intersection(mut parts: Vec<Plan>) -> Plan {
+    parts.retain(|part| *part != Plan::All);
+    if parts.len() > 1 { Plan::Intersection(parts) } else { parts.pop().unwrap_or(Plan::All) }
+}
+
+fn union(parts: Vec<Plan>) -> Plan {
+    if parts.contains(&Plan::All) { Plan::All } else { Plan::Union(parts) }
+}

@@ -1,0 +1,207 @@
+//! Parses the conditions that name a field: tags, ranges of numbers, and `ismissing`.
+
+use super::parser::{Operand, Parser};
+use super::scanner::length_until;
+use super::words::{affix_pattern, glob_pattern};
+use super::{Expression, Pattern};
+use crate::Result;
+use crate::arguments::{invalid, number, quoted};
+use crate::document::normalized_tag;
+use crate::schema::{Field, FieldKind, Flag};
+use crate::text::unescaped;
+use kvorum_model::ErrorReply;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+impl Parser<'_> {
+    /// Parses what follows an `@`.
+    pub(super) fn field_condition(&mut self) -> Result<Operand> {
+        let field = self.field_name()?;
+        match self.schema.fields[field].kind {
+            FieldKind::Text { .. } => self.text_condition(field),
+            FieldKind::Tag { .. } => self.tags(field).map(Some),
+            FieldKind::Numeric => self.numbers(field).map(Some),
+            FieldKind::Vector(_) => self.vector_range(field).map(Some),
+        }
+    }
+
+    pub(super) fn field_name(&mut self) -> Result<usize> {
+        let name = unescaped(self.scanner.word("the name of a field")?);
+        let field =
+            self.schema.field(&name).ok_or_else(|| invalid(format!("Unknown field {}", quoted(&name))))?;
+        if self.schema.fields[field].has(Flag::NoIndex) {
+            return Err(invalid(format!(
+                "the field {} has NOINDEX, so it cannot be searched",
+                quoted(&name)
+            )));
+        }
+        Ok(field)
+    }
+
+    /// Returns the error for a condition that does not fit the type of its field.
+    pub(super) fn expected_for(&self, field: usize, what: &str) -> ErrorReply {
+        let field = &self.schema.fields[field];
+        self.scanner.expected(&format!("{what} for the {} field {}", field.type_name(), quoted(&field.name)))
+    }
+
+    fn text_condition(&mut self, first: usize) -> Result<Operand> {
+        let mut fields = vec![first];
+        while self.scanner.accept("|") {
+            self.scanner.skip_spaces();
+            let field = self.field_name()?;
+            if !self.schema.fields[field].is_text() {
+                return Err(self.expected_for(field, "a condition of its own"));
+            }
+            fields.push(field);
+        }
+
+        self.scanner.expect(":")?;
+        if matches!(self.scanner.next_token(), Some(b'{' | b'[')) {
+            return Err(self.expected_for(first, "words"));
+        }
+
+        fields.sort_unstable();
+        fields.dedup();
+        fields.retain(|field| self.settings.text_fields.contains(field));
+        if self.is_first_dialect() {
+            self.alternatives(|parser| parser.operand(&fields))
+        } else {
+            self.operand(&fields)
+        }
+    }
+
+    fn tags(&mut self, field: usize) -> Result<Expression> {
+        if !(self.scanner.accept(":") && self.scanner.accept("{")) {
+            return Err(self.expected_for(field, "':{'"));
+        }
+
+        let mut exact = Vec::new();
+        let mut patterns = Vec::new();
+        loop {
+            match self.tag(&self.schema.fields[field])? {
+                Pattern::Exact(tag) => exact.push(tag),
+                pattern => {
+                    self.count_operand()?;
+                    patterns.push(pattern);
+                }
+            }
+            if !self.scanner.accept("|") {
+                break;
+            }
+        }
+        self.scanner.expect("}")?;
+
+        exact.sort_unstable();
+        exact.dedup();
+        if exact.first().is_some_and(Vec::is_empty) && !self.schema.fields[field].has(Flag::IndexEmpty) {
+            return Err(invalid(
+                "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
+            ));
+        }
+        Ok(Expression::Tags { field, exact, patterns })
+    }
+
+    fn tag(&mut self, field: &Field) -> Result<Pattern> {
+        self.scanner.skip_spaces();
+        if let Some(glob) = self.wildcard()? {
+            return glob_pattern(&normalized_tag(field, &glob));
+        }
+
+        let has_any_start = self.scanner.accept_here("*");
+        let text = if self.scanner.accept_here("$") {
+            self.parameter()?.into()
+        } else if self.scanner.peek() == Some(b'"') || self.scanner.is_at_single_quotes() {
+            unescaped(self.scanner.between_quotes()?)
+        } else {
+            let length = length_until(self.scanner.rest(), b"*|{}").filter(|length| *length > 0);
+            let length = length.ok_or_else(|| self.scanner.expected("a tag and '}'"))?;
+            unescaped(self.scanner.take(length))
+        };
+
+        let has_any_end = self.scanner.accept_here("*");
+        affix_pattern(normalized_tag(field, &text).into_owned(), has_any_start, has_any_end)
+    }
+
+    fn numbers(&mut self, field: usize) -> Result<Expression> {
+        if !self.scanner.accept(":") {
+            return self.comparison(field);
+        }
+        if !self.scanner.accept("[") {
+            return Err(self.expected_for(field, "'['"));
+        }
+
+        let low = self.bound()?;
+        if matches!(low, Included(_)) && self.scanner.accept("]") {
+            return Ok(Expression::Numbers { field, low, high: low });
+        }
+
+        self.scanner.accept(",");
+        let high = self.bound()?;
+        self.scanner.expect("]")?;
+        Ok(Expression::Numbers { field, low, high })
+    }
+
+    /// Parses a condition such as `>= 5`.
+    fn comparison(&mut self, field: usize) -> Result<Expression> {
+        let operator =
+            ["==", "!=", ">=", "<=", ">", "<"].into_iter().find(|operator| self.scanner.accept(operator));
+        let operator = operator.ok_or_else(|| self.expected_for(field, "':[' or a comparison"))?;
+        let number = self.number()?;
+
+        let (low, high) = match operator {
+            ">=" => (Included(number), Unbounded),
+            ">" => (Excluded(number), Unbounded),
+            "<=" => (Unbounded, Included(number)),
+            "<" => (Unbounded, Excluded(number)),
+            _ => (Included(number), Included(number)),
+        };
+        let range = Expression::Numbers { field, low, high };
+        Ok(if operator == "!=" { Expression::Not(Box::new(range)) } else { range })
+    }
+
+    fn bound(&mut self) -> Result<Bound<f64>> {
+        let is_excluded = self.scanner.accept("(");
+        if !is_excluded && self.scanner.accept("$") {
+            return number_bound(self.parameter()?);
+        }
+
+        let number = self.number()?;
+        Ok(if is_excluded { Excluded(number) } else { Included(number) })
+    }
+
+    pub(super) fn number(&mut self) -> Result<f64> {
+        let is_negated = self.scanner.accept("-");
+        if !is_negated {
+            self.scanner.accept("+");
+        }
+
+        let number = parse_number(&self.value()?)?;
+        Ok(if is_negated { 0.0 - number } else { number })
+    }
+
+    /// Parses what follows `ismissing(`.
+    pub(super) fn missing(&mut self) -> Result<Expression> {
+        self.scanner.expect("@")?;
+        let field = self.field_name()?;
+        self.scanner.expect(")")?;
+
+        if !self.schema.fields[field].has(Flag::IndexMissing) {
+            let name = quoted(&self.schema.fields[field].name);
+            return Err(invalid(format!(
+                "'ismissing' requires field '{name}' to be defined with 'INDEXMISSING'"
+            )));
+        }
+        Ok(Expression::Missing(field))
+    }
+}
+
+/// Parses an end of a range. A `(` excludes the number.
+pub(crate) fn number_bound(text: &[u8]) -> Result<Bound<f64>> {
+    match text.strip_prefix(b"(") {
+        Some(rest) => parse_number(rest).map(Excluded),
+        None => parse_number(text).map(Included),
+    }
+}
+
+fn parse_number(text: &[u8]) -> Result<f64> {
+    number(text).ok_or_else(|| invalid(format!("Syntax error: '{}' is not a number", quoted(text))))
+}

@@ -1,0 +1,171 @@
+//! Runs a search on the shards of one replica group.
+
+use crate::Result;
+use crate::document::{Content, Document};
+use crate::matching::Evaluation;
+use crate::meter::Meter;
+use crate::part::{Part, Statistics, Totals};
+use crate::plan::{Plan, is_exact};
+use crate::ranking::{Best, Hit, SortValue};
+use crate::request::Search;
+use crate::returned::Room;
+use crate::schema::Schema;
+use bytes::Bytes;
+
+/// Receives a key and its document, or `None` if the key's values do not fit the schema.
+pub type VisitDocument<'v> = &'v mut dyn FnMut(&[u8], Option<&Document>) -> Result<()>;
+
+/// The documents of a shard at one moment. Each is either in the index, which is then up to date for it, or *unindexed*.
+pub trait Source {
+    /// Visits the unindexed documents.
+    fn visit_unindexed(&self, each: VisitDocument<'_>) -> Result<()>;
+
+    /// Visits at least those indexed documents that are in `plan`.
+    fn visit_indexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<()>;
+
+    /// Returns the number of indexed documents in `plan`, or `None` if they must be visited to find out.
+    fn count_indexed(&self, plan: &Plan) -> Result<Option<u64>>;
+
+    /// Returns the totals of the indexed documents.
+    fn indexed_totals(&self) -> Result<Totals>;
+
+    /// Returns the value of a key that was visited. Of a hash, only `fields` are needed if they are given.
+    fn content(&self, key: &[u8], fields: Option<&[&[u8]]>) -> Result<Option<Content>>;
+}
+
+/// Returns the totals of all documents of a shard.
+pub fn totals(schema: &Schema, source: &impl Source) -> Result<Totals> {
+    let mut totals = source.indexed_totals()?;
+    source.visit_unindexed(&mut |_, document| {
+        totals += Totals::of(schema, document);
+        Ok(())
+    })?;
+    Ok(totals)
+}
+
+/// Counts the documents, their words, and the documents with each term of the query.
+pub fn statistics(search: &Search<'_>, sources: &[impl Source], meter: &Meter<'_>) -> Result<Statistics> {
+    let terms = &search.query.terms;
+    let mut statistics = Statistics { totals: Totals::default(), matches: vec![0; terms.len()] };
+    let all_terms = Vec::from_iter(0..terms.len());
+
+    for source in sources {
+        statistics.totals += source.indexed_totals()?;
+        source.visit_unindexed(&mut |_, document| {
+            statistics.totals += Totals::of(search.schema, document);
+            count_matches(search, document, &all_terms, meter, &mut statistics.matches)
+        })?;
+
+        for (position, term) in terms.iter().enumerate() {
+            let plan = Plan::of_term(term, search.schema);
+            let counted = if is_exact(term) { source.count_indexed(&plan)? } else { None };
+            match counted {
+                Some(count) => statistics.matches[position] += count,
+                None => source.visit_indexed(&plan, &mut |_, document| {
+                    count_matches(search, document, &[position], meter, &mut statistics.matches)
+                })?,
+            }
+        }
+    }
+    Ok(statistics)
+}
+
+fn count_matches(
+    search: &Search<'_>,
+    document: Option<&Document>,
+    terms: &[usize],
+    meter: &Meter<'_>,
+    matches: &mut [u64],
+) -> Result<()> {
+    let Some(document) = document else { return Ok(()) };
+    let evaluation = Evaluation::new(search.schema, &search.query, document, meter, None);
+    for term in terms {
+        matches[*term] += u64::from(evaluation.frequency(*term)?.is_some());
+    }
+    Ok(())
+}
+
+/// Finds the matches that can appear in the reply, with at most `bytes_max` of memory. If the search has several parts,
+/// `shared` has the sum of their statistics, which is empty unless the search needs them.
+pub fn find(
+    search: &Search<'_>,
+    sources: &[impl Source],
+    shared: Option<&Statistics>,
+    meter: &Meter<'_>,
+    bytes_max: usize,
+) -> Result<Part> {
+    let own = (shared.is_none() && search.needs_statistics()).then(|| statistics(search, sources, meter));
+    let own = own.transpose()?;
+    let statistics = shared.or(own.as_ref()).filter(|_| search.needs_statistics());
+
+    let plan = Plan::of_search(search);
+    let mut best = Best::new(search, bytes_max);
+    let mut matches = 0;
+    for (shard, source) in sources.iter().enumerate() {
+        let mut consider = |key: &[u8], document: Option<&Document>| {
+            let Some(document) = document else { return Ok(()) };
+            let Some(hit) = search.hit(key, document, meter, statistics)? else { return Ok(()) };
+            matches += 1;
+            best.add(Hit { shard, ..hit })
+        };
+        source.visit_indexed(&plan, &mut consider)?;
+        source.visit_unindexed(&mut consider)?;
+    }
+
+    let mut hits = best.into_sorted();
+    let is_whole = shared.is_none();
+    if is_whole {
+        hits = search.page(hits);
+    }
+    search.load_contents(&mut hits, sources, bytes_max)?;
+    Ok(Part { matches, hits, is_whole })
+}
+
+impl Search<'_> {
+    fn hit(
+        &self,
+        key: &[u8],
+        document: &Document,
+        meter: &Meter<'_>,
+        statistics: Option<&Statistics>,
+    ) -> Result<Option<Hit>> {
+        if self.options.keys.as_ref().is_some_and(|keys| !keys.contains(key)) {
+            return Ok(None);
+        }
+
+        let evaluation = Evaluation::new(self.schema, &self.query, document, meter, statistics);
+        let Some(score) = evaluation.score(&self.query.filter)? else { return Ok(None) };
+        if self.query.nearest.is_some_and(|nearest| evaluation.distance(nearest.probe).is_none()) {
+            return Ok(None);
+        }
+
+        let score = score * self.schema.score;
+        Ok(Some(Hit {
+            key: Bytes::copy_from_slice(key),
+            shard: 0,
+            // Extreme weights can overflow.
+            score: if score.is_nan() { f64::INFINITY } else { score },
+            distances: (0..self.query.probes.len()).map(|probe| evaluation.distance(probe)).collect(),
+            sort_value: SortValue::of(self, document),
+            content: Vec::new(),
+        }))
+    }
+
+    fn load_contents(&self, hits: &mut [Hit], sources: &[impl Source], bytes_max: usize) -> Result<()> {
+        let mut room = Room { left: bytes_max, bytes_max };
+        let fields = self.needed_fields();
+
+        for hit in hits {
+            room.take(hit.bytes())?;
+            if self.options.no_content {
+                continue;
+            }
+
+            // Compaction can remove a key that has expired since the search began.
+            if let Some(content) = sources[hit.shard].content(&hit.key, fields.as_deref())? {
+                hit.content = self.returned_fields(hit, &content, &mut room)?;
+            }
+        }
+        Ok(())
+    }
+}

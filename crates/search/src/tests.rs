@@ -1,0 +1,243 @@
+//! Runs searches on documents in memory.
+
+use crate::fuzz::includes;
+use crate::{
+    Content, Document, Meter, Part, Plan, Schema, Search, Source, Statistics, Totals, VisitDocument,
+};
+use crate::{Result, find, statistics, timed_out};
+use kvorum_model::Reply;
+
+const DEFINITION: &str = "ON JSON SCHEMA $.title AS title TEXT WEIGHT 2 SORTABLE $.body AS body TEXT \
+    $.code AS code TEXT NOSTEM $.tags AS tags TAG INDEXMISSING $.price AS price NUMERIC \
+    $.at AS at VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
+
+const DOCUMENTS: [(&str, &str); 5] = [
+    (
+        "a",
+        r#"{"title":"Running shoes","body":"Red shoes for the road","tags":["Sport","new york"],"price":80,"at":[0,0]}"#,
+    ),
+    (
+        "b",
+        r#"{"title":"a red kettle","body":"It runs hot","code":"runs","tags":"home","price":25.5,"at":[3,4]}"#,
+    ),
+    (
+        "c",
+        r#"{"title":"Teapot","body":["blue road","shoes off"],"code":"x\\-1","price":[-3,7],"at":[[9,9],[1,0]]}"#,
+    ),
+    ("d", r#"{"title":"Éclair","body":null,"tags":[true,"a-b"]}"#),
+    ("failed", r#"{"title":"red","price":"cheap"}"#),
+];
+
+/// Some of the documents, all of them indexed.
+struct Shard<'s>(&'s Schema, &'s [(&'static str, &'static str)]);
+
+impl Shard<'_> {
+    fn documents(&self) -> impl Iterator<Item = (&'static str, Option<Document>)> {
+        self.1
+            .iter()
+            .map(|(key, text)| (*key, Document::extract(self.0, &Content::Json((*text).into()), 1 << 20)))
+    }
+}
+
+impl Source for Shard<'_> {
+    fn visit_unindexed(&self, _: VisitDocument<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    fn visit_indexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<()> {
+        for (key, document) in self.documents() {
+            if document.as_ref().is_some_and(|document| includes(plan, self.0, document)) {
+                each(key.as_bytes(), document.as_ref())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn count_indexed(&self, _: &Plan) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
+    fn indexed_totals(&self) -> Result<Totals> {
+        let mut totals = Totals::default();
+        self.documents().for_each(|(_, document)| totals += Totals::of(self.0, document.as_ref()));
+        Ok(totals)
+    }
+
+    fn content(&self, key: &[u8], _: Option<&[&[u8]]>) -> Result<Option<Content>> {
+        Ok(self
+            .1
+            .iter()
+            .find(|(known, _)| known.as_bytes() == key)
+            .map(|(_, text)| Content::Json((*text).into())))
+    }
+}
+
+fn schema() -> Schema {
+    Schema::parse(&Vec::from_iter(DEFINITION.split_whitespace())).unwrap()
+}
+
+fn show(reply: &Reply) -> String {
+    match reply {
+        Reply::ByProtocol(both) => show(&both[0]),
+        Reply::Array(items) => items.iter().map(show).collect::<Vec<_>>().join(" "),
+        Reply::Map(pairs) => {
+            format!("{:?}", Vec::from_iter(pairs.iter().map(|(name, value)| show(name) + "=" + &show(value))))
+        }
+        Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Double(number) => format!("{number:.4}"),
+        other => format!("{other:?}"),
+    }
+}
+
+/// Returns the reply or the error, after checking that it is the same if each document is in a group of its own.
+fn run(query: &str, options: &str) -> String {
+    let schema = schema();
+    let words = Vec::from_iter(
+        [query, "PARAMS", "4", "origin", "\0\0", "low", "25.5"].into_iter().chain(options.split_whitespace()),
+    );
+    let search = match Search::parse(&schema, &words) {
+        Ok(search) => search,
+        Err(error) => return error.text().to_owned(),
+    };
+
+    let meter = Meter::new(&|| false);
+    let whole =
+        search.reply(vec![find(&search, &[Shard(&schema, &DOCUMENTS)], None, &meter, 1 << 20).unwrap()]);
+
+    let groups = Vec::from_iter(DOCUMENTS.chunks(1).map(|some| [Shard(&schema, some)]));
+    let mut shared = Statistics::default();
+    groups.iter().for_each(|group| shared.add(&statistics(&search, group, &meter).unwrap()));
+    let parts = groups.iter().map(|group| find(&search, group, Some(&shared), &meter, 1 << 20).unwrap());
+    let parts = parts.map(|part| Part::from_reply(part.into_reply()).unwrap()).collect();
+    assert_eq!(search.reply(parts), whole, "{query}");
+    show(&whole)
+}
+
+#[test]
+fn queries_find_their_documents() {
+    for (query, keys) in [
+        ("*", "a b c d"),
+        ("", ""),
+        ("the", ""),
+        ("the RED", "a b"),
+        ("run", "a b"),
+        ("@code:run", ""),
+        ("@code:x\\-1", "c"),
+        ("éCLAIR", "d"),
+        ("@title:red", "b"),
+        ("@title|code:(kettle runs)", "b"),
+        ("red shoes | teapot", "a c"),
+        ("-red shoes", "c"),
+        ("red ~road", "a b"),
+        ("\"shoes road\"", "a"),
+        ("\"road shoes\"", ""),
+        ("\"run\"", ""),
+        ("tea* | *ttle | *clai*", "b c d"),
+        ("w'r?a*'", "a c"),
+        ("%teepot% | %%ketel%%", "c b"),
+        ("@tags:{sport | HOME}", "a b"),
+        ("@tags:{new york} @tags:{\"new york\"} @tags:{new*} @tags:{*york}", "a"),
+        ("@tags:{true} @tags:{a\\-b}", "d"),
+        ("ismissing(@tags)", "c"),
+        ("@price:[$low 80]", "a b"),
+        ("@price:[($low (80]", ""),
+        ("@price:[-inf -3]", "c"),
+        ("@price:[7]", "c"),
+        ("@price>=25.5 @price!=80", "b"),
+        ("-@price:[-inf +inf]", "d"),
+        ("@at:[VECTOR_RANGE 1 $origin]", "a c"),
+    ] {
+        let mut expected = Vec::from_iter(keys.split_whitespace());
+        expected.sort_unstable();
+        let reply = run(query, "NOCONTENT DIALECT 2");
+        let mut found = Vec::from_iter(reply.split(' ').skip(1));
+        found.sort_unstable();
+        assert_eq!(found, expected, "{query}: {reply}");
+    }
+}
+
+#[test]
+fn the_first_dialect_has_another_precedence() {
+    let both =
+        |query| ["1", "2"].map(|dialect| run(query, &format!("NOCONTENT SORTBY price DIALECT {dialect}")));
+    assert_eq!(both("-red shoes"), ["3 c b d", "1 c"]);
+    assert_eq!(both("@title:running red"), ["0", "1 a"]);
+    assert_eq!(both("@tags:{home} red | teapot"), ["1 b", "2 c b"]);
+}
+
+#[test]
+fn scores_follow_bm25() {
+    // Two of four documents have the word, and the average length is 17 / 4. It is in the title of `b`, which has 5
+    // words: ln(1 + 2.5 / 2.5) × 2 × 2.2 / (2 + 1.2 × (0.25 + 0.75 × 5 / 4.25)).
+    assert_eq!(run("red", "NOCONTENT WITHSCORES"), "2 b 0.9080 a 0.6465");
+    assert_eq!(run("red=>{$weight: 2}", "NOCONTENT WITHSCORES LIMIT 0 1"), "2 b 1.8160");
+}
+
+#[test]
+fn results_are_sorted_paged_and_projected() {
+    assert_eq!(run("*", "NOCONTENT SORTBY price DESC"), "4 a b c d");
+    assert_eq!(run("*", "NOCONTENT SORTBY title LIMIT 1 2 WITHSORTKEYS"), "4 a $running shoes c $teapot");
+    assert_eq!(run("*", "LIMIT 0 0"), "4");
+    assert_eq!(run("*", "NOCONTENT INKEYS 2 b failed FILTER price 0 +inf"), "1 b");
+    assert_eq!(run("kettle", "RETURN 5 price $.at[0] AS x absent"), r#"1 b ["price=25.5", "x=3"]"#);
+    assert_eq!(run("teapot", "RETURN 1 $.price[*] DIALECT 3"), r#"1 c ["$.price[*]=[-3,7]"]"#);
+
+    let nearest = "*=>[KNN 2 @at $origin AS distance]";
+    assert_eq!(run(nearest, "RETURN 1 distance"), r#"2 a ["distance=0"] c ["distance=1"]"#);
+    assert_eq!(run(nearest, "NOCONTENT SORTBY price LIMIT 0 1"), "2 c");
+    assert_eq!(run("(-shoes)=>[KNN 2 @at $origin]", "RETURN 1 __at_score"), r#"1 b ["__at_score=25"]"#);
+}
+
+#[test]
+fn errors_name_their_cause() {
+    let deep = "(".repeat(100_000);
+    for (query, options, expected) in [
+        ("@colour:{red}", "", "Unknown field colour"),
+        ("@tags:red", "", "for the TAG field tags"),
+        ("@price:[1 two]", "", "'two' is not a number"),
+        ("@price:[$high]", "", "No such parameter `high`"),
+        ("(red", "", "expected ')'"),
+        ("red)", "", "expected the end"),
+        ("(red shoes)=>{$slop: 1}", "", "the attribute $slop is not supported"),
+        ("*=>[KNN 1 @at $low]", "", "blob size (4)"),
+        ("ismissing(@price)", "", "INDEXMISSING"),
+        ("*", "HIGHLIGHT", "the option HIGHLIGHT of FT.SEARCH is not supported"),
+        ("*", "SORTBY at", "Property `at`"),
+        ("*", "LIMIT 1 1000000", "LIMIT exceeds"),
+        (&deep, "", "at most 64 levels"),
+    ] {
+        let error = run(query, options);
+        assert!(error.starts_with("ERR ") && error.contains(expected), "{expected}: {error}");
+    }
+
+    for (definition, expected) in [
+        ("SCHEMA", "at least one field"),
+        ("SCHEMA a GEO", "the type GEO of the field a is not supported"),
+        ("FILTER x SCHEMA a TAG", "the option FILTER"),
+        ("LANGUAGE german SCHEMA a TEXT", "the language german"),
+        ("SCHEMA a TAG a TEXT", "Duplicate field"),
+        ("SCHEMA a VECTOR FLAT 2 DIM 3", "needs TYPE"),
+    ] {
+        let error = Schema::parse(&Vec::from_iter(definition.split(' '))).unwrap_err();
+        assert!(error.text().contains(expected), "{expected}: {error:?}");
+    }
+}
+
+#[test]
+fn a_search_stops_at_its_limits() {
+    let schema = schema();
+    let shards = [Shard(&schema, &DOCUMENTS)];
+    let query = "-x ".repeat(5_000);
+    let long = Search::parse(&schema, &[&query]).unwrap();
+    assert_eq!(find(&long, &shards, None, &Meter::new(&|| true), 1 << 20), Err(timed_out()));
+
+    let all = Search::parse(&schema, &["*"]).unwrap();
+    let error = find(&all, &shards, None, &Meter::new(&|| false), 900).unwrap_err();
+    assert!(error.text().contains("more than 900 bytes"), "{error:?}");
+}
+
+#[test]
+fn no_definition_or_query_causes_a_panic() {
+    kvorum_testkit::fuzz_corpus("search", b"\n ()[]{}|-~*%@$\"':;=>\\0\xc3", crate::fuzz::search);
+}

@@ -1,0 +1,125 @@
+//! Divides text into words and tags, and reduces words to their stems.
+
+use frostem::{Algorithm, Stemmer};
+use std::borrow::Cow;
+
+/// The words that Redis ignores by default, in alphabetical order.
+const ENGLISH_STOPWORDS: [&str; 33] = [
+    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no",
+    "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to",
+    "was", "will", "with",
+];
+
+/// A longer word is its own stem.
+const STEMMED_BYTES_MAX: usize = 64;
+
+/// The words that are neither indexed nor searched.
+#[derive(Debug)]
+pub(crate) enum Stopwords {
+    English,
+    /// Sorted, and in lower case.
+    Custom(Vec<Vec<u8>>),
+}
+
+impl Stopwords {
+    pub(crate) fn custom(words: &[&[u8]]) -> Stopwords {
+        let mut words: Vec<Vec<u8>> = words.iter().map(|word| lower_case(word).into_owned()).collect();
+        words.sort_unstable();
+        Stopwords::Custom(words)
+    }
+
+    pub(crate) fn contains(&self, word: &[u8]) -> bool {
+        match self {
+            Stopwords::English => {
+                ENGLISH_STOPWORDS.binary_search_by(|known| known.as_bytes().cmp(word)).is_ok()
+            }
+            Stopwords::Custom(words) => words.binary_search_by(|known| known.as_slice().cmp(word)).is_ok(),
+        }
+    }
+}
+
+pub(crate) fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Returns the length of the word at the start of `text`. A backslash makes the next character a part of it.
+pub(crate) fn word_length(text: &[u8]) -> usize {
+    let mut length = 0;
+    loop {
+        match text[length..] {
+            [b'\\', _, ..] => length += 2,
+            [byte, ..] if is_word_byte(byte) => length += 1,
+            _ => return length,
+        }
+    }
+}
+
+/// Removes the backslashes before characters that are not part of words.
+pub(crate) fn unescaped(text: &[u8]) -> Cow<'_, [u8]> {
+    if !text.contains(&b'\\') {
+        return Cow::Borrowed(text);
+    }
+
+    let mut result = Vec::with_capacity(text.len());
+    let mut bytes = text.iter().copied().peekable();
+    while let Some(byte) = bytes.next() {
+        let is_escaped = |next: &u8| byte == b'\\' && (!is_word_byte(*next) || *next == b'_');
+        result.push(bytes.next_if(is_escaped).unwrap_or(byte));
+    }
+    Cow::Owned(result)
+}
+
+pub(crate) fn lower_case(text: &[u8]) -> Cow<'_, [u8]> {
+    if text.iter().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase()) {
+        return Cow::Borrowed(text);
+    }
+
+    match std::str::from_utf8(text) {
+        // Each character is converted by itself, so that the result for a prefix is a prefix of the result.
+        Ok(text) => Cow::Owned(text.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()),
+        Err(_) => Cow::Owned(text.to_ascii_lowercase()),
+    }
+}
+
+/// Returns the form in which a word is compared.
+pub(crate) fn normalized(word: &[u8]) -> Cow<'_, [u8]> {
+    match unescaped(word) {
+        Cow::Borrowed(word) => lower_case(word),
+        Cow::Owned(word) => Cow::Owned(lower_case(&word).into_owned()),
+    }
+}
+
+/// Returns the normalized words of a text, without stopwords.
+pub(crate) fn words<'t>(mut text: &'t [u8], stopwords: &'t Stopwords) -> impl Iterator<Item = Cow<'t, [u8]>> {
+    let next = move || {
+        while !text.is_empty() {
+            let length = word_length(text);
+            let word = &text[..length];
+            text = &text[length.max(1)..];
+            if length > 0 {
+                return Some(normalized(word));
+            }
+        }
+        None
+    };
+    std::iter::from_fn(next).filter(|word| !stopwords.contains(word))
+}
+
+/// Returns the English stem of a normalized word.
+pub(crate) fn stem(word: &[u8]) -> Cow<'_, [u8]> {
+    // The stemmer would remove a leading apostrophe. Otherwise a stem has the first letter of its word.
+    let is_stemmed = word.len() <= STEMMED_BYTES_MAX && word.first().is_some_and(u8::is_ascii_lowercase);
+    let Some(text) = std::str::from_utf8(word).ok().filter(|_| is_stemmed) else {
+        return Cow::Borrowed(word);
+    };
+
+    match Stemmer::new(Algorithm::English).stem(text) {
+        Cow::Borrowed(stem) => Cow::Borrowed(stem.as_bytes()),
+        Cow::Owned(stem) => Cow::Owned(stem.into_bytes()),
+    }
+}
+
+/// Returns whether a normalized word has this stem.
+pub(crate) fn has_stem(word: &[u8], wanted: &[u8]) -> bool {
+    word.first() == wanted.first() && *stem(word) == *wanted
+}

@@ -1,0 +1,156 @@
+"""Search indexes beside crashes, users, flushes, standbys, backups and migrations."""
+
+import json
+import struct
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from kvtools.ci.regions.rig import bring_back, kvorum, linked, lose, run_in, start
+from kvtools.harness.cluster import Cluster
+from kvtools.harness.groups import set_groups
+from kvtools.harness.regions import Site
+from kvtools.harness.resp import Word
+from kvtools.harness.wait import until
+
+CREATE = (
+    "FT.CREATE items PREFIX 1 item: STOPWORDS 1 very SCHEMA name AS title TEXT WEIGHT 2 NOSTEM colour TAG SEPARATOR ; "
+    "price NUMERIC SORTABLE place VECTOR HNSW 8 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 M 4"
+).split()
+COLOURS = ["red", "green", "blue"]
+ITEMS = 300
+
+on_one_and_three = pytest.mark.parametrize("count", [1, 3])
+
+
+def fill(site: Site) -> None:
+    site.call(*CREATE)
+    with site.node.connect(60) as connection:
+        for number in range(ITEMS):
+            name = "very " * (number % 4) + "small " * (number % 7) + COLOURS[number % 3]
+            connection.call("HSET", f"item:{number}", "name", name, "colour", COLOURS[number % 3], "price", number, "place", struct.pack("<f", number))
+
+
+def info(site: Site) -> dict[str, Any]:
+    reply = site.call("FT.INFO", "items")
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+def await_index(site: Site) -> None:
+    until("the index is complete", 60, lambda: info(site)["indexing"] == 0)
+
+
+def results(site: Site) -> list[Any]:
+    searches: list[list[Word]] = [
+        ["@colour:{red} @price:[100 200]", "SORTBY", "price", "DESC", "LIMIT", 5, 3, "RETURN", 1, "price"],
+        ["small red", "WITHSCORES", "NOCONTENT"],
+        ["@colour:{blue}=>[KNN 3 @place $at]", "PARAMS", 2, "at", struct.pack("<f", 50.2), "NOCONTENT", "DIALECT", 2],
+    ]
+    return [site.call("FT.SEARCH", "items", *words) for words in searches]
+
+
+@on_one_and_three
+def test_restart(cluster: Cluster, count: int) -> None:
+    """The results are the same before and after indexing, after kill -9, and with another number of groups."""
+    site = start(cluster, count)
+    fill(site)
+    expected = results(site)
+    assert expected[0] == [33, "item:183", ["price", "183"], "item:180", ["price", "180"], "item:177", ["price", "177"]]
+    assert expected[2] == [3, "item:50", "item:53", "item:47"]
+
+    await_index(site)
+    assert results(site) == expected
+    lose(site)
+    bring_back(site)
+    assert results(site) == expected
+    await_index(site)
+    if count > 1:
+        set_groups(site.nodes, [0], 1)
+    assert results(site) == expected and info(site)["num_docs"] == ITEMS
+
+
+@on_one_and_three
+def test_definitions(cluster: Cluster, count: int) -> None:
+    """Concurrent clients create each index exactly once. DD and a flush delete what they do in Redis."""
+    site = start(cluster, count)
+    with ThreadPoolExecutor(8) as pool:
+        replies = list(pool.map(lambda number: site.nodes[number % count].attempt("FT.CREATE", f"i{number // 2}", "SCHEMA", "a", "TAG"), range(16)))
+    assert replies.count("OK") == 8 and all(reply == "OK" or "Index already exists" in reply.text for reply in replies)
+    assert site.nodes[-1].call("FT._LIST") == [f"i{number}" for number in range(8)]
+    assert run_in(site, 1, ["FT._LIST"], CREATE, ["FT.SEARCH", "items", "*"]) == [[], "OK", [0]]
+    assert "strong" in run_in(site, "entity", CREATE)[0].text
+    assert "not allowed" in run_in(site, 0, ["MULTI"], ["FT.SEARCH", "i0", "*"])[1].text
+
+    fill(site)
+    site.call("SET", "item:text", "stays")
+    site.call("FT.DROPINDEX", "items", "DD")
+    assert site.call("KEYS", "*") == ["item:text"]
+    assert "no such index" in site.nodes[-1].attempt("FT.SEARCH", "items", "*").text
+
+    site.call("FLUSHDB")
+    assert site.call("DBSIZE") == 0 and site.nodes[-1].call("FT._LIST") == [] and run_in(site, 1, ["FT._LIST"]) == [["items"]]
+    status, body = site.node.request("POST", "/v1/ns/1/commands", json.dumps([["FT.SEARCH", "items", "*"], ["FLUSHALL"]]))
+    assert status == 200 and "error" not in body and run_in(site, 1, ["FT._LIST"]) == [[]]
+
+
+@on_one_and_three
+def test_permissions(cluster: Cluster, count: int) -> None:
+    """A user learns nothing of an index unless it may read all of its keys, and DD needs the right to delete them."""
+    site = start(cluster, count)
+    fill(site)
+    users = {"reader": ["%R~item:*"], "partial": ["~item:1*"], "writer": ["%W~*"], "elsewhere": ["~*", "db=1"]}
+    for name, rules in users.items():
+        site.call("ACL", "SETUSER", name, "on", ">secret", "+@all", *rules)
+
+    for name in ["partial", "writer", "elsewhere"]:
+        login = ["AUTH", name, "secret"]
+        _, *replies = run_in(site, 0, login, ["FT.SEARCH", "items", "*"], ["FT.INFO", "items"], ["FT.DROPINDEX", "items"], ["FT.CREATE", "all", "SCHEMA", "a", "TAG"])
+        assert [reply.code for reply in replies] == ["NOPERM"] * 4, name
+    assert run_in(site, 0, ["AUTH", "partial", "secret"], ["FT._LIST"])[1] == []
+
+    _, found, dropped = run_in(site, 0, ["AUTH", "reader", "secret"], ["FT.SEARCH", "items", "*", "LIMIT", 0, 0], ["FT.DROPINDEX", "items", "DD"])
+    assert found == [ITEMS] and dropped.code == "NOPERM" and info(site)["num_docs"] == ITEMS
+
+
+@on_one_and_three
+def test_standby(cluster: Cluster, count: int) -> None:
+    """The standby of a cluster gets the indexes, and answers searches."""
+    source, standby = linked(cluster, count, True)
+    fill(source)
+    assert source.call("STANDBY", "WAIT", 0) == 1
+    assert results(standby) == results(source)
+    assert standby.node.attempt("FT.DROPINDEX", "items").code == "READONLY"
+
+    source.call("FT.DROPINDEX", "items")
+    assert source.call("STANDBY", "WAIT", 0) == 1 and standby.call("FT._LIST") == []
+
+
+@on_one_and_three
+def test_copies(cluster: Cluster, count: int) -> None:
+    """A restored backup, a restored namespace and the target of a migration have the same index."""
+    source = start(cluster, count, "--notify-keyspace-events", "EA")
+    fill(source)
+    await_index(source)
+    backup = str(cluster.directory / "backup")
+    kvorum(source, "backup", backup)
+
+    restored, of_namespace, migrated = (Site([cluster.add(standalone=True)]) for _ in range(3))
+    subprocess.run([source.node.program, "restore", backup, "--data", restored.node.data], check=True, capture_output=True, timeout=120)
+    for site in (restored, of_namespace, migrated):
+        site.node.start()
+    kvorum(of_namespace, "restore", backup, "--namespace", "0", "--work-dir", str(cluster.directory))
+
+    work = ["--work-dir", str(cluster.directory / "migration")]
+    command = [source.node.program, "migrate", f"redis://{source.node.resp}", "--scan", "--server", migrated.node.resp, *work]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as migration:
+        try:
+            until("the keys are copied", 60, lambda: migrated.call("DBSIZE") >= ITEMS)
+            kvorum(migrated, "migrate", "--switch", *work)
+        finally:
+            migration.kill()
+
+    for site in (restored, of_namespace, migrated):
+        await_index(site)
+        assert results(site) == results(source) and info(site) == info(source)
