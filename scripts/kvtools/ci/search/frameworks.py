@@ -104,6 +104,10 @@ def object_mapper(url: str) -> Round:
     class Address(EmbeddedJsonModel, index=True):
         city: str = Field(index=True)
 
+        class Meta:
+            embedded = True
+            database = connection
+
     class Customer(JsonModel, index=True):
         batch: int = Field(index=True)
         email: str = Field(index=True)

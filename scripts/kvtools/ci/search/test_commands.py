@@ -5,6 +5,7 @@ import struct
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -91,8 +92,11 @@ def test_definitions(cluster: Cluster, count: int) -> None:
 
     site.call("FLUSHDB")
     assert site.call("DBSIZE") == 0 and site.nodes[-1].call("FT._LIST") == [] and run_in(site, 1, ["FT._LIST"]) == [["items"]]
-    status, body = site.node.request("POST", "/v1/ns/1/commands", json.dumps([["FT.SEARCH", "items", "*"], ["FLUSHALL"]]))
-    assert status == 200 and "error" not in body and run_in(site, 1, ["FT._LIST"]) == [[]]
+
+    body = json.dumps([["FT.SEARCH", "items", "*"], ["FLUSHALL"]]).encode()
+    with urlopen(Request(f"http://{site.node.http}/v1/ns/1/commands", body, {"Content-Type": "application/json"}), timeout=60) as response:
+        found, flushed = json.load(response)["replies"]
+    assert found == [0] and flushed == "OK" and run_in(site, 1, ["FT._LIST"]) == [[]]
 
 
 @on_one_and_three
@@ -130,16 +134,17 @@ def test_standby(cluster: Cluster, count: int) -> None:
 @on_one_and_three
 def test_copies(cluster: Cluster, count: int) -> None:
     """A restored backup, a restored namespace and the target of a migration have the same index."""
-    source = start(cluster, count, "--notify-keyspace-events", "EA")
+    source = start(cluster, count)
+    source.call("CONFIG", "SET", "notify-keyspace-events", "EA")
     fill(source)
     await_index(source)
     backup = str(cluster.directory / "backup")
     kvorum(source, "backup", backup)
 
     restored, of_namespace, migrated = (Site([cluster.add(standalone=True)]) for _ in range(3))
-    subprocess.run([source.node.program, "restore", backup, "--data", restored.node.data], check=True, capture_output=True, timeout=120)
+    subprocess.run([source.node.program, "restore", backup, "--data", restored.nodes[0].data], check=True, capture_output=True, timeout=120)
     for site in (restored, of_namespace, migrated):
-        site.node.start()
+        site.nodes[0].start()
     kvorum(of_namespace, "restore", backup, "--namespace", "0", "--work-dir", str(cluster.directory))
 
     work = ["--work-dir", str(cluster.directory / "migration")]
