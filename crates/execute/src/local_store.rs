@@ -26,7 +26,7 @@ use crate::namespaces::Table;
 use crate::namespaces::shard::Shard;
 use crate::namespaces::standalone::{StandaloneGuard, StandaloneMode};
 use crate::pubsub::PubSub;
-use crate::search::job::SearchPermits;
+use crate::search::permits::SearchPermits;
 use crate::search::published::PublishedIndexes;
 use crate::settings::{Durability, NodeSettings};
 use kvorum_catalog::clock::{HybridClock, Time};
@@ -66,7 +66,7 @@ pub struct LocalStore {
     pub cursors: Mutex<Cursors>,
     pub key_counts: KeyCounts,
     pub(crate) published_indexes: PublishedIndexes,
-    pub search_permits: SearchPermits,
+    pub(crate) search_permits: SearchPermits,
     /// Limits the concurrent reads of the history that load values.
     pub(crate) history_reads: Arc<tokio::sync::Semaphore>,
     pub scripts: CodeRegistry,

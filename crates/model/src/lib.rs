@@ -54,7 +54,7 @@ mod write_limits;
 
 pub use args::Args;
 pub use bloom::BloomFilter;
-pub use command::admin::module_list;
+pub use command::admin::{MODULE_VERSION, MODULES, module_list};
 pub use command::block::{as_block, as_block_of_pops, can_be_block, ends_block};
 pub use command::block_parser::commands_of_block;
 pub use command::evict::{EVICT, EVICT_VOLATILE};

@@ -92,8 +92,13 @@ impl Document {
 
     /// Returns the number of words in the text fields, which BM25 calls the length of a document.
     pub fn length(&self, schema: &Schema) -> u64 {
+        self.words(schema).count() as u64
+    }
+
+    /// Returns the words of all text fields.
+    pub(crate) fn words<'d>(&'d self, schema: &'d Schema) -> impl Iterator<Item = Cow<'d, [u8]>> {
         let texts = schema.text_fields().into_iter().flat_map(|field| self.values(field));
-        texts.map(|text| words(text, &schema.stopwords).count() as u64).sum()
+        texts.flat_map(|text| words(text, &schema.stopwords))
     }
 
     pub(crate) fn values(&self, field: usize) -> &[Bytes] {

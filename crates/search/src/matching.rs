@@ -6,8 +6,7 @@ use crate::meter::Meter;
 use crate::part::Statistics;
 use crate::query::{Expression, Pattern, Query};
 use crate::schema::{FieldKind, Flag, Schema};
-use crate::text::words;
-use std::borrow::Cow;
+use crate::text::{WordList, words};
 use std::cell::OnceCell;
 use std::ops::RangeBounds;
 
@@ -16,9 +15,9 @@ const K1: f64 = 1.2;
 const B: f64 = 0.75;
 
 /// The words of one value of a text field.
-struct Text<'d> {
+struct Text {
     field: usize,
-    words: Vec<Cow<'d, [u8]>>,
+    words: WordList,
 }
 
 /// The evaluation of a query on one document.
@@ -29,7 +28,7 @@ pub(crate) struct Evaluation<'d> {
     meter: &'d Meter<'d>,
     /// Without them, every score is zero.
     statistics: Option<&'d Statistics>,
-    texts: OnceCell<Vec<Text<'d>>>,
+    texts: OnceCell<Vec<Text>>,
     distances: Vec<OnceCell<Option<f64>>>,
 }
 
@@ -110,31 +109,38 @@ impl<'d> Evaluation<'d> {
         Ok(false)
     }
 
-    fn texts(&self) -> &[Text<'d>] {
-        self.texts.get_or_init(|| {
-            let mut texts = Vec::new();
-            for field in self.schema.text_fields() {
-                for value in self.document.values(field) {
-                    texts.push(Text { field, words: words(value, &self.schema.stopwords).collect() });
+    fn texts(&self) -> Result<&[Text]> {
+        if let Some(texts) = self.texts.get() {
+            self.meter.spend(texts.len())?;
+            return Ok(texts);
+        }
+
+        let mut texts = Vec::new();
+        for field in self.schema.text_fields() {
+            for value in self.document.values(field) {
+                let mut list = WordList::default();
+                for word in words(value, &self.schema.stopwords) {
+                    self.meter.spend(1)?;
+                    list.push(&word);
                 }
+                texts.push(Text { field, words: list });
             }
-            texts
-        })
+        }
+        Ok(self.texts.get_or_init(|| texts))
     }
 
     /// Returns the number of words that match a term, each multiplied by the weight of its field, or `None` if no word
     /// matches.
-    pub(crate) fn frequency(&self, term: usize) -> Result<Option<f64>> {
+    fn frequency(&self, term: usize) -> Result<Option<f64>> {
         let term = &self.query.terms[term];
         let mut frequency = None;
-        self.meter.spend(self.texts().len())?;
 
-        for text in self.texts().iter().filter(|text| term.fields.binary_search(&text.field).is_ok()) {
+        for text in self.texts()?.iter().filter(|text| term.fields.binary_search(&text.field).is_ok()) {
             let field = &self.schema.fields[text.field];
             let FieldKind::Text { weight } = field.kind else { continue };
             let is_stemmed = !field.has(Flag::NoStem);
 
-            for word in &text.words {
+            for word in text.words.iter() {
                 self.meter.spend(term.pattern.steps(word.len()))?;
                 if term.pattern.matches(word, is_stemmed) {
                     *frequency.get_or_insert(0.0) += weight;
@@ -151,9 +157,15 @@ impl<'d> Evaluation<'d> {
         // The statistics of other groups are from an earlier moment, so they may lack this document.
         let matches = statistics.matches.get(term).map_or(1, |matches| (*matches).max(1)) as f64;
         let documents = (statistics.totals.documents as f64).max(matches);
-        let rarity = (1.0 + (documents - matches + 0.5) / (matches + 0.5)).ln();
+        let rarity = match self.query.terms[term].pattern {
+            Pattern::Exact(_) | Pattern::Stemmed { .. } => {
+                (1.0 + (documents - matches + 0.5) / (matches + 0.5)).ln()
+            }
+            // Counting the documents that match a pattern would need a pass over all of them.
+            _ => 1.0,
+        };
 
-        let length = self.texts().iter().map(|text| text.words.len()).sum::<usize>() as f64;
+        let length = self.texts()?.iter().map(|text| text.words.len()).sum::<usize>() as f64;
         let average_length = statistics.totals.words.max(1) as f64 / documents;
         let saturation = frequency + K1 * (1.0 - B + B * length / average_length);
         Ok(Some(rarity * frequency * (K1 + 1.0) / saturation))
@@ -174,14 +186,15 @@ impl<'d> Evaluation<'d> {
     fn has_phrase(&self, terms: &[usize]) -> Result<bool> {
         let all = &self.query.terms;
         let fields = &all[terms[0]].fields;
-        self.meter.spend(self.texts().len())?;
 
-        for text in self.texts().iter().filter(|text| fields.binary_search(&text.field).is_ok()) {
-            for window in text.words.windows(terms.len()) {
+        for text in self.texts()?.iter().filter(|text| fields.binary_search(&text.field).is_ok()) {
+            let mut rest = text.words.iter();
+            for _ in terms.len()..=text.words.len() {
                 self.meter.spend(terms.len())?;
-                if window.iter().zip(terms).all(|(word, term)| all[*term].pattern.matches(word, false)) {
+                if rest.clone().zip(terms).all(|(word, term)| all[*term].pattern.matches(word, false)) {
                     return Ok(true);
                 }
+                rest.next();
             }
         }
         Ok(false)

@@ -27,8 +27,14 @@ impl<'m> Meter<'m> {
             return Ok(());
         }
 
-        self.steps.set(0);
-        if (self.is_late)() { Err(timed_out()) } else { Ok(()) }
+        self.check()
+    }
+
+    /// Reads the clock at once, after work of unknown length. Once that has failed, every further step fails.
+    pub fn check(&self) -> Result<()> {
+        let is_late = (self.is_late)();
+        self.steps.set(if is_late { STEPS_PER_CHECK } else { 0 });
+        if is_late { Err(timed_out()) } else { Ok(()) }
     }
 }
 

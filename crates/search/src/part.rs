@@ -23,7 +23,7 @@ pub struct Totals {
 pub struct Statistics {
     /// The sums over all documents.
     pub totals: Totals,
-    /// The number of documents that match each term of the query.
+    /// The number of documents that have the stem of each term of the query.
     pub matches: Vec<u64>,
 }
 

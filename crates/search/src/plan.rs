@@ -3,7 +3,7 @@
 use crate::query::{Expression, Pattern, Query, TextTerm};
 use crate::request::Search;
 use crate::schema::{Flag, Schema};
-use crate::terms::{TermKind, has_own_term, head, number_term, text_prefix, text_term};
+use crate::terms::{TermKind, head, number_term, text_prefix, text_term};
 use kvorum_model::literal_prefix;
 use std::ops::Bound;
 
@@ -31,6 +31,15 @@ pub struct TermRange {
 }
 
 impl Plan {
+    /// Returns keys that include all documents of the plan, if it names them.
+    pub fn keys(&self) -> Option<&[Vec<u8>]> {
+        match self {
+            Plan::Keys(keys) => Some(keys),
+            Plan::Intersection(parts) => parts.iter().find_map(Plan::keys),
+            Plan::All | Plan::Terms(_) | Plan::Union(_) => None,
+        }
+    }
+
     pub(crate) fn of_search(search: &Search<'_>) -> Plan {
         let plan = Plan::of(&search.query.filter, &search.query, search.schema);
         match &search.options.keys {
@@ -74,7 +83,7 @@ impl Plan {
         }
     }
 
-    pub(crate) fn of_term(term: &TextTerm, schema: &Schema) -> Plan {
+    fn of_term(term: &TextTerm, schema: &Schema) -> Plan {
         let mut parts = Vec::new();
         for field in &term.fields {
             parts.push(of_pattern(*field, TermKind::Word, &term.pattern));
@@ -89,15 +98,6 @@ impl Plan {
             }
         }
         union(parts)
-    }
-}
-
-/// Returns whether all documents of [`Plan::of_term`] match the term.
-pub(crate) fn is_exact(term: &TextTerm) -> bool {
-    match &term.pattern {
-        Pattern::Exact(word) | Pattern::Prefix(word) => has_own_term(word),
-        Pattern::Stemmed { word, stem } => has_own_term(word) && has_own_term(stem),
-        Pattern::Suffix(_) | Pattern::Infix(_) | Pattern::Glob(_) | Pattern::Fuzzy(..) => false,
     }
 }
 

@@ -17,10 +17,10 @@ impl Search<'_> {
         (total, if is_paged { hits } else { self.page(hits) })
     }
 
-    /// Returns the number of matches, and the keys of the page.
-    pub fn keys(&self, parts: Vec<Part>) -> (u64, Vec<Bytes>) {
-        let (total, hits) = self.merge(parts);
-        (total, hits.into_iter().map(|hit| hit.key).collect())
+    /// Returns the keys of the page.
+    pub fn keys(&self, parts: Vec<Part>) -> Vec<Bytes> {
+        let (_, hits) = self.merge(parts);
+        hits.into_iter().map(|hit| hit.key).collect()
     }
 
     /// Returns the reply, which is a map in RESP3 and a flat array in RESP2.

@@ -5,7 +5,7 @@ use crate::document::{Content, Document};
 use crate::matching::Evaluation;
 use crate::meter::Meter;
 use crate::part::{Part, Statistics, Totals};
-use crate::plan::{Plan, is_exact};
+use crate::plan::Plan;
 use crate::ranking::{Best, Hit, SortValue};
 use crate::request::Search;
 use crate::returned::Room;
@@ -17,14 +17,14 @@ pub type VisitDocument<'v> = &'v mut dyn FnMut(&[u8], Option<&Document>) -> Resu
 
 /// The documents of a shard at one moment. Each is either in the index, which is then up to date for it, or *unindexed*.
 pub trait Source {
-    /// Visits the unindexed documents.
-    fn visit_unindexed(&self, each: VisitDocument<'_>) -> Result<()>;
+    /// Visits at least those unindexed documents that are in `plan`.
+    fn visit_unindexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<()>;
 
     /// Visits at least those indexed documents that are in `plan`.
     fn visit_indexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<()>;
 
-    /// Returns the number of indexed documents in `plan`, or `None` if they must be visited to find out.
-    fn count_indexed(&self, plan: &Plan) -> Result<Option<u64>>;
+    /// Returns the number of indexed documents that have each of these stems among their [`Document::stems`].
+    fn count_indexed(&self, stems: &[Vec<u8>]) -> Result<Vec<u64>>;
 
     /// Returns the totals of the indexed documents.
     fn indexed_totals(&self) -> Result<Totals>;
@@ -36,53 +36,32 @@ pub trait Source {
 /// Returns the totals of all documents of a shard.
 pub fn totals(schema: &Schema, source: &impl Source) -> Result<Totals> {
     let mut totals = source.indexed_totals()?;
-    source.visit_unindexed(&mut |_, document| {
+    source.visit_unindexed(&Plan::All, &mut |_, document| {
         totals += Totals::of(schema, document);
         Ok(())
     })?;
     Ok(totals)
 }
 
-/// Counts the documents, their words, and the documents with each term of the query.
+/// Counts the documents, their words, and the documents with the stem of each term of the query.
 pub fn statistics(search: &Search<'_>, sources: &[impl Source], meter: &Meter<'_>) -> Result<Statistics> {
-    let terms = &search.query.terms;
-    let mut statistics = Statistics { totals: Totals::default(), matches: vec![0; terms.len()] };
-    let all_terms = Vec::from_iter(0..terms.len());
+    // No document has the empty stem.
+    let stems: Vec<Vec<u8>> =
+        search.query.terms.iter().map(|term| term.pattern.stem().unwrap_or_default()).collect();
+    let mut statistics = Statistics::default();
 
     for source in sources {
-        statistics.totals += source.indexed_totals()?;
-        source.visit_unindexed(&mut |_, document| {
-            statistics.totals += Totals::of(search.schema, document);
-            count_matches(search, document, &all_terms, meter, &mut statistics.matches)
+        statistics
+            .add(&Statistics { totals: source.indexed_totals()?, matches: source.count_indexed(&stems)? });
+        source.visit_unindexed(&Plan::All, &mut |_, document| {
+            let found =
+                document.map(|document| document.has_stems(search.schema, &stems, meter)).transpose()?;
+            let matches = found.into_iter().flatten().map(u64::from).collect();
+            statistics.add(&Statistics { totals: Totals::of(search.schema, document), matches });
+            Ok(())
         })?;
-
-        for (position, term) in terms.iter().enumerate() {
-            let plan = Plan::of_term(term, search.schema);
-            let counted = if is_exact(term) { source.count_indexed(&plan)? } else { None };
-            match counted {
-                Some(count) => statistics.matches[position] += count,
-                None => source.visit_indexed(&plan, &mut |_, document| {
-                    count_matches(search, document, &[position], meter, &mut statistics.matches)
-                })?,
-            }
-        }
     }
     Ok(statistics)
-}
-
-fn count_matches(
-    search: &Search<'_>,
-    document: Option<&Document>,
-    terms: &[usize],
-    meter: &Meter<'_>,
-    matches: &mut [u64],
-) -> Result<()> {
-    let Some(document) = document else { return Ok(()) };
-    let evaluation = Evaluation::new(search.schema, &search.query, document, meter, None);
-    for term in terms {
-        matches[*term] += u64::from(evaluation.frequency(*term)?.is_some());
-    }
-    Ok(())
 }
 
 /// Finds the matches that can appear in the reply, with at most `bytes_max` of memory. If the search has several parts,
@@ -109,7 +88,7 @@ pub fn find(
             best.add(Hit { shard, ..hit })
         };
         source.visit_indexed(&plan, &mut consider)?;
-        source.visit_unindexed(&mut consider)?;
+        source.visit_unindexed(&plan, &mut consider)?;
     }
 
     let mut hits = best.into_sorted();

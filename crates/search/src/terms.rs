@@ -7,9 +7,11 @@
 //! field                    'm'                           the field has no value
 //! ```
 
+use crate::Result;
 use crate::document::Document;
+use crate::meter::Meter;
 use crate::schema::{FieldKind, Flag, Schema};
-use crate::text::{stem, words};
+use crate::text::{has_stem, stem, words};
 use std::collections::BTreeSet;
 
 /// The version of everything that an index stores. A change makes the nodes build their indexes again.
@@ -45,11 +47,6 @@ pub(crate) fn text_term(field: usize, kind: TermKind, text: &[u8]) -> Vec<u8> {
     let mut term = text_prefix(field, kind, text);
     term.push(0);
     term
-}
-
-/// Returns whether no other text has the same term.
-pub(crate) fn has_own_term(text: &[u8]) -> bool {
-    text.len() < TEXT_BYTES_MAX && text.iter().all(|byte| *byte > 1)
 }
 
 pub(crate) fn number_term(field: usize, number: f64) -> Vec<u8> {
@@ -98,6 +95,24 @@ impl Document {
             }
         }
         terms
+    }
+
+    /// Returns the stems for which an index counts this document. Very long ones are not counted.
+    pub fn stems(&self, schema: &Schema) -> BTreeSet<Vec<u8>> {
+        let distinct: BTreeSet<_> = self.words(schema).filter(|word| word.len() <= TEXT_BYTES_MAX).collect();
+        distinct.iter().map(|word| stem(word).into_owned()).collect()
+    }
+
+    /// Returns whether each of these stems is among [`Document::stems`].
+    pub fn has_stems(&self, schema: &Schema, stems: &[Vec<u8>], meter: &Meter<'_>) -> Result<Vec<bool>> {
+        let mut found = vec![false; stems.len()];
+        for word in self.words(schema).filter(|word| word.len() <= TEXT_BYTES_MAX) {
+            meter.spend(stems.len())?;
+            for (is_found, stem) in found.iter_mut().zip(stems) {
+                *is_found = *is_found || has_stem(&word, stem);
+            }
+        }
+        Ok(found)
     }
 
     fn add_words(&self, schema: &Schema, field: usize, terms: &mut BTreeSet<Vec<u8>>) {

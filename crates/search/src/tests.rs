@@ -40,7 +40,7 @@ impl Shard<'_> {
 }
 
 impl Source for Shard<'_> {
-    fn visit_unindexed(&self, _: VisitDocument<'_>) -> Result<()> {
+    fn visit_unindexed(&self, _: &Plan, _: VisitDocument<'_>) -> Result<()> {
         Ok(())
     }
 
@@ -53,8 +53,9 @@ impl Source for Shard<'_> {
         Ok(())
     }
 
-    fn count_indexed(&self, _: &Plan) -> Result<Option<u64>> {
-        Ok(None)
+    fn count_indexed(&self, stems: &[Vec<u8>]) -> Result<Vec<u64>> {
+        let all = Vec::from_iter(self.documents().filter_map(|(_, document)| Some(document?.stems(self.0))));
+        Ok(stems.iter().map(|stem| all.iter().filter(|own| own.contains(stem)).count() as u64).collect())
     }
 
     fn indexed_totals(&self) -> Result<Totals> {
@@ -235,6 +236,17 @@ fn a_search_stops_at_its_limits() {
     let all = Search::parse(&schema, &["*"]).unwrap();
     let error = find(&all, &shards, None, &Meter::new(&|| false), 900).unwrap_err();
     assert!(error.text().contains("more than 900 bytes"), "{error:?}");
+}
+
+/// Regression test: each document of a search could take as long as a whole command.
+#[test]
+fn the_steps_of_paths_are_limited_by_the_size_of_the_document() {
+    let content = Content::Json(("[".repeat(60) + &"]".repeat(60)).into());
+    let fits = |path: &str| {
+        let schema = Schema::parse(&["ON", "JSON", "SCHEMA", path, "TAG"]).unwrap();
+        Document::extract(&schema, &content, 1 << 30).is_some()
+    };
+    assert!(fits("$..x") && !fits("$..[?(@..[?(@..[?(@..x)])])]"));
 }
 
 #[test]

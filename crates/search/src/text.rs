@@ -105,15 +105,15 @@ pub(crate) fn words<'t>(mut text: &'t [u8], stopwords: &'t Stopwords) -> impl It
     std::iter::from_fn(next).filter(|word| !stopwords.contains(word))
 }
 
-/// Returns the English stem of a normalized word.
+/// Returns the English stem of a normalized word. Both begin with the same byte.
 pub(crate) fn stem(word: &[u8]) -> Cow<'_, [u8]> {
-    // The stemmer would remove a leading apostrophe. Otherwise a stem has the first letter of its word.
     let is_stemmed = word.len() <= STEMMED_BYTES_MAX && word.first().is_some_and(u8::is_ascii_lowercase);
     let Some(text) = std::str::from_utf8(word).ok().filter(|_| is_stemmed) else {
         return Cow::Borrowed(word);
     };
 
     match Stemmer::new(Algorithm::English).stem(text) {
+        stem if stem.as_bytes().first() != word.first() => Cow::Borrowed(word),
         Cow::Borrowed(stem) => Cow::Borrowed(stem.as_bytes()),
         Cow::Owned(stem) => Cow::Owned(stem.into_bytes()),
     }
@@ -122,4 +122,42 @@ pub(crate) fn stem(word: &[u8]) -> Cow<'_, [u8]> {
 /// Returns whether a normalized word has this stem.
 pub(crate) fn has_stem(word: &[u8], wanted: &[u8]) -> bool {
     word.first() == wanted.first() && *stem(word) == *wanted
+}
+
+/// The normalized words of a text, in about as much memory as the text. Each follows its length, which is one byte, or
+/// [`LONG_WORD`] and four more.
+#[derive(Default)]
+pub(crate) struct WordList {
+    encoded: Vec<u8>,
+    len: usize,
+}
+
+const LONG_WORD: u8 = u8::MAX;
+
+impl WordList {
+    pub(crate) fn push(&mut self, word: &[u8]) {
+        if word.len() < LONG_WORD.into() {
+            self.encoded.push(word.len() as u8);
+        } else {
+            self.encoded.push(LONG_WORD);
+            self.encoded.extend((word.len() as u32).to_le_bytes());
+        }
+        self.encoded.extend_from_slice(word);
+        self.len += 1;
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        let mut rest = &self.encoded[..];
+        std::iter::from_fn(move || {
+            let length = match *rest.split_off_first()? {
+                LONG_WORD => u32::from_le_bytes(*rest.split_off(..4)?.first_chunk()?) as usize,
+                length => length.into(),
+            };
+            rest.split_off(..length)
+        })
+    }
 }

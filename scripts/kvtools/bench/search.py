@@ -25,12 +25,13 @@ SEARCHES: dict[str, Callable[[int], Command]] = {
     "with a tag that all have, sorted": lambda customer: [f"@state:{{paid}} @customer:{{c{customer}}}", "SORTBY", "time"],
     "a range of numbers": lambda customer: [f"@time:[{customer * 10} {customer * 10 + 9}]"],
     "a word, ranked": lambda customer: [f"word{customer}"],
+    "with a word that all have, ranked": lambda customer: [f"parcel word{customer}"],
 }
 
 
 def order(number: int) -> Command:
     customer = number // 10
-    return ["HSET", f"order:{number:012}", "customer", f"c{customer}", "state", "paid", "time", number, "note", f"word{customer}", "address", "x" * 200]
+    return ["HSET", f"order:{number:012}", "customer", f"c{customer}", "state", "paid", "time", number, "note", f"parcel,word{customer}", "address", "x" * 200]
 
 
 def is_indexed(server: Server) -> bool:

@@ -21,6 +21,11 @@ const EXPIRY_DELAY_MS: u64 = 5_000;
 const REBUILD_AFTER: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
+/// All indexes whose keys do not change take about one part in this many of the time, unless they would have to rest for
+/// longer than the maximum.
+const IDLE_SHARE: u32 = 20;
+const REST_MAX: Duration = Duration::from_secs(10);
+
 /// The state of the one task that writes to indexes.
 #[derive(Default)]
 pub struct Indexer {
@@ -36,6 +41,8 @@ struct Index {
     /// The monotonic times before which the shards that have failed are left alone.
     retry_at: BTreeMap<u16, Duration>,
     rebuild_at: Duration,
+    /// The time before which an index whose keys have not changed is left alone.
+    rests_until: Duration,
 }
 
 impl Indexer {
@@ -47,13 +54,21 @@ impl Indexer {
         }
 
         let mut activity = Activity::Idle;
+        let rest_factor = IDLE_SHARE * self.indexes.len() as u32;
         for (id, index) in &mut self.indexes {
-            if local.clock.monotonic() < index.rebuild_at || is_stopped() {
+            let begun = local.clock.monotonic();
+            if begun < index.rebuild_at.max(index.rests_until) || is_stopped() {
                 continue;
             }
 
             match index.step(local, id, is_stopped) {
-                Ok(done) => activity = activity.max(done),
+                Ok(done) => {
+                    activity = activity.max(done);
+                    if done < Activity::Updated {
+                        let now = local.clock.monotonic();
+                        index.rests_until = now + ((now - begun) * rest_factor).min(REST_MAX);
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(
                         "dropping a search index of namespace {}, to build it again later: {error}",
@@ -91,6 +106,7 @@ impl Indexer {
                 shards: BTreeMap::new(),
                 retry_at: BTreeMap::new(),
                 rebuild_at: Duration::ZERO,
+                rests_until: Duration::ZERO,
             };
             self.indexes.insert(id, index);
         }
@@ -183,11 +199,15 @@ impl Index {
             expired: &Cell::new(None),
         };
 
+        if self.shards.get(&shard).is_some_and(|indexer| indexer.is_current(&stored)) {
+            return Ok(Activity::Idle);
+        }
+
         let (indexer, activity) =
             ShardIndexer::step(self.shards.remove(&shard), &stored, tree, shard, is_stopped)?;
         data.check_not_dropped()?;
 
-        local.published_indexes.set(id, shard, indexer.published(&stored, tree));
+        local.published_indexes.set(id, shard, indexer.published(&stored, tree, shard)?);
         self.shards.insert(shard, indexer);
         Ok(activity)
     }

@@ -1,10 +1,10 @@
 //! Runs one step of a search on some shards of this node.
 
+use super::permits::SearchPermit;
 use super::published::Shards;
 use super::source::ShardSource;
 use super::stored::StoredDocuments;
 use crate::base::codec::{DecodeError, Field, Reader, fields};
-use crate::base::limits::REPLIES_BYTES_MAX;
 use crate::local_store::LocalStore;
 use bytes::{Bytes, BytesMut};
 use kvorum_catalog::NamespaceId;
@@ -14,16 +14,11 @@ use kvorum_engine::{Snapshot, Tree};
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_search::{Meter, Schema, Search, Statistics, Totals, timed_out};
 use std::cell::Cell;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The time of a first attempt. A search that needs more is repeated as a long one, so that it cannot delay others.
 const SHORT_MS: u64 = 1_000;
-
-/// The numbers of short and long searches that run at once.
-const SHORT_SEARCHES: usize = 4;
-const LONG_SEARCHES: usize = 2;
 
 /// The number of keys that a search may read from the data beside an index. With more, it scans.
 const UNINDEXED_KEYS_MAX: usize = 1 << 18;
@@ -39,6 +34,10 @@ pub struct SearchRequest {
     /// The query and its options.
     pub words: Vec<Bytes>,
     pub step: SearchStep,
+    /// The time for the wait and the work together.
+    pub timeout_ms: u64,
+    /// The limit on the results.
+    pub bytes_max: u64,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -52,25 +51,27 @@ pub enum SearchStep {
     Find(Option<Reply>),
 }
 
-fields!(struct SearchRequest { definition, words, step });
+fields!(struct SearchRequest { definition, words, step, timeout_ms, bytes_max });
 fields!(enum SearchStep {
     0 => Count,
     1 => Statistics,
     2 => Find(shared),
 });
 
-/// Limits the number of searches, and thereby their memory.
-pub struct SearchPermits {
-    short: Arc<Semaphore>,
-    long: Arc<Semaphore>,
-}
-
 /// A request whose turn has come.
 pub struct SearchJob {
     namespace: NamespaceId,
     request: SearchRequest,
     is_long: bool,
-    _permit: OwnedSemaphorePermit,
+    /// The monotonic time at which the search fails.
+    deadline: Duration,
+    interest: Weak<()>,
+    _permit: SearchPermit,
+}
+
+/// Held by the caller that waits for the result of a job.
+pub struct SearchInterest {
+    _alive: Arc<()>,
 }
 
 /// The shards that a search reads, at one moment.
@@ -89,21 +90,32 @@ pub struct SearchResult {
     pub expired: Option<u64>,
 }
 
-impl Default for SearchPermits {
-    fn default() -> SearchPermits {
-        SearchPermits {
-            short: Arc::new(Semaphore::new(SHORT_SEARCHES)),
-            long: Arc::new(Semaphore::new(LONG_SEARCHES)),
-        }
-    }
-}
+impl SearchJob {
+    /// Waits until a search may run. It ends early if the returned handle is dropped.
+    ///
+    /// # Errors
+    /// Fails if its turn does not come within its timeout.
+    pub async fn admit(
+        local: &LocalStore,
+        namespace: NamespaceId,
+        request: SearchRequest,
+        is_long: bool,
+    ) -> Result<(SearchJob, SearchInterest), ErrorReply> {
+        let timeout = Duration::from_millis(request.timeout_ms);
+        let deadline = local.clock.monotonic() + timeout;
+        let turn = tokio::time::timeout(timeout, local.search_permits.acquire(namespace, is_long)).await;
+        let permit = turn.map_err(|_| timed_out())?;
 
-impl SearchPermits {
-    /// Waits until a search may run.
-    pub async fn admit(&self, namespace: NamespaceId, request: SearchRequest, is_long: bool) -> SearchJob {
-        let permits = if is_long { &self.long } else { &self.short };
-        let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
-        SearchJob { namespace, request, is_long, _permit: permit }
+        let interest = Arc::new(());
+        let job = SearchJob {
+            namespace,
+            request,
+            is_long,
+            deadline,
+            interest: Arc::downgrade(&interest),
+            _permit: permit,
+        };
+        Ok((job, SearchInterest { _alive: interest }))
     }
 }
 
@@ -138,10 +150,9 @@ impl SearchJob {
             (self.request.step != SearchStep::Count).then(|| Search::parse(&schema, &self.request.words));
         let search = search.transpose()?;
 
-        let timeout_ms = search.as_ref().map_or(SHORT_MS, Search::timeout_ms);
-        let allowed_ms = if self.is_long { timeout_ms } else { timeout_ms.min(SHORT_MS) };
-        let deadline = local.clock.monotonic() + Duration::from_millis(allowed_ms);
-        let is_late = || local.clock.monotonic() > deadline;
+        let short_deadline = local.clock.monotonic() + Duration::from_millis(SHORT_MS);
+        let deadline = if self.is_long { self.deadline } else { self.deadline.min(short_deadline) };
+        let is_late = || local.clock.monotonic() > deadline || self.interest.strong_count() == 0;
 
         let meter = Meter::new(&is_late);
         let run = Run {
@@ -155,7 +166,7 @@ impl SearchJob {
         };
         let definition = IndexDefinition::new(self.request.definition.clone());
         match run.with_any_index(&local.published_indexes.get(&(self.namespace.id(), definition))) {
-            Err(error) if error == timed_out() && allowed_ms < timeout_ms => Ok(None),
+            Err(error) if error == timed_out() && deadline < self.deadline => Ok(None),
             result => result.map(Some),
         }
     }
@@ -194,7 +205,7 @@ impl Run<'_> {
         let shared =
             shared.as_ref().map(|shared| Statistics::from_reply(shared).ok_or_else(malformed)).transpose()?;
 
-        let bytes_max = (self.local.limits.reply_bytes_max / 2).min(REPLIES_BYTES_MAX) as usize;
+        let bytes_max = self.job.request.bytes_max.min(self.local.limits.reply_bytes_max) as usize;
         Ok(kvorum_search::find(search, &sources, shared.as_ref(), self.meter, bytes_max)?.into_reply())
     }
 

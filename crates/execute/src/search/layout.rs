@@ -8,6 +8,7 @@
 //! Term           term  key
 //! Expiry         time (u64)  key   the key expires after this time
 //! Unindexed      time (u64)  key   from this time on, searches read the key from the data
+//! Stem           stem              the number of documents that have it (u64)
 //! ```
 //!
 //! All entries of a key change in one batch, so they agree after a crash.
@@ -16,7 +17,7 @@ use bytes::{Buf, Bytes};
 use kvorum_catalog::keys::end_of_prefix;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Direction, Range, Tree, View};
-use kvorum_search::Totals;
+use kvorum_search::{KEY_BYTES_MAX, Totals};
 
 /// The length of a section and a shard.
 pub(super) const HEAD_BYTES: usize = 3;
@@ -33,6 +34,7 @@ pub(super) enum Section {
     Term = 3,
     Expiry = 4,
     Unindexed = 5,
+    Stem = 6,
 }
 
 /// What an index knows about a key without reading its document.
@@ -92,6 +94,13 @@ impl Entries<'_> {
 
     pub(super) fn header(self, key: &[u8]) -> Result<Option<Header>> {
         self.get(Section::Header, key)?.map(|value| Header::decode(&value)).transpose()
+    }
+
+    /// Returns the number of documents with a stem.
+    pub(super) fn documents_with(self, stem: &[u8]) -> Result<u64> {
+        // A query may have a word that is too long for a key.
+        let value = if stem.len() > KEY_BYTES_MAX { None } else { self.get(Section::Stem, stem)? };
+        value.map_or(Ok(0), |mut value| value.try_get_u64().map_err(|_| malformed()))
     }
 
     /// Iterates over a section, from `first` up to the last entry that begins with `last`.

@@ -7,6 +7,7 @@
 pub(crate) mod indexer;
 pub(crate) mod job;
 mod layout;
+pub(crate) mod permits;
 pub(crate) mod published;
 pub(crate) mod shard_indexer;
 mod source;

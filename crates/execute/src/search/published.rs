@@ -19,6 +19,8 @@ pub(super) struct ShardIndex {
     pub(super) totals: Totals,
     /// No key of the index expires before this time.
     pub(super) swept_before: u64,
+    /// The earliest time in the sections of expiring and of unindexed keys, which saves most searches from reading them.
+    pub(super) first_due: u64,
     /// A time by which all keys that were left out as expired had expired. A search at an earlier time needs them.
     pub(super) expired: Option<u64>,
 }

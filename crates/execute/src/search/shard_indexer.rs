@@ -3,18 +3,21 @@
 //! The store can usually name the keys that have changed since the baseline. If it cannot, as after a restart, a flush
 //! or a transfer, the versions in the index are compared with those in the data, some keys in each step.
 
-use super::layout::{Entries, HEAD_BYTES, Header, Section};
+use super::layout::{Entries, HEAD_BYTES, Header, NEVER, Section};
 use super::published::ShardIndex;
 use super::stored::StoredDocuments;
 use super::writer::{IndexWriter, STEP_KEYS};
 use bytes::Bytes;
 use kvorum_catalog::Result;
-use kvorum_engine::{Baseline, Tree, View};
+use kvorum_engine::{Baseline, ChangeMark, Tree, View};
 use kvorum_search::{KEY_BYTES_MAX, Totals};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With more changed keys than this, all versions are compared.
 const CHANGED_KEYS_MAX: usize = 65_536;
+
+/// The index of a shard without writes takes a step this often, to remove expired keys and to release its snapshot.
+const IDLE_STEP_MS: u64 = 10_000;
 
 /// The keys for which the index agrees with its baseline.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +29,8 @@ enum Covered {
 
 pub(super) struct ShardIndexer {
     baseline: Baseline,
+    /// The content of the data and the time at the last step, unless that has left work for the next one.
+    settled: Option<(ChangeMark, u64)>,
     covered: Covered,
     /// The totals of the covered keys.
     totals: Totals,
@@ -37,6 +42,8 @@ pub(super) struct ShardIndexer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
     Idle,
+    /// Only keys outside the index have changed. A search must still skip them until the baseline has passed them.
+    Followed,
     Updated,
     /// The next step should follow at once.
     Behind,
@@ -46,6 +53,7 @@ impl ShardIndexer {
     fn new(stored: &StoredDocuments<'_>) -> ShardIndexer {
         ShardIndexer {
             baseline: stored.tree.baseline(stored.snapshot),
+            settled: None,
             covered: Covered::Nothing,
             totals: Totals::default(),
             swept_before: stored.now_ms,
@@ -61,6 +69,7 @@ impl ShardIndexer {
         shard: u16,
         is_stopped: &dyn Fn() -> bool,
     ) -> Result<(ShardIndexer, Activity)> {
+        let mark = stored.tree.change_mark(stored.snapshot);
         let baseline = stored.tree.baseline(stored.snapshot);
         // If the clock was set back, keys that were left out as expired exist again.
         let former =
@@ -85,28 +94,56 @@ impl ShardIndexer {
         };
         writer.flush()?;
 
+        let has_writes = mark.is_none() || indexer.settled.map(|(mark, _)| mark) != mark;
+        indexer.settled = mark.filter(|_| !has_more).map(|mark| (mark, stored.now_ms));
         indexer.baseline = baseline;
         indexer.totals = writer.totals;
         indexer.expired = indexer.expired.max(stored.expired.get());
 
         let activity = match writer.updated {
             updated if has_more || updated >= STEP_KEYS / 8 => Activity::Behind,
+            0 if has_writes => Activity::Followed,
             0 => Activity::Idle,
             _ => Activity::Updated,
         };
         Ok((indexer, activity))
     }
 
+    /// Returns whether a step would have nothing to do.
+    pub(super) fn is_current(&self, stored: &StoredDocuments<'_>) -> bool {
+        self.settled.is_some_and(|(mark, time_ms)| {
+            stored.now_ms.abs_diff(time_ms) < IDLE_STEP_MS
+                && stored.tree.change_mark(stored.snapshot) == Some(mark)
+        })
+    }
+
     /// Returns the state for searches, unless the index is incomplete.
-    pub(super) fn published(&self, stored: &StoredDocuments<'_>, tree: &Tree) -> Option<ShardIndex> {
-        (self.covered == Covered::All).then(|| ShardIndex {
+    pub(super) fn published(
+        &self,
+        stored: &StoredDocuments<'_>,
+        tree: &Tree,
+        shard: u16,
+    ) -> Result<Option<ShardIndex>> {
+        if self.covered != Covered::All {
+            return Ok(None);
+        }
+
+        let entries = Entries { tree, shard, view: &View::newest() };
+        let mut first_due = NEVER;
+        for (section, from) in [(Section::Expiry, self.swept_before), (Section::Unindexed, 0)] {
+            let first = entries.due(section, from, NEVER)?.next().transpose()?;
+            first_due = first_due.min(first.map_or(NEVER, |(time, _)| time));
+        }
+
+        Ok(Some(ShardIndex {
             tree: tree.clone(),
             snapshot: stored.local.store.snapshot(),
             baseline: self.baseline.clone(),
             totals: self.totals,
             swept_before: self.swept_before,
+            first_due,
             expired: self.expired,
-        })
+        }))
     }
 
     fn covers(&self, key: &Bytes) -> bool {

@@ -21,9 +21,9 @@ const CANDIDATES_FACTOR: usize = 8;
 /// A key counts once more towards those limits for this many bytes.
 const KEY_BYTES_PER_CANDIDATE: usize = 128;
 
-/// The steps of a [`Meter`] for reading an entry of an index, and a document.
+/// The steps of a [`Meter`] for reading an entry of an index, and for starting a range of them.
 const ENTRY_STEPS: usize = 8;
-const DOCUMENT_STEPS: usize = 256;
+const RANGE_STEPS: usize = 256;
 
 type Keys = BTreeSet<Bytes>;
 
@@ -66,11 +66,13 @@ impl<'s> ShardSource<'s> {
 
         let view = View::newest().of(&state.snapshot);
         let entries = Entries { tree: &state.tree, shard, view: &view };
-        let expired = entries.due(Section::Expiry, state.swept_before, now_ms)?;
-        for entry in expired.chain(entries.due(Section::Unindexed, 0, now_ms.max(1))?) {
-            unindexed.insert(entry?.1);
-            if unindexed.len() > *keys_left {
-                return Ok(());
+        if state.first_due <= now_ms {
+            let expired = entries.due(Section::Expiry, state.swept_before, now_ms)?;
+            for entry in expired.chain(entries.due(Section::Unindexed, 0, now_ms.max(1))?) {
+                unindexed.insert(entry?.1);
+                if unindexed.len() > *keys_left {
+                    return Ok(());
+                }
             }
         }
 
@@ -86,7 +88,7 @@ impl<'s> ShardSource<'s> {
 
     fn visit_stored(&self, key: &[u8], each: VisitDocument<'_>) -> Result<(), ErrorReply> {
         let Some(found) = self.stored.entry(key)? else { return Ok(()) };
-        self.meter.spend(DOCUMENT_STEPS + found.value.len() / 16)?;
+        self.meter.check()?;
 
         match self.stored.document(key, &found, self.stored.now_ms)? {
             Some(document) => each(key, document.as_ref()),
@@ -165,7 +167,7 @@ impl<'s> ShardSource<'s> {
                 Ok(true)
             }
             Plan::Terms(terms) => {
-                self.meter.spend(DOCUMENT_STEPS)?;
+                self.meter.spend(RANGE_STEPS)?;
                 for entry in entries.range(Section::Term, &terms.first, &terms.last)? {
                     self.meter.spend(ENTRY_STEPS)?;
                     let (term_and_key, _) = entry.map_err(Error::from)?;
@@ -195,9 +197,17 @@ impl UsedIndex<'_> {
 }
 
 impl Source for ShardSource<'_> {
-    fn visit_unindexed(&self, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
+    fn visit_unindexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
         if let Some(index) = &self.index {
             return index.unindexed.iter().try_for_each(|key| self.visit_stored(key, each));
+        }
+
+        if let Some(keys) = plan.keys() {
+            let prefixes = self.stored.schema.disjoint_prefixes();
+            let is_covered = |key: &&Vec<u8>| {
+                key.len() <= KEY_BYTES_MAX && prefixes.iter().any(|prefix| key.starts_with(prefix))
+            };
+            return keys.iter().filter(is_covered).try_for_each(|key| self.visit_stored(key, each));
         }
 
         for entry in self.stored.entries(None) {
@@ -231,9 +241,22 @@ impl Source for ShardSource<'_> {
         Ok(())
     }
 
-    fn count_indexed(&self, plan: &Plan) -> Result<Option<u64>, ErrorReply> {
-        let Some(index) = &self.index else { return Ok(Some(0)) };
-        Ok(self.candidates(index, plan)?.map(|keys| keys.len() as u64))
+    fn count_indexed(&self, stems: &[Vec<u8>]) -> Result<Vec<u64>, ErrorReply> {
+        let Some(index) = &self.index else { return Ok(vec![0; stems.len()]) };
+        self.meter.spend(stems.len() * ENTRY_STEPS)?;
+        let mut counts: Vec<u64> =
+            stems.iter().map(|stem| index.entries().documents_with(stem)).collect::<Result<_>>()?;
+
+        for key in &index.unindexed {
+            let Some(encoded) = index.entries().get(Section::Document, key)? else { continue };
+            let document = Document::decode(self.stored.schema, encoded).ok_or_else(malformed)?;
+            for (count, has_stem) in
+                counts.iter_mut().zip(document.has_stems(self.stored.schema, stems, self.meter)?)
+            {
+                *count -= u64::from(has_stem);
+            }
+        }
+        Ok(counts)
     }
 
     fn indexed_totals(&self) -> Result<Totals, ErrorReply> {
@@ -248,7 +271,7 @@ impl Source for ShardSource<'_> {
     }
 
     fn content(&self, key: &[u8], fields: Option<&[&[u8]]>) -> Result<Option<Content>, ErrorReply> {
-        self.meter.spend(DOCUMENT_STEPS)?;
+        self.meter.check()?;
         let Some(found) = self.stored.entry(key)? else { return Ok(None) };
         Ok(self.stored.content(key, &found, fields, self.stored.now_ms)?)
     }

@@ -1,7 +1,7 @@
 //! Compares searches that use an index with scans, while the data, the time and the index change.
 
 use super::indexer::Indexer;
-use super::job::{SearchRequest, SearchStep, SearchedShards};
+use super::job::{SearchJob, SearchRequest, SearchStep, SearchedShards};
 use super::shard_indexer::Activity;
 use crate::test_store::{NOW, TestStore};
 use kvorum_catalog::NamespaceId;
@@ -76,10 +76,17 @@ impl Rig {
     ) -> Reply {
         let local = &self.store.local;
         let words = words.iter().map(|word| word.as_bytes().to_vec().into()).collect();
-        let request = SearchRequest { definition: definition(text).words().to_vec(), words, step };
+        let request = SearchRequest {
+            definition: definition(text).words().to_vec(),
+            words,
+            step,
+            timeout_ms: 10_000,
+            bytes_max: 1 << 20,
+        };
 
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let job = runtime.block_on(local.search_permits.admit(NamespaceId::ZERO, request, true));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let (job, _interest) =
+            runtime.block_on(SearchJob::admit(local, NamespaceId::ZERO, request, true)).unwrap();
         let trees = Vec::from_iter(local.trees(NamespaceId::ZERO).map(|(shard, tree)| (shard.index, tree)));
         let reply =
             job.run(local, &SearchedShards { trees: &trees, snapshot, now_ms: *now_ms }).reply.unwrap();
@@ -203,9 +210,9 @@ fn expired_keys_and_dropped_indexes_free_their_entries() {
             trees.map(|tree| tree.prefix(b"", &view, kvorum_engine::Direction::Forward).unwrap().count()),
         )
     };
-    assert_eq!(entries(&rig).iter().sum::<usize>(), 6);
+    assert_eq!(entries(&rig).iter().sum::<usize>(), 7);
 
-    rig.store.clock.set(NOW + 10_000);
+    rig.store.clock.set(NOW + 20_000);
     rig.catch_up();
     assert_eq!(entries(&rig), [0, 0]);
 

@@ -7,7 +7,7 @@ use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Attributes, Batch, Durability, Tree, Version, View};
 use kvorum_model::earliest_field_expiry;
 use kvorum_search::{Document, KeyType, Schema, Totals};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The size at which a batch is written.
 const BATCH_BYTES: usize = 64 << 10;
@@ -39,6 +39,8 @@ pub(super) struct IndexWriter<'w> {
     pub(super) updated: usize,
     is_stopped: &'w dyn Fn() -> bool,
     batch: Batch,
+    /// By how much the batch changes the number of documents with each stem.
+    stem_changes: BTreeMap<Vec<u8>, i64>,
     version: Version,
 }
 
@@ -52,11 +54,25 @@ impl<'w> IndexWriter<'w> {
     ) -> IndexWriter<'w> {
         // The sequence of the store is above every version in the tree, also after a restart.
         let version = local.store.visible() + 1;
-        IndexWriter { local, schema, entries, totals, updated: 0, is_stopped, batch: Batch::new(), version }
+        IndexWriter {
+            local,
+            schema,
+            entries,
+            totals,
+            updated: 0,
+            is_stopped,
+            batch: Batch::new(),
+            stem_changes: BTreeMap::new(),
+            version,
+        }
     }
 
     /// Makes the entries of a key agree with the data.
     pub(super) fn update(&mut self, stored: &StoredDocuments<'_>, key: &[u8]) -> Result<()> {
+        if (self.is_stopped)() {
+            return Err(Error::NotNow("the node is stopping".to_owned()));
+        }
+
         let row = self.stored_row(stored, key)?;
         self.replace(key, row.as_ref())
     }
@@ -80,11 +96,16 @@ impl<'w> IndexWriter<'w> {
 
     /// Writes the batch. It needs no sync, because entries that a crash loses are noticed by their versions.
     pub(super) fn flush(&mut self) -> Result<()> {
-        if (self.is_stopped)() {
-            return Err(Error::NotNow("the node is stopping".to_owned()));
-        }
         if self.batch.is_empty() {
             return Ok(());
+        }
+
+        for (stem, change) in std::mem::take(&mut self.stem_changes) {
+            if change != 0 {
+                let count =
+                    self.entries.documents_with(&stem)?.checked_add_signed(change).ok_or_else(malformed)?;
+                self.set(Section::Stem, &[&stem], (count > 0).then_some(&count.to_be_bytes()[..]));
+            }
         }
 
         let store = &self.local.store;
@@ -144,6 +165,8 @@ impl<'w> IndexWriter<'w> {
         let [old_document, new_document] = [old, new].map(|row| row?.document.as_ref());
         if old_document != new_document {
             self.set(Section::Document, &[key], new_document.map(Document::encode).as_deref());
+            self.count_stems(old_document, -1);
+            self.count_stems(new_document, 1);
         }
 
         let no_terms = BTreeSet::new();
@@ -156,6 +179,12 @@ impl<'w> IndexWriter<'w> {
         self.move_time(Section::Expiry, key, expiries);
         let times = [old, new].map(|row| row.map_or(NEVER, |row| row.header.unindexed_from));
         self.move_time(Section::Unindexed, key, times);
+    }
+
+    fn count_stems(&mut self, document: Option<&Document>, change: i64) {
+        for stem in document.into_iter().flat_map(|document| document.stems(self.schema)) {
+            *self.stem_changes.entry(stem).or_default() += change;
+        }
     }
 
     fn move_time(&mut self, section: Section, key: &[u8], [old, new]: [u64; 2]) {

@@ -164,6 +164,12 @@ const MODULE: &[CommandSpec] = &[
     help("module|help", module_help).docs("5.0.0", "Lists the subcommands of MODULE."),
 ];
 
+/// The names of Redis' modules whose commands are built in.
+pub const MODULES: [&str; 3] = ["ReJSON", "bf", "search"];
+
+/// Release 8.8.0 of those modules, whose behaviour the commands follow.
+pub const MODULE_VERSION: i64 = 80_800;
+
 const DEBUG: &[CommandSpec] = &[
     session("debug|sleep", 3, SessionCommand::DebugSleep)
         .arguments(&[Argument::new("seconds", crate::spec::argument::ArgumentKind::Double)])
@@ -216,18 +222,15 @@ fn memory_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {
 
 /// Returns the modules of Redis whose commands Kvorum has, as `MODULE LIST` and `HELLO` report them.
 pub fn module_list() -> Reply {
-    /// Release 8.8.0, whose behaviour the commands follow.
-    const VERSION: i64 = 80_800;
-
     let describe = |name: &'static str| {
         Reply::Map(vec![
             (Reply::text("name"), Reply::text(name)),
-            (Reply::text("ver"), Reply::Integer(VERSION)),
+            (Reply::text("ver"), Reply::Integer(MODULE_VERSION)),
             (Reply::text("path"), Reply::text("")),
             (Reply::text("args"), Reply::Array(Vec::new())),
         ])
     };
-    Reply::Array(vec![describe("ReJSON"), describe("bf"), describe("search")])
+    Reply::Array(MODULES.map(describe).into())
 }
 
 fn module_help(_args: Args<'_>) -> Result<Reply, ErrorReply> {

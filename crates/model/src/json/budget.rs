@@ -17,6 +17,7 @@ pub(crate) struct Budget {
     bytes_max: u64,
     bytes: Cell<u64>,
     steps: Cell<u64>,
+    steps_max: u64,
     /// The steps, and the work on texts, that are left before the command must be evaluated as a long one.
     short_steps_left: Cell<u64>,
 }
@@ -39,8 +40,14 @@ impl Budget {
             bytes_max,
             bytes: Cell::new(0),
             steps: Cell::new(0),
+            steps_max: STEPS_MAX,
             short_steps_left: Cell::new(short_steps),
         }
+    }
+
+    /// Lowers the limit on the steps.
+    pub(crate) fn with_steps(self, steps_max: u64) -> Budget {
+        Budget { steps_max: steps_max.min(self.steps_max), ..self }
     }
 
     pub(crate) fn for_tools() -> Budget {
@@ -52,8 +59,8 @@ impl Budget {
     pub(crate) fn step(&self, count: usize) -> Result<(), Stop> {
         self.steps.set(self.steps.get().saturating_add(count as u64));
         self.spend_time(count)?;
-        if self.steps.get() > STEPS_MAX {
-            let text = format!("ERR the path needs more than {STEPS_MAX} steps in this document");
+        if self.steps.get() > self.steps_max {
+            let text = format!("ERR the path needs more than {} steps in this document", self.steps_max);
             return Err(ErrorReply::new(text).into());
         }
         Ok(())

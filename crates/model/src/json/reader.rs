@@ -4,7 +4,11 @@ use super::{Budget, Json, Layout, Path, Writer, compact_text, error_of, parse_st
 use crate::error::ErrorReply;
 use crate::pace::Pace;
 
-/// A parsed document. All paths that are evaluated in it share the limits of one command.
+/// The steps that all paths may take in a document. A search reads many documents, so each gets less than in a command.
+const STEPS_MIN: u64 = 50_000;
+const STEPS_PER_BYTE: u64 = 100;
+
+/// A parsed document.
 pub struct JsonDocument<'t> {
     root: Json<'t>,
     budget: Budget,
@@ -28,7 +32,8 @@ pub enum JsonKind<'d> {
 impl<'t> JsonDocument<'t> {
     /// Parses the stored text of a document. Fails if that takes more than `bytes_max` of memory.
     pub fn parse(text: &'t [u8], bytes_max: u64) -> Result<JsonDocument<'t>, ErrorReply> {
-        let budget = Budget::new(bytes_max, Pace::Unlimited);
+        let budget = Budget::new(bytes_max, Pace::Unlimited)
+            .with_steps(STEPS_MIN + STEPS_PER_BYTE * text.len() as u64);
         let root = parse_stored(text, &budget).map_err(error_of)?;
         Ok(JsonDocument { root, budget })
     }

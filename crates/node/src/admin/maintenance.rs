@@ -83,7 +83,7 @@ impl Inner {
 
                 let rest = match activity {
                     Activity::Idle => return true,
-                    Activity::Updated => INDEXING_PAUSE,
+                    Activity::Followed | Activity::Updated => INDEXING_PAUSE,
                     Activity::Behind => Duration::ZERO,
                 };
                 if !pause.wait(rest) {

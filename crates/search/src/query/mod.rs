@@ -9,7 +9,7 @@ mod words;
 pub(crate) use conditions::number_bound;
 pub(crate) use parser::{Settings, parse};
 
-use crate::text::has_stem;
+use crate::text::{has_stem, stem};
 use kvorum_model::{Case, glob_match};
 use std::ops::Bound;
 
@@ -99,6 +99,14 @@ pub(crate) struct Nearest {
 }
 
 impl Pattern {
+    /// Returns the stem whose rarity weighs a match, or `None` if the pattern can match unrelated words.
+    pub(crate) fn stem(&self) -> Option<Vec<u8>> {
+        match self {
+            Pattern::Exact(word) | Pattern::Stemmed { word, .. } => Some(stem(word).into_owned()),
+            _ => None,
+        }
+    }
+
     pub(crate) fn matches(&self, text: &[u8], is_stemmed: bool) -> bool {
         match self {
             Pattern::Exact(word) => text == word,

@@ -5,7 +5,7 @@ use crate::base::endpoint::Endpoint;
 use crate::base::process;
 use crate::shared::Shared;
 use crate::status::maxmemory;
-use kvorum_model::{Args, CommandSpec, Run, SessionCommand};
+use kvorum_model::{Args, CommandSpec, MODULE_VERSION, MODULES, Run, SessionCommand};
 use kvorum_node::{Census, NamespaceId, NodeStats};
 use std::cell::LazyCell;
 use std::fmt::Write as _;
@@ -40,6 +40,7 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
+    ("Modules", modules),
     ("Commandstats", |about, out| about.shared.command_stats.write_commands(out)),
     ("Errorstats", |about, out| about.shared.command_stats.write_errors(out)),
     ("Latencystats", |about, out| about.shared.command_stats.write_times(out)),
@@ -49,6 +50,16 @@ const SECTIONS: &[(&str, Section)] = &[
     // numbered databases.
     ("Namespaces", |about, out| keyspace(about, out, false)),
 ];
+
+fn modules(_: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    for name in MODULES {
+        write!(
+            out,
+            "module:name={name},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
+        )?;
+    }
+    Ok(())
+}
 
 /// Whether `INFO` with these arguments includes the section `heading`. No argument or `default` selects the
 /// default sections, and `all` or `everything` selects all sections.

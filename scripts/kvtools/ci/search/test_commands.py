@@ -1,19 +1,22 @@
 """Search indexes beside crashes, users, flushes, standbys, backups and migrations."""
 
 import json
+import select
 import struct
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from typing import Any
 from urllib.request import Request, urlopen
 
 import pytest
 
 from kvtools.ci.regions.rig import bring_back, kvorum, linked, lose, run_in, start
-from kvtools.harness.cluster import Cluster
+from kvtools.harness.cluster import Cluster, leader_first
 from kvtools.harness.groups import set_groups
 from kvtools.harness.regions import Site
 from kvtools.harness.resp import Word
+from kvtools.harness.usage import peak_mib
 from kvtools.harness.wait import until
 
 CREATE = (
@@ -159,3 +162,70 @@ def test_copies(cluster: Cluster, count: int) -> None:
     for site in (restored, of_namespace, migrated):
         await_index(site)
         assert results(site) == results(source) and info(site) == info(source)
+
+
+def prepare_endless_search(site: Site) -> list[Word]:
+    """Returns a search that would take minutes."""
+    site.call("FT.CREATE", "texts", "SCHEMA", "text", "TEXT")
+    site.call("HSET", "long", "text", " ".join(f"{number:0100}" for number in range(50_000)))
+    query = " | ".join(f"%{'x' * 96}{number:04}%" for number in range(1000))
+    return ["FT.SEARCH", "texts", query, "NOCONTENT", "DIALECT", 2]
+
+
+@on_one_and_three
+def test_timeout(cluster: Cluster, count: int) -> None:
+    """Regression test: a forwarded search was never given more than the time of its first attempt."""
+    site = start(cluster, count)
+    search = prepare_endless_search(site)
+    for node in site.nodes:
+        assert "Timeout limit" in node.attempt(*search, "TIMEOUT", 1100, timeout=120).text
+
+
+@on_one_and_three
+def test_deletion_of_many(cluster: Cluster, count: int) -> None:
+    """Regression test: DD failed if the keys of one search exceeded the memory for its results."""
+    site = start(cluster, count, "--memory", "64MiB")
+    site.call("FT.CREATE", "wide", "PREFIX", 1, "w[*", "SCHEMA", "n", "NUMERIC")
+    with site.node.connect(60) as connection:
+        for first in range(0, 12_000, 500):
+            writes: list[list[Word]] = [["HSET", f"w[*{number:0700}", "n", number] for number in range(first, first + 500)]
+            connection.pipeline(*writes)
+    site.call("HSET", "w[*unfit", "n", "text")
+
+    site.call("FT.DROPINDEX", "wide", "DD")
+    assert site.call("KEYS", "*") == ["w[*unfit"]
+
+
+@on_one_and_three
+def test_abandoned(cluster: Cluster, count: int) -> None:
+    """Regression test: long searches kept their turns after their clients had left, and the wait for a turn had no limit."""
+    node = leader_first(cluster.start(3))[0] if count > 1 else start(cluster).node
+    search = prepare_endless_search(Site([node]))
+    with node.connect() as one, node.connect() as other:
+        for connection in (one, other):
+            connection.send([*search, "TIMEOUT", 0])
+        assert "Timeout limit" in node.attempt(*search, "TIMEOUT", 1500, timeout=120).text
+
+    until("the searches have ended", 60, lambda: "cmd=ft.search" not in node.call("CLIENT", "LIST"))
+
+
+@on_one_and_three
+def test_memory(cluster: Cluster, count: int) -> None:
+    """Regression test: unread results, and the words of a large text, were outside the memory budget."""
+    site = start(cluster, count, "--memory", "128MiB")
+    site.call("FT.CREATE", "texts", "SCHEMA", "text", "TEXT")
+    site.call("HSET", "words", "text", "b " * 7_000_000)
+    for number in range(100):
+        site.call("HSET", f"large:{number}", "text", "large", "padding", "x" * 100_000)
+    assert site.call("FT.SEARCH", "texts", "absent", "TIMEOUT", 0) == [0]
+    site.call("DEL", "words")
+
+    with ExitStack() as stack:
+        unread = [stack.enter_context(site.node.connect()) for _ in range(40)]
+        for connection in unread:
+            connection.send(["FT.SEARCH", "texts", "large", "LIMIT", 0, 100])
+        assert site.call("FT.SEARCH", "texts", "large", "LIMIT", 0, 0) == [100]
+        sockets = [connection.socket for connection in unread]
+        until("some results have been sent", 60, lambda: len(select.select(sockets, [], [], 0)[0]) >= 4)
+
+    assert peak_mib(site.nodes) < 256

@@ -125,5 +125,6 @@ fn may_take_long<B>(work: &Work<B>) -> bool {
             | Work::Keys(_)
             | Work::KeysOfShards(..)
             | Work::ResolveCursor(_)
+            | Work::Search(..)
     )
 }

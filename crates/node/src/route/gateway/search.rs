@@ -13,11 +13,19 @@ use kvorum_catalog::tasks::{Boxed, blocking};
 use kvorum_catalog::{NamespaceId, Result, ShardRange};
 use kvorum_control::Map;
 use kvorum_engine::Sequence;
-use kvorum_execute::{SearchJob, SearchRequest, SearchStep, SearchedShards, commit};
+use kvorum_execute::{REPLIES_BYTES_MAX, SearchJob, SearchRequest, SearchStep, SearchedShards, commit};
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_search::{Part, Search, Statistics, Totals, timed_out};
 
+/// How long `FT.INFO` may wait for its turn. It counts only what it can read in a first attempt.
+const COUNT_TIMEOUT_MS: u64 = 10_000;
+
 impl Node {
+    /// Returns the limit on the results of a search in one group, in bytes.
+    pub fn search_bytes_max(&self) -> u64 {
+        (self.inner.limits.reply_bytes_max / 2).min(REPLIES_BYTES_MAX)
+    }
+
     /// Runs `search`, which was parsed from `definition` and `words`. Each group is read at its own moment, and has every
     /// write that was acknowledged before.
     ///
@@ -29,11 +37,17 @@ impl Node {
         definition: &'f IndexDefinition,
         words: &'f [&'f [u8]],
         search: &'f Search<'f>,
+        bytes_max: u64,
     ) -> Boxed<'f, Result<Vec<Part>, ErrorReply>> {
         Box::pin(async move {
             let words: Vec<Bytes> = words.iter().copied().map(Bytes::copy_from_slice).collect();
-            let request =
-                |step| SearchRequest { definition: definition.words().to_vec(), words: words.clone(), step };
+            let request = |step| SearchRequest {
+                definition: definition.words().to_vec(),
+                words: words.clone(),
+                step,
+                timeout_ms: search.timeout_ms(),
+                bytes_max,
+            };
 
             let mut replies =
                 self.search_groups(namespace, request(SearchStep::Find(None)), Groups::OnlyOne).await?;
@@ -62,7 +76,13 @@ impl Node {
     ) -> Boxed<'f, Result<(Totals, f64), ErrorReply>> {
         Box::pin(async move {
             let definition = definition.words().to_vec();
-            let request = SearchRequest { definition, words: Vec::new(), step: SearchStep::Count };
+            let request = SearchRequest {
+                definition,
+                words: Vec::new(),
+                step: SearchStep::Count,
+                timeout_ms: COUNT_TIMEOUT_MS,
+                bytes_max: 0,
+            };
             let counted = self.sum_statistics(namespace, request).await?;
 
             let incomplete = counted.matches.first().copied().unwrap_or(0);
@@ -125,7 +145,8 @@ impl Node {
         request: &SearchRequest,
     ) -> Result<Option<Reply>, ErrorReply> {
         for is_long in [false, true] {
-            let job = self.inner.search_permits.admit(namespace, request.clone(), is_long).await;
+            let (job, _interest) =
+                SearchJob::admit(&self.inner.local, namespace, request.clone(), is_long).await?;
             let node = self.clone();
             let Some((reply, depends_on)) = blocking(move || node.run_search(namespace, &job)).await? else {
                 return Ok(None);

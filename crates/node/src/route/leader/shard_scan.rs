@@ -97,7 +97,13 @@ impl LeaderExecutor<'_> {
     /// Runs a step of a search in several shards of the group.
     pub(crate) async fn search(&self, shards: ShardRange, request: &SearchRequest) -> ForwardReply {
         let is_long = is_long_timeout(self.until.micros_since(now()));
-        let job = self.node.inner.search_permits.admit(self.namespace, request.clone(), is_long).await;
+        let admitted =
+            SearchJob::admit(&self.node.inner.local, self.namespace, request.clone(), is_long).await;
+        let (job, _interest) = match admitted {
+            Ok(admitted) => admitted,
+            Err(error) => return ForwardReply::Refused(error),
+        };
+
         if now() >= self.until {
             return NotExecuted::Retry(Hindrance::Unconfirmed).answer(1);
         }

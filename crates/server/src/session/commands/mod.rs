@@ -17,6 +17,7 @@ pub(super) mod replicas;
 pub(super) mod save;
 pub(super) mod script;
 mod search;
+mod search_deletion;
 mod snapshot;
 mod standby;
 pub(super) mod track;

@@ -1,22 +1,42 @@
-//! The commands that define and search indexes, and the flush of a namespace that has some.
+//! The commands that define and search indexes.
 
 use crate::acl::{KeyVisibility, Namespace};
-use crate::execute::caller::{Execution, lost_invalidations};
+use crate::memory::Reservation;
 use crate::session::Session;
-use bytes::Bytes;
-use kvorum_model::{Args, CommandSpec, ErrorReply, Keyspace, Reply, Run, SessionCommand, resolve};
-use kvorum_node::{Error, IndexDefinition, NamespaceId, Request};
-use kvorum_search::{Schema, Search};
+use kvorum_model::{Args, Cause, CommandSpec, ErrorReply, Reply, SessionCommand, resolve};
+use kvorum_node::{IndexDefinition, ReplyMemory};
+use kvorum_search::{Part, Schema, Search};
+use std::time::Duration;
 
-/// The number of keys that `FT.DROPINDEX … DD` finds with one search, and deletes with one command.
-const FOUND_KEYS: usize = 50_000;
-const DELETED_KEYS: usize = 500;
+/// The memory for the results of a search in its first run, and the factor for each further one.
+const FIRST_RESULT_BYTES: u64 = 1 << 20;
+const RESULT_GROWTH: u64 = 8;
+
+const ABANDON_AFTER: Duration = Duration::from_secs(1);
 
 /// The limit on the arguments of a command, which are parsed on the connection's thread and forwarded as a whole.
 const ARGUMENT_BYTES_MAX: usize = 8 << 20;
 const ARGUMENT_OVERHEAD_BYTES: usize = 16;
 
 impl Session {
+    /// Executes `FT.SEARCH`, and abandons it if it takes long and `gone` resolves because the client has disconnected.
+    pub(crate) async fn search_until(&mut self, args: Args<'_>, gone: impl Future<Output = ()>) -> Reply {
+        // A client may close its half of the connection and still expect the reply.
+        let abandoned = async {
+            tokio::time::sleep(ABANDON_AFTER).await;
+            gone.await;
+        };
+        let result = tokio::select! {
+            biased;
+            result = Box::pin(self.search_command(SessionCommand::Search, args)) => result,
+            () = abandoned => Err(ErrorReply::new("ERR the search was abandoned, because its client has left")),
+        };
+
+        // The following commands of the same input get the permissions from after the wait.
+        self.settings();
+        result.unwrap_or_else(Reply::Error)
+    }
+
     /// Executes one of the `FT` commands.
     pub(crate) async fn search_command(
         &mut self,
@@ -49,13 +69,38 @@ impl Session {
         match command {
             SessionCommand::Search => {
                 let search = Search::parse(&schema, args.from(2))?;
-                Ok(search.reply(node.search(self.namespace, &definition, args.from(2), &search).await?))
+                let (parts, _memory) = self.find(&definition, args.from(2), &search).await?;
+                Ok(search.reply(parts))
             }
             SessionCommand::IndexInfo => {
                 let (totals, indexed) = node.count_documents(self.namespace, &definition).await?;
                 Ok(kvorum_search::describe(&text(args.at(1))?, &schema, totals, indexed))
             }
             _ => self.drop_index(args, &definition, &schema).await,
+        }
+    }
+
+    /// Runs a search with memory from the clients' account. Its size is unknown beforehand, so the search is repeated with
+    /// more if the results do not fit.
+    pub(super) async fn find(
+        &self,
+        definition: &IndexDefinition,
+        words: &[&[u8]],
+        search: &Search<'_>,
+    ) -> Result<(Vec<Part>, Reservation), ErrorReply> {
+        let node = &self.shared.node;
+        let bytes_max = node.search_bytes_max();
+        let mut memory = Reservation::new(&self.shared.memory, self.client.account());
+        let mut bytes = FIRST_RESULT_BYTES.min(bytes_max);
+
+        loop {
+            memory.reserve(bytes as usize).await;
+            match node.search(self.namespace, definition, words, search, bytes).await {
+                Err(error) if error.cause() == Cause::TooLarge && bytes < bytes_max => {
+                    bytes = (bytes * RESULT_GROWTH).min(bytes_max);
+                }
+                result => return result.map(|parts| (parts, memory)),
+            }
         }
     }
 
@@ -118,86 +163,6 @@ impl Session {
         self.shared.audit.add(self.event("index_dropped").with("index", args.at(1)));
         Ok(Reply::Ok)
     }
-
-    async fn delete_documents(
-        &self,
-        definition: &IndexDefinition,
-        schema: &Schema,
-    ) -> Result<(), ErrorReply> {
-        let limit = FOUND_KEYS.to_string();
-        let words: [&[u8]; 7] = [b"*", b"NOCONTENT", b"TIMEOUT", b"0", b"LIMIT", b"0", limit.as_bytes()];
-        let search = Search::parse(schema, &words)?;
-
-        // The first count bounds the work, because other clients may go on adding documents.
-        let mut left = u64::MAX;
-        while left > 0 {
-            let (total, keys) =
-                search.keys(self.shared.node.search(self.namespace, definition, &words, &search).await?);
-            left = left.min(total).saturating_sub(keys.len() as u64);
-
-            let commands: Vec<Vec<&[u8]>> = keys.chunks(DELETED_KEYS).map(unlink).collect();
-            for words in &commands {
-                let args = Args::new(words);
-                self.check_rights(resolve(args)?, args, self.namespace, false)
-                    .map_err(|error| ErrorReply::new(format!("NOPERM {error}")))?;
-            }
-            for words in &commands {
-                self.write(words, kvorum_node::Session::new()).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the namespaces with indexes among those that a command flushes.
-    pub(in crate::session) fn flushed_with_indexes(&self, spec: &CommandSpec) -> Vec<NamespaceId> {
-        let namespaces = self.shared.node.namespaces();
-        let mut flushed = match spec.run {
-            Run::Keyspace(Keyspace::FlushAll) => namespaces.databases(),
-            _ => vec![self.namespace],
-        };
-        flushed.retain(|namespace| !namespaces.indexes(*namespace).is_empty());
-        flushed
-    }
-
-    /// Executes `FLUSHDB` or `FLUSHALL`, and then drops the indexes, as Redis does.
-    pub(crate) async fn flush_with_indexes(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        let mut session = kvorum_node::Session::new();
-        session.request_id = self.node.request_id.take();
-        session.own_shards = self.node.own_shards;
-        self.write(args.words(), session).await?;
-
-        for namespace in self.flushed_with_indexes(resolve(args)?) {
-            let dropped = self.shared.node.namespaces().drop_indexes(namespace).await;
-            dropped.map_err(|error| {
-                Error::Unknown(format!("the keys were deleted, but not the indexes: {error}"))
-            })?;
-        }
-        Ok(Reply::Ok)
-    }
-
-    /// Executes a command, waits until it is durable, and publishes its events.
-    async fn write(&self, words: &[&[u8]], mut session: kvorum_node::Session) -> Result<(), ErrorReply> {
-        session.consistency = self.node.consistency;
-        session.follows_copies = true;
-
-        let requests = [Request::resolve(self.namespace, words)?];
-        let mut execution = Execution::new(&self.shared, session, self.client.account());
-        let outcome = self.shared.node.run(&mut execution, &requests).await;
-        let (mut replies, commit) = outcome.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
-        if let Some(commit) = commit {
-            commit.durable().await?;
-        }
-
-        let mut messages = crate::session::invalidations(&self.shared, &requests, &replies, false);
-        replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
-        messages.extend(lost_invalidations(&self.shared, &mut execution.session));
-        messages.into_iter().for_each(|message| self.shared.publish(message, None));
-        replies.iter().find_map(Reply::error).cloned().map_or(Ok(()), Err)
-    }
-}
-
-fn unlink(keys: &[Bytes]) -> Vec<&[u8]> {
-    std::iter::once(&b"UNLINK"[..]).chain(keys.iter().map(|key| &key[..])).collect()
 }
 
 fn text(word: &[u8]) -> Result<String, ErrorReply> {

@@ -1,0 +1,126 @@
+//! Deletes the documents of an index, and the indexes of a flushed namespace.
+
+use crate::execute::caller::{Execution, lost_invalidations};
+use crate::execute::permitted_scan::pattern_of_prefix;
+use crate::session::Session;
+use bytes::Bytes;
+use kvorum_model::{Args, CommandSpec, ErrorReply, Keyspace, Reply, Run, resolve};
+use kvorum_node::{Error, IndexDefinition, NamespaceId, Request};
+use kvorum_search::{Schema, Search};
+
+/// The number of keys that are examined and deleted at once.
+const PAGE_KEYS: &[u8] = b"500";
+
+impl Session {
+    pub(super) async fn delete_documents(
+        &self,
+        definition: &IndexDefinition,
+        schema: &Schema,
+    ) -> Result<(), ErrorReply> {
+        for prefix in schema.disjoint_prefixes() {
+            let pattern = pattern_of_prefix(prefix);
+            let mut cursor = Bytes::from_static(b"0");
+            loop {
+                let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", PAGE_KEYS];
+                let Reply::Array(page) = self.run_alone(&scan, kvorum_node::Session::new()).await? else {
+                    break;
+                };
+                let [Reply::Bulk(next), Reply::Array(keys)] = &page[..] else { break };
+
+                let keys = keys
+                    .iter()
+                    .filter_map(|key| if let Reply::Bulk(key) = key { Some(&key[..]) } else { None });
+                self.delete_documents_among(&Vec::from_iter(keys), definition, schema).await?;
+                if next == "0" {
+                    break;
+                }
+                cursor = next.clone();
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes those keys that a search finds, which excludes other types and values that do not fit the schema.
+    async fn delete_documents_among(
+        &self,
+        keys: &[&[u8]],
+        definition: &IndexDefinition,
+        schema: &Schema,
+    ) -> Result<(), ErrorReply> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+
+        let count = keys.len().to_string();
+        let options: [&[u8]; 7] =
+            [b"*", b"NOCONTENT", b"LIMIT", b"0", count.as_bytes(), b"INKEYS", count.as_bytes()];
+        let words = [&options, keys].concat();
+        let search = Search::parse(schema, &words)?;
+        let (parts, _memory) = self.find(definition, &words, &search).await?;
+        let documents = search.keys(parts);
+        if documents.is_empty() {
+            return Ok(());
+        }
+
+        let unlink: Vec<&[u8]> =
+            std::iter::once(&b"UNLINK"[..]).chain(documents.iter().map(|key| &key[..])).collect();
+        let args = Args::new(&unlink);
+        let permitted = self.check_rights(resolve(args)?, args, self.namespace, false);
+        permitted.map_err(|error| ErrorReply::new(format!("NOPERM {error}")))?;
+        self.run_alone(&unlink, kvorum_node::Session::new()).await.map(drop)
+    }
+
+    /// Returns the namespaces with indexes among those that a command flushes.
+    pub(in crate::session) fn flushed_with_indexes(&self, spec: &CommandSpec) -> Vec<NamespaceId> {
+        let namespaces = self.shared.node.namespaces();
+        let mut flushed = match spec.run {
+            Run::Keyspace(Keyspace::FlushAll) => namespaces.databases(),
+            _ => vec![self.namespace],
+        };
+        flushed.retain(|namespace| !namespaces.indexes(*namespace).is_empty());
+        flushed
+    }
+
+    /// Executes `FLUSHDB` or `FLUSHALL`, and then drops the indexes, as Redis does.
+    pub(crate) async fn flush_with_indexes(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
+        let mut session = kvorum_node::Session::new();
+        session.request_id = self.node.request_id.take();
+        session.own_shards = self.node.own_shards;
+        self.run_alone(args.words(), session).await?;
+
+        for namespace in self.flushed_with_indexes(resolve(args)?) {
+            let dropped = self.shared.node.namespaces().drop_indexes(namespace).await;
+            dropped.map_err(|error| {
+                Error::Unknown(format!("the keys were deleted, but not the indexes: {error}"))
+            })?;
+        }
+        Ok(Reply::Ok)
+    }
+
+    /// Executes a command, waits until it is durable, and publishes its events.
+    async fn run_alone(
+        &self,
+        words: &[&[u8]],
+        mut session: kvorum_node::Session,
+    ) -> Result<Reply, ErrorReply> {
+        session.consistency = self.node.consistency;
+        session.follows_copies = true;
+
+        let requests = [Request::resolve(self.namespace, words)?];
+        let mut execution = Execution::new(&self.shared, session, self.client.account());
+        let outcome = self.shared.node.run(&mut execution, &requests).await;
+        let (mut replies, commit) = outcome.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
+        if let Some(commit) = commit {
+            commit.durable().await?;
+        }
+
+        let mut messages = crate::session::invalidations(&self.shared, &requests, &replies, false);
+        replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
+        messages.extend(lost_invalidations(&self.shared, &mut execution.session));
+        messages.into_iter().for_each(|message| self.shared.publish(message, None));
+        match replies.pop() {
+            Some(Reply::Error(error)) => Err(error),
+            reply => Ok(reply.unwrap_or(Reply::Nil)),
+        }
+    }
+}
