@@ -20,8 +20,9 @@ pub trait Source {
     /// Visits at least those unindexed documents that are in `plan`.
     fn visit_unindexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<()>;
 
-    /// Visits at least those indexed documents that are in `plan`.
-    fn visit_indexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<()>;
+    /// Visits at least those indexed documents that are in `plan`. It may reorder the parts of an intersection, so
+    /// that the next shard begins with the most selective one.
+    fn visit_indexed(&self, plan: &mut Plan, each: VisitDocument<'_>) -> Result<()>;
 
     /// Returns the number of indexed documents that have each of these stems among their [`Document::stems`].
     fn count_indexed(&self, stems: &[Vec<u8>]) -> Result<Vec<u64>>;
@@ -77,7 +78,7 @@ pub fn find(
     let own = own.transpose()?;
     let statistics = shared.or(own.as_ref()).filter(|_| search.needs_statistics());
 
-    let plan = Plan::of_search(search);
+    let mut plan = Plan::of_search(search);
     let mut best = Best::new(search, bytes_max);
     let mut matches = 0;
     for (shard, source) in sources.iter().enumerate() {
@@ -87,7 +88,7 @@ pub fn find(
             matches += 1;
             best.add(Hit { shard, ..hit })
         };
-        source.visit_indexed(&plan, &mut consider)?;
+        source.visit_indexed(&mut plan, &mut consider)?;
         source.visit_unindexed(&plan, &mut consider)?;
     }
 

@@ -44,7 +44,7 @@ impl Source for Shard<'_> {
         Ok(())
     }
 
-    fn visit_indexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<()> {
+    fn visit_indexed(&self, plan: &mut Plan, each: VisitDocument<'_>) -> Result<()> {
         for (key, document) in self.documents() {
             if document.as_ref().is_some_and(|document| includes(plan, self.0, document)) {
                 each(key.as_bytes(), document.as_ref())?;

@@ -103,7 +103,7 @@ impl<'s> ShardSource<'s> {
     }
 
     /// Returns the indexed keys of a plan, or `None` if they are too many.
-    fn candidates(&self, index: &UsedIndex<'_>, plan: &Plan) -> Result<Option<Keys>, ErrorReply> {
+    fn candidates(&self, index: &UsedIndex<'_>, plan: &mut Plan) -> Result<Option<Keys>, ErrorReply> {
         let mut limit = if has_intersection(plan) { CANDIDATES_MIN } else { CANDIDATES_MAX };
         loop {
             if let Some(mut keys) = self.collect(index.entries(), plan, limit)? {
@@ -118,13 +118,19 @@ impl<'s> ShardSource<'s> {
     }
 
     /// Returns the keys of a plan and perhaps others, or `None` if that exceeds the limit.
-    fn collect(&self, entries: Entries<'_>, plan: &Plan, limit: usize) -> Result<Option<Keys>, ErrorReply> {
+    fn collect(
+        &self,
+        entries: Entries<'_>,
+        plan: &mut Plan,
+        limit: usize,
+    ) -> Result<Option<Keys>, ErrorReply> {
         if let Plan::Intersection(parts) = plan {
             let mut common: Option<Keys> = None;
-            for part in parts {
-                let Some(mut keys) = self.collect(entries, part, limit)? else { continue };
+            for position in 0..parts.len() {
+                let Some(mut keys) = self.collect(entries, &mut parts[position], limit)? else { continue };
                 keys.retain(|key| common.as_ref().is_none_or(|common| common.contains(key)));
                 if keys.len() <= 1 {
+                    parts[..=position].rotate_right(1);
                     return Ok(Some(keys));
                 }
                 common = Some(keys);
@@ -141,7 +147,7 @@ impl<'s> ShardSource<'s> {
     fn add_keys(
         &self,
         entries: Entries<'_>,
-        plan: &Plan,
+        plan: &mut Plan,
         keys: &mut Keys,
         left: &mut usize,
     ) -> Result<bool, ErrorReply> {
@@ -220,7 +226,7 @@ impl Source for ShardSource<'_> {
         Ok(())
     }
 
-    fn visit_indexed(&self, plan: &Plan, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
+    fn visit_indexed(&self, plan: &mut Plan, each: VisitDocument<'_>) -> Result<(), ErrorReply> {
         let Some(index) = &self.index else { return Ok(()) };
         if let Some(keys) = self.candidates(index, plan)? {
             for key in keys {
