@@ -7,6 +7,6 @@ def test_retired_words_are_found_in_identifiers_but_not_within_other_words():
 
 
 def test_long_and_unfinished_files_are_reported():
-    assert not list(violations("a.rs", "\n" * 600))
-    assert len(list(violations("a.js", "\n" * 601))) == 1
+    assert not list(violations("a.rs", "a();\n\n  // Why.\n" * 600))
+    assert len(list(violations("a.js", "a();\n" * 601))) == 1
     assert list(violations("a.rs", "\ntodo!()")) == ["a.rs:2: `todo!(` marks unfinished work"]

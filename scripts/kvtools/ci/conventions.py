@@ -5,6 +5,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+# Blank lines and comments do not count, so that the limit is never a reason to leave them out.
 LINES_PER_FILE_MAX = 600
 
 UNFINISHED = re.compile(r"todo!\(|unimplemented!\(|FIXME|XXX:")
@@ -61,8 +62,9 @@ def retired_words(line: str) -> list[str]:
 
 def violations(name: str, text: str) -> Iterator[str]:
     lines = text.removesuffix("\n").split("\n")
-    if len(lines) > LINES_PER_FILE_MAX:
-        yield f"{name}: it has {len(lines)} lines, but the limit is {LINES_PER_FILE_MAX}"
+    code_lines = sum(1 for line in lines if line.strip() and not line.lstrip().startswith("//"))
+    if code_lines > LINES_PER_FILE_MAX:
+        yield f"{name}: it has {code_lines} lines of code, but the limit is {LINES_PER_FILE_MAX}"
     if not name.endswith(".rs"):
         return
 
