@@ -55,6 +55,12 @@ pub enum Error {
     /// A namespace with this name already exists.
     #[error("namespace {0} already exists")]
     Exists(String),
+    /// No search index has this name.
+    #[error("Unknown index name")]
+    NoIndex,
+    /// A search index with this name already exists.
+    #[error("Index already exists")]
+    IndexExists,
     /// No node has this name; the message lists the existing nodes.
     #[error("{0}")]
     NoNode(String),
@@ -101,6 +107,8 @@ impl Error {
             Error::Unknown(_) => format!("UNKNOWN {self}"),
             Error::TryAgain(_) | Error::Replaced => format!("TRYAGAIN {self}"),
             Error::HistoryGone(_) => format!("HISTORYGONE {self}"),
+            // Clients compare the whole text with that of Redis, which has no code.
+            Error::NoIndex | Error::IndexExists => self.to_string(),
             Error::TooLarge(_)
             | Error::Invalid(_)
             | Error::NoNamespace(_)

@@ -59,11 +59,11 @@ impl Indexes {
     /// Returns a copy with another index. The definitions of the other namespaces take `other_bytes`.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the name is in use, and [`Error::TooLarge`] at a limit.
+    /// [`Error::IndexExists`] if the name is in use, and [`Error::TooLarge`] at a limit.
     pub fn with(&self, name: &str, definition: &IndexDefinition, other_bytes: usize) -> Result<Indexes> {
         let mut all = self.0.as_deref().cloned().unwrap_or_default();
         if all.insert(name.to_owned(), definition.clone()).is_some() {
-            return Err(Error::Invalid("Index already exists".to_owned()));
+            return Err(Error::IndexExists);
         }
         if all.len() > INDEXES_MAX {
             return Err(Error::TooLarge(format!("a namespace has at most {INDEXES_MAX} indexes")));
@@ -81,16 +81,10 @@ impl Indexes {
     /// Returns a copy without the index of this name.
     ///
     /// # Errors
-    /// [`no_such_index`].
+    /// [`Error::NoIndex`] if there is none.
     pub fn without(&self, name: &str) -> Result<Indexes> {
         let mut all = self.0.as_deref().cloned().unwrap_or_default();
-        all.remove(name).ok_or_else(|| no_such_index(name.as_bytes()))?;
+        all.remove(name).ok_or(Error::NoIndex)?;
         Ok(Indexes((!all.is_empty()).then(|| Arc::new(all))))
     }
-}
-
-/// Returns the error for an unknown index. Clients look for either of its phrases, which different releases of Redis use.
-pub fn no_such_index(name: &[u8]) -> Error {
-    let name = name[..name.len().min(128)].escape_ascii();
-    Error::Invalid(format!("Unknown index name: no such index '{name}'"))
 }

@@ -7,6 +7,25 @@ use crate::text::Stopwords;
 use crate::vector::{COMPONENTS, METRICS, VectorField};
 use kvorum_model::Reply;
 
+/// The figures about structures that only Redis has. They are reported as 0, in the order of Redis 7, because node-redis 4
+/// reads the reply by position.
+const ABSENT_FIGURES: [&str; 14] = [
+    "max_doc_id",
+    "num_terms",
+    "num_records",
+    "inverted_sz_mb",
+    "vector_index_sz_mb",
+    "total_inverted_index_blocks",
+    "offset_vectors_sz_mb",
+    "doc_table_size_mb",
+    "sortable_values_size_mb",
+    "key_table_size_mb",
+    "records_per_doc_avg",
+    "bytes_per_record_avg",
+    "offsets_per_term_avg",
+    "offset_bits_per_record_avg",
+];
+
 /// Describes an index. `indexed` is the fraction of the shards whose index is complete.
 pub fn describe(name: &str, schema: &Schema, totals: Totals, indexed: f64) -> Reply {
     let key_type = match schema.key_type {
@@ -25,10 +44,15 @@ pub fn describe(name: &str, schema: &Schema, totals: Totals, indexed: f64) -> Re
         ("index_definition", definition),
         ("attributes", Reply::Array(schema.fields.iter().map(attribute).collect())),
         ("num_docs", Reply::count(totals.documents as usize)),
+    ];
+    entries.extend(ABSENT_FIGURES.map(|name| (name, Reply::Integer(0))));
+    entries.extend([
         ("hash_indexing_failures", Reply::count(totals.failures as usize)),
         ("indexing", Reply::Integer((indexed < 1.0).into())),
         ("percent_indexed", Reply::Double(indexed)),
-    ];
+        ("gc_stats", map([("bytes_collected", Reply::Integer(0))])),
+        ("cursor_stats", map([("global_total", Reply::Integer(0))])),
+    ]);
     if let Stopwords::Custom(words) = &schema.stopwords {
         entries.push(("stopwords_list", list(words)));
     }

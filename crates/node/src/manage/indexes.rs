@@ -1,7 +1,7 @@
 //! Creates, finds and drops the definitions of search indexes.
 
 use super::namespaces::Namespaces;
-use kvorum_catalog::indexes::{IndexDefinition, Indexes, no_such_index};
+use kvorum_catalog::indexes::{IndexDefinition, Indexes};
 use kvorum_catalog::settings::{NamespaceChange, NamespaceSettings};
 use kvorum_catalog::tasks::blocking;
 use kvorum_catalog::version::Feature;
@@ -19,7 +19,7 @@ impl Namespaces {
     /// Returns the definition of an index, which another node may have created a moment ago.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there is no such index.
+    /// [`Error::NoIndex`] if there is no such index.
     pub async fn index(&self, namespace: NamespaceId, name: &[u8]) -> Result<IndexDefinition> {
         let find = || self.indexes(namespace).get(std::str::from_utf8(name).ok()?).cloned();
         if let Some(definition) = find() {
@@ -27,13 +27,13 @@ impl Namespaces {
         }
 
         self.refresh_for_change().await?;
-        find().ok_or_else(|| no_such_index(name))
+        find().ok_or(Error::NoIndex)
     }
 
     /// Durably adds an index. The caller has checked the definition.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the name is in use, [`Error::TooLarge`] at a limit, and [`Error::NeedsStrong`].
+    /// [`Error::IndexExists`] if the name is in use, [`Error::TooLarge`] at a limit, and [`Error::NeedsStrong`].
     pub async fn create_index(
         &self,
         namespace: NamespaceId,
@@ -53,7 +53,7 @@ impl Namespaces {
     /// Durably removes an index.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if there is no such index.
+    /// [`Error::NoIndex`] if there is no such index.
     pub async fn drop_index(&self, namespace: NamespaceId, name: String) -> Result<()> {
         self.change_indexes(namespace, move |indexes| indexes.without(&name)).await
     }

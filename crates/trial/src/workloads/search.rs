@@ -12,7 +12,7 @@ const KEYS_PER_OWNER: usize = 12;
 const COLOURS: [&str; 3] = ["red", "green", "blue"];
 
 /// The errors of `FT.CREATE` after another client's, and at a node that has not seen the end of an upgrade yet.
-const TOLERATED: &[&str] = &["ERR Index already exists", "ERR a search index needs cluster version"];
+const TOLERATED: &[&str] = &["Index already exists", "ERR a search index needs cluster version"];
 
 #[derive(Default)]
 pub(super) struct Searches {

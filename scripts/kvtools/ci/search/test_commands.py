@@ -81,7 +81,7 @@ def test_definitions(cluster: Cluster, count: int) -> None:
     site = start(cluster, count)
     with ThreadPoolExecutor(8) as pool:
         replies = list(pool.map(lambda number: site.nodes[number % count].attempt("FT.CREATE", f"i{number // 2}", "SCHEMA", "a", "TAG"), range(16)))
-    assert replies.count("OK") == 8 and all(reply == "OK" or "Index already exists" in reply.text for reply in replies)
+    assert replies.count("OK") == 8 and all(reply == "OK" or reply.text == "Index already exists" for reply in replies)
     assert site.nodes[-1].call("FT._LIST") == [f"i{number}" for number in range(8)]
     assert run_in(site, 1, ["FT._LIST"], CREATE, ["FT.SEARCH", "items", "*"]) == [[], "OK", [0]]
     assert "strong" in run_in(site, "entity", CREATE)[0].text
@@ -162,6 +162,21 @@ def test_copies(cluster: Cluster, count: int) -> None:
     for site in (restored, of_namespace, migrated):
         await_index(site)
         assert results(site) == results(source) and info(site) == info(source)
+
+
+@on_one_and_three
+def test_replies_that_clients_rely_on(cluster: Cluster, count: int) -> None:
+    """Regression test: Redis OM for Node compares the whole text of errors, and node-redis 4 reads FT.INFO by position."""
+    site = start(cluster, count)
+    node = site.nodes[-1]
+    for command in ("FT.DROPINDEX", "FT.INFO"):
+        assert node.attempt(command, "items").text == "Unknown index name"
+
+    fill(site)
+    assert node.attempt(*CREATE).text == "Index already exists"
+    reply = node.call("FT.INFO", "items")
+    assert reply[8:10] == ["num_docs", ITEMS]
+    assert reply[38::2] == ["hash_indexing_failures", "indexing", "percent_indexed", "gc_stats", "cursor_stats", "stopwords_list"]
 
 
 def prepare_endless_search(site: Site) -> list[Word]:

@@ -4,7 +4,7 @@ use crate::acl::{KeyVisibility, Namespace};
 use crate::memory::Reservation;
 use crate::session::Session;
 use kvorum_model::{Args, Cause, CommandSpec, ErrorReply, Reply, SessionCommand, resolve};
-use kvorum_node::{IndexDefinition, ReplyMemory};
+use kvorum_node::{Error, IndexDefinition, ReplyMemory};
 use kvorum_search::{Part, Schema, Search};
 use std::time::Duration;
 
@@ -62,7 +62,13 @@ impl Session {
         }
 
         let node = &self.shared.node;
-        let definition = node.namespaces().index(self.namespace, args.at(1)).await?;
+        let definition = match node.namespaces().index(self.namespace, args.at(1)).await {
+            // Redis has another phrase for this command, and clients look for it.
+            Err(Error::NoIndex) if command == SessionCommand::Search => {
+                return Err(no_such_index(args.at(1)));
+            }
+            found => found?,
+        };
         let schema = Schema::parse(definition.words())?;
         self.check_prefixes(spec, &schema)?;
 
@@ -163,6 +169,11 @@ impl Session {
         self.shared.audit.add(self.event("index_dropped").with("index", args.at(1)));
         Ok(Reply::Ok)
     }
+}
+
+fn no_such_index(name: &[u8]) -> ErrorReply {
+    let name = name[..name.len().min(128)].escape_ascii();
+    ErrorReply::new(format!("ERR no such index '{name}'"))
 }
 
 fn text(word: &[u8]) -> Result<String, ErrorReply> {
