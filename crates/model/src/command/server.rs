@@ -55,7 +55,7 @@ pub(crate) const SPECS: &[CommandSpec] = &[
         .arguments(&[Argument::word("schedule", "SCHEDULE").since("3.2.2").optional()])
         .differs(
             "Flushes the memtables and creates a checkpoint in the `checkpoints` subdirectory of the data \
-             directory. Only the latest one is kept. See [Operations](../operations/administration.md). \
+             directory. Only the latest one is kept. See [Backups](../operations/backups.md#checkpoints). \
              [In the place of `redis-server`](../guide/redis-server.md#snapshots), it also writes `dump.rdb`.",
         )
         .docs("1.0.0", "Creates a checkpoint of all data in the background."),
