@@ -227,11 +227,13 @@ fn the_console_never_turns_text_into_markup() {
     assert!(files > 10, "only {files} files");
 }
 
-/// Every test that `docs/reference/consistency.md` cites as proof exists: crate, file and function.
+const GUARANTEES: &str = "docs/reference/consistency.md";
+const GUARANTEE_TESTS: &str = "docs/internals/guarantee-tests.md";
+
+/// Every test that is cited as the proof of a guarantee exists: crate, file and function.
 #[test]
 fn the_guarantees_name_tests_that_exist() {
-    let page = std::fs::read_to_string(root().join("docs/reference/consistency.md"))
-        .expect("docs/reference/consistency.md");
+    let page = std::fs::read_to_string(root().join(GUARANTEE_TESTS)).expect(GUARANTEE_TESTS);
     let mut named = 0;
     for (file, test) in page.split('`').skip(1).step_by(2).filter_map(|code| code.split_once("::")) {
         named += 1;
@@ -242,16 +244,24 @@ fn the_guarantees_name_tests_that_exist() {
         assert!(text.contains(&format!("fn {test}(")), "{file} has no test {test}");
     }
     assert!(named > 30, "only {named} tests are named");
-    // In `docs/reference/consistency.md`, each row of a table with the heading "operation" must name a test. Other
-    // tables need not.
-    let mut is_of_operations = false;
-    for line in page.lines() {
-        if line.starts_with("| operation |") {
-            is_of_operations = true;
-        } else if !line.starts_with('|') {
-            is_of_operations = false;
-        } else if is_of_operations && !line.starts_with("| ---") {
-            assert!(line.contains("::"), "no test is named in: {line}");
-        }
+}
+
+#[test]
+fn every_guarantee_has_a_test() {
+    let guarantees = rows_of_operations(GUARANTEES);
+    let tests = rows_of_operations(GUARANTEE_TESTS);
+    assert!(guarantees.len() > 30, "only {} guarantees", guarantees.len());
+    assert_eq!(guarantees.len(), tests.len());
+
+    for (guarantee, test) in guarantees.iter().zip(&tests) {
+        assert_eq!(guarantee.split(" | ").next(), test.split(" | ").next());
+        assert!(test.contains("::"), "no test is named in: {test}");
     }
+}
+
+/// Returns the rows of the tables of a page whose first heading is "operation".
+fn rows_of_operations(path: &str) -> Vec<String> {
+    let page = std::fs::read_to_string(root().join(path)).expect(path);
+    let tables = page.split("\n\n").filter(|block| block.starts_with("| operation |"));
+    tables.flat_map(|table| table.lines().skip(2)).map(str::to_owned).collect()
 }
