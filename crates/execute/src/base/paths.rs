@@ -1,4 +1,4 @@
-//! The execution paths of `docs/internals/architecture.md`, and a deliberate bug for each.
+//! The execution paths of `docs/internals/execution.md`, and a deliberate bug for each.
 //!
 //! The test of agreement switches these mutations on, one at a time, to show that it notices a difference on every
 //! path. A build without debug assertions contains none of them.

@@ -5,7 +5,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The allowed dependencies, as drawn in `docs/internals/architecture.md`: each crate with the workspace crates that it
+/// The allowed dependencies, as listed in `docs/internals/source.md`: each crate with the workspace crates that it
 /// may depend on.
 const ARROWS: &[(&str, &[&str])] = &[
     ("kvorum", &["kvorum-server", "kvorum-node", "kvorum-engine", "kvorum-transfer"]),
