@@ -151,6 +151,11 @@ impl NamespaceSettings {
         }
     }
 
+    /// Returns the settings of the empty database that replaces a dropped one, and has this link.
+    pub fn after_drop(self, link: Option<Box<Link>>) -> NamespaceSettings {
+        NamespaceSettings { link, indexes: Indexes::default(), ..self }
+    }
+
     /// Returns the default settings with `changes` applied. The mode is strong unless a change sets it.
     ///
     /// # Errors

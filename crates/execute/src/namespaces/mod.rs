@@ -74,7 +74,7 @@ impl LocalStore {
         if settings.is_some() && before.has_trees() {
             return Err(Error::NotNow(used_database(name)));
         }
-        let settings = &settings.unwrap_or_else(|| NamespaceSettings { link, ..before.settings() });
+        let settings = &settings.unwrap_or_else(|| before.settings().after_drop(link));
         self.namespaces.check_capacity(settings.shards)?;
         self.check_version(settings)?;
         let id = self.system.next_namespace()?;

@@ -83,8 +83,7 @@ impl Namespaces {
             return Err(Error::NotNow(used_database(name)));
         }
         let change = |_, old: &NamespaceSettings| {
-            let settings =
-                settings.clone().unwrap_or_else(|| NamespaceSettings { link: link.clone(), ..old.clone() });
+            let settings = settings.clone().unwrap_or_else(|| old.clone().after_drop(link.clone()));
             Ok(Change::NewDatabase { name: name.to_owned(), settings, also_used })
         };
         let (_, before, Applied::Namespace(id)) = self.agree_by_name(control, name, change).await? else {

@@ -16,18 +16,32 @@ impl Namespaces {
         known.filter(|known| !known.is_dropped()).map(Namespace::indexes).unwrap_or_default()
     }
 
-    /// Returns the definition of an index, which another node may have created a moment ago.
+    /// Returns the definition of an index, which another node may have created or replaced a moment ago.
     ///
     /// # Errors
-    /// [`Error::NoIndex`] if there is no such index.
+    /// [`Error::NoIndex`] if there is no such index, and those of [`Namespaces::refresh`].
     pub async fn index(&self, namespace: NamespaceId, name: &[u8]) -> Result<IndexDefinition> {
-        let find = || self.indexes(namespace).get(std::str::from_utf8(name).ok()?).cloned();
-        if let Some(definition) = find() {
+        self.refresh().await?;
+        if let Some(definition) = self.known_index(namespace, name) {
             return Ok(definition);
         }
 
+        // A node without a majority searches the indexes that it knows, but cannot tell that another does not exist.
+        self.index_to_drop(namespace, name).await
+    }
+
+    /// Like [`Namespaces::index`], but fails without a majority, because the definition decides which keys are deleted.
+    ///
+    /// # Errors
+    /// [`Error::NoIndex`] if there is no such index, and [`Error::TryAgain`].
+    pub async fn index_to_drop(&self, namespace: NamespaceId, name: &[u8]) -> Result<IndexDefinition> {
         self.refresh_for_change().await?;
-        find().ok_or(Error::NoIndex)
+        self.known_index(namespace, name).ok_or(Error::NoIndex)
+    }
+
+    fn known_index(&self, namespace: NamespaceId, name: &[u8]) -> Option<IndexDefinition> {
+        let name = std::str::from_utf8(name).ok()?;
+        self.indexes(namespace).get(name).cloned()
     }
 
     /// Durably adds an index. The caller has checked the definition.
@@ -50,12 +64,20 @@ impl Namespaces {
         self.change_indexes(namespace, move |indexes| indexes.with(&name, &definition, other_bytes)).await
     }
 
-    /// Durably removes an index.
+    /// Durably removes an index, unless another client has replaced its definition meanwhile.
     ///
     /// # Errors
     /// [`Error::NoIndex`] if there is no such index.
-    pub async fn drop_index(&self, namespace: NamespaceId, name: String) -> Result<()> {
-        self.change_indexes(namespace, move |indexes| indexes.without(&name)).await
+    pub async fn drop_index(
+        &self,
+        namespace: NamespaceId,
+        name: String,
+        definition: IndexDefinition,
+    ) -> Result<()> {
+        let edit = move |indexes: &Indexes| {
+            if indexes.get(&name) == Some(&definition) { indexes.without(&name) } else { Err(Error::NoIndex) }
+        };
+        self.change_indexes(namespace, edit).await
     }
 
     /// Durably removes all indexes of a namespace.

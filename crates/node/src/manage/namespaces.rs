@@ -238,7 +238,7 @@ impl Namespaces {
     }
 
     /// Replaces a numbered database with an empty one. New `settings` require that it has not been used. Without them,
-    /// it keeps its own, except for its role as a primary or standby.
+    /// it keeps its own, except for its search indexes and its role as a primary or standby.
     async fn recreate_database(
         &self,
         name: &str,

@@ -2,6 +2,7 @@
 
 import json
 import select
+import signal
 import struct
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -177,6 +178,39 @@ def test_replies_that_clients_rely_on(cluster: Cluster, count: int) -> None:
     reply = node.call("FT.INFO", "items")
     assert reply[8:10] == ["num_docs", ITEMS]
     assert reply[38::2] == ["hash_indexing_failures", "indexing", "percent_indexed", "gc_stats", "cursor_stats", "stopwords_list"]
+
+
+@pytest.mark.parametrize("command", ["search", "drop"])
+def test_replaced_index(cluster: Cluster, command: str) -> None:
+    """Regression test: a node with an old map used a definition that had been replaced, and DD then deleted other keys."""
+    nodes = cluster.start(3)
+    nodes[0].call("HSET", "kept:1", "tag", "x")
+    leader, follower, _ = leader_first(nodes)
+    leader.call("HSET", "temporary:1", "tag", "x")
+    leader.call("FT.CREATE", "index", "PREFIX", 1, "kept:", "SCHEMA", "tag", "TAG")
+
+    with follower.connect(60) as connection:
+        connection.call("FT.INFO", "index")
+        follower.signal(signal.SIGSTOP)
+        leader.call("FT.DROPINDEX", "index")
+        leader.call("FT.CREATE", "index", "PREFIX", 1, "temporary:", "SCHEMA", "tag", "TAG")
+        connection.send(["FT.SEARCH", "index", "*", "NOCONTENT"] if command == "search" else ["FT.DROPINDEX", "index", "DD"])
+        follower.signal(signal.SIGCONT)
+        reply = connection.read()
+
+    if command == "search":
+        assert reply == [1, "temporary:1"]
+    else:
+        assert reply == "OK" and leader.call("KEYS", "*") == ["kept:1"]
+
+
+@on_one_and_three
+def test_dropped_database(cluster: Cluster, count: int) -> None:
+    """Regression test: a numbered database kept its indexes, together with its other settings."""
+    site = start(cluster, count)
+    fill(site)
+    site.call("NAMESPACE", "DROP", 0)
+    assert site.nodes[-1].call("FT._LIST") == []
 
 
 def prepare_endless_search(site: Site) -> list[Word]:

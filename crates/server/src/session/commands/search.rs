@@ -62,7 +62,11 @@ impl Session {
         }
 
         let node = &self.shared.node;
-        let definition = match node.namespaces().index(self.namespace, args.at(1)).await {
+        let found = match command {
+            SessionCommand::IndexDrop => node.namespaces().index_to_drop(self.namespace, args.at(1)).await,
+            _ => node.namespaces().index(self.namespace, args.at(1)).await,
+        };
+        let definition = match found {
             // Redis has another phrase for this command, and clients look for it.
             Err(Error::NoIndex) if command == SessionCommand::Search => {
                 return Err(no_such_index(args.at(1)));
@@ -165,7 +169,11 @@ impl Session {
             _ => return Err(ErrorReply::syntax()),
         }
 
-        self.shared.node.namespaces().drop_index(self.namespace, text(args.at(1))?).await?;
+        self.shared
+            .node
+            .namespaces()
+            .drop_index(self.namespace, text(args.at(1))?, definition.clone())
+            .await?;
         self.shared.audit.add(self.event("index_dropped").with("index", args.at(1)));
         Ok(Reply::Ok)
     }
