@@ -54,14 +54,15 @@ pub(super) fn message(reader: &mut Reader<'_>) -> Read<Message> {
             sent: moment(reader)?,
             committed: op(reader)?,
         }),
-        kind => large(kind, reader),
+        kind => large_message(kind, reader),
     }
 }
 
-fn large(kind: u8, reader: &mut Reader<'_>) -> Read<Message> {
+fn large_message(kind: u8, reader: &mut Reader<'_>) -> Read<Message> {
     match kind {
         kind::GATHER => {
-            let (promise, membership) = (promise(reader)?, membership(reader)?);
+            let promise = promise(reader)?;
+            let membership = membership(reader)?;
             Ok(Message::Gather(Box::new(Gather { promise, membership })))
         }
         kind::PROMISED => Ok(Message::Promised(Box::new(Promised {
@@ -97,10 +98,11 @@ fn large(kind: u8, reader: &mut Reader<'_>) -> Read<Message> {
             epoch: epoch(reader)?,
             id: number(reader)?,
             applied: op(reader)?,
-            what: what(reader)?,
+            what: read_scope(reader)?,
         }))),
         kind::READ_ANSWER => {
-            let (epoch, id) = (epoch(reader)?, number(reader)?);
+            let epoch = epoch(reader)?;
+            let id = number(reader)?;
             let keys = reader.list(24, "states of keys", |reader| {
                 Ok(KeyState { committed: op(reader)?, pending: op(reader)?, wait: op(reader)? })
             })?;
@@ -168,7 +170,9 @@ fn hashes(reader: &mut Reader<'_>) -> Read<ShortList<KeyHash>> {
 }
 
 fn item(reader: &mut Reader<'_>) -> Read<Item> {
-    let (op, time, digest) = (op(reader)?, number(reader)?, digest(reader)?);
+    let op = op(reader)?;
+    let time = number(reader)?;
+    let digest = digest(reader)?;
     let keys = if reader.flag("keys")? { Keys::All } else { Keys::Of(hashes(reader)?) };
     let reads = ShortList::of(&ops(reader)?);
     Ok(Item { op, time, digest, keys, reads })
@@ -183,7 +187,8 @@ fn members(reader: &mut Reader<'_>) -> Read<Members> {
 }
 
 fn membership(reader: &mut Reader<'_>) -> Read<Membership> {
-    let (old, new) = (members(reader)?, members(reader)?);
+    let old = members(reader)?;
+    let new = members(reader)?;
     if old.as_slice().is_empty() || new.as_slice().is_empty() {
         return Err("at least one member");
     }
@@ -191,8 +196,10 @@ fn membership(reader: &mut Reader<'_>) -> Read<Membership> {
 }
 
 fn adopt(reader: &mut Reader<'_>) -> Read<Message> {
-    let (promise, basis_epoch) = (promise(reader)?, epoch(reader)?);
+    let promise = promise(reader)?;
+    let basis_epoch = epoch(reader)?;
     let applied = applied(reader)?;
+
     let basis = reader.list(ITEM_BYTES_MIN + 2, "items of the basis", |reader| {
         Ok(BasisItem {
             item: item(reader)?,
@@ -200,6 +207,7 @@ fn adopt(reader: &mut Reader<'_>) -> Read<Message> {
             completed: reader.flag("the completed flag")?,
         })
     })?;
+
     let basis_end = op(reader)?;
     let sources = ShortList::of(&stores(reader)?);
     let head = op(reader)?;
@@ -220,18 +228,22 @@ fn cursor(reader: &mut Reader<'_>) -> Read<std::sync::Arc<[u8]>> {
 }
 
 fn piece(reader: &mut Reader<'_>) -> Read<Message> {
-    let (transfer, epoch, number) = (transfer(reader)?, epoch(reader)?, number(reader)?);
+    let transfer = transfer(reader)?;
+    let epoch = epoch(reader)?;
+    let number = number(reader)?;
     let transfer_kind = match reader.u8("a way")? {
         0 => TransferKind::Items,
         1 => TransferKind::Delta,
         2 => TransferKind::Files,
         _ => return Err("a known transfer kind"),
     };
-    let (items, cursor) = (ops(reader)?, cursor(reader)?);
+
+    let items = ops(reader)?;
+    let cursor = cursor(reader)?;
     let end = if reader.flag("the end flag")? { Some(ops(reader)?) } else { None };
     Ok(Message::Piece(Box::new(Piece { transfer, epoch, number, transfer_kind, items, cursor, end })))
 }
 
-fn what(reader: &mut Reader<'_>) -> Read<ReadScope> {
+fn read_scope(reader: &mut Reader<'_>) -> Read<ReadScope> {
     if reader.flag("the read scope")? { Ok(ReadScope::Range) } else { Ok(ReadScope::Keys(hashes(reader)?)) }
 }

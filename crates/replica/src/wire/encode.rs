@@ -49,11 +49,11 @@ pub(super) fn message(out: &mut Vec<u8>, message: &Message) {
             put_varint(out, *first);
             put_varint(out, *last);
         }
-        other => rare(out, other),
+        other => rare_message(out, other),
     }
 }
 
-fn rare(out: &mut Vec<u8>, message: &Message) {
+fn rare_message(out: &mut Vec<u8>, message: &Message) {
     match message {
         Message::Announce { promise } => {
             out.push(kind::ANNOUNCE);
@@ -76,13 +76,15 @@ fn rare(out: &mut Vec<u8>, message: &Message) {
             begin(out, kind::ASK_READ, ask.epoch);
             put_varint(out, ask.id);
             put_op(out, ask.applied);
-            put_what(out, &ask.what);
+            put_read_scope(out, &ask.what);
         }
         Message::ReadAnswer(answer) => {
             begin(out, kind::READ_ANSWER, answer.epoch);
             put_varint(out, answer.id);
             put_varint(out, answer.keys.as_slice().len() as u64);
-            answer.keys.as_slice().iter().for_each(|state| put_state(out, state));
+            for state in answer.keys.as_slice() {
+                put_key_state(out, state);
+            }
         }
         Message::AskCommitIndex { epoch, sent } => {
             begin(out, kind::ASK_POINT, *epoch);
@@ -125,12 +127,16 @@ fn put_op(out: &mut Vec<u8>, op: OpId) {
 
 fn put_ops(out: &mut Vec<u8>, ops: &[OpId]) {
     put_varint(out, ops.len() as u64);
-    ops.iter().for_each(|op| put_op(out, *op));
+    for op in ops {
+        put_op(out, *op);
+    }
 }
 
 fn put_stores(out: &mut Vec<u8>, stores: &[StoreId]) {
     put_varint(out, stores.len() as u64);
-    stores.iter().for_each(|store| put_u64(out, store.0));
+    for store in stores {
+        put_u64(out, store.0);
+    }
 }
 
 fn put_promise(out: &mut Vec<u8>, promise: &Promise) {
@@ -164,14 +170,18 @@ fn put_item(out: &mut Vec<u8>, item: &Item) {
     put_op(out, item.op);
     put_varint(out, item.time);
     put_u64(out, item.digest.0);
+
     match &item.keys {
         Keys::All => out.push(1),
         Keys::Of(keys) => {
             out.push(0);
             put_varint(out, keys.as_slice().len() as u64);
-            keys.as_slice().iter().for_each(|key| put_u64(out, key.0));
+            for key in keys.as_slice() {
+                put_u64(out, key.0);
+            }
         }
     }
+
     put_ops(out, item.reads.as_slice());
 }
 
@@ -195,8 +205,12 @@ fn put_promised(out: &mut Vec<u8>, promised: &Promised) {
     put_promise(out, &promised.promise);
     put_epoch(out, promised.epoch);
     put_applied(out, &promised.applied);
+
     put_varint(out, promised.tail.len() as u64);
-    promised.tail.iter().for_each(|item| put_item(out, item));
+    for item in &promised.tail {
+        put_item(out, item);
+    }
+
     put_replica_state(out, promised.replica_state);
 }
 
@@ -205,12 +219,14 @@ fn put_adopt(out: &mut Vec<u8>, adopt: &Adopt) {
     put_promise(out, &adopt.promise);
     put_epoch(out, adopt.basis_epoch);
     put_applied(out, &adopt.applied);
+
     put_varint(out, adopt.basis.len() as u64);
     for BasisItem { item, holders, completed } in &adopt.basis {
         put_item(out, item);
         put_stores(out, holders.as_slice());
         out.push(u8::from(*completed));
     }
+
     put_op(out, adopt.basis_end);
     put_stores(out, adopt.sources.as_slice());
     put_op(out, adopt.head);
@@ -221,11 +237,13 @@ fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     put_epoch(out, hello.promised);
     put_epoch(out, hello.epoch);
     put_op(out, hello.applied);
+
     put_varint(out, hello.held.len() as u64);
     for (first, last) in &hello.held {
         put_varint(out, *first);
         put_varint(out, *last);
     }
+
     put_replica_state(out, hello.replica_state);
 }
 
@@ -257,11 +275,17 @@ fn put_fetch(out: &mut Vec<u8>, fetch: &Fetch) {
 /// Encodes `Preparing` as an empty piece with a number that no receiver expects, so that earlier releases
 /// ignore it.
 fn put_preparing(out: &mut Vec<u8>, transfer: TransferId) {
-    let (epoch, number, transfer_kind) = (Epoch::ZERO, super::PREPARING, kvorum_sync::TransferKind::Items);
-    put_piece(
-        out,
-        &Piece { transfer, epoch, number, transfer_kind, items: Vec::new(), cursor: [].into(), end: None },
-    );
+    let piece = Piece {
+        transfer,
+        epoch: Epoch::ZERO,
+        number: super::PREPARING,
+        transfer_kind: TransferKind::Items,
+        items: Vec::new(),
+        cursor: [].into(),
+        end: None,
+    };
+    put_piece(out, &piece);
+
     // Append an empty piece payload, which consists of a zero flags byte.
     out.push(0);
 }
@@ -274,6 +298,7 @@ fn put_piece(out: &mut Vec<u8>, piece: &Piece) {
     out.push(transfer_kind_number(piece.transfer_kind));
     put_ops(out, &piece.items);
     put_counted(out, &piece.cursor);
+
     match &piece.end {
         None => out.push(0),
         Some(confirmed) => {
@@ -291,18 +316,20 @@ fn transfer_kind_number(transfer_kind: TransferKind) -> u8 {
     }
 }
 
-fn put_what(out: &mut Vec<u8>, what: &ReadScope) {
-    match what {
+fn put_read_scope(out: &mut Vec<u8>, scope: &ReadScope) {
+    match scope {
         ReadScope::Range => out.push(1),
         ReadScope::Keys(keys) => {
             out.push(0);
             put_varint(out, keys.as_slice().len() as u64);
-            keys.as_slice().iter().for_each(|key| put_u64(out, key.0));
+            for key in keys.as_slice() {
+                put_u64(out, key.0);
+            }
         }
     }
 }
 
-fn put_state(out: &mut Vec<u8>, state: &KeyState) {
+fn put_key_state(out: &mut Vec<u8>, state: &KeyState) {
     put_op(out, state.committed);
     put_op(out, state.pending);
     put_op(out, state.wait);

@@ -92,6 +92,7 @@ const FIELDS_BYTES: usize = 128;
 /// Appends the encoding of a message for the group that begins at `shard` to `out`.
 pub fn encode(shard: ShardId, message: &ShardMessage, out: &mut Vec<u8>) {
     out.reserve(FIELDS_BYTES + message.payload.len());
+
     out.extend_from_slice(&shard.namespace.to_le_bytes());
     if message.origin == Epoch::ZERO {
         out.extend_from_slice(&shard.index.to_le_bytes());
@@ -99,6 +100,7 @@ pub fn encode(shard: ShardId, message: &ShardMessage, out: &mut Vec<u8>) {
         out.extend_from_slice(&(shard.index | HAS_ORIGIN).to_le_bytes());
         out.extend_from_slice(&message.origin.get().to_le_bytes());
     }
+
     encode::message(out, &message.message);
     out.extend_from_slice(&message.payload);
 }
@@ -108,10 +110,11 @@ pub fn push(shard: ShardId, message: &ShardMessage, frame: &mut Vec<u8>) {
     let start = frame.len();
     frame.extend_from_slice(&[0; LENGTH_BYTES]);
     encode(shard, message, frame);
+
     // The conversion does not fail, because frames are far smaller than 4 GiB.
     let length = u32::try_from(frame.len() - start - LENGTH_BYTES).unwrap_or(u32::MAX);
-    if let Some(index) = frame.get_mut(start..start + LENGTH_BYTES) {
-        index.copy_from_slice(&length.to_le_bytes());
+    if let Some(prefix) = frame.get_mut(start..start + LENGTH_BYTES) {
+        prefix.copy_from_slice(&length.to_le_bytes());
     }
 }
 
@@ -124,6 +127,7 @@ pub fn messages(frame: &Bytes) -> impl Iterator<Item = Result<Bytes, Expected>> 
         if failed || reader.is_done() {
             return None;
         }
+
         let length = reader.u32("the length of a message");
         let message = length.and_then(|length| reader.bytes(length as usize, "a whole message"));
         failed = message.is_err();
@@ -137,14 +141,15 @@ pub fn messages(frame: &Bytes) -> impl Iterator<Item = Result<Bytes, Expected>> 
 /// Returns a description of what was expected but not found.
 pub fn decode(body: &Bytes) -> Result<(ShardId, ShardMessage), Expected> {
     let mut reader = Reader::new(body);
-    let (namespace, index) = (reader.u16("a namespace")?, reader.u16("a place")?);
+    let namespace = reader.u16("a namespace")?;
+    let index = reader.u16("a place")?;
     let shard = ShardId { namespace, index: index & !HAS_ORIGIN };
-    let origin = match index & HAS_ORIGIN {
-        0 => Epoch::ZERO,
-        _ => {
-            Epoch::new(reader.u32("an origin")?).filter(|origin| *origin > Epoch::ZERO).ok_or("an origin")?
-        }
+    let origin = if index & HAS_ORIGIN == 0 {
+        Epoch::ZERO
+    } else {
+        Epoch::new(reader.u32("an origin")?).filter(|origin| *origin > Epoch::ZERO).ok_or("an origin")?
     };
+
     let message = decode::message(&mut reader)?;
     if let Message::Piece(piece) = &message
         && piece.number == PREPARING
@@ -152,6 +157,7 @@ pub fn decode(body: &Bytes) -> Result<(ShardId, ShardMessage), Expected> {
         let message = Message::Preparing { transfer: piece.transfer };
         return Ok((shard, ShardMessage { message, payload: Bytes::new(), origin }));
     }
+
     let payload = match message {
         Message::Write { .. } | Message::Piece(_) => reader.bytes(reader.left(), "the payload")?,
         _ => {
