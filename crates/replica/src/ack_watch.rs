@@ -42,20 +42,23 @@ impl ShardReplica {
         if self.watchers.is_empty() {
             return;
         }
+
         let leads = self.leads();
         let replica = &self.replica;
         self.watchers.retain(|watcher| {
-            let Some(held) = replica.holders(watcher.op).filter(|_| leads) else {
+            let holders = if leads { replica.holders(watcher.op) } else { None };
+            let Some(held) = holders else {
                 out.done.push((watcher.token, Done::Again));
                 return false;
             };
+
             let wanted = watcher.wanted;
             let is_enough = held.others >= wanted.others && (held.leader || !wanted.leader);
-            let waits_on = !is_enough && now < watcher.until;
-            if !waits_on {
+            let keeps_waiting = !is_enough && now < watcher.until;
+            if !keeps_waiting {
                 out.done.push((watcher.token, Done::Held(held)));
             }
-            waits_on
+            keeps_waiting
         });
     }
 }

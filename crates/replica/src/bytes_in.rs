@@ -9,16 +9,16 @@ pub(crate) type Expected = &'static str;
 /// A cursor that consumes bytes from the front of a buffer.
 pub(super) struct Reader<'b> {
     whole: &'b Bytes,
-    at: usize,
+    position: usize,
 }
 
 impl<'b> Reader<'b> {
     pub(super) fn new(whole: &'b Bytes) -> Reader<'b> {
-        Reader { whole, at: 0 }
+        Reader { whole, position: 0 }
     }
 
     pub(super) fn left(&self) -> usize {
-        self.whole.len() - self.at
+        self.whole.len() - self.position
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -32,9 +32,9 @@ impl<'b> Reader<'b> {
 
     #[inline]
     pub(super) fn slice(&mut self, length: usize, expected: Expected) -> Result<&'b [u8], Expected> {
-        let end = self.at.checked_add(length).ok_or(expected)?;
-        let slice = self.whole.get(self.at..end).ok_or(expected)?;
-        self.at = end;
+        let end = self.position.checked_add(length).ok_or(expected)?;
+        let slice = self.whole.get(self.position..end).ok_or(expected)?;
+        self.position = end;
         Ok(slice)
     }
 
@@ -99,7 +99,7 @@ impl<'b> Reader<'b> {
     /// Reads a varint: up to ten bytes with seven bits each, least significant first.
     #[inline]
     pub(super) fn varint(&mut self, expected: Expected) -> Result<u64, Expected> {
-        match self.whole.get(self.at) {
+        match self.whole.get(self.position) {
             Some(..0x80) => self.u8(expected).map(u64::from),
             _ => self.long_varint(expected),
         }
@@ -113,6 +113,7 @@ impl<'b> Reader<'b> {
             if shift == 63 && bits > 1 {
                 return Err(expected);
             }
+
             value |= bits << shift;
             if byte & 0x80 == 0 {
                 return Ok(value);
@@ -126,22 +127,19 @@ impl<'b> Reader<'b> {
     #[inline]
     pub(super) fn count(&mut self, bytes_each: usize, expected: Expected) -> Result<usize, Expected> {
         let count = usize::try_from(self.varint(expected)?).map_err(|_| expected)?;
-        if count.checked_mul(bytes_each).is_some_and(|bytes| bytes <= self.left()) {
-            Ok(count)
-        } else {
-            Err(expected)
-        }
+        let fits = count.checked_mul(bytes_each).is_some_and(|bytes| bytes <= self.left());
+        if fits { Ok(count) } else { Err(expected) }
     }
 
-    /// Reads a length-prefixed list, decoding each element with `one`.
+    /// Reads a length-prefixed list, decoding each element with `read_element`.
     pub(super) fn list<T>(
         &mut self,
         bytes_each: usize,
         expected: Expected,
-        mut one: impl FnMut(&mut Self) -> Result<T, Expected>,
+        mut read_element: impl FnMut(&mut Self) -> Result<T, Expected>,
     ) -> Result<Vec<T>, Expected> {
         let count = self.count(bytes_each, expected)?;
-        (0..count).map(|_| one(self)).collect()
+        (0..count).map(|_| read_element(self)).collect()
     }
 }
 

@@ -22,9 +22,12 @@ pub fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
     writes.put(b"\x10key", b"value", Attributes { expires_at: Some(1 << 40), tag: 3 });
     writes.delete(b"\x10other", Attributes::default());
     let payload = writes.finish();
+
     let op = OpId::new(Epoch::new(7).unwrap_or(Epoch::ZERO), 9);
-    let (digest, keys) = (payload.digest(op), payload.keys().clone());
+    let digest = payload.digest(op);
+    let keys = payload.keys().clone();
     let item = Item { op, time: 1234, digest, keys, reads: ShortList::of(&[OpId::from_version(8)]) };
+
     let row = HardState {
         promise: Promise { epoch: op.epoch(), manager: StoreId(u64::MAX), nonce: 3 },
         epoch: op.epoch(),
@@ -36,12 +39,14 @@ pub fn corpus() -> Vec<(&'static str, String, Vec<u8>)> {
         floor: OpId::from_version(6),
         gc_floor: OpId::from_version(7),
     };
+
     let data = |name: &str, bytes: &[u8]| ("shard_data", name.to_owned(), bytes.to_vec());
     let mut all = wire::examples::corpus();
     all.push(data("row", &row.encode()));
     all.push(data("row-of-group", &HardState { trees: vec![5, 6], ..row }.encode()));
     all.push(data("note", &log_entry::encode(&item, log_entry::Origin::Own, &payload)));
     all.push(data("writes", payload.bytes()));
+
     for (transfer_kind, piece) in transfer::one_of_each(&payload) {
         let name =
             TRANSFER_KINDS.iter().find(|(_, other)| *other == transfer_kind).map_or("", |(name, _)| name);

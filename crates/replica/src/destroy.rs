@@ -27,20 +27,25 @@ impl ShardReplica {
         if row.promise.epoch > known {
             return Ok(false);
         }
+
         let shards = parts.group.shards;
         clean_up(&*parts.fs, parts.store.path(), shards)?;
+
         // Looking up the replica's trees also drops obsolete ones, which completes an interrupted removal.
         // Ignore an error: a missing tree is no obstacle to removing the others.
-        let own = own_trees(parts, Some(&row)).ok();
-        let is_void = row.replica_state == ReplicaState::Rebuilding { until: OpId::MAX };
-        if is_void && own.is_some_and(|own| own.iter().all(|(_, tree)| tree.stats().entries == 0)) {
+        let trees = own_trees(parts, Some(&row)).ok();
+        let is_discarded = row.replica_state == ReplicaState::Rebuilding { until: OpId::MAX };
+        if is_discarded && trees.is_some_and(|trees| trees.iter().all(|(_, tree)| tree.stats().entries == 0))
+        {
             return Ok(false);
         }
+
         let empty = Trees::create(&parts.store, shards, "left")?;
         row.apply(&Record::Rebuild);
         row.trees = empty.ids();
         let mut batch = Batch::new();
         parts.rows.put(&mut batch, shards.first, &row);
+
         // Once the replica's state durably refers to the empty trees, its old trees are unused and can be
         // dropped.
         parts.store.write_reserved(&batch, Durability::Synced)?.wait()?;

@@ -6,7 +6,7 @@ use crate::replica::ShardReplica;
 use crate::wire::ShardMessage;
 use bytes::Bytes;
 use kvorum_catalog::is_mutated;
-use kvorum_sync::{After, Effect, Input, Lane, Message, Moment, OpId, Outcome, StoreId, Token};
+use kvorum_sync::{After, Effect, Epoch, Input, Lane, Message, Moment, OpId, Outcome, StoreId, Token};
 
 impl ShardReplica {
     pub(super) fn execute_effects(
@@ -29,15 +29,8 @@ impl ShardReplica {
             Effect::Capacity => out.capacity = true,
             Effect::Committed { first, last } => self.committed(first, last, out),
             Effect::Settled { op, outcome } => self.settled(op, outcome, out),
-            Effect::Deposed => {
-                self.recent.clear();
-                (self.transactions, self.history, out.deposed) = (None, None, true);
-                if is_mutated!("deposed-leader-answers-early") {
-                    let waiting = std::mem::take(&mut self.clients);
-                    out.done.extend(waiting.into_values().map(|token| (token, Done::Cancelled)));
-                }
-            }
-            Effect::Visible { applied } => self.show(applied.op, out),
+            Effect::Deposed => self.stop_leading(out),
+            Effect::Visible { applied } => self.publish_applied(applied.op, out),
             Effect::ReadReady { token } => out.done.push((token, Done::ReadReady)),
             Effect::ReadAgain { token } => out.done.push((token, Done::Again)),
             Effect::ReadHere { token, applied, keys } => {
@@ -52,28 +45,46 @@ impl ShardReplica {
                 self.ingest(transfer, number, transfer_kind, ceiling, attached, out);
             }
             Effect::DropTransfer { transfer } => self.receiver.drop_transfer(transfer),
-            Effect::Lead { epoch } => {
-                self.reset_history();
-                self.reset_transactions(epoch, now);
-                let learners = self.awaited_learners.take();
-                self.again.extend(learners.map(|learners| (Input::Learners(learners), Attachment::Nothing)));
-                out.led = true;
-                out.reports.push(ControlReport::Led { epoch });
-            }
+            Effect::Lead { epoch } => self.begin_leading(now, epoch, out),
             Effect::LeaderMissing { epoch } => {
-                let at = self.replica.applied().op;
-                out.reports.push(ControlReport::LeaderMissing { epoch, at });
+                let applied = self.replica.applied().op;
+                out.reports.push(ControlReport::LeaderMissing { epoch, at: applied });
             }
             Effect::Ask { why, above } => out.reports.push(ControlReport::Wants { above, why }),
             Effect::Alarm(alarm) => out.alarms.push(alarm),
         }
     }
 
+    fn begin_leading(&mut self, now: Moment, epoch: Epoch, out: &mut Outbox) {
+        self.reset_history();
+        self.reset_transactions(epoch, now);
+        if let Some(learners) = self.awaited_learners.take() {
+            self.queued_inputs.push_back((Input::Learners(learners), Attachment::Nothing));
+        }
+
+        out.led = true;
+        out.reports.push(ControlReport::Led { epoch });
+    }
+
+    fn stop_leading(&mut self, out: &mut Outbox) {
+        self.recent.clear();
+        self.transactions = None;
+        self.history = None;
+        out.deposed = true;
+
+        if is_mutated!("deposed-leader-answers-early") {
+            let waiting = std::mem::take(&mut self.clients);
+            out.done.extend(waiting.into_values().map(|token| (token, Done::Cancelled)));
+        }
+    }
+
+    /// Registers the caller that waits for the new item `op`, and caches the item's values for resending.
     fn accepted(&mut self, token: Token, op: OpId, attached: &Attachment) {
         if token != NO_TOKEN {
             let earlier = self.clients.insert(op, token);
             assert!(earlier.is_none(), "an op id belongs to one request");
         }
+
         if let Some(payload) = attached.writes() {
             if payload.clears() {
                 self.clears.insert(op);
@@ -87,6 +98,7 @@ impl ShardReplica {
             self.clients.remove(&op);
             out.done.push((token, Done::Committed));
         }
+
         self.clears.retain(|op| *op < first || *op > last);
         self.settle_transactions(out);
     }
@@ -94,6 +106,7 @@ impl ShardReplica {
     fn settled(&mut self, op: OpId, outcome: Outcome, out: &mut Outbox) {
         self.clears.remove(&op);
         let Some(token) = self.clients.remove(&op) else { return };
+
         let done = match outcome {
             Outcome::Kept => Done::Committed,
             Outcome::Cancelled => Done::Cancelled,
@@ -102,6 +115,7 @@ impl ShardReplica {
         out.done.push((token, done));
     }
 
+    /// Adds the payload to `message`, and sends it now or once the record that `after` names is durable.
     fn send(
         &mut self,
         now: Moment,
@@ -115,16 +129,17 @@ impl ShardReplica {
             // A follower cannot see prepared writes. Without the states of its keys, it forwards the read here.
             answer.keys = kvorum_sync::ShortList::default();
         }
+
         let payload = match &message {
             Message::Write { item, .. } => {
                 // If the cache lacks the values of an item that is being proposed now, take them from the
                 // proposal.
-                let known =
-                    self.recent.get(item.op).or(attached.writes().filter(|_| self.proposing.is_some()));
-                let Some(payload) = known else {
+                let proposed = if self.proposing.is_some() { attached.writes() } else { None };
+                let Some(payload) = self.recent.get(item.op).or(proposed) else {
                     self.repeats.push((to, lane, message));
                     return;
                 };
+
                 let bytes = payload.bytes().clone();
                 if !self.large_items.is_due(now, to, item.op, bytes.len()) {
                     return;
@@ -134,6 +149,7 @@ impl ShardReplica {
             Message::Piece(piece) => self.sources.piece(piece.transfer, piece.number),
             _ => Bytes::new(),
         };
+
         let send = Send { to, lane, message: ShardMessage { message, payload, origin: self.group.origin } };
         match after {
             After::Durable(record) if !self.records.is_durable(record) => self.records.hold(record, send),

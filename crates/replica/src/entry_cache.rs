@@ -45,13 +45,16 @@ impl EntryCache {
     pub(super) fn committed(&mut self, commit_index: OpId, items_max: usize, bytes_max: usize) {
         if commit_index > self.commit_index {
             use std::ops::Bound::{Excluded, Included};
-            let landed = self.payloads.range((Excluded(self.commit_index), Included(commit_index)));
-            self.flight_bytes -= landed.map(|(_, payload)| payload.len()).sum::<usize>();
+            let newly_committed = self.payloads.range((Excluded(self.commit_index), Included(commit_index)));
+            self.flight_bytes -= newly_committed.map(|(_, payload)| payload.len()).sum::<usize>();
             self.commit_index = commit_index;
         }
-        while (self.total.0.load(Relaxed) > bytes_max || self.payloads.len() > items_max)
-            && self.evict_oldest(self.commit_index)
-        {}
+
+        while self.total.0.load(Relaxed) > bytes_max || self.payloads.len() > items_max {
+            if !self.evict_oldest(self.commit_index) {
+                break;
+            }
+        }
     }
 
     /// Evicts the committed items up to `op`.
@@ -64,7 +67,9 @@ impl EntryCache {
         let Some(first) = self.payloads.first_entry().filter(|first| *first.key() <= op_max) else {
             return false;
         };
-        self.total.0.fetch_sub(first.remove().len(), Relaxed);
+
+        let evicted = first.remove();
+        self.total.0.fetch_sub(evicted.len(), Relaxed);
         true
     }
 

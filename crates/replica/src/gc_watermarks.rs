@@ -35,7 +35,8 @@ pub(super) struct GcWatermarks {
 impl GcWatermarks {
     pub(super) fn applied_durable(&mut self, applied: OpId, time_ms: u64) {
         if applied > self.durable {
-            (self.durable, self.time_ms) = (applied, time_ms);
+            self.durable = applied;
+            self.time_ms = time_ms;
         }
     }
 
@@ -58,17 +59,21 @@ impl GcWatermarks {
     /// Records the durable applied index, and drops the samples that no retention period of up to
     /// `longest_micros` needs.
     pub(super) fn sample(&mut self, now: Moment, longest_micros: u64) {
-        while self.samples.get(1).is_some_and(|(at, _)| now.micros_since(*at) >= longest_micros) {
+        while self.samples.get(1).is_some_and(|(taken_at, _)| now.micros_since(*taken_at) >= longest_micros) {
             self.samples.pop_front();
         }
+
         if self.samples.back().is_some_and(|(_, last)| *last >= self.durable) {
             return;
         }
         self.samples.push_back((now, self.durable));
+
+        // Drop each sample whose neighbours are close enough to each other for their age.
         let mut index = 1;
         while let Some(&(newer, _)) = self.samples.get(index + 1) {
             let (older, _) = self.samples[index - 1];
-            if newer.micros_since(older) <= now.micros_since(newer) / GAP_FRACTION {
+            let gap_micros_max = now.micros_since(newer) / GAP_FRACTION;
+            if newer.micros_since(older) <= gap_micros_max {
                 self.samples.remove(index);
             } else {
                 index += 1;
@@ -78,8 +83,8 @@ impl GcWatermarks {
 
     /// Returns the applied index that was durable `micros` microseconds ago.
     pub(super) fn aged(&self, now: Moment, micros: u64) -> OpId {
-        let old = self.samples.iter().rev().find(|(at, _)| now.micros_since(*at) >= micros);
-        old.map_or(OpId::ZERO, |(_, op)| *op)
+        let sample = self.samples.iter().rev().find(|(taken_at, _)| now.micros_since(*taken_at) >= micros);
+        sample.map_or(OpId::ZERO, |(_, op)| *op)
     }
 }
 

@@ -43,14 +43,17 @@ impl HardState {
         let (first, others) = self.trees.split_first().unwrap_or((&0, &[]));
         let is_plain = others.is_empty() && self.origin == Epoch::ZERO;
         let mut out = vec![if is_plain { FORMAT } else { FORMAT_OF_GROUPS }];
+
         out.extend_from_slice(&self.promise.epoch.get().to_le_bytes());
         put_u64(&mut out, self.promise.manager.0);
         put_u64(&mut out, self.promise.nonce);
+
         out.extend_from_slice(&self.epoch.get().to_le_bytes());
         put_u64(&mut out, self.basis_end.version());
         put_u64(&mut out, self.applied.op.version());
         put_u64(&mut out, self.applied.digest.0);
         put_u64(&mut out, self.applied.time);
+
         match self.replica_state {
             ReplicaState::Complete => out.push(0),
             ReplicaState::Rebuilding { until } => {
@@ -58,13 +61,17 @@ impl HardState {
                 put_u64(&mut out, until.version());
             }
         }
+
         out.extend_from_slice(&first.to_le_bytes());
         put_u64(&mut out, self.floor.version());
         put_u64(&mut out, self.gc_floor.version());
+
         if !is_plain {
             out.extend_from_slice(&self.origin.get().to_le_bytes());
             put_varint(&mut out, others.len() as u64);
-            others.iter().for_each(|tree| out.extend_from_slice(&tree.to_le_bytes()));
+            for tree in others {
+                out.extend_from_slice(&tree.to_le_bytes());
+            }
         }
         out
     }
@@ -75,30 +82,37 @@ impl HardState {
         if ![FORMAT, FORMAT_OF_GROUPS].contains(&format) {
             return Err("a known format of a shard's state");
         }
+
         let promise = Promise {
-            epoch: epoch(&mut reader)?,
+            epoch: read_epoch(&mut reader)?,
             manager: StoreId(reader.u64("a store")?),
             nonce: reader.u64("a nonce")?,
         };
-        let epoch = epoch(&mut reader)?;
+
+        let epoch = read_epoch(&mut reader)?;
         let basis_end = reader.op("an op id")?;
         let applied = Applied {
             op: reader.op("an op id")?,
             digest: Digest(reader.u64("a digest")?),
             time: reader.u64("a time")?,
         };
+
         let replica_state = match reader.u8("a replica state")? {
             0 => ReplicaState::Complete,
             1 => ReplicaState::Rebuilding { until: reader.op("an op id")? },
             _ => return Err("a replica state"),
         };
+
         let mut trees = vec![reader.u32("a tree")?];
-        let (floor, gc_floor) = (reader.op("a floor")?, reader.op("a floor")?);
+        let floor = reader.op("a floor")?;
+        let gc_floor = reader.op("a floor")?;
+
         let mut origin = Epoch::ZERO;
         if format == FORMAT_OF_GROUPS {
-            origin = self::epoch(&mut reader)?;
+            origin = read_epoch(&mut reader)?;
             trees.extend(reader.list(4, "trees", |reader| reader.u32("a tree"))?);
         }
+
         reader.end()?;
         Ok(HardState { promise, epoch, basis_end, applied, replica_state, trees, origin, floor, gc_floor })
     }
@@ -248,7 +262,7 @@ pub fn promised_epoch(state: &Bytes) -> Option<u64> {
     HardState::decode(state).ok().map(|row| row.promise.epoch.get().into())
 }
 
-fn epoch(reader: &mut Reader<'_>) -> std::result::Result<Epoch, Expected> {
+fn read_epoch(reader: &mut Reader<'_>) -> std::result::Result<Epoch, Expected> {
     Epoch::new(reader.u32("an epoch")?).ok_or("an epoch of 24 bits")
 }
 

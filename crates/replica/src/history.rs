@@ -34,7 +34,7 @@ impl RecoveredHistory {
 impl ShardReplica {
     /// Returns the state of the history on a leader, once it has been recovered.
     pub fn history(&self) -> Option<&Recorder> {
-        self.history.as_ref().filter(|_| self.leads())
+        if self.leads() { self.history.as_ref() } else { None }
     }
 
     /// Returns whether this replica leads and records changes.
@@ -50,8 +50,9 @@ impl ShardReplica {
 
     /// Reports that the items are committed for which [`ShardReplica::closed_stamp`] has returned `closed` in `epoch`.
     pub fn confirm_closed(&mut self, epoch: Epoch, closed: Stamp) {
-        if self.next_op().is_some_and(|next| next.epoch() == epoch) {
-            self.history.iter_mut().for_each(|history| history.confirm(closed));
+        let leads_epoch = self.next_op().is_some_and(|next| next.epoch() == epoch);
+        if leads_epoch && let Some(history) = &mut self.history {
+            history.confirm(closed);
         }
     }
 
@@ -59,7 +60,10 @@ impl ShardReplica {
     /// lock ends.
     pub fn stamp_for_lock(&mut self, lock: GrantId, now_ms: u64) -> Stamp {
         self.forget_ended_locks();
-        self.history.as_mut().map_or(Stamp::default(), |history| history.grant(lock.version(), now_ms))
+        match &mut self.history {
+            Some(history) => history.grant(lock.version(), now_ms),
+            None => Stamp::default(),
+        }
     }
 
     /// Reports that the transaction with the granted `lock` will exceed `stamp`.
@@ -77,19 +81,23 @@ impl ShardReplica {
 
     /// Returns the limits for compaction that the history sets.
     pub(super) fn retention(&self) -> Retention {
+        if !self.trees.as_slice().iter().any(may_have_history) {
+            return Retention::UNLIMITED;
+        }
+
         let retention = self.floors.retention;
-        match self.trees.as_slice().iter().any(may_have_history) {
-            true if self.config.holds(ReplicaRule::ExpiryLagsHistory) => retention,
-            true => Retention { time_ms: u64::MAX, ..retention },
-            false => Retention::UNLIMITED,
+        if self.config.holds(ReplicaRule::ExpiryLagsHistory) {
+            retention
+        } else {
+            Retention { time_ms: u64::MAX, ..retention }
         }
     }
 
     /// Starts a leader whose trees cannot have a history. Otherwise they must be read first.
     pub(super) fn reset_history(&mut self) {
         let trees = self.trees.as_slice();
-        let none = || Recorder::new(vec![None; trees.len()], 0);
-        self.history = (!trees.iter().any(may_have_history)).then(none);
+        let must_be_read = trees.iter().any(may_have_history);
+        self.history = if must_be_read { None } else { Some(Recorder::new(vec![None; trees.len()], 0)) };
     }
 
     /// Supplies what was read from the trees. The leader's locks must have been recovered.
@@ -97,29 +105,35 @@ impl ShardReplica {
         let time_ms =
             if self.config.holds(ReplicaRule::StampsFollowItems) { self.replica.shard_time() } else { 0 };
         self.history = Some(Recorder::new(found.windows, time_ms));
-        found.lowest_prepared.into_iter().for_each(|stamp| self.hold_stamps_for_locks(stamp.previous()));
+
+        if let Some(stamp) = found.lowest_prepared {
+            self.hold_stamps_for_locks(stamp.previous());
+        }
     }
 
     /// Adds the entries of the history to the item `op`. Returns the plan that [`ShardReplica::recorded`] needs once
     /// the item has been accepted.
     pub(super) fn record(&mut self, draft: &mut Draft, op: OpId) -> Option<Plan> {
         let history = self.history.as_ref()?;
+
         // If the change of the windows were cancelled, this item would have the wrong records, or none.
-        let windows_op = history.windows_op().map(OpId::from_version);
-        if let Some(op) =
-            windows_op.filter(|op| !self.is_committed(*op) && !draft.reads.as_slice().contains(op))
+        if let Some(windows_op) = history.windows_op().map(OpId::from_version)
+            && !self.is_committed(windows_op)
+            && !draft.reads.as_slice().contains(&windows_op)
         {
-            draft.reads = ShortList::of(&[draft.reads.as_slice(), &[op]].concat());
+            draft.reads = ShortList::of(&[draft.reads.as_slice(), &[windows_op]].concat());
         }
         if !history.is_on() && draft.window.is_none() {
             return None;
         }
+
         self.forget_ended_locks();
         let history = self.history.as_ref()?;
         let item =
             ItemChanges { shards: draft.writes.changed_keys(), stamp: draft.stamp, window: draft.window };
         let time_ms_max = draft.wall_ms.saturating_add(self.config.core.time_lead_ms);
         let plan = history.plan(&item, op.version(), self.replica.time_at(draft.wall_ms), time_ms_max);
+
         history.write(&item, &plan, |shard, key, entry| match entry {
             Some((value, attributes)) => draft.writes.in_shard(shard).put(key, value, attributes),
             None => draft.writes.in_shard(shard).delete(key, Attributes::default()),
@@ -128,6 +142,7 @@ impl ShardReplica {
         Some(plan)
     }
 
+    /// Updates the history after the item that [`ShardReplica::record`] planned has been accepted.
     pub(super) fn recorded(&mut self, plan: Plan, window: Option<WindowChange>) {
         if let Some(history) = &mut self.history {
             history.proposed(plan);
@@ -139,14 +154,20 @@ impl ShardReplica {
     }
 
     fn hold_stamps_for_locks(&mut self, stamp: Stamp) {
-        if let (Some(history), Some(all)) = (&mut self.history, &self.transactions) {
-            all.locks.ids().for_each(|lock| history.hold(lock.version(), stamp));
+        if let Some(history) = &mut self.history
+            && let Some(transactions) = &self.transactions
+        {
+            for lock in transactions.locks.ids() {
+                history.hold(lock.version(), stamp);
+            }
         }
     }
 
     fn forget_ended_locks(&mut self) {
-        if let (Some(history), Some(all)) = (&mut self.history, &self.transactions) {
-            history.retain_locks(|held| all.locks.ids().any(|lock| lock.version() == held));
+        if let Some(history) = &mut self.history
+            && let Some(transactions) = &self.transactions
+        {
+            history.retain_locks(|held| transactions.locks.ids().any(|lock| lock.version() == held));
         }
     }
 }

@@ -22,8 +22,10 @@ impl ShardReplica {
         if self.halted.is_some() {
             return;
         }
+
         self.start_serving(out);
         self.start_receiving(out);
+
         if self.repeating {
             self.repeats.clear();
         } else if !self.repeats.is_empty() {
@@ -46,22 +48,25 @@ impl ShardReplica {
             }
             JobResult::Receive(received) => self.received(now, received, out),
         }
+
         self.feed_queued(now, out);
     }
 
     /// Passes to the replication state machine the inputs that a job's result has queued, which would
     /// otherwise wait for the next step.
     fn feed_queued(&mut self, now: Moment, out: &mut Outbox) {
-        if let Some((input, attached)) = self.again.pop_front() {
+        if let Some((input, attached)) = self.queued_inputs.pop_front() {
             self.feed(now, input, attached, out);
         }
     }
 
+    /// Resends the writes whose values a job has read, if this replica still leads their epoch.
     fn repeat(&self, writes: Vec<(Repeat, Payload)>, out: &mut Outbox) {
         let epoch = self.replica.epoch();
         for ((to, lane, message), payload) in writes {
-            let ours = matches!(&message, Message::Write { epoch: of, .. } if *of == epoch);
-            if ours && self.leads() {
+            let is_current =
+                matches!(&message, Message::Write { epoch: write_epoch, .. } if *write_epoch == epoch);
+            if is_current && self.leads() {
                 let message =
                     ShardMessage { message, payload: payload.bytes().clone(), origin: self.group.origin };
                 out.sends.push(Send { to, lane, message });

@@ -149,22 +149,25 @@ impl std::fmt::Debug for JobResult {
     }
 }
 
+/// Reads the values of the writes to resend from `trees`, and leaves out the writes that cannot be read. Blocks.
 fn read_again(store: &Store, trees: &Trees, writes: Vec<Repeat>) -> Vec<(Repeat, Payload)> {
     let snapshot = store.snapshot();
     let op_of = |message: &Message| match message {
         Message::Write { item, .. } => Some(item.op),
         _ => None,
     };
+
     let ops: Vec<OpId> = writes.iter().filter_map(|(_, _, message)| op_of(message)).collect();
     let notes = log_entry::of_items(trees.log(), &ops).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read items for resending");
         Default::default()
     });
-    let read = |message: &Message| {
+
+    let read_payload = |message: &Message| {
         let op = op_of(message)?;
         let note = log_entry::decode(op, notes.get(&op)?).ok()?;
         note.read_back(trees, &snapshot).ok()?
     };
-    let with_payload = |repeat: Repeat| read(&repeat.2).map(|payload| (repeat, payload));
+    let with_payload = |repeat: Repeat| read_payload(&repeat.2).map(|payload| (repeat, payload));
     writes.into_iter().filter_map(with_payload).collect()
 }

@@ -40,14 +40,16 @@ impl LargeItems {
         if bytes <= SMALL_BYTES_MAX {
             return true;
         }
-        if let Some(known) = self.0.iter_mut().find(|known| known.to == to && known.op == op) {
-            if now < known.until {
+
+        if let Some(sent) = self.0.iter_mut().find(|sent| sent.to == to && sent.op == op) {
+            if now < sent.until {
                 return false;
             }
-            known.wait_micros = (known.wait_micros * 2).min(WAIT_MICROS_MAX);
-            known.until = now.after_micros(known.wait_micros);
+            sent.wait_micros = (sent.wait_micros * 2).min(WAIT_MICROS_MAX);
+            sent.until = now.after_micros(sent.wait_micros);
             return true;
         }
+
         if self.0.len() == KNOWN_MAX {
             self.0.pop_front();
         }
@@ -58,7 +60,7 @@ impl LargeItems {
 
     /// Forgets the items sent to `to`. Its connection was established or lost, so they will not arrive.
     pub(super) fn forget(&mut self, to: StoreId) {
-        self.0.retain(|known| known.to != to);
+        self.0.retain(|sent| sent.to != to);
     }
 }
 

@@ -48,16 +48,23 @@ pub(super) struct LogEntry {
 pub(super) fn encode(item: &Item, origin: Origin, payload: &Payload) -> Bytes {
     let mut out = Vec::with_capacity(NOTE_BYTES + payload.key_bytes + 3 * payload.count);
     let has_shards = !payload.fits(1);
-    out.extend_from_slice(&[if has_shards { FORMAT_WITH_SHARDS } else { FORMAT }, origin as u8]);
+    let format = if has_shards { FORMAT_WITH_SHARDS } else { FORMAT };
+    out.extend_from_slice(&[format, origin as u8]);
     put_varint(&mut out, item.time);
     put_u64(&mut out, item.digest.0);
-    match has_shards {
-        true => put_shards(&mut out, payload.cleared()),
-        false => out.push(u8::from(payload.clears())),
+
+    if has_shards {
+        put_shards(&mut out, payload.cleared());
+    } else {
+        out.push(u8::from(payload.clears()));
     }
+
     let reads = item.reads.as_slice();
     put_varint(&mut out, reads.len() as u64);
-    reads.iter().for_each(|read| put_u64(&mut out, read.version()));
+    for read in reads {
+        put_u64(&mut out, read.version());
+    }
+
     put_varint(&mut out, payload.count as u64);
     for write in payload.writes() {
         if has_shards {
@@ -85,18 +92,25 @@ pub(super) fn decode(op: OpId, bytes: &Bytes) -> Result<LogEntry, Expected> {
         FORMAT_WITH_SHARDS => true,
         _ => return Err("a known format of a note"),
     };
+
     let origin = if reader.flag("the item's origin")? { Origin::Shipped } else { Origin::Own };
     let time = reader.varint("a time")?;
     let digest = Digest(reader.u64("a digest")?);
-    let cleared = match has_shards {
-        true => reader.list(1, "cleared shards", read_shard)?,
-        false => reader.flag("the clear flag")?.then_some(0).into_iter().collect(),
+
+    let cleared = if has_shards {
+        reader.list(1, "cleared shards", read_shard)?
+    } else if reader.flag("the clear flag")? {
+        vec![0]
+    } else {
+        Vec::new()
     };
     let reads = reader.list(8, "op ids", |reader| reader.op("an op id"))?;
     let keys = reader.list(1, "keys", |reader| {
-        Ok((if has_shards { read_shard(reader)? } else { 0 }, reader.counted("a key")?))
+        let shard = if has_shards { read_shard(reader)? } else { 0 };
+        Ok((shard, reader.counted("a key")?))
     })?;
     reader.end()?;
+
     let hashes: Vec<KeyHash> = keys.iter().map(|(_, key)| key_hash(key)).collect();
     let item =
         Item { op, time, digest, keys: keys_of(!cleared.is_empty(), &hashes), reads: ShortList::of(&reads) };
@@ -105,11 +119,13 @@ pub(super) fn decode(op: OpId, bytes: &Bytes) -> Result<LogEntry, Expected> {
 
 /// Returns the encoded log entries that the tree has for `ops`. May block on the disk.
 pub(super) fn of_items(tree: &Tree, ops: &[OpId]) -> kvorum_engine::Result<BTreeMap<OpId, Bytes>> {
-    let (Some(first), Some(last)) = (ops.iter().min(), ops.iter().max()) else { return Ok(BTreeMap::new()) };
+    let Some(first) = ops.iter().min() else { return Ok(BTreeMap::new()) };
+    let last = ops.iter().max().unwrap_or(first);
+
     let wanted: BTreeSet<OpId> = ops.iter().copied().collect();
     let notes = tree.notes(first.version()..=last.version())?;
-    let named = notes.into_iter().map(|(version, note)| (OpId::from_version(version), note));
-    Ok(named.filter(|(op, _)| wanted.contains(op)).collect())
+    let by_op = notes.into_iter().map(|(version, note)| (OpId::from_version(version), note));
+    Ok(by_op.filter(|(op, _)| wanted.contains(op)).collect())
 }
 
 impl LogEntry {
@@ -120,7 +136,9 @@ impl LogEntry {
             batch.retract_clear(tree, version);
         }
         for (shard, key) in &self.keys {
-            trees.get(*shard).into_iter().for_each(|tree| batch.retract(tree, key, version));
+            if let Some(tree) = trees.get(*shard) {
+                batch.retract(tree, key, version);
+            }
         }
         batch.retract_note(trees.log(), version);
     }
@@ -134,14 +152,19 @@ impl LogEntry {
     ) -> kvorum_engine::Result<Option<Payload>> {
         let version = self.item.op.version();
         let view = View::at(version).of(snapshot);
+
         let mut writes = WriteSet::new();
         writes.mark_read_back();
-        self.cleared.iter().for_each(|shard| writes.in_shard(*shard).clear());
+        for shard in &self.cleared {
+            writes.in_shard(*shard).clear();
+        }
+
         for (shard, key) in &self.keys {
             let Some(tree) = trees.get(*shard) else { return Ok(None) };
             writes.in_shard(*shard);
             let found = tree.get(key, &view)?.filter(|found| found.version == version);
             let Some(found) = found else { return Ok(None) };
+
             let attributes = Attributes { expires_at: found.expires_at, tag: found.tag };
             match found.kind {
                 FoundKind::Value => writes.put(key, &found.value, attributes),

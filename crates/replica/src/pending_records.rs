@@ -42,6 +42,7 @@ impl Records {
         }
     }
 
+    /// Returns whether the last record is in a batch that the store has not accepted yet.
     pub(super) fn is_open(&self) -> bool {
         self.in_flight.back().is_some_and(|record| record.sequence.is_none())
     }
@@ -58,6 +59,7 @@ impl Records {
             applied = applied.max(first.applied);
             self.in_flight.pop_front();
         }
+
         let upto = upto?;
         self.durable = upto;
         Some((upto, applied))
@@ -76,16 +78,21 @@ impl Records {
         self.in_flight.is_empty()
     }
 
-    pub(super) fn hold(&mut self, behind: RecordId, send: Send) {
-        self.held.push_back((behind, send));
+    /// Holds back `send` until the record `awaited` is durable.
+    pub(super) fn hold(&mut self, awaited: RecordId, send: Send) {
+        self.held.push_back((awaited, send));
     }
 
     /// Moves the messages whose records have become durable to `out`.
     pub(super) fn released(&mut self, out: &mut Vec<Send>) {
         let durable = self.durable;
         let held = std::mem::take(&mut self.held);
-        for (behind, send) in held {
-            if behind <= durable { out.push(send) } else { self.held.push_back((behind, send)) }
+        for (awaited, send) in held {
+            if awaited <= durable {
+                out.push(send);
+            } else {
+                self.held.push_back((awaited, send));
+            }
         }
     }
 }

@@ -33,13 +33,16 @@ impl ShardReplica {
         if record == Record::Rebuild {
             self.begin_rebuild();
         }
-        if record == Record::Rebuild || !self.waiting.is_empty() {
-            self.waiting.push_back((id, record, payload));
+        if record == Record::Rebuild || !self.queued_records.is_empty() {
+            self.queued_records.push_back((id, record, payload));
             return;
         }
+
         // Never defer the sync in a group that is sealed for a split or merge: its clients are blocked until
         // the replicas' final state is durable.
-        let lazy = durability == Durability::Lazy && !self.seal.is_on;
+        let is_lazy = durability == Durability::Lazy && !self.seal.is_on;
+
+        // An item that is being proposed joins the caller's batch, which the caller stores.
         if let Record::Item(item) = &record
             && let Some(mut batch) = self.draft.take()
         {
@@ -48,18 +51,20 @@ impl ShardReplica {
             self.records.add(id, None, None);
             return;
         }
-        self.store_record(id, &record, &payload, lazy, out);
-        if lazy && self.lazy_since.is_none() {
+
+        self.store_record(id, &record, &payload, is_lazy, out);
+        if is_lazy && self.lazy_since.is_none() {
             self.lazy_since = Some(now);
         }
     }
 
+    /// Writes `record` in a batch of its own, and halts the replica if that fails.
     fn store_record(
         &mut self,
         id: RecordId,
         record: &Record,
         payload: &Payload,
-        lazy: bool,
+        is_lazy: bool,
         out: &mut Outbox,
     ) {
         self.row.assert_advances(record);
@@ -80,6 +85,7 @@ impl ShardReplica {
             Record::Promise(_) => self.receiver.forget(),
             Record::Rebuild | Record::ReplicaState(_) => {}
         }
+
         let mut applied = None;
         if !matches!(record, Record::Item(_)) {
             self.row.apply(record);
@@ -89,7 +95,8 @@ impl ShardReplica {
             self.rows.put(&mut batch, self.shard(), &self.row);
             applied = Some(self.row.applied.op);
         }
-        let class = if lazy { Class::Buffered } else { Class::Synced };
+
+        let class = if is_lazy { Class::Buffered } else { Class::Synced };
         // Bypass the store's admission control. A log item has already passed it, and if other changes to the
         // replica's state were refused, the replica could not even delete data.
         match self.store.write_reserved(&*batch, class) {
@@ -97,10 +104,11 @@ impl ShardReplica {
                 let sequence = commit.sequence();
                 self.last_write = sequence;
                 self.records.add(id, Some(sequence), applied);
+
                 if let Some(old) = retired {
                     self.receiver.retire(sequence, old, self.trees.clone());
                 }
-                if !lazy {
+                if !is_lazy {
                     out.must_be_durable(sequence);
                 }
             }
@@ -112,12 +120,14 @@ impl ShardReplica {
     /// with the batch and that can be read back by version.
     fn add_item(&mut self, batch: &mut Batch, item: &Item, payload: &Payload) {
         let note = log_entry::encode(item, Origin::Own, payload);
+
         // Also write to the trees that are being built from another replica's files, which would otherwise
         // miss the log items that arrive during that transfer.
         for trees in [Some(&self.trees), self.receiver.filling()].into_iter().flatten() {
             payload.add_to(batch, trees, item.op);
             batch.note(trees.log(), item.op.version(), &note);
         }
+
         self.tail.insert(item.op, note);
     }
 
@@ -139,6 +149,7 @@ impl ShardReplica {
             }
             self.tail.remove(op);
         }
+
         for item in &adoption.put {
             let Some(payload) = self.receiver.staged(item.op) else {
                 let op = item.op;
@@ -146,12 +157,11 @@ impl ShardReplica {
                     "item {op} of the adopted basis was not staged"
                 )));
             };
-            let payload = match !is_mutated!("adopted-without-values") {
-                true => payload,
-                false => WriteSet::new().finish(),
-            };
+            let payload =
+                if is_mutated!("adopted-without-values") { WriteSet::new().finish() } else { payload };
             self.add_item(batch, item, &payload);
         }
+
         self.receiver.forget();
         Ok(())
     }
@@ -160,6 +170,7 @@ impl ShardReplica {
     /// that transfer (its ceiling). Returns the replaced tree.
     fn install(&mut self, applied: OpId, out: &mut Outbox) -> Option<Trees> {
         let (trees, ceiling) = self.receiver.take_built(applied)?;
+
         self.row.floor = self.row.floor.max(ceiling);
         self.row.gc_floor = self.row.gc_floor.max(ceiling);
         self.without_tombstones = self.without_tombstones.max(ceiling);
@@ -184,11 +195,12 @@ impl ShardReplica {
     /// Switches to the new empty tree of a rebuilding replica, and stores the records that were queued for
     /// it.
     pub(super) fn switch_to_empty_trees(&mut self, trees: &Trees, out: &mut Outbox) {
-        let waiting = std::mem::take(&mut self.waiting);
-        for (id, record, payload) in waiting {
+        let queued = std::mem::take(&mut self.queued_records);
+        for (id, record, payload) in queued {
             if self.halted.is_some() {
                 return;
             }
+
             if record == Record::Rebuild {
                 let old = self.replace_trees(trees.clone(), out);
                 self.store_record(id, &record, &payload, false, out);

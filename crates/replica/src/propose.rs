@@ -52,10 +52,12 @@ impl ShardReplica {
         if self.pause.is_on() || self.seal.is_on {
             return Err(Refusal::Busy);
         }
+
         self.replica.capacity()?;
         if self.history.is_none() {
             return Err(Refusal::Busy);
         }
+
         if self.is_window_full() && !self.fits_reserve(bytes()) {
             self.wants_bytes = true;
             return Err(Refusal::Busy);
@@ -98,6 +100,7 @@ impl ShardReplica {
         if !payload.fits(self.group.shards.count) {
             return Err(Refusal::NotLeader(None));
         }
+
         let proposal = Proposal {
             token,
             time: draft.wall_ms,
@@ -105,13 +108,20 @@ impl ShardReplica {
             keys: payload.keys().clone(),
             reads: draft.reads,
         };
+
+        // The effects of the proposal add the item to `self.draft`, or set `self.refused`.
         self.draft = Some(std::mem::take(batch));
         self.proposing = Some(token);
         self.feed(now, Input::Propose(proposal), Attachment::WriteSet(payload), out);
         self.proposing = None;
         *batch = self.draft.take().expect("a proposal returns the batch that it has borrowed");
-        self.refused.take().map_or(Ok(()), Err)?;
-        plan.into_iter().for_each(|plan| self.recorded(plan, draft.window));
+        if let Some(refusal) = self.refused.take() {
+            return Err(refusal);
+        }
+
+        if let Some(plan) = plan {
+            self.recorded(plan, draft.window);
+        }
         Ok(op)
     }
 
@@ -127,6 +137,7 @@ impl ShardReplica {
     ) -> Result<OpId, Refusal> {
         let mut batch = Batch::new();
         let op = self.propose(now, draft, &mut batch, out)?;
+
         match self.store.write_reserved(&batch, Durability::Synced) {
             Ok(commit) => self.stored(commit.sequence(), out),
             Err(error) => self.lost(error, out),
@@ -182,7 +193,8 @@ impl ShardReplica {
     /// `now_ms` is the group's current time. An item with a later time comes from a wrong clock and proves
     /// nothing, so the result is then 0.
     pub fn item_time_ms(&self, now_ms: u64) -> u64 {
-        Some(self.replica.shard_time()).filter(|time| *time <= now_ms).unwrap_or(0)
+        let item_ms = self.replica.shard_time();
+        if item_ms <= now_ms { item_ms } else { 0 }
     }
 
     /// Returns whether `version`, found in the tree, belongs to an uncommitted log item and may still be

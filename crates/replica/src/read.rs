@@ -19,19 +19,16 @@ impl ShardReplica {
             out.done.push((token, Done::ReadReady));
             return;
         }
-        self.feed(
-            now,
-            Input::Read { token, depends_on: ShortList::of(depends_on) },
-            Attachment::Nothing,
-            out,
-        );
+
+        let input = Input::Read { token, depends_on: ShortList::of(depends_on) };
+        self.feed(now, input, Attachment::Nothing, out);
         self.start_jobs(out);
     }
 
     /// Returns this replica's statement that it still follows the leader's epoch, to accompany a read that
     /// arrived at this node and is being forwarded to the leader.
     pub fn confirmation(&self) -> Option<Confirmation> {
-        self.replica.confirmation().filter(|_| self.halted.is_none())
+        if self.halted.is_some() { None } else { self.replica.confirmation() }
     }
 
     /// Returns whether a reply that wrote nothing may be sent without calling [`ShardReplica::read`], because
@@ -53,6 +50,7 @@ impl ShardReplica {
         if self.halted.is_some() {
             return;
         }
+
         let mut effects = std::mem::take(&mut self.effects);
         self.replica.refresh_age(now, &mut effects);
         for effect in effects.drain() {

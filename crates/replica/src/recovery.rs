@@ -67,20 +67,25 @@ impl ShardReplica {
         let found = parts.stored_state()?;
         let trees = own_trees(&parts, found.as_ref())?;
         clean_up(&*parts.fs, parts.store.path(), parts.group.shards)?;
+
         let origin = parts.group.origin;
         let row = found.unwrap_or_else(|| HardState { trees: trees.ids(), origin, ..HardState::default() });
         let (durable, tail) = recovered(trees.log(), &row)?;
+
         let mut effects = Effects::new();
         let ReplicaParts { store, fs, rows, group, me, nonce, config } = parts;
         // Pass `intact = true`: whatever the durability class, the replication state machine is notified that
         // a record is durable only after the write-ahead log has been synced, so no such record can have been
         // lost.
         let replica = Replica::recover(me, nonce, config.core.clone(), &durable, true, &mut effects);
+
         // Serve no history below the applied index: the last transfer may have brought incomplete items, and
         // the previous run may have purged history up to there.
-        let (floor, gc_floor) = (row.floor.max(row.applied.op), row.gc_floor);
+        let floor = row.floor.max(row.applied.op);
+        let gc_floor = row.gc_floor;
         let mut floors = GcWatermarks::of_tree(floor);
         floors.applied_durable(row.applied.op, row.applied.time);
+
         let recent = EntryCache::new(config.cached_bytes.clone());
         let mut shard_replica = ShardReplica {
             store,
@@ -92,7 +97,7 @@ impl ShardReplica {
             replica,
             row,
             records: Records::default(),
-            waiting: VecDeque::new(),
+            queued_records: VecDeque::new(),
             tail,
             recent,
             large_items: LargeItems::default(),
@@ -120,9 +125,10 @@ impl ShardReplica {
             awaited_learners: None,
             is_group_full: false,
             halted: None,
-            again: VecDeque::new(),
+            queued_inputs: VecDeque::new(),
             effects: Effects::new(),
         };
+
         for effect in effects.drain() {
             shard_replica.execute_effects(now, effect, &Attachment::Nothing, out);
         }
@@ -151,10 +157,12 @@ impl ShardReplica {
         let Group { shards, origin } = parts.group;
         let tree_of = |shard| parts.store.find_tree(&tree_name(shard)).map(|tree| tree.id());
         let Some(trees) = shards.iter().map(tree_of).collect() else { return Ok(None) };
+
         let stored = parts.rows.read_all(shards.first.namespace)?;
         if stored.iter().any(|(group, _)| group.shards.overlaps(shards)) {
             return Ok(None);
         }
+
         let row = HardState {
             trees,
             origin,
@@ -171,10 +179,12 @@ pub(super) fn own_trees(parts: &ReplicaParts, row: Option<&HardState>) -> Result
     let (store, shards) = (&parts.store, parts.group.shards);
     let names: Vec<String> = shards.iter().map(tree_name).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
+
     let others_of = |name: &&str| store.tree_names_with(&format!("{name}{BUILD_SEPARATOR}"));
     let others: Vec<Arc<str>> = names.iter().flat_map(others_of).collect();
-    for (shard, own) in shards.iter().zip(row.iter().flat_map(|row| &row.trees)) {
-        name_tree(store, shard, *own, &others)?;
+    let stored_ids = row.iter().flat_map(|row| &row.trees);
+    for (shard, tree_id) in shards.iter().zip(stored_ids) {
+        name_tree(store, shard, *tree_id, &others)?;
     }
 
     // Dropping trees waits for a running flush.
@@ -184,16 +194,18 @@ pub(super) fn own_trees(parts: &ReplicaParts, row: Option<&HardState>) -> Result
     Ok(Trees::new(store.trees(&names, TreeSettings::with_history())?)?)
 }
 
-/// Gives the name of `shard` to the tree with the id `own`, which has that name already or is among `others`.
-fn name_tree(store: &Store, shard: ShardId, own: TreeId, others: &[Arc<str>]) -> Result<()> {
+/// Gives the name of `shard` to the tree `tree_id`, which has that name already or is among `others`.
+fn name_tree(store: &Store, shard: ShardId, tree_id: TreeId, others: &[Arc<str>]) -> Result<()> {
     let base = tree_name(shard);
-    let is_own = |name: &str| store.find_tree(name).is_some_and(|tree| tree.id() == own);
-    if !is_own(&base) {
-        let lost = || Error::Storage(format!("the tree {own} of {base} is missing: restore the store"));
-        let name = others.iter().find(|name| is_own(name)).ok_or_else(lost)?;
-        store.tree(&base, TreeSettings::with_history())?;
-        store.swap_trees(&base, name)?;
+    let has_id = |name: &str| store.find_tree(name).is_some_and(|tree| tree.id() == tree_id);
+    if has_id(&base) {
+        return Ok(());
     }
+
+    let missing = || Error::Storage(format!("the tree {tree_id} of {base} is missing: restore the store"));
+    let name = others.iter().find(|name| has_id(name)).ok_or_else(missing)?;
+    store.tree(&base, TreeSettings::with_history())?;
+    store.swap_trees(&base, name)?;
     Ok(())
 }
 
@@ -202,10 +214,12 @@ type Tail = BTreeMap<OpId, Bytes>;
 /// Returns the durable state of the replication state machine, and the encoded log entries of the items above
 /// the applied index.
 fn recovered(tree: &Tree, row: &HardState) -> Result<(Durable, Tail)> {
-    let (mut durable, mut tail) = (row.durable(), Tail::new());
+    let mut durable = row.durable();
+    let mut tail = Tail::new();
     if is_mutated!("tail-forgotten-at-open") {
         return Ok((durable, tail));
     }
+
     for (version, bytes) in tree.notes(row.applied.op.version() + 1..)? {
         let op = OpId::from_version(version);
         let note = log_entry::decode(op, &bytes).map_err(|expected| {
@@ -215,6 +229,7 @@ fn recovered(tree: &Tree, row: &HardState) -> Result<(Durable, Tail)> {
                 bytes.escape_ascii()
             ))
         })?;
+
         if note.origin == Origin::Own {
             durable.tail.insert(op, note.item);
             tail.insert(op, bytes);

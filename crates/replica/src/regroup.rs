@@ -29,7 +29,9 @@ impl HardStates {
     /// Returns any error from the store, which is then unchanged.
     pub fn regroup(&self, store: &Store, namespace: u16, groups: &[MappedGroup]) -> Result<Vec<Group>> {
         let stored = self.read_all(namespace)?;
-        let (mut outdated, mut successors) = (Vec::new(), Vec::new());
+
+        let mut outdated = Vec::new();
+        let mut successors = Vec::new();
         let mut replaced: Vec<ShardId> = Vec::new();
         for &MappedGroup { group, sealed_in } in groups {
             let former: Vec<_> = stored.iter().filter(|(old, _)| old.shards.overlaps(group.shards)).collect();
@@ -44,16 +46,23 @@ impl HardStates {
                 replaced.extend(former.iter().map(|(old, _)| old.shards.first));
             }
         }
+
         if successors.is_empty() {
             return Ok(outdated);
         }
+
         // Write all changes atomically: after a split, one old replica state is the source of several new
         // ones.
         let mut batch = Batch::new();
         replaced.dedup();
         replaced.retain(|shard| successors.iter().all(|(first, _)| first != shard));
-        replaced.into_iter().for_each(|shard| self.delete(&mut batch, shard));
-        successors.iter().for_each(|(first, row)| self.put(&mut batch, *first, row));
+        for shard in replaced {
+            self.delete(&mut batch, shard);
+        }
+        for (first, row) in &successors {
+            self.put(&mut batch, *first, row);
+        }
+
         store.write_reserved(&batch, Durability::Synced)?.wait()?;
         Ok(outdated)
     }
@@ -63,6 +72,7 @@ impl HardStates {
 /// data of all its shards. All members compute the same state.
 fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> Option<HardState> {
     reach!("regroup/replica-continued");
+
     let is_final = |row: &HardState| {
         row.replica_state == ReplicaState::Complete
             && row.epoch >= sealed_in
@@ -70,10 +80,11 @@ fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> 
     };
     let tree_of = |shard: ShardId| -> Option<TreeId> {
         let (offset, row) = former.iter().find_map(|(old, row)| Some((old.shards.offset(shard)?, row)))?;
-        row.trees.get(usize::from(offset)).copied().filter(|_| is_final(row))
+        if is_final(row) { row.trees.get(usize::from(offset)).copied() } else { None }
     };
     let trees = group.shards.iter().map(tree_of).collect::<Option<_>>()?;
     let time = former.iter().map(|(_, row)| row.applied.time).max()?;
+
     // No replica leads the epoch in which a split or merge creates a group, so the initial promise (like a
     // Raft vote) names no store.
     let first = HardState::of_committed_data(group.origin, StoreId(0), 0, time);
@@ -84,10 +95,13 @@ fn continued(group: Group, sealed_in: Epoch, former: &[&(Group, HardState)]) -> 
 /// received the data. The trees of the `former` replicas are dropped when the new one is opened or removed.
 fn emptied(store: &Store, group: Group, former: &[&(Group, HardState)]) -> Result<HardState> {
     reach!("regroup/replica-emptied");
+
     let promise = former.iter().map(|(_, row)| row.promise).max_by_key(|promise| promise.epoch);
     let mut row =
         HardState { promise: promise.unwrap_or_default(), origin: group.origin, ..HardState::default() };
     row.apply(&Record::Rebuild);
-    row.trees = Trees::create(store, group.shards, &format!("regrouped{}", group.origin.get()))?.ids();
+
+    let suffix = format!("regrouped{}", group.origin.get());
+    row.trees = Trees::create(store, group.shards, &suffix)?.ids();
     Ok(row)
 }

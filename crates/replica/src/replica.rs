@@ -39,7 +39,7 @@ pub struct ShardReplica {
     pub(super) row: HardState,
     pub(super) records: Records,
     /// The records queued until the empty tree of a rebuilding replica has been created.
-    pub(super) waiting: VecDeque<(RecordId, Record, Payload)>,
+    pub(super) queued_records: VecDeque<(RecordId, Record, Payload)>,
     /// The encoded log entries of the items above the applied index, cached so that the items can be rolled
     /// back without reading the disk.
     pub(super) tail: BTreeMap<OpId, Bytes>,
@@ -91,7 +91,8 @@ pub struct ShardReplica {
     /// See [`ShardReplica::is_group_full`].
     pub(super) is_group_full: bool,
     pub(super) halted: Option<kvorum_engine::Error>,
-    pub(super) again: VecDeque<(Input, Attachment)>,
+    /// The inputs that wait for the replication state machine, such as those that its own effects generate.
+    pub(super) queued_inputs: VecDeque<(Input, Attachment)>,
     /// A buffer for the effects that the replication state machine emits, kept to avoid allocation.
     pub(super) effects: Effects,
 }
@@ -103,8 +104,9 @@ impl ShardReplica {
             return;
         }
         assert!(!self.records.is_open(), "a batch with proposals was neither stored nor lost");
+
         match input {
-            ReplicaInput::Message { from, message } => self.message(now, from, message, out),
+            ReplicaInput::Message { from, message } => self.receive_message(now, from, message, out),
             ReplicaInput::Tick => {
                 self.feed(now, Input::Tick, Attachment::Nothing, out);
                 self.sync_records(now, out);
@@ -129,16 +131,19 @@ impl ShardReplica {
             ReplicaInput::JobDone(done) => self.job_done(now, *done, out),
             ReplicaInput::StepDown(why) => self.feed(now, Input::StepDown(why), Attachment::Nothing, out),
         }
+
         self.start_jobs(out);
     }
 
-    fn message(&mut self, now: Moment, from: StoreId, message: ShardMessage, out: &mut Outbox) {
+    /// Validates a message from another member, and passes it to the replication state machine.
+    fn receive_message(&mut self, now: Moment, from: StoreId, message: ShardMessage, out: &mut Outbox) {
         let ShardMessage { mut message, payload, origin } = message;
         if origin != self.group.origin {
             // The sender and this node disagree on the group, because one of them has not yet applied a split
             // or merge. Drop the message; the sender will repeat it.
             return;
         }
+
         let shards = self.group.shards.count;
         let attached = match &mut message {
             Message::Write { item, .. } => {
@@ -146,11 +151,13 @@ impl ShardReplica {
                     // Drop the item without acknowledging it. The leader will resend it.
                     return;
                 }
+
                 let Some(payload) = Payload::parse(payload).ok().filter(|payload| payload.fits(shards))
                 else {
                     tracing::warn!(%from, op = %item.op, "dropped an item with malformed writes");
                     return;
                 };
+
                 // Compute the digest from the data to be stored instead of trusting the leader's; otherwise
                 // comparing digests would detect nothing.
                 if !payload.is_read_back() {
@@ -182,14 +189,16 @@ impl ShardReplica {
             }
             _ => Attachment::Nothing,
         };
+
         self.feed(now, Input::Message { from, message }, attached, out);
     }
 
     /// Passes an input to the replication state machine and executes the resulting effects, then does the
     /// same for any inputs that those effects generate.
     pub(super) fn feed(&mut self, now: Moment, input: Input, attached: Attachment, out: &mut Outbox) {
-        self.again.push_back((input, attached));
-        while let Some((input, attached)) = self.again.pop_front() {
+        self.queued_inputs.push_back((input, attached));
+
+        while let Some((input, attached)) = self.queued_inputs.pop_front() {
             let mut effects = std::mem::take(&mut self.effects);
             self.replica.step(now, input, &mut effects);
             for effect in effects.drain() {
@@ -200,16 +209,20 @@ impl ShardReplica {
             }
             self.effects = effects;
         }
+
         self.after_feeding(now, out);
     }
 
+    /// Updates the entry cache, and notifies those who wait for the progress that the inputs may have made.
     fn after_feeding(&mut self, now: Moment, out: &mut Outbox) {
         let commit_index = self.replica.commit_index();
         self.recent.committed(commit_index, self.replica.items_in_memory(), self.config.recent_bytes);
+
         if self.wants_bytes && !self.is_window_full() {
             self.wants_bytes = false;
             out.capacity = true;
         }
+
         self.notify_watchers(now, out);
         self.report_seal(out);
     }
@@ -217,14 +230,17 @@ impl ShardReplica {
     /// Handles the store's report that everything up to `sequence` is durable.
     fn durable(&mut self, now: Moment, sequence: u64, out: &mut Outbox) {
         let Some((upto, applied)) = self.records.advance(sequence) else { return };
+
         if let Some(applied) = applied {
             self.floors.applied_durable(applied, self.row.applied.time);
         }
         self.receiver.durable(sequence);
+
         self.records.released(&mut out.sends);
         if self.records.is_empty() {
             self.lazy_since = None;
         }
+
         self.feed(now, Input::Persisted { upto }, Attachment::Nothing, out);
     }
 
@@ -247,7 +263,7 @@ impl ShardReplica {
 
     fn stop(&mut self, error: Error, out: &mut Outbox) {
         self.abandon(out);
-        self.again.clear();
+        self.queued_inputs.clear();
         out.sends.clear();
         self.halted = Some(error);
     }
@@ -276,13 +292,14 @@ impl ShardReplica {
         for (_, token) in std::mem::take(&mut self.clients) {
             out.done.push((token, Done::Unknown));
         }
+
         let watchers = std::mem::take(&mut self.watchers);
         let readers = watchers.iter().map(AckWatcher::token).chain(self.replica.drain_reads());
         out.done.extend(readers.map(|token| (token, Done::Again)));
     }
 
     /// Publishes a new applied index, and drops the cached log entries at or below it.
-    pub(super) fn show(&mut self, applied: OpId, out: &mut Outbox) {
+    pub(super) fn publish_applied(&mut self, applied: OpId, out: &mut Outbox) {
         while let Some(first) = self.tail.first_entry().filter(|first| *first.key() <= applied) {
             first.remove();
         }

@@ -26,10 +26,14 @@ impl ShardReplica {
         if self.seal.is_on == is_sealed {
             return;
         }
+
         reach!("regroup/seal-changed");
         self.seal = Seal { is_on: is_sealed, reported: Epoch::ZERO };
         out.capacity |= !is_sealed;
-        self.records.last().into_iter().for_each(|last| out.must_be_durable(last));
+
+        if let Some(last) = self.records.last() {
+            out.must_be_durable(last);
+        }
         self.report_seal(out);
     }
 
@@ -45,8 +49,9 @@ impl ShardReplica {
         if !self.seal.is_on || self.seal.reported == epoch || self.halted.is_some() {
             return;
         }
+
         let is_applied = self.row.applied.op >= self.row.basis_end && self.tail.is_empty();
-        let is_durable = self.records.is_empty() && self.waiting.is_empty();
+        let is_durable = self.records.is_empty() && self.queued_records.is_empty();
         if is_applied && is_durable && self.is_readable() && !self.receiver.is_busy() {
             self.seal.reported = epoch;
             out.reports.push(ControlReport::Sealed { epoch });

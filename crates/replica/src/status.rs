@@ -84,6 +84,7 @@ impl ShardReplica {
         if self.halted.is_some() {
             return ReplicaRole::Halted;
         }
+
         let leader = self.replica.leader();
         match self.replica.role() {
             RoleName::Leader => ReplicaRole::Leading { epoch: self.replica.epoch() },
@@ -145,7 +146,7 @@ impl ShardReplica {
                 && self.watchers.is_empty()
                 && !self.pause.is_on()
                 && !self.seal.is_on
-                && self.waiting.is_empty())
+                && self.queued_records.is_empty())
     }
 
     /// Returns a summary of the replica's state.

@@ -17,13 +17,12 @@ impl ShardReplica {
     /// Returns the leader's locks and records. Returns `None` if this replica does not lead, or if its records
     /// have not been passed to [`ShardReplica::recover`] yet. It must then serve nothing.
     pub fn transactions(&self) -> Option<&Transactions> {
-        self.transactions.as_deref().filter(|_| self.leads())
+        if self.leads() { self.transactions.as_deref() } else { None }
     }
 
     /// Like [`ShardReplica::transactions`], but for changing them.
     pub fn transactions_mut(&mut self) -> Option<&mut Transactions> {
-        let leads = self.leads();
-        self.transactions.as_deref_mut().filter(|_| leads)
+        if self.leads() { self.transactions.as_deref_mut() } else { None }
     }
 
     /// Supplies the state that a new leader has read from its trees. It is ignored if the epoch has changed since.
@@ -31,32 +30,38 @@ impl ShardReplica {
         if self.transactions.is_none()
             && self.next_op().is_some_and(|next| next.epoch() == found.locks.epoch())
         {
-            (self.transactions, out.capacity) = (Some(Box::new(found)), true);
+            self.transactions = Some(Box::new(found));
+            out.capacity = true;
             self.recover_history(history);
         }
     }
 
     /// Returns whether this replica leads, and its trees lack no write of a committed transaction.
     pub fn has_resolved_all(&self) -> bool {
-        self.transactions().is_some_and(|all| all.prepared().is_empty())
+        self.transactions().is_some_and(|transactions| transactions.prepared().is_empty())
     }
 
     /// Starts a leader without locks if its trees cannot contain a record or a history. Otherwise they must be read first.
     pub(super) fn reset_transactions(&mut self, epoch: Epoch, now: Moment) {
-        let has_none = self.history.is_some()
+        let has_nothing_to_read = self.history.is_some()
             && self.trees.as_slice().iter().all(|tree| tree.entries_with(KeyKind::Transaction as u8) == 0);
-        let empty =
-            || Box::new(Participant::recover(epoch, Rules::default(), BTreeMap::new(), Vec::new(), now));
-        self.transactions = has_none.then(empty);
+
+        self.transactions = if has_nothing_to_read {
+            Some(Box::new(Participant::recover(epoch, Rules::default(), BTreeMap::new(), Vec::new(), now)))
+        } else {
+            None
+        };
     }
 
     /// Releases the locks whose last item has been committed.
     pub(super) fn settle_transactions(&mut self, out: &mut Outbox) {
-        let leads = self.leads();
-        if let Some(all) = self.transactions.as_deref_mut().filter(|all| leads && !all.locks.is_empty()) {
-            let before = all.locks.len();
-            all.settle(|op| self.replica.is_committed(op));
-            out.unlocked |= all.locks.len() < before;
+        if self.leads()
+            && let Some(transactions) = self.transactions.as_deref_mut()
+            && !transactions.locks.is_empty()
+        {
+            let locks_before = transactions.locks.len();
+            transactions.settle(|op| self.replica.is_committed(op));
+            out.unlocked |= transactions.locks.len() < locks_before;
         }
     }
 }

@@ -32,12 +32,14 @@ impl ShardReplica {
         passed: TrustedTime,
         out: &mut Outbox,
     ) -> kvorum_engine::Result<()> {
-        if self.halted.is_some() || !self.waiting.is_empty() {
+        if self.halted.is_some() || !self.queued_records.is_empty() {
             return Ok(());
         }
+
         if self.store.out_of_space().is_some() {
             self.floors.short_of_space_until = now.after_micros(self.config.tombstone_micros);
         }
+
         self.floors.longest_micros = history_micros.max(self.config.tombstone_micros);
         let history = self.raise_history(now, history_micros, OpId::from_version(u64::MAX))?;
         // An idle group must leave the room for cached items to the busy ones.
@@ -46,11 +48,17 @@ impl ShardReplica {
         let retention = self.retention();
         let tombstones = self.tombstone_gc_limit(now).min(history).min(OpId::from_version(retention.version));
         if tombstones > self.floors.tombstones {
-            self.trees.iter().try_for_each(|(_, tree)| tree.set_tombstone_floor(tombstones.version()))?;
+            for tree in self.trees.as_slice() {
+                tree.set_tombstone_floor(tombstones.version())?;
+            }
             self.floors.tombstones = tombstones;
         }
+
         let passed = passed.at_most(self.floors.time_ms);
-        self.trees.iter().try_for_each(|(_, tree)| passed.free_expired_keeping(tree, retention.time_ms))?;
+        for tree in self.trees.as_slice() {
+            passed.free_expired_keeping(tree, retention.time_ms)?;
+        }
+
         self.announce_watermarks(now, out);
         Ok(())
     }
@@ -77,7 +85,8 @@ impl ShardReplica {
         out: &mut Outbox,
     ) -> kvorum_engine::Result<()> {
         let is_steady = self.replica.leader().is_some() && self.is_readable() && !self.is_behind();
-        if !is_steady || !self.waiting.is_empty() || self.seal.is_on || now < self.floors.trimmed_next {
+        if !is_steady || !self.queued_records.is_empty() || self.seal.is_on || now < self.floors.trimmed_next
+        {
             return Ok(());
         }
         if self.has_released_history() {
@@ -86,6 +95,7 @@ impl ShardReplica {
 
         self.floors.trimmed_next = now.after_micros(TRIM_EVERY_MICROS);
         self.floors.longest_micros = self.floors.longest_micros.max(history_micros);
+
         let slowest = self.replica.slowest_applied().unwrap_or(self.replica.applied().op);
         self.raise_history(now, history_micros, slowest)?;
         self.announce_watermarks(now, out);
@@ -108,19 +118,27 @@ impl ShardReplica {
         self.floors.sample(now, self.floors.longest_micros);
         let pinned = self.sources.lowest_needed().min(self.pause.lowest_needed(now));
         let history = self.floors.aged(now, micros).min(pinned).min(self.replica.floor_limit()).min(limit);
+
         let retention = self.retention();
-        self.trees.iter().try_for_each(|(_, tree)| retention.free_overwritten(tree, history.version()))?;
+        for tree in self.trees.as_slice() {
+            retention.free_overwritten(tree, history.version())?;
+        }
+
         self.floors.history = self.floors.history.max(history);
         Ok(history)
     }
 
     fn announce_watermarks(&mut self, now: Moment, out: &mut Outbox) {
         let GcWatermarks { history, tombstones, .. } = self.floors;
+
         // Trim the log entries (notes) of every tree. Only the group's first tree gets new ones, but any tree may
         // hold some from before a split or merge.
-        self.trees.iter().for_each(|(_, tree)| tree.retain_notes_from(history.version() + 1));
-        let told = Input::GcWatermarks { floor: history, gc_floor: tombstones };
-        self.feed(now, told, Attachment::Nothing, out);
+        for tree in self.trees.as_slice() {
+            tree.retain_notes_from(history.version() + 1);
+        }
+
+        let input = Input::GcWatermarks { floor: history, gc_floor: tombstones };
+        self.feed(now, input, Attachment::Nothing, out);
     }
 
     /// Returns the op id up to which every member has either received all deletions or been away for longer
@@ -130,6 +148,7 @@ impl ShardReplica {
             // Space matters more than a quick return of an absent member, which can still receive all files.
             return OpId::MAX;
         }
+
         let aged = self.floors.aged(now, self.config.tombstone_micros);
         match self.replica.slowest_applied() {
             Some(slowest) if self.replica.role() == RoleName::Leader => slowest.max(aged),
@@ -142,7 +161,11 @@ impl ShardReplica {
     fn is_mostly_discarded(&self) -> bool {
         let trees = || self.trees.iter().map(|(_, tree)| tree);
         let discarded_bytes: u64 = trees().map(Tree::discarded_past_bytes).sum();
-        discarded_bytes >= DISCARDED_BYTES_MIN
-            && discarded_bytes > trees().map(|tree| tree.stats().table_bytes).sum::<u64>() / 2
+        if discarded_bytes < DISCARDED_BYTES_MIN {
+            return false;
+        }
+
+        let table_bytes: u64 = trees().map(|tree| tree.stats().table_bytes).sum();
+        discarded_bytes > table_bytes / 2
     }
 }

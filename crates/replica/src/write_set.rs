@@ -82,19 +82,20 @@ impl WriteSet {
     /// Selects the shard for the following writes and clears, by its offset within the replica group. At
     /// first the group's first shard is selected.
     pub fn in_shard(&mut self, offset: u16) -> &mut WriteSet {
-        (self.shard, self.last_shard) = (offset, self.last_shard.max(offset));
+        self.shard = offset;
+        self.last_shard = self.last_shard.max(offset);
         self
     }
 
     /// Adds a value under a key of the tree.
     pub fn put(&mut self, tree_key: &[u8], value: &[u8], attributes: Attributes) {
-        self.head(PUT, tree_key, attributes);
+        self.begin_write(PUT, tree_key, attributes);
         put_counted(&mut self.bytes, value);
     }
 
     /// Adds a deletion.
     pub fn delete(&mut self, tree_key: &[u8], attributes: Attributes) {
-        self.head(DELETE, tree_key, attributes);
+        self.begin_write(DELETE, tree_key, attributes);
     }
 
     /// Makes the item delete everything in the selected shard before its other writes.
@@ -122,7 +123,10 @@ impl WriteSet {
     /// Returns the user keys that are written and the shards that are cleared, by shard offset.
     pub(super) fn changed_keys(&mut self) -> BTreeMap<u16, ChangedKeys> {
         let mut shards = BTreeMap::<u16, ChangedKeys>::new();
-        self.cleared.iter().for_each(|shard| shards.entry(*shard).or_default().flush());
+        for shard in &self.cleared {
+            shards.entry(*shard).or_default().flush();
+        }
+
         // The decoder needs `Bytes`. Converting the vector to it and back does not copy the buffer.
         let bytes = Bytes::from(std::mem::take(&mut self.bytes));
         for (_, write) in encoded_writes(&bytes) {
@@ -132,10 +136,14 @@ impl WriteSet {
                 None => keys.add_entry(write.key, write.value.map_or(0, <[u8]>::len)),
             }
         }
+
         shards.retain(|_, keys| !keys.is_empty());
         if bytes.len() > ELEMENTS_RECORDED_BYTES_MAX {
-            shards.values_mut().for_each(ChangedKeys::omit_elements);
+            for keys in shards.values_mut() {
+                keys.omit_elements();
+            }
         }
+
         self.bytes = bytes.into();
         shards
     }
@@ -143,16 +151,16 @@ impl WriteSet {
     /// Marks the writes as read back from a tree. Compaction may have turned expired values into tombstones,
     /// so their digest may differ from that of the original writes.
     pub(super) fn mark_read_back(&mut self) {
-        self.set(READ_BACK);
+        self.set_flag(READ_BACK);
     }
 
-    fn set(&mut self, flag: u8) {
+    fn set_flag(&mut self, flag: u8) {
         if let Some(flags) = self.bytes.first_mut() {
             *flags |= flag;
         }
     }
 
-    fn head(&mut self, kind: u8, tree_key: &[u8], Attributes { expires_at, tag }: Attributes) {
+    fn begin_write(&mut self, kind: u8, tree_key: &[u8], Attributes { expires_at, tag }: Attributes) {
         push_head(&mut self.bytes, kind, self.shard, tree_key, expires_at, tag);
         self.hashes.push(key_hash(tree_key));
         self.key_bytes += tree_key.len();
@@ -161,14 +169,15 @@ impl WriteSet {
     pub(super) fn finish(mut self) -> Payload {
         match self.cleared.as_slice() {
             [] => {}
-            [0] => self.set(CLEARS),
+            [0] => self.set_flag(CLEARS),
             cleared => {
                 let mut list = Vec::new();
                 put_shards(&mut list, cleared);
                 self.bytes.splice(1..1, list);
-                self.set(LISTS_CLEARS);
+                self.set_flag(LISTS_CLEARS);
             }
         }
+
         let keys = keys_of(!self.cleared.is_empty(), &self.hashes);
         let WriteSet { bytes, hashes, key_bytes, last_shard, cleared, .. } = self;
         Payload { bytes: bytes.into(), keys, count: hashes.len(), key_bytes, last_shard, cleared }
@@ -178,7 +187,9 @@ impl WriteSet {
 /// Appends a list of offsets of shards within their group.
 pub(super) fn put_shards(out: &mut Vec<u8>, shards: &[u16]) {
     put_varint(out, shards.len() as u64);
-    shards.iter().for_each(|shard| put_varint(out, u64::from(*shard)));
+    for shard in shards {
+        put_varint(out, u64::from(*shard));
+    }
 }
 
 /// Reads the offset of a shard within its group.
@@ -196,10 +207,12 @@ fn read_head(reader: &mut Reader<'_>) -> Result<Vec<u16>, Expected> {
     }
 }
 
+/// Appends the fields of a write that precede its value.
 fn push_head(out: &mut Vec<u8>, kind: u8, shard: u16, tree_key: &[u8], expires_at: Option<u64>, tag: u8) {
     let kind = if shard > 0 { kind | HAS_SHARD } else { kind };
     out.push(if expires_at.is_some() { kind | EXPIRES } else { kind });
     out.push(tag);
+
     if shard > 0 {
         put_varint(out, u64::from(shard));
     }
@@ -245,10 +258,12 @@ impl<'b> Write<&'b [u8]> {
             0 => None,
             _ => Some(reader.varint("an expiry time")?),
         };
+
         let key = reader.counted_slice("a key")?;
         if key.len() > kvorum_engine::KEY_BYTES_MAX {
             return Err("a shorter key");
         }
+
         let value = match kind & !(EXPIRES | HAS_SHARD) {
             PUT => Some(reader.counted_slice("a value")?),
             DELETE => None,
@@ -277,10 +292,14 @@ fn encoded_writes(payload: &Bytes) -> impl Iterator<Item = (&[u8], Write<&[u8]>)
     let _cleared = read_head(&mut reader);
     // The payload was validated when it was created, so decoding stops only at its end.
     std::iter::from_fn(move || {
+        if reader.is_done() {
+            return None;
+        }
+
         let start = payload.len() - reader.left();
-        let write = if reader.is_done() { None } else { Write::borrow(&mut reader).ok() }?;
-        let bytes = payload.get(start..payload.len() - reader.left())?;
-        Some((bytes, write))
+        let write = Write::borrow(&mut reader).ok()?;
+        let end = payload.len() - reader.left();
+        Some((payload.get(start..end)?, write))
     })
 }
 
@@ -304,7 +323,9 @@ impl Payload {
     pub(super) fn parse(bytes: Bytes) -> Result<Payload, Expected> {
         let mut reader = Reader::new(&bytes);
         let cleared = read_head(&mut reader)?;
-        let (mut hashes, mut last_shard) = (Vec::new(), cleared.iter().copied().max().unwrap_or(0));
+
+        let mut hashes = Vec::new();
+        let mut last_shard = cleared.iter().copied().max().unwrap_or(0);
         let mut key_bytes = 0;
         while !reader.is_done() {
             let write = Write::borrow(&mut reader)?;
@@ -312,6 +333,7 @@ impl Payload {
             hashes.push(key_hash(write.key));
             last_shard = last_shard.max(write.shard);
         }
+
         let keys = keys_of(!cleared.is_empty(), &hashes);
         Ok(Payload { bytes, keys, count: hashes.len(), key_bytes, last_shard, cleared })
     }
@@ -358,9 +380,10 @@ impl Payload {
             let seed = op.version() ^ u64::from(*shard).rotate_right(16);
             sum = sum.with(Digest(xxh3_64_with_seed(b"clear", seed)));
         }
-        let digests =
-            encoded_writes(&self.bytes).map(|(bytes, _)| Digest(xxh3_64_with_seed(bytes, op.version())));
-        digests.for_each(|digest| sum = sum.with(digest));
+
+        for (bytes, _) in encoded_writes(&self.bytes) {
+            sum = sum.with(Digest(xxh3_64_with_seed(bytes, op.version())));
+        }
         sum
     }
 
@@ -368,7 +391,9 @@ impl Payload {
         for tree in self.cleared.iter().filter_map(|shard| trees.get(*shard)) {
             batch.clear(tree, op.version());
         }
-        self.writes().for_each(|write| write.add_to(batch, trees, op.version()));
+        for write in self.writes() {
+            write.add_to(batch, trees, op.version());
+        }
     }
 }
 

@@ -49,8 +49,9 @@ impl PieceBuilder {
     pub(super) fn clears(&mut self, clears: &[(u16, u64)]) {
         let has_shards = clears.iter().any(|(shard, _)| *shard > 0);
         if has_shards {
-            self.flag(CLEARS_HAVE_SHARDS);
+            self.set_flag(CLEARS_HAVE_SHARDS);
         }
+
         put_varint(&mut self.0, clears.len() as u64);
         for (shard, version) in clears {
             if has_shards {
@@ -67,7 +68,7 @@ impl PieceBuilder {
 
     /// Adds the list of files, which must precede all chunks.
     pub(super) fn list<'f>(&mut self, files: impl ExactSizeIterator<Item = (u16, &'f str, u64)>) {
-        self.flag(LISTS);
+        self.set_flag(LISTS);
         put_varint(&mut self.0, files.len() as u64);
         for (shard, name, bytes) in files {
             let name = if shard == 0 { name.to_owned() } else { format!("{shard}/{name}") };
@@ -80,6 +81,7 @@ impl PieceBuilder {
         put_varint(&mut self.0, file as u64);
         put_varint(&mut self.0, offset);
         put_counted(&mut self.0, bytes);
+
         self.0.push(u8::from(hash.is_some()));
         if let Some(hash) = hash {
             self.0.extend_from_slice(&hash.to_le_bytes());
@@ -88,14 +90,14 @@ impl PieceBuilder {
 
     pub(super) fn finish(mut self, last: bool) -> Bytes {
         if last {
-            self.flag(LAST);
+            self.set_flag(LAST);
             // The last piece may be short and is cached for a while, so release its spare capacity.
             self.0.shrink_to_fit();
         }
         self.0.into()
     }
 
-    fn flag(&mut self, flag: u8) {
+    fn set_flag(&mut self, flag: u8) {
         if let Some(flags) = self.0.first_mut() {
             *flags |= flag;
         }
@@ -134,19 +136,23 @@ pub(super) enum Change<'p> {
     Entry(u64, Write<&'p [u8]>),
 }
 
-/// Decodes a piece of a delta and calls `each` for every change. The changes are not collected, because there
+/// Decodes a piece of a delta and calls `on_change` for every change. The changes are not collected, because there
 /// may be thousands of short entries.
-pub(super) fn delta(piece: &Bytes, mut each: impl FnMut(Change<'_>)) -> Result<(), Expected> {
+pub(super) fn delta(piece: &Bytes, mut on_change: impl FnMut(Change<'_>)) -> Result<(), Expected> {
     let mut reader = begin(piece)?;
     let has_shards = piece.first().is_some_and(|flags| flags & CLEARS_HAVE_SHARDS != 0);
+
     let clears = reader.list(8, "clears", |reader| {
         let shard = if has_shards { read_shard(reader)? } else { 0 };
         Ok(Change::Clear { shard, version: reader.u64("a version")? })
     })?;
-    clears.into_iter().for_each(&mut each);
+    for clear in clears {
+        on_change(clear);
+    }
+
     while !reader.is_done() {
         let version = reader.u64("a version")?;
-        each(Change::Entry(version, Write::borrow(&mut reader)?));
+        on_change(Change::Entry(version, Write::borrow(&mut reader)?));
     }
     Ok(())
 }
@@ -177,20 +183,16 @@ pub(super) struct ListedFile {
 
 pub(super) fn files(piece: &Bytes) -> Result<FilesPiece, Expected> {
     let mut reader = begin(piece)?;
-    let lists = piece.first().is_some_and(|flags| flags & LISTS != 0);
-    let list = match lists {
-        true => Some(reader.list(2, "files", listed_file)?),
-        false => None,
-    };
+    let has_list = piece.first().is_some_and(|flags| flags & LISTS != 0);
+    let list = if has_list { Some(reader.list(2, "files", listed_file)?) } else { None };
+
     let mut chunks = Vec::new();
     while !reader.is_done() {
         let file = usize::try_from(reader.varint("a file")?).map_err(|_| "a file")?;
         let offset = reader.varint("an offset")?;
         let bytes = reader.counted("a part of a file")?;
-        let hash = match reader.flag("the end-of-file flag")? {
-            true => Some(u128::from_le_bytes(reader.array("a hash")?)),
-            false => None,
-        };
+        let ends_file = reader.flag("the end-of-file flag")?;
+        let hash = if ends_file { Some(u128::from_le_bytes(reader.array("a hash")?)) } else { None };
         chunks.push(Chunk { file, offset, bytes, hash });
     }
     Ok(FilesPiece { list, chunks })
@@ -209,6 +211,7 @@ pub(crate) fn check(transfer_kind: TransferKind, piece: &Bytes, shards: u16) -> 
     if fits { Ok(()) } else { Err("shards of this group") }
 }
 
+/// Checks the flags of a piece, and returns a reader of the bytes after them.
 fn begin(piece: &Bytes) -> Result<Reader<'_>, Expected> {
     let mut reader = Reader::new(piece);
     if reader.u8("flags")? & !(LAST | LISTS | CLEARS_HAVE_SHARDS) != 0 {
@@ -226,6 +229,7 @@ fn listed_file(reader: &mut Reader<'_>) -> Result<ListedFile, Expected> {
         Some((shard, name)) => (shard.parse().map_err(|_| "a shard")?, name),
         None => (0, name),
     };
+
     let stem = [".sst", ".blob", ".origin", ".run"]
         .iter()
         .find_map(|end| name.strip_suffix(end))
@@ -234,6 +238,7 @@ fn listed_file(reader: &mut Reader<'_>) -> Result<ListedFile, Expected> {
     if !is_number {
         return Err("the name of a table or blob file");
     }
+
     Ok(ListedFile { shard, name: name.to_owned(), bytes: reader.varint("a length")? })
 }
 
@@ -242,12 +247,17 @@ fn listed_file(reader: &mut Reader<'_>) -> Result<ListedFile, Expected> {
 pub(crate) fn one_of_each(payload: &Payload) -> [(TransferKind, Bytes); 3] {
     let mut items = PieceBuilder::new();
     items.item(OpId::from_version(4), b"note", payload);
+
     let mut delta = PieceBuilder::new();
     delta.clears(&[(0, 3), (2, 4)]);
-    payload.writes().for_each(|write| delta.entry(9, &write));
+    for write in payload.writes() {
+        delta.entry(9, &write);
+    }
+
     let mut files = PieceBuilder::new();
     files.list([(2, "000000000007.sst", 3)].into_iter());
     files.chunk(0, 0, b"abc", Some(17));
+
     [
         (TransferKind::Items, items.finish(true)),
         (TransferKind::Delta, delta.finish(false)),

@@ -49,29 +49,37 @@ impl OutgoingDelta {
         with_history: bool,
     ) -> Result<OutgoingDelta, SourceFailed> {
         reach!("transfer/delta-sent");
+
         let has_shards = trees.as_slice().len() > 1;
         let last_sent = cursor.and_then(|cursor| position(cursor, has_shards));
         let view = View::at(upto.version()).of(snapshot);
-        let (mut deltas, mut clears) = (VecDeque::new(), Vec::new());
-        for (shard, tree) in trees.iter().skip(last_sent.map_or(0, |(shard, ..)| shard.into())) {
+
+        let mut deltas = VecDeque::new();
+        let mut clears = Vec::new();
+        let finished_trees = last_sent.map_or(0, |(shard, ..)| usize::from(shard));
+        for (shard, tree) in trees.iter().skip(finished_trees) {
             let delta = tree.delta(since.version(), &view).map_err(|error| match error {
                 Error::HistoryGone { asked, floor } if asked == since.version() => {
                     SourceFailed { gc_floor: OpId::from_version(floor), ..SourceFailed::of(&error) }
                 }
                 error => SourceFailed::of(error),
             })?;
+
             // A receiver that resumes from a cursor already has the clears (tombstones for a whole shard), so
             // do not resend them. A receiver that runs an older build would apply them again, and so delete
             // the entries that it has received at the clears' own versions.
             if cursor.is_none() {
                 clears.extend(delta.clears().iter().map(|version| (shard, *version)));
             }
+
             let needs_cleared = with_history && may_have_history(tree);
             deltas.push_back((shard, if needs_cleared { delta.with_cleared() } else { delta }));
         }
+
         let mut doubtful = doubtful.to_vec();
         doubtful.sort_unstable();
         let mut outgoing = OutgoingDelta { deltas, has_shards, next: None, doubtful, clears };
+
         let was_sent = |(shard, entry): &(u16, DeltaEntry)| {
             last_sent.is_some_and(|last| (*shard, &entry.key[..], Reverse(entry.version)) <= last)
         };
@@ -101,8 +109,12 @@ impl OutgoingDelta {
         let clears = std::mem::take(&mut self.clears);
         let mut seen: Vec<OpId> = Vec::new();
         let mut cursor: Arc<[u8]> = Arc::new([]);
-        clears.iter().for_each(|(_, version)| self.note_doubtful(*version, &mut seen));
+
+        for (_, version) in &clears {
+            self.note_doubtful(*version, &mut seen);
+        }
         out.clears(&clears);
+
         while out.bytes() < piece_bytes
             && let Some((shard, entry)) = self.next.take()
         {
@@ -111,14 +123,17 @@ impl OutgoingDelta {
             let value = (kind == FoundKind::Value).then_some(value);
             let write = Write { shard, key, value, expires_at, tag };
             out.entry(version, &write);
+
             self.advance()?;
-            if out.bytes() >= piece_bytes || self.next.is_none() {
+            let is_last_of_piece = out.bytes() >= piece_bytes || self.next.is_none();
+            if is_last_of_piece {
                 let shard = shard.to_le_bytes();
                 let shard = if self.has_shards { &shard[..] } else { &[] };
                 cursor =
                     [&[TransferKind::Delta as u8], shard, &version.to_le_bytes(), &write.key].concat().into();
             }
         }
+
         let last = self.next.is_none();
         Ok(ReadPiece { payload: out.finish(last), items: seen, cursor, last })
     }

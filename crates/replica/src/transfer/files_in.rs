@@ -57,6 +57,7 @@ impl IncomingFiles {
         for dir in (0..shards.count).map(|shard| folder_of_tree(dir, shard)) {
             fs.create_dir_all(&dir).map_err(|error| disk::failed("create", &dir, error))?;
         }
+
         let trees = Trees::create(store, shards, suffix)?;
         Ok(IncomingFiles {
             fs: Arc::clone(fs),
@@ -73,7 +74,9 @@ impl IncomingFiles {
     /// Writes the file chunks in one message of the transfer to their files. Blocks.
     pub(super) fn take(&mut self, store: &Store, piece: FilesPiece) -> Result<()> {
         let FilesPiece { list, chunks } = piece;
-        if let Some(list) = list.filter(|_| self.files.is_empty()) {
+        if self.files.is_empty()
+            && let Some(list) = list
+        {
             let bytes = list.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
             let claim = store
                 .claim_space(bytes)
@@ -91,23 +94,28 @@ impl IncomingFiles {
             };
             self.files = list.into_iter().map(incoming).collect();
         }
+
         for chunk in &chunks {
-            let file = self.files.get_mut(chunk.file);
-            let file =
-                file.ok_or_else(|| Error::Invalid(format!("file {} is not in the list", chunk.file)))?;
+            let Some(file) = self.files.get_mut(chunk.file) else {
+                return Err(Error::Invalid(format!("file {} is not in the list", chunk.file)).into());
+            };
+
             file.take(&*self.fs, chunk)?;
-            self.claim.iter_mut().for_each(|claim| claim.written(chunk.bytes.len() as u64));
+            if let Some(claim) = &mut self.claim {
+                claim.written(chunk.bytes.len() as u64);
+            }
         }
         Ok(())
     }
 
     /// Completes the transfer: ingests the files into the new tree, and copies the items above the transfer's
-    /// target (the ceiling) from the replica's current tree `own`. Blocks.
-    pub(super) fn finish(&mut self, store: &Store, own: &Trees, tail: &[OpId]) -> Result<()> {
+    /// target (the ceiling) from the replica's `current_trees`. Blocks.
+    pub(super) fn finish(&mut self, store: &Store, current_trees: &Trees, tail: &[OpId]) -> Result<()> {
         reach!("transfer/files-received");
         if let Some(file) = self.files.iter().find(|file| !file.done) {
             return Err(Error::Invalid(format!("{} is incomplete", file.path.display())).into());
         }
+
         for (shard, tree) in self.trees.iter() {
             // The directory of the transfer needs no sync: the store links the files into its own, and syncs those.
             let files = self.files.iter().filter(|file| file.shard == shard);
@@ -116,24 +124,34 @@ impl IncomingFiles {
                 tree.ingest(&paths, self.ceiling.version())?;
             }
         }
+
+        self.copy_tail(store, current_trees, tail)?;
+        remove_folders(&*self.fs, &self.dir, self.trees.as_slice().len())
+    }
+
+    /// Copies the items in `tail` from `current_trees` into the new trees. Blocks.
+    fn copy_tail(&self, store: &Store, current_trees: &Trees, tail: &[OpId]) -> Result<()> {
         let snapshot = store.snapshot();
         let mut batch = Batch::new();
-        let notes = log_entry::of_items(own.log(), tail)?;
+        let notes = log_entry::of_items(current_trees.log(), tail)?;
+
         for op in tail {
-            let lacks = || Error::Invalid(format!("cannot read back item {op} of the local tail"));
-            let bytes = notes.get(op).ok_or_else(lacks)?;
-            let note = log_entry::decode(*op, bytes).map_err(|_| lacks())?;
-            let payload = note.read_back(own, &snapshot)?.ok_or_else(lacks)?;
+            let unreadable = || Error::Invalid(format!("cannot read back item {op} of the local tail"));
+            let bytes = notes.get(op).ok_or_else(unreadable)?;
+            let note = log_entry::decode(*op, bytes).map_err(|_| unreadable())?;
+            let payload = note.read_back(current_trees, &snapshot)?.ok_or_else(unreadable)?;
+
             payload.add_to(&mut batch, &self.trees, *op);
             batch.note(self.trees.log(), op.version(), bytes);
             if batch.bytes() >= BATCH_BYTES {
-                written(store, &std::mem::take(&mut batch))?;
+                write_unsynced(store, &std::mem::take(&mut batch))?;
             }
         }
+
         if !batch.is_empty() {
-            written(store, &batch)?;
+            write_unsynced(store, &batch)?;
         }
-        remove_folders(&*self.fs, &self.dir, self.trees.as_slice().len())
+        Ok(())
     }
 
     /// Removes the received files and the trees that were being built from them. Blocks.
@@ -145,17 +163,19 @@ impl IncomingFiles {
 
 /// Writes `batch` without a sync. The record that switches the replica to the newly built tree comes later in
 /// the write-ahead log, so it cannot become durable without this batch.
-fn written(store: &Store, batch: &Batch) -> Result<()> {
+fn write_unsynced(store: &Store, batch: &Batch) -> Result<()> {
     let _later = write(store, batch, Durability::Buffered)?;
     Ok(())
 }
 
 impl Incoming {
+    /// Appends `chunk` to the file. After the last chunk, verifies the file's hash and syncs it. Blocks.
     fn take(&mut self, fs: &dyn Fs, chunk: &Chunk) -> Result<()> {
         let path = &self.path;
         let end = chunk.offset + chunk.bytes.len() as u64;
         if self.done || chunk.offset != self.written || end > self.length {
-            let (offset, length) = (chunk.offset, self.length);
+            let offset = chunk.offset;
+            let length = self.length;
             return Err(Error::Invalid(format!(
                 "the chunk of {} from {offset} to {end} (file size {length}) does not continue at offset {}",
                 path.display(),
@@ -163,6 +183,7 @@ impl Incoming {
             ))
             .into());
         }
+
         let file = match &self.file {
             Some(file) => Arc::clone(file),
             None => fs.create(path).map_err(|error| disk::failed("create", path, error))?,
@@ -170,16 +191,19 @@ impl Incoming {
         file.write_at(&chunk.bytes, chunk.offset).map_err(|error| disk::failed("write", path, error))?;
         self.hasher.update(&chunk.bytes);
         self.written = end;
+
         if let Some(hash) = chunk.hash {
             let found = self.hasher.finish();
             if found != hash || end != self.length {
-                let (expected, found) = (format!("hash {hash:032x}"), format!("{found:032x}"));
+                let expected = format!("hash {hash:032x}");
+                let found = format!("{found:032x}");
                 return Err(disk::damaged(path, 0, expected, found));
             }
             file.sync().map_err(|error| disk::failed("sync", path, error))?;
             self.done = true;
         }
-        self.file = Some(file).filter(|_| !self.done);
+
+        self.file = if self.done { None } else { Some(file) };
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct OutgoingFiles {
     /// Each file with the offset of its shard within the group, and its length.
     files: Vec<(u16, PathBuf, u64)>,
     /// The index of the current file. The next fields hold its handle, the read offset and the hash so far.
-    at: usize,
+    file_index: usize,
     open: Option<Arc<dyn File>>,
     offset: u64,
     hasher: disk::Hasher,
@@ -29,7 +29,9 @@ impl OutgoingFiles {
     /// Links the files of each tree into a directory named after `dir`. Blocks.
     pub(super) fn export(fs: &Arc<dyn Fs>, trees: &Trees, dir: &Path) -> Result<OutgoingFiles> {
         reach!("transfer/files-exported");
-        let (shards, mut files) = (trees.as_slice().len(), Vec::new());
+
+        let shards = trees.as_slice().len();
+        let mut files = Vec::new();
         for (shard, tree) in trees.iter() {
             // If linking a tree's files fails, remove the links made so far. If that fails too, they are
             // removed at the next start.
@@ -37,9 +39,18 @@ impl OutgoingFiles {
             let export = export.inspect_err(|_| drop(remove_folders(&**fs, dir, shards)))?;
             files.extend(export.files.into_iter().map(|(path, bytes)| (shard, path, bytes)));
         }
-        let (fs, dir) = (Arc::clone(fs), dir.to_owned());
-        let hasher = disk::Hasher::new();
-        Ok(OutgoingFiles { fs, dir, shards, files, at: 0, open: None, offset: 0, hasher, listed: false })
+
+        Ok(OutgoingFiles {
+            fs: Arc::clone(fs),
+            dir: dir.to_owned(),
+            shards,
+            files,
+            file_index: 0,
+            open: None,
+            offset: 0,
+            hasher: disk::Hasher::new(),
+            listed: false,
+        })
     }
 
     /// Reads the next chunk of the file transfer, of about `bytes` bytes. Returns it, and whether it is the
@@ -49,24 +60,29 @@ impl OutgoingFiles {
         if !self.listed {
             self.listed = true;
             out.list(self.files.iter().map(|(shard, path, bytes)| {
-                (*shard, path.file_name().and_then(|name| name.to_str()).unwrap_or_default(), *bytes)
+                let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+                (*shard, name, *bytes)
             }));
         }
+
         let mut buffer = vec![0; bytes];
-        while out.bytes() < bytes && self.at < self.files.len() {
+        while out.bytes() < bytes && self.file_index < self.files.len() {
             let capacity = buffer.len().min(bytes.saturating_sub(out.bytes()).max(1));
-            self.chunk(&mut out, buffer.get_mut(..capacity).expect_or_default())?;
+            self.read_chunk(&mut out, buffer.get_mut(..capacity).expect_or_default())?;
         }
-        let last = self.at >= self.files.len();
+
+        let last = self.file_index >= self.files.len();
         Ok((out.finish(last), last))
     }
 
-    fn chunk(&mut self, out: &mut PieceBuilder, buffer: &mut [u8]) -> Result<()> {
-        let Some((_, path, length)) = self.files.get(self.at) else { return Ok(()) };
+    /// Adds the next chunk of the current file to `out`, and moves on to the next file at its end. Blocks.
+    fn read_chunk(&mut self, out: &mut PieceBuilder, buffer: &mut [u8]) -> Result<()> {
+        let Some((_, path, length)) = self.files.get(self.file_index) else { return Ok(()) };
         let file = match &self.open {
             Some(file) => Arc::clone(file),
             None => self.fs.open(path, false).map_err(|error| disk::failed("open", path, error))?,
         };
+
         let read = file.read_at(buffer, self.offset).map_err(|error| disk::failed("read", path, error))?;
         let bytes = buffer.get(..read).expect_or_default();
         self.hasher.update(bytes);
@@ -74,11 +90,19 @@ impl OutgoingFiles {
         if read == 0 && end < *length {
             return Err(disk::damaged(path, end, format!("{length} bytes"), "its end"));
         }
+
         let done = end >= *length;
-        out.chunk(self.at, self.offset, bytes, done.then(|| self.hasher.finish()));
-        (self.open, self.offset) = (Some(file), end);
+        let hash = done.then(|| self.hasher.finish());
+        out.chunk(self.file_index, self.offset, bytes, hash);
+
         if done {
-            (self.at, self.open, self.offset, self.hasher) = (self.at + 1, None, 0, disk::Hasher::new());
+            self.file_index += 1;
+            self.open = None;
+            self.offset = 0;
+            self.hasher = disk::Hasher::new();
+        } else {
+            self.open = Some(file);
+            self.offset = end;
         }
         Ok(())
     }

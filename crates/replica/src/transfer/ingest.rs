@@ -7,7 +7,7 @@ use crate::attachment::Attachment;
 use crate::jobs::Job;
 use crate::outbox::Outbox;
 use crate::replica::ShardReplica;
-use kvorum_catalog::reach;
+use kvorum_catalog::{ShardId, reach};
 use kvorum_sync::{Input, Message, Moment, OpId, TransferId, TransferKind};
 
 impl ShardReplica {
@@ -25,18 +25,24 @@ impl ShardReplica {
         reach!("transfer/piece-received");
         let Attachment::Piece(payload) = attached else { return };
         let payload = payload.clone();
+
         let Some(ceiling) = ceiling else {
             match self.receiver.stage(&payload, self.config.staged_bytes_max) {
-                Ok(()) => self.again.push_back((Input::Ingested { transfer, number }, Attachment::Nothing)),
+                Ok(()) => {
+                    let input = Input::Ingested { transfer, number };
+                    self.queued_inputs.push_back((input, Attachment::Nothing));
+                }
                 Err(error) => self.halt(error, out),
             }
             return;
         };
+
         if self.receiver.current != Some(transfer) {
             // Discard the files of any other transfer. Files of two transfers must not mix, and only one
             // transfer of committed data runs at a time.
             self.receiver.discard();
         }
+
         match transfer_kind {
             TransferKind::Files => {
                 if self.receiver.current.is_none() {
@@ -56,14 +62,17 @@ impl ShardReplica {
         if self.receiver.busy {
             return;
         }
+
         if let Some(job) = self.receiver.refused.take() {
             self.receiver.busy = true;
             out.jobs.push(Job::receive(&self.issuer, job));
             return;
         }
+
         while let Some(work) = self.receiver.queue.pop_front() {
             if let Some(job) = self.receive_job(work) {
-                (self.receiver.busy, self.receiver.void) = (true, false);
+                self.receiver.busy = true;
+                self.receiver.is_abandoned = false;
                 out.jobs.push(Job::receive(&self.issuer, job));
                 return;
             }
@@ -72,29 +81,30 @@ impl ShardReplica {
 
     fn receive_job(&mut self, work: Work) -> Option<ReceiveJob> {
         let shards = self.group.shards;
-        let mut suffix = || {
-            self.receiver.made += 1;
-            self.receiver.made.to_string()
+        let mut next_suffix = || {
+            self.receiver.created_trees += 1;
+            self.receiver.created_trees.to_string()
         };
+
         match work {
-            Work::Empty => Some(ReceiveJob::Empty { shards, suffix: suffix() }),
+            Work::Empty => Some(ReceiveJob::Empty { shards, suffix: next_suffix() }),
             Work::Begin { transfer, ceiling } => {
-                let suffix = suffix();
-                let which = format!("in-{:x}-{}", transfer.nonce, transfer.number);
-                let dir = folder(self.store.path(), shards.first, &which);
+                let suffix = next_suffix();
+                let name = format!("in-{:x}-{}", transfer.nonce, transfer.number);
+                let dir = folder(self.store.path(), shards.first, &name);
                 Some(ReceiveJob::Begin { fs: self.fs.clone(), dir, shards, suffix, transfer, ceiling })
             }
             Work::Files { transfer, number, payload } => {
                 // If the transfer's files are gone, it was cancelled, so skip the piece.
                 let files = self.receiver.files.take_if(|files| files.transfer == transfer)?;
                 let tail = self.tail.keys().copied().filter(|op| *op > files.ceiling).collect();
-                Some(ReceiveJob::Files { files, number, payload, own: self.trees.clone(), tail })
+                Some(ReceiveJob::Files { files, number, payload, current_trees: self.trees.clone(), tail })
             }
             Work::Data { transfer, number, transfer_kind, ceiling, payload } => {
-                let own: Vec<OpId> = self.tail.keys().copied().collect();
-                let (trees, pieces) =
-                    (self.trees.clone(), self.receiver.following(transfer, number, payload));
-                Some(ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, own })
+                let tail: Vec<OpId> = self.tail.keys().copied().collect();
+                let trees = self.trees.clone();
+                let pieces = self.receiver.following(transfer, number, payload);
+                Some(ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, tail })
             }
             Work::Discard(files) => Some(ReceiveJob::Discard(files)),
             Work::Retire { old, new } => Some(ReceiveJob::Retire { shards, old, new }),
@@ -104,6 +114,7 @@ impl ShardReplica {
     /// Processes the result of a disk job for an incoming transfer.
     pub(crate) fn received(&mut self, now: Moment, received: Received, out: &mut Outbox) {
         self.receiver.busy = false;
+
         match received {
             Received::Nothing => {}
             Received::Refused(job) => self.receiver.refused = Some(job),
@@ -115,7 +126,7 @@ impl ShardReplica {
                     self.receiver.files = Some(files);
                 }
                 Ok(files) => self.receiver.add(Work::Discard(files)),
-                Err(why) => self.failed(now, transfer, &why, out),
+                Err(why) => self.switch_source(now, transfer, &why, out),
             },
             Received::Files { files, number, last, result } => {
                 let transfer = files.transfer;
@@ -127,15 +138,16 @@ impl ShardReplica {
                     out.refused_copy_bytes = Some(bytes);
                     return self.halt(error, out);
                 }
+
                 let ceiling = files.ceiling;
                 match result {
                     Err(why) => {
                         self.receiver.files = Some(files);
-                        self.failed(now, transfer, &why, out);
+                        self.switch_source(now, transfer, &why, out);
                     }
                     Ok(()) if last => {
                         self.receiver.built = Some(files);
-                        self.shipped(now, ceiling, ceiling, out);
+                        self.announce_missing_history(now, ceiling, ceiling, out);
                         self.feed(now, Input::Ingested { transfer, number }, Attachment::Nothing, out);
                     }
                     Ok(()) => {
@@ -147,14 +159,14 @@ impl ShardReplica {
             Received::Data { transfer, numbers, upto, result } => match result {
                 // The received data could not be stored. Halt the replica instead of fetching from another
                 // one, because a transfer that resumes there would not resend this data.
-                Err(error) if !self.receiver.void => self.halt(error, out),
+                Err(error) if !self.receiver.is_abandoned => self.halt(error, out),
                 Err(_) => {}
                 Ok(()) => {
                     if let Some(upto) = upto {
                         // A delta transfer lacks the versions that its source has dropped, so older log items
                         // may lack some of their writes. Mark the history up to `upto` as unavailable.
                         self.row.floor = self.row.floor.max(upto);
-                        self.shipped(now, upto, OpId::ZERO, out);
+                        self.announce_missing_history(now, upto, OpId::ZERO, out);
                     }
                     for number in numbers {
                         self.feed(now, Input::Ingested { transfer, number }, Attachment::Nothing, out);
@@ -166,16 +178,17 @@ impl ShardReplica {
 
     /// Notifies the replication core that, after a transfer, the replica lacks history up to `floor` and
     /// tombstones up to `gc_floor`. Must precede the `Ingested` input for the transfer's last piece.
-    fn shipped(&mut self, now: Moment, floor: OpId, gc_floor: OpId, out: &mut Outbox) {
+    fn announce_missing_history(&mut self, now: Moment, floor: OpId, gc_floor: OpId, out: &mut Outbox) {
         self.feed(now, Input::GcWatermarks { floor, gc_floor }, Attachment::Nothing, out);
     }
 
     /// Handles received files that cannot be stored by switching to another source, which sends its files
     /// from the start.
-    fn failed(&mut self, now: Moment, transfer: TransferId, why: &str, out: &mut Outbox) {
+    fn switch_source(&mut self, now: Moment, transfer: TransferId, why: &str, out: &mut Outbox) {
         reach!("transfer/failed");
-        let (namespace, index) = (self.shard().namespace, self.shard().index);
+        let ShardId { namespace, index } = self.shard();
         tracing::warn!(namespace_id = namespace, index, why, "cannot store the files of a transfer");
+
         // Make the replication core fetch the data from another replica, as if the current source had refused
         // the transfer.
         let input = Input::Message { from: self.replica.id(), message: Message::CannotServe { transfer } };

@@ -51,7 +51,10 @@ fn folder_of_tree(transfer: &Path, shard: u16) -> PathBuf {
 
 /// Removes the directories of a transfer for a group of `shards` shards. Blocks.
 fn remove_folders(fs: &dyn Fs, transfer: &Path, shards: usize) -> Result<()> {
-    (0..).take(shards).try_for_each(|shard| remove_folder(fs, &folder_of_tree(transfer, shard)))
+    for shard in (0..).take(shards) {
+        remove_folder(fs, &folder_of_tree(transfer, shard))?;
+    }
+    Ok(())
 }
 
 fn stem(shard: ShardId) -> String {
@@ -102,6 +105,7 @@ fn remove_folder(fs: &dyn Fs, dir: &Path) -> Result<()> {
         let path = dir.join(&entry.name);
         fs.remove(&path).map_err(|error| disk::failed("remove", &path, error))?;
     }
+
     match fs.remove_dir(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(disk::failed("remove", dir, error)),
         _ => Ok(()),

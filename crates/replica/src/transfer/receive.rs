@@ -49,7 +49,7 @@ pub(crate) enum ReceiveJob {
         /// The encoded file chunks that the transfer's source sent in this piece.
         payload: Bytes,
         /// The replica's current trees, which the trees built from the received files will replace.
-        own: Trees,
+        current_trees: Trees,
         /// The replica's own log items above the op id up to which the transfer brings it. They are copied
         /// into the new tree.
         tail: Vec<OpId>,
@@ -68,7 +68,7 @@ pub(crate) enum ReceiveJob {
         /// Consecutive pieces with their numbers. They are stored in one batch, so they need only one sync.
         pieces: Vec<(u64, Bytes)>,
         /// The replica's own log items above its applied index, which the transfer leaves unchanged.
-        own: Vec<OpId>,
+        tail: Vec<OpId>,
     },
     /// Removes files that are no longer needed.
     Discard(Box<IncomingFiles>),
@@ -133,15 +133,16 @@ impl ReceiveJob {
                 let files = IncomingFiles::begin(&fs, store, &dir, shards, &suffix, transfer, ceiling);
                 Received::Began { transfer, files: files.map(Box::new).map_err(|error| error.to_string()) }
             }
-            ReceiveJob::Files { mut files, number, payload, own, tail } => {
+            ReceiveJob::Files { mut files, number, payload, current_trees, tail } => {
                 let last = is_last(&payload);
-                let result = take_files(&mut files, store, &payload, &own, &tail);
+                let result = take_files(&mut files, store, &payload, &current_trees, &tail);
                 Received::Files { files, number, last, result }
             }
-            ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, own } => {
-                let ends = pieces.last().is_some_and(|(_, payload)| is_last(payload));
-                let upto = (ends && transfer_kind == TransferKind::Delta).then_some(ceiling);
-                let result = take_data(store, &trees, transfer_kind, ceiling, &pieces, &own);
+            ReceiveJob::Data { trees, transfer, transfer_kind, ceiling, pieces, tail } => {
+                let has_last_piece = pieces.last().is_some_and(|(_, payload)| is_last(payload));
+                let upto = (has_last_piece && transfer_kind == TransferKind::Delta).then_some(ceiling);
+                let result = take_data(store, &trees, transfer_kind, ceiling, &pieces, &tail);
+
                 let number = |piece: Option<&(u64, Bytes)>| piece.map_or(0, |(number, _)| *number);
                 let numbers = number(pieces.first())..=number(pieces.last());
                 Received::Data { transfer, numbers, upto, result }
@@ -162,39 +163,46 @@ impl ReceiveJob {
     }
 }
 
+/// Writes the chunks of one piece, and completes the transfer if the piece is its last. Blocks.
 fn take_files(
     files: &mut IncomingFiles,
     store: &Store,
     payload: &Bytes,
-    own: &Trees,
+    current_trees: &Trees,
     tail: &[OpId],
 ) -> Result<(), String> {
-    let taken = files.take(store, chunk::files(payload)?);
-    let done = taken.and_then(|()| if is_last(payload) { files.finish(store, own, tail) } else { Ok(()) });
-    done.map_err(|error| error.to_string())
+    let piece = chunk::files(payload)?;
+    files.take(store, piece).map_err(|error| error.to_string())?;
+
+    if is_last(payload) {
+        files.finish(store, current_trees, tail).map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }
 
+/// Stores the items or changes in `pieces`, and waits until they are durable. Blocks.
 fn take_data(
     store: &Store,
     trees: &Trees,
     transfer_kind: TransferKind,
     ceiling: OpId,
     pieces: &[(u64, Bytes)],
-    own: &[OpId],
+    tail: &[OpId],
 ) -> kvorum_engine::Result<()> {
     let mut floor = OpId::ZERO;
     loop {
-        let batch = data_batch(trees, transfer_kind, floor, ceiling, pieces, own)?;
+        let batch = data_batch(trees, transfer_kind, floor, ceiling, pieces, tail)?;
         if batch.is_empty() {
             return Ok(());
         }
+
         match write(store, &batch, Durability::Synced) {
             // Items from the leader have meanwhile advanced the applied index, and with it the GC watermark,
             // past part of this data. The replica already has that part, so retry without it.
             Err(Error::BelowFloor { floor: risen, .. }) if risen > floor.version() => {
                 floor = OpId::from_version(risen);
             }
-            taken => return taken?.wait(),
+            result => return result?.wait(),
         }
     }
 }
@@ -206,18 +214,19 @@ fn data_batch(
     floor: OpId,
     ceiling: OpId,
     pieces: &[(u64, Bytes)],
-    own: &[OpId],
+    tail: &[OpId],
 ) -> kvorum_engine::Result<Batch> {
     // Preallocate, because the batch is about as large as the pieces and growing it would copy it several
     // times into fresh pages.
     let bytes: usize = pieces.iter().map(|(_, payload)| payload.len()).sum();
     let mut batch = Batch::with_capacity(bytes + bytes / 8);
-    let strange = |expected| Error::Invalid(format!("a piece of a transfer lacks {expected}"));
-    let wanted = |version: u64| version > floor.version() && version <= ceiling.version();
+
+    let malformed = |expected| Error::Invalid(format!("a piece of a transfer lacks {expected}"));
+    let is_wanted = |version: u64| version > floor.version() && version <= ceiling.version();
     for (_, payload) in pieces {
         if transfer_kind == TransferKind::Items {
-            for item in chunk::items(payload).map_err(strange)? {
-                if wanted(item.op.version()) && own.binary_search(&item.op).is_err() {
+            for item in chunk::items(payload).map_err(malformed)? {
+                if is_wanted(item.op.version()) && tail.binary_search(&item.op).is_err() {
                     item.payload.add_to(&mut batch, trees, item.op);
                     let note = log_entry::with_origin(&item.note, Origin::Shipped);
                     batch.note(trees.log(), item.op.version(), &note);
@@ -225,17 +234,20 @@ fn data_batch(
             }
             continue;
         }
+
         let add = |change: Change<'_>| match change {
             // The receiver may already have stored the log item that deleted all keys of the tree at this
             // version. Delete only lower versions, so that the item's own writes survive: the transfer can be
             // abandoned before it has sent them again.
-            Change::Clear { shard, version } if wanted(version) => {
-                trees.get(shard).into_iter().for_each(|tree| batch.clear_below(tree, version));
+            Change::Clear { shard, version } if is_wanted(version) => {
+                if let Some(tree) = trees.get(shard) {
+                    batch.clear_below(tree, version);
+                }
             }
-            Change::Entry(version, write) if wanted(version) => write.add_to(&mut batch, trees, version),
+            Change::Entry(version, write) if is_wanted(version) => write.add_to(&mut batch, trees, version),
             _ => {}
         };
-        chunk::delta(payload, add).map_err(strange)?;
+        chunk::delta(payload, add).map_err(malformed)?;
     }
     Ok(batch)
 }

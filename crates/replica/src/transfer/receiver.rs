@@ -31,6 +31,12 @@ pub(crate) enum Work {
     Retire { old: Trees, new: Trees },
 }
 
+impl Work {
+    fn is_data_of(&self, transfer: TransferId) -> bool {
+        matches!(self, Work::Data { transfer: queued, .. } if *queued == transfer)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Receiver {
     pub(super) queue: VecDeque<Work>,
@@ -55,10 +61,10 @@ pub(crate) struct Receiver {
     pub(super) refused: Option<ReceiveJob>,
     /// Whether the transfer whose data the running disk job stores has been abandoned, so that an error of
     /// the job can be ignored.
-    pub(super) void: bool,
+    pub(super) is_abandoned: bool,
     /// The number of trees created for rebuilds and file transfers since startup, used to give each a unique
     /// name.
-    pub(super) made: u64,
+    pub(super) created_trees: u64,
 }
 
 impl Receiver {
@@ -76,10 +82,9 @@ impl Receiver {
     ) -> Vec<(u64, Bytes)> {
         let mut bytes = payload.len();
         let mut pieces = vec![(number, payload)];
+
         while bytes < AT_ONCE_BYTES
-            && let Some(next) = self
-                .queue
-                .pop_front_if(|next| matches!(next, Work::Data { transfer: of, .. } if *of == transfer))
+            && let Some(next) = self.queue.pop_front_if(|next| next.is_data_of(transfer))
         {
             if let Work::Data { number, payload, .. } = next {
                 bytes += payload.len();
@@ -111,7 +116,9 @@ impl Receiver {
     /// `applied` has reached that target.
     pub(crate) fn take_built(&mut self, applied: OpId) -> Option<(Trees, OpId)> {
         let built = self.built.take_if(|built| built.ceiling <= applied)?;
-        (self.filling, self.current) = (None, None);
+
+        self.filling = None;
+        self.current = None;
         self.installed_upto = built.ceiling;
         Some((built.trees.clone(), built.ceiling))
     }
@@ -139,25 +146,31 @@ impl Receiver {
         self.staged.clear();
         self.staged_bytes = 0;
         self.installed_upto = OpId::ZERO;
-        self.void = true;
+        self.is_abandoned = true;
+
         self.queue.retain(|work| matches!(work, Work::Empty | Work::Discard(_) | Work::Retire { .. }));
         self.discard();
     }
 
     /// Queues the received files for removal.
     pub(super) fn discard(&mut self) {
-        (self.current, self.filling) = (None, None);
+        self.current = None;
+        self.filling = None;
+
         for files in [self.files.take(), self.built.take()].into_iter().flatten() {
             self.queue.push_back(Work::Discard(files));
         }
     }
 
+    /// Buffers the items of a piece in memory until the new epoch is adopted. Fails if the piece is malformed, or
+    /// if the buffered values then exceed `bytes_max`.
     pub(super) fn stage(&mut self, payload: &Bytes, bytes_max: usize) -> kvorum_engine::Result<()> {
-        let strange = |expected| Error::Invalid(format!("a piece of a transfer lacks {expected}"));
-        for item in chunk::items(payload).map_err(strange)? {
+        let malformed = |expected| Error::Invalid(format!("a piece of a transfer lacks {expected}"));
+        for item in chunk::items(payload).map_err(malformed)? {
             self.staged_bytes += item.payload.len();
             self.staged.insert(item.op, item.payload);
         }
+
         if self.staged_bytes > bytes_max {
             return Err(Error::TooLarge {
                 what: "basis of an epoch",

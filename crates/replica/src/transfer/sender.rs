@@ -53,8 +53,8 @@ pub(super) struct Serving {
 }
 
 impl Serving {
-    pub(super) fn kept(&self, number: u64) -> Option<&ReadPiece> {
-        self.pieces.iter().find(|(kept, _)| *kept == number).map(|(_, piece)| piece)
+    pub(super) fn cached_piece(&self, number: u64) -> Option<&ReadPiece> {
+        self.pieces.iter().find(|(cached, _)| *cached == number).map(|(_, piece)| piece)
     }
 }
 
@@ -70,8 +70,8 @@ impl OutgoingTransfers {
     /// Returns the cached payload of piece `number` of an outgoing transfer, or empty bytes if it is not
     /// cached.
     pub(crate) fn piece(&self, transfer: TransferId, number: u64) -> Bytes {
-        let kept = self.serving.get(&transfer).and_then(|serving| serving.kept(number));
-        kept.map(|piece| piece.payload.clone()).unwrap_or_default()
+        let cached = self.serving.get(&transfer).and_then(|serving| serving.cached_piece(number));
+        cached.map(|piece| piece.payload.clone()).unwrap_or_default()
     }
 
     /// Returns the lowest op id whose history an outgoing transfer still needs. The tree's GC watermark must
@@ -84,6 +84,8 @@ impl OutgoingTransfers {
         let Some(serving) = self.serving.get_mut(&transfer) else { return };
         serving.ended = true;
         serving.abandoned.store(true, Relaxed);
+
+        // If a disk job owns the source, the transfer is removed when that job returns.
         if serving.source.is_some()
             && let Some(source) = self.serving.remove(&transfer).and_then(|serving| serving.source)
         {
@@ -97,19 +99,17 @@ impl OutgoingTransfers {
         }
     }
 
+    /// Issues the jobs that clean up after ended transfers, and a read for each transfer that awaits a piece.
     pub(super) fn start(&mut self, issuer: &std::sync::Arc<()>, out: &mut Outbox) {
         out.jobs.extend(self.ended.drain(..).map(|source| Job::end(issuer, source)));
+
         for (transfer, serving) in &mut self.serving {
             if serving.wanted.is_empty() || serving.ended {
                 continue;
             }
             if let Some(source) = serving.source.take() {
-                out.jobs.push(Job::read(
-                    issuer,
-                    *transfer,
-                    source,
-                    serving.progress.map(|progress| progress.to),
-                ));
+                let replica_for = serving.progress.map(|progress| progress.to);
+                out.jobs.push(Job::read(issuer, *transfer, source, replica_for));
             }
         }
     }

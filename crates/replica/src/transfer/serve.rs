@@ -26,27 +26,25 @@ impl ShardReplica {
         cursor: &Arc<[u8]>,
     ) {
         if !self.sources.serving.contains_key(&transfer) {
-            let which = format!("out-{:x}-{}", transfer.nonce, transfer.number);
-            let dir = folder(self.store.path(), self.shard(), &which);
+            let name = format!("out-{:x}-{}", transfer.nonce, transfer.number);
+            let dir = folder(self.store.path(), self.shard(), &name);
             let parts = (&self.fs, &self.store, &self.trees_to_send());
             let source = Source::pin(parts, (transfer_kind, want, cursor), dir, &self.config);
+
             let needs = source.needs();
             // The history that the transfer needs may have been purged since the replication core chose the
             // kind of transfer.
             if self.floors.history() > needs || number != 0 {
-                self.again.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
+                self.queued_inputs.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
                 return;
             }
+
             let stats = self.trees.iter().map(|(_, tree)| tree.stats());
             let total_bytes =
                 stats.map(|stats| stats.memtable_bytes + stats.table_bytes + stats.blob_bytes).sum();
+            let progress = super::TransferProgress { to, began: now, sent_bytes: 0, total_bytes };
             let serving = Serving {
-                progress: (transfer_kind != TransferKind::Items).then_some(super::TransferProgress {
-                    to,
-                    began: now,
-                    sent_bytes: 0,
-                    total_bytes,
-                }),
+                progress: (transfer_kind != TransferKind::Items).then_some(progress),
                 abandoned: Arc::clone(&source.abandoned),
                 source: Some(Box::new(source)),
                 needs,
@@ -57,14 +55,17 @@ impl ShardReplica {
             };
             self.sources.serving.insert(transfer, serving);
         }
+
         let Some(serving) = self.sources.serving.get_mut(&transfer) else { return };
         // A transfer that has ended stays in the map only until its disk job returns. If the receiver
         // requests the same transfer again, the cached pieces must not be mistaken for pieces of the new
         // attempt.
-        if let Some(piece) = serving.kept(number).filter(|_| !serving.ended) {
-            self.again.push_back((piece_read(transfer, number, piece), Attachment::Nothing));
+        if !serving.ended
+            && let Some(piece) = serving.cached_piece(number)
+        {
+            self.queued_inputs.push_back((piece_read(transfer, number, piece), Attachment::Nothing));
         } else if serving.ended || number < serving.read {
-            self.again.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
+            self.queued_inputs.push_back((Input::PieceFailed { transfer }, Attachment::Nothing));
         } else if !serving.wanted.contains(&number) {
             serving.wanted.push_back(number);
         }
@@ -79,6 +80,7 @@ impl ShardReplica {
         }
     }
 
+    /// Processes the result of a job that has read the next piece of `transfer`, and takes its `source` back.
     pub(crate) fn piece_was_read(
         &mut self,
         now: Moment,
@@ -93,16 +95,18 @@ impl ShardReplica {
             return;
         };
         serving.source = Some(source);
+
         let input = match piece {
             Ok(piece) => {
                 let number = serving.read;
                 serving.read += 1;
-                serving.progress = serving.progress.filter(|_| !piece.last);
-                serving
-                    .progress
-                    .iter_mut()
-                    .for_each(|progress| progress.sent_bytes += piece.payload.len() as u64);
+                if piece.last {
+                    serving.progress = None;
+                } else if let Some(progress) = &mut serving.progress {
+                    progress.sent_bytes += piece.payload.len() as u64;
+                }
                 serving.wanted.retain(|wanted| *wanted > number && !piece.last);
+
                 if serving.pieces.len() == PIECES_KEPT {
                     serving.pieces.pop_front();
                 }
@@ -113,11 +117,13 @@ impl ShardReplica {
             Err(SourceFailed { floor, gc_floor, why }) => {
                 let kvorum_catalog::ShardId { namespace, index } = self.group.shards.first;
                 tracing::info!(namespace_id = namespace, index, why, "this replica cannot serve a transfer");
+
                 serving.wanted.clear();
                 self.feed(now, Input::GcWatermarks { floor, gc_floor }, Attachment::Nothing, out);
                 Input::PieceFailed { transfer }
             }
         };
+
         self.feed(now, input, Attachment::Nothing, out);
     }
 
@@ -167,7 +173,7 @@ mod tests {
                 want,
                 &Arc::from([]),
             );
-            replica.again.pop_front().map(|(input, _)| input)
+            replica.queued_inputs.pop_front().map(|(input, _)| input)
         };
         assert!(ask(&mut replica, 0).is_none(), "it is to be read");
         let serving = replica.sources.serving.get_mut(&transfer).unwrap();

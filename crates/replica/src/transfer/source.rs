@@ -113,46 +113,44 @@ impl Source {
         if self.abandoned.load(Relaxed) {
             return Err(SourceFailed::of("the receiver abandoned the transfer"));
         }
+
         if let State::Fresh(cursor) = &self.state {
             let cursor = Arc::clone(cursor);
             self.begin(&cursor)?;
         }
+
         match &mut self.state {
             State::Fresh(_) => Err(SourceFailed::of("the transfer did not start")),
-            State::Items(left) => read_items(&self.trees, &self.snapshot, left, self.piece_bytes),
-            State::Delta(out) => out.read(self.piece_bytes),
-            State::Files(out) => {
-                let (payload, last) = out.next(self.piece_bytes).map_err(SourceFailed::of)?;
-                Ok(ReadPiece {
-                    payload,
-                    items: Vec::new(),
-                    cursor: Arc::new([TransferKind::Files as u8]),
-                    last,
-                })
+            State::Items(remaining) => read_items(&self.trees, &self.snapshot, remaining, self.piece_bytes),
+            State::Delta(delta) => delta.read(self.piece_bytes),
+            State::Files(files) => {
+                let (payload, last) = files.next(self.piece_bytes).map_err(SourceFailed::of)?;
+                let cursor: Arc<[u8]> = Arc::new([TransferKind::Files as u8]);
+                Ok(ReadPiece { payload, items: Vec::new(), cursor, last })
             }
         }
     }
 
+    /// Prepares to read the data that follows `cursor`. The cursor of another kind of transfer is ignored. Blocks.
     fn begin(&mut self, cursor: &[u8]) -> Result<(), SourceFailed> {
-        let behind = cursor
-            .split_first()
-            .filter(|(transfer_kind, _)| **transfer_kind == self.transfer_kind as u8)
-            .map(|(_, index)| index);
+        let resume_after = cursor.strip_prefix(&[self.transfer_kind as u8]);
+
         self.state = match (&self.want, self.transfer_kind) {
-            (Want::Items(ops), _) => State::Items(behind_op(self.items_of(ops)?, behind)),
+            (Want::Items(ops), _) => State::Items(items_after(self.items_of(ops)?, resume_after)),
             (Want::Final { since, upto, .. }, TransferKind::Items) => {
-                State::Items(behind_op(self.items_between(*since, *upto)?, behind))
+                State::Items(items_after(self.items_between(*since, *upto)?, resume_after))
             }
             (Want::Final { since, upto, doubtful }, TransferKind::Delta) => {
-                State::Delta(Box::new(OutgoingDelta::new(
+                let delta = OutgoingDelta::new(
                     &self.trees,
                     &self.snapshot,
                     *since,
                     *upto,
                     doubtful,
-                    behind,
+                    resume_after,
                     self.sends_history,
-                )?))
+                )?;
+                State::Delta(Box::new(delta))
             }
             // A file transfer always starts from the beginning. The receiver's cursor may refer to the files
             // of another replica, and files from two replicas must not be mixed.
@@ -161,9 +159,9 @@ impl Source {
                 let trees: Vec<_> = self.trees.as_slice().iter().collect();
                 self.store.flush_trees(&trees).map_err(SourceFailed::of)?;
 
-                let out =
+                let files =
                     OutgoingFiles::export(&self.fs, &self.trees, &self.dir).map_err(SourceFailed::of)?;
-                State::Files(Box::new(out))
+                State::Files(Box::new(files))
             }
         };
         Ok(())
@@ -178,13 +176,14 @@ impl Source {
             let why = format!("only {} of {wanted} notes are available", notes.len());
             return Err(SourceFailed { floor: upto, ..SourceFailed::of(why) });
         }
+
         Ok(notes.into_iter().map(|(version, note)| (OpId::from_version(version), note)).collect())
     }
 
     fn items_of(&self, ops: &[OpId]) -> Result<Vec<(OpId, Bytes)>, SourceFailed> {
         let notes = log_entry::of_items(self.trees.log(), ops).map_err(SourceFailed::of)?;
         match ops.iter().find(|op| !notes.contains_key(op)) {
-            Some(op) => Err(gone(*op)),
+            Some(op) => Err(item_missing(*op)),
             None => Ok(notes.into_iter().collect()),
         }
     }
@@ -203,37 +202,42 @@ impl Source {
     }
 }
 
-fn gone(op: OpId) -> SourceFailed {
+fn item_missing(op: OpId) -> SourceFailed {
     SourceFailed { floor: op, ..SourceFailed::of(format!("item {op} is missing or incomplete")) }
 }
 
-fn behind_op(mut items: Vec<(OpId, Bytes)>, behind: Option<&[u8]>) -> VecDeque<(OpId, Bytes)> {
-    let behind = behind.and_then(|index| index.try_into().ok()).map_or(0, u64::from_le_bytes);
-    items.retain(|(op, _)| op.version() > behind);
+/// Returns the items that follow the op id encoded in `cursor`, in order.
+fn items_after(mut items: Vec<(OpId, Bytes)>, cursor: Option<&[u8]>) -> VecDeque<(OpId, Bytes)> {
+    let last_sent = cursor.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+    items.retain(|(op, _)| op.version() > last_sent);
     items.sort_unstable_by_key(|(op, _)| *op);
     items.into()
 }
 
+/// Reads items from the front of `remaining` until they fill a piece. Blocks.
 fn read_items(
     trees: &Trees,
     snapshot: &Snapshot,
-    left: &mut VecDeque<(OpId, Bytes)>,
+    remaining: &mut VecDeque<(OpId, Bytes)>,
     piece_bytes: usize,
 ) -> Result<ReadPiece, SourceFailed> {
     let mut out = PieceBuilder::new();
     let mut items = Vec::new();
-    while let Some((op, bytes)) = left.pop_front() {
+    while let Some((op, bytes)) = remaining.pop_front() {
         let note = log_entry::decode(op, &bytes).map_err(SourceFailed::of)?;
         let payload = note.read_back(trees, snapshot);
         let payload = payload.map_err(|error| SourceFailed { floor: op, ..SourceFailed::of(error) })?;
-        out.item(op, &bytes, &payload.ok_or_else(|| gone(op))?);
+        let payload = payload.ok_or_else(|| item_missing(op))?;
+
+        out.item(op, &bytes, &payload);
         items.push(op);
         if out.bytes() >= piece_bytes {
             break;
         }
     }
+
     let end = items.last().map_or(0, |op| op.version());
     let cursor = [&[TransferKind::Items as u8], &end.to_le_bytes()[..]].concat().into();
-    let last = left.is_empty();
+    let last = remaining.is_empty();
     Ok(ReadPiece { payload: out.finish(last), items, cursor, last })
 }
