@@ -41,21 +41,25 @@ impl Node {
             if self.control().is_some_and(|control| !control.all_support(CANCELLATION_SINCE)) {
                 return Ok(Cancellation::Unsupported);
             }
+
             // The record belongs to the shard of the first key, or else to that of the empty key.
-            let first =
+            let first_key =
                 |request: &Request<'f>| Some((request.namespace, request.spec.keys_of(request.args).next()?));
             let keyless =
                 || Some((requests.iter().find(|request| request.spec.is_write())?.namespace, &b""[..]));
-            let Some((namespace, key)) = requests.iter().find_map(first).or_else(keyless) else {
+            let Some((namespace, key)) = requests.iter().find_map(first_key).or_else(keyless) else {
                 return Ok(Cancellation::Cancelled);
             };
+
             let words = [&b"EXISTS"[..], key];
             let args = Args::new(&words);
             let mut session = Session::new();
             session.request_id = Some(Bytes::copy_from_slice(id));
             session.transaction_mode = TransactionMode::Cancel;
-            let (probe, nothing) = ([Request { namespace, spec: resolve(args)?, args }], Watched::new());
-            let done = self.run_transaction(&mut session, &probe, &nothing).await;
+            let probe = [Request { namespace, spec: resolve(args)?, args }];
+            let no_watches = Watched::new();
+
+            let done = self.run_transaction(&mut session, &probe, &no_watches).await;
             let done = done.map_err(|error| error.error_reply())?;
             match done.durable().await.map_err(|error| error.error_reply())? {
                 TransactionOutcome::Error(error) if error.cause() == Cause::ReusedId => {
@@ -97,8 +101,10 @@ impl Drop for Losses<'_> {
 /// Returns whether a reply is the one in an idempotency record, which has no pub/sub messages.
 fn is_recorded(reply: &Reply, recorded: &Reply) -> bool {
     let encode = |reply: &Reply| {
-        let (mut bare, mut bytes) = (reply.clone(), BytesMut::new());
+        let mut bare = reply.clone();
         bare.take_messages(&mut Vec::new());
+
+        let mut bytes = BytesMut::new();
         codec::reply::put(&bare, codec::ErrorFormat::Untyped, &mut bytes);
         bytes
     };
@@ -106,7 +112,8 @@ fn is_recorded(reply: &Reply, recorded: &Reply) -> bool {
 }
 
 impl Router<'_> {
-    /// Makes `reply` final, which the retry of a write got after an attempt under `id` was given up.
+    /// Makes the `reply` to a retried write final, after an earlier attempt under `id` was given up: cancels that
+    /// attempt, or takes its recorded reply if it was executed.
     pub(crate) async fn confirm_command(
         &self,
         request: &Request<'_>,
@@ -118,6 +125,7 @@ impl Router<'_> {
         if reply.error().is_some_and(ErrorReply::is_unknown) {
             return;
         }
+
         let recorded = match self.node.cancel(requests, id).await {
             Ok(Cancellation::Cancelled | Cancellation::Unsupported) => return,
             Ok(Cancellation::TooLate) => {
@@ -126,6 +134,7 @@ impl Router<'_> {
             }
             Err(_) => None,
         };
+
         match recorded {
             Some(recorded) if is_recorded(reply, &recorded) => {}
             // A script that has written may have ended with an error.
@@ -146,11 +155,13 @@ impl Router<'_> {
         if matches!(&outcome, TransactionOutcome::Error(error) if error.is_unknown()) {
             return outcome;
         }
+
         match self.node.cancel(requests, id).await {
             Ok(Cancellation::Cancelled | Cancellation::Unsupported) => return outcome,
             Ok(Cancellation::TooLate) => session.request_id = Some(Bytes::copy_from_slice(id)),
             Err(_) => return TransactionOutcome::Error(unknown_transaction()),
         }
+
         match (outcome, self.route_transaction(session, requests, watched).await) {
             (TransactionOutcome::Done(replies), TransactionOutcome::Done(recorded))
                 if replies.iter().zip(&recorded).all(|(reply, recorded)| is_recorded(reply, recorded)) =>

@@ -18,6 +18,7 @@ impl Router<'_> {
         } else {
             Box::pin(self.cluster.current_namespaces()).await.map_err(|error| error.error_reply())?
         };
+
         let is_used = |database: &NamespaceId| {
             database.number() == Some(0) || map.namespaces.get(&database.id()).is_some_and(|row| row.active)
         };

@@ -35,6 +35,7 @@ impl Node {
             self.serve_standalone(session, requests, &mut replies).await;
             return replies;
         };
+
         self.count_for_leader(session, requests, None);
         if let Some(route) = self.short_route(cluster, session, requests) {
             return match self.try_short_route(cluster, route, session, requests).await {
@@ -42,6 +43,7 @@ impl Node {
                 Err(tried) => self.continue_from(cluster, session, requests, tried).await,
             };
         }
+
         let Some(resolved_scripts) = self.resolve_scripts(requests) else {
             return self.serve_bound(cluster, session, requests).await;
         };
@@ -59,7 +61,8 @@ impl Node {
         tried: FirstAttempt,
     ) -> Boxed<'s, Vec<Reply>> {
         Box::pin(async move {
-            let (lost, waits) = (Arc::clone(&session.lost_answer), Arc::clone(&session.waits));
+            let lost = Arc::clone(&session.lost_answer);
+            let waits = Arc::clone(&session.waits);
             let router = Router { node: self, cluster, own_shards: false, lost_answer: &lost, waits: &waits };
             self.serve_keys(&router, session, requests, Some(tried)).await
         })
@@ -76,10 +79,11 @@ impl Node {
         if session.rules.is_none() {
             return Box::pin(self.serve_clustered(cluster, session, requests));
         }
+
         Box::pin(async move {
             let rules = session.rules.clone();
-            let bound = RestrictedRequests::of(rules.as_ref(), requests);
-            let bound = bound.as_ref().map(|bound| bound.requests(requests));
+            let restricted = RestrictedRequests::of(rules.as_ref(), requests);
+            let bound = restricted.as_ref().map(|restricted| restricted.requests(requests));
             self.serve_clustered(cluster, session, bound.as_deref().unwrap_or(requests)).await
         })
     }
@@ -92,35 +96,43 @@ impl Node {
         session: &mut Session,
         requests: &[Request<'_>],
     ) -> Vec<Reply> {
-        let (lost, waits) = (Arc::clone(&session.lost_answer), Arc::clone(&session.waits));
+        let lost = Arc::clone(&session.lost_answer);
+        let waits = Arc::clone(&session.waits);
         let router =
             Router { node: self, cluster, own_shards: session.own_shards, lost_answer: &lost, waits: &waits };
-        let (mut replies, mut length) = (Vec::with_capacity(requests.len()), ReplySizeCounter::default());
+
+        let mut replies = Vec::with_capacity(requests.len());
+        let mut reply_size = ReplySizeCounter::default();
         let mut checked = 0;
         loop {
             let interruption = self.refuse_after_interruption(session, requests, &mut replies, checked);
             checked = replies.len();
-            if interruption.is_some() || length.is_enough(&replies) {
+            if interruption.is_some() || reply_size.is_enough(&replies) {
                 return replies;
             }
+
+            // Requests that an earlier call has begun come first.
             let rest = requests.get(replies.len()..).expect_or_default();
             if let Some(begun) = session.partial_replies.as_ref().map(|held| held.requests()) {
-                replies
-                    .extend(self.serve_keys(&router, session, rest.get(..begun).unwrap_or(rest), None).await);
+                let unanswered = rest.get(..begun).unwrap_or(rest);
+                replies.extend(self.serve_keys(&router, session, unanswered, None).await);
                 continue;
             }
+
             if cluster.standalone.replication_mode() != ReplicationMode::Replicated {
                 self.serve_standalone(session, requests, &mut replies).await;
                 if replies.len() > checked {
                     continue;
                 }
             }
+
             let Some(first) = requests.get(replies.len()) else { return replies };
             let rest = requests.get(replies.len()..).expect_or_default();
             if !self.has(first.namespace) {
                 replies.push(refuse(session, first, self.absence_of(first.namespace)));
                 continue;
             }
+
             // `FLUSHALL` empties the numbered namespaces, regardless of the selected one.
             let is_for_all = matches!(first.spec.run, Run::Keyspace(Keyspace::FlushAll));
             let namespace = if is_for_all { self.current(NamespaceId::ZERO) } else { first.namespace };
@@ -139,10 +151,12 @@ impl Node {
                     continue;
                 }
             }
+
             if let Run::Keyspace(kind) = first.spec.run {
                 replies.push(self.serve_all_keys(&router, session, kind, first).await);
                 continue;
             }
+
             if router.spans_own(first) {
                 match Box::pin(self.serve_spanning(&router, session, first)).await {
                     Some(reply) => replies.push(reply),
@@ -152,6 +166,7 @@ impl Node {
                 }
                 continue;
             }
+
             let alike = self.leading_alike(&router, first.namespace.mode(), rest);
             if first.namespace.mode() == Mode::Available {
                 replies.extend(Box::pin(self.serve_available(cluster, session, alike)).await);
@@ -174,7 +189,9 @@ impl Node {
                 && !matches!(request.spec.run, Run::Keyspace(_))
                 && (mode == Mode::Available || self.has(request.namespace) && !router.spans_own(request))
         };
-        requests.get(..requests.iter().take_while(is_alike).count().max(1)).expect_or_default()
+
+        let count = requests.iter().take_while(is_alike).count().max(1);
+        requests.get(..count).expect_or_default()
     }
 
     /// Serves a keyspace command.
@@ -186,17 +203,19 @@ impl Node {
         request: &Request<'_>,
     ) -> Reply {
         if let Some(id) = session.request_id.take_if(|_| request.spec.is_write()) {
-            let once: Boxed<'_, Reply> = Box::pin(router.flush_once(request, &id, &mut session.written));
-            return once.await;
+            let flush: Boxed<'_, Reply> = Box::pin(router.flush_once(request, &id, &mut session.written));
+            return flush.await;
         }
+
         // Boxed to keep the nesting of futures within the compiler's limits.
-        let all: Boxed<'_, Reply> = if request.namespace.mode() == Mode::Strong || request.spec.is_write() {
+        let serving: Boxed<'_, Reply> = if request.namespace.mode() == Mode::Strong || request.spec.is_write()
+        {
             Box::pin(router.keyspace(kind, request, &mut session.written))
         } else {
-            let (shell, consistency) = (&router.cluster.available, &session.consistency);
-            Box::pin(available::keyspace(self, shell, consistency, kind, request))
+            let shell = &router.cluster.available;
+            Box::pin(available::keyspace(self, shell, &session.consistency, kind, request))
         };
-        all.await
+        serving.await
     }
 
     /// Serves requests in strong namespaces, each on the groups of its keys.
@@ -208,20 +227,24 @@ impl Node {
         tried: Option<FirstAttempt>,
     ) -> Vec<Reply> {
         let Some(first) = requests.first() else { return Vec::new() };
+
         let first_write = requests.iter().position(|request| request.spec.is_write());
         let id = if first_write.is_some() { session.request_id.take() } else { None };
         let read = self.read_mode(session, first.namespace);
-        let (age_ms, replied) = (AtomicU64::new(0), AtomicU64::new(0));
+        let age_ms = AtomicU64::new(0);
+        let replied = AtomicU64::new(0);
         let options =
             ReadOptions { read, id: first_write.zip(id.as_deref()), age_ms: &age_ms, replied: &replied };
+
         let losses = Losses::begin(router.lost_answer);
         let mut replies = router.requests(requests, options, session, tried).await;
-        if let Some((at, id)) = first_write.zip(losses.end(id.as_deref()))
-            && let Some((request, reply)) = requests.get(at).zip(replies.get_mut(at))
+        if let Some((index, id)) = first_write.zip(losses.end(id.as_deref()))
+            && let Some((request, reply)) = requests.get(index).zip(replies.get_mut(index))
         {
             let confirm: Boxed<'_, ()> = Box::pin(router.confirm_command(request, id, options, reply));
             confirm.await;
         }
+
         session.age_ms = age_ms.into_inner();
         replies
     }
@@ -235,12 +258,14 @@ impl Node {
         request: &Request<'_>,
     ) -> Option<Reply> {
         let requests = std::slice::from_ref(request);
+
         // A read must not consume the idempotency key, so set it aside for the next write.
-        let kept = session.request_id.take_if(|_| !request.spec.is_write());
+        let saved_id = session.request_id.take_if(|_| !request.spec.is_write());
         let databases = self.inner.namespaces.databases();
         let shards = shards_of(databases, requests, &Watched::new());
         let served = router.execute_as_sole_replica(session, requests, &Watched::new(), &shards).await;
-        session.request_id = session.request_id.take().or(kept);
+        session.request_id = session.request_id.take().or(saved_id);
+
         match served? {
             TransactionOutcome::Done(replies) => replies.into_iter().next(),
             TransactionOutcome::Error(error) => Some(Reply::Error(error)),
@@ -261,6 +286,7 @@ impl Node {
             let error = ErrorReply::new("ERR request ids need a strong namespace");
             return requests.iter().map(|_| Reply::Error(error.clone())).collect();
         }
+
         let begun = now();
         let replies = available::serve(self, &cluster.available, &session.consistency, requests).await;
         session.waits.forwarded(begun);
@@ -277,16 +303,19 @@ impl Node {
         let needs_leader = |request: &Request<'_>| request.spec.is_write() || request.spec.runs_scripts();
         let unit = || match watched {
             Some(watched) => Some(Unit::Transaction(&watched.keys)),
-            None => (requests.iter().any(needs_leader)
-                || self.read_mode(session, requests.first()?.namespace) == ReadMode::Leader)
-                .then_some(Unit::Pipeline { is_cluster_client: session.own_shards }),
+            None => {
+                let is_for_leader = requests.iter().any(needs_leader)
+                    || self.read_mode(session, requests.first()?.namespace) == ReadMode::Leader;
+                is_for_leader.then_some(Unit::Pipeline { is_cluster_client: session.own_shards })
+            }
         };
+
         self.inner.traffic.count_requests(&self.inner.namespaces, requests, unit);
     }
 
     /// Returns whether a namespace still exists.
     pub(crate) fn has(&self, namespace: NamespaceId) -> bool {
-        self.inner.namespaces.get(namespace.id()).is_some_and(|kept| !kept.is_dropped())
+        self.inner.namespaces.get(namespace.id()).is_some_and(|entry| !entry.is_dropped())
     }
 
     /// Returns the error for a request whose namespace no longer exists.
@@ -294,16 +323,17 @@ impl Node {
     /// A numbered database always does, but may have got another id while the request was waiting. That is usual on
     /// a node that is joining. The connection's next request uses the new id.
     pub(crate) fn absence_of(&self, namespace: NamespaceId) -> ErrorReply {
-        match namespace.number().filter(|_| self.is_clustered()) {
-            Some(number) => ErrorReply::new(format!(
+        match namespace.number() {
+            Some(number) if self.is_clustered() => ErrorReply::new(format!(
                 "UNAVAILABLE database {number} was replaced while the command was waiting: nothing was executed"
             )),
-            None => dropped(&self.inner, namespace).error_reply(),
+            _ => dropped(&self.inner, namespace).error_reply(),
         }
     }
 
+    /// Returns the session's read mode if it has set one, and otherwise that of the namespace.
     pub(crate) fn read_mode(&self, session: &Session, namespace: NamespaceId) -> ReadMode {
-        let of_namespace = || self.inner.namespaces.get(namespace.id()).map(|kept| kept.settings().read);
+        let of_namespace = || self.inner.namespaces.get(namespace.id()).map(|entry| entry.settings().read);
         session.consistency.read.or_else(of_namespace).unwrap_or_default()
     }
 
@@ -315,14 +345,18 @@ impl Node {
         requests: &[Request<'_>],
         replies: &mut Vec<Reply>,
     ) {
-        let (before, mut commit) = (replies.len(), None);
+        let answered_before = replies.len();
+        let mut commit = None;
         if let Err(error) = self.run_standalone(session, requests, replies, &mut commit).await {
             replies.push(error.reply());
         }
+
         if let Some(commit) = commit {
             let executed_at = now();
             if let Err(error) = commit.durable().await {
-                replies.iter_mut().skip(before).for_each(|reply| *reply = error.reply());
+                for reply in replies.iter_mut().skip(answered_before) {
+                    *reply = error.reply();
+                }
             }
             session.waits.committed(executed_at, 0);
         }

@@ -24,27 +24,36 @@ impl Router<'_> {
         options: ReadOptions<'_>,
         are_short: bool,
     ) -> Vec<Option<Tried>> {
-        let (layout, begun) = (self.layout(), now());
+        let layout = self.layout();
+        let begun = now();
         let leaders: Option<Vec<_>> =
             parts.iter().map(|part| self.first_leader(&layout, part, options)).collect();
         let Some(leaders) = leaders else { return Vec::new() };
-        let mut all = vec![None; parts.len()];
-        let (mut shared, mut others) = (Vec::with_capacity(parts.len()), Vec::<Boxed<'_, ()>>::new());
-        for ((part, leader), tried) in parts.iter().zip(leaders).zip(&mut all) {
+
+        let mut outcomes = vec![None; parts.len()];
+        let mut shared = Vec::with_capacity(parts.len());
+        let mut others: Vec<Boxed<'_, ()>> = Vec::new();
+        for ((part, leader), tried) in parts.iter().zip(leaders).zip(&mut outcomes) {
             let commands = part.pieces.iter().map(|piece| (piece.spec, piece.args()));
             match self.begin_attempt(leader, part.shard, commands, are_short) {
                 attempt @ BegunAttempt::Shared(..) => shared.push((attempt, tried)),
-                attempt => others
-                    .push(Box::pin(async move { *tried = Some(self.finish_attempt(attempt, begun).await) })),
+                attempt => {
+                    others.push(Box::pin(
+                        async move { *tried = Some(self.finish_attempt(attempt, begun).await) },
+                    ));
+                }
             }
         }
+
+        // Another task sends the shared attempts, so they advance while the others are awaited.
         join(others).await;
         for (attempt, tried) in shared {
             *tried = Some(self.finish_attempt(attempt, begun).await);
         }
-        all
+        outcomes
     }
 
+    /// Returns the leader of the group of `part`, if its commands can be sent there in a batch.
     fn first_leader(
         &self,
         layout: &Layout,
@@ -55,6 +64,7 @@ impl Router<'_> {
         let at_leader = options.read == ReadMode::Leader
             || options.read == ReadMode::Follower && leader == self.cluster.me
             || part.pieces.iter().any(|piece| piece.spec.is_write() || piece.spec.runs_scripts());
+
         // A batch is executed on a network thread, together with the commands of other connections.
         let words: usize = part.pieces.iter().map(|piece| piece.words.len()).sum();
         (at_leader && words < offload::WORDS_MIN && options.id.is_none()).then_some(leader)

@@ -65,8 +65,11 @@ impl Router<'_> {
             are_blind = are_blind && spec.writes_string.is_some_and(|write| write(args, 0).is_some());
             bytes += forward_batch::command_bytes(args);
         }
-        let (to, count, is_local) =
-            (Destination { leader, shard, writes }, commands.len(), leader == self.cluster.me);
+
+        let to = Destination { leader, shard, writes };
+        let count = commands.len();
+        let is_local = leader == self.cluster.me;
+
         // The writes of a list run in order, so none of a joined one may need the disk.
         let is_joined = (are_blind || are_string_reads) && count <= JOINED_MAX && bytes <= JOINED_BYTES_MAX;
         let is_shared = are_short
@@ -76,11 +79,10 @@ impl Router<'_> {
         if is_shared {
             let shared =
                 SharedCommands { encoded: forward_batch::encode_commands(commands), count, is_joined };
-            return BegunAttempt::Shared(
-                leader,
-                self.node.inner.batcher.messages.join(self.node, to, shared, send_shared),
-            );
+            let outcome = self.node.inner.batcher.messages.join(self.node, to, shared, send_shared);
+            return BegunAttempt::Shared(leader, outcome);
         }
+
         let mut open = self.begin_call_to(to, count);
         let call = open.as_ref().map(|open| open.call);
         if is_local {
@@ -89,6 +91,7 @@ impl Router<'_> {
             batch.local_records = open.as_mut().map(|open| open.local_records(kept_bytes));
             return BegunAttempt::Local(open, Box::new(batch));
         }
+
         let has_reads = commands.clone().any(|(spec, _)| !spec.is_write());
         let epoch = if has_reads { confirmed_epoch(self.cluster, shard) } else { Epoch::ZERO };
         BegunAttempt::Remote(open, to, self.encode_with_digests(shard, epoch, call, commands))
@@ -134,6 +137,7 @@ impl Router<'_> {
                 if was_lost {
                     self.lost_answer.store(true, Relaxed);
                 }
+
                 return tried;
             }
             BegunAttempt::Local(open, batch) => {
@@ -145,13 +149,17 @@ impl Router<'_> {
                 (open, replies)
             }
         };
-        self.end_call(open, replies.and_then(|mut all| all.pop().ok_or(RetryReason::Lost))).await
+
+        let tried = replies.and_then(|mut all| all.pop().ok_or(RetryReason::Lost));
+        self.end_call(open, tried).await
     }
 
+    /// Opens a call for a list of `commands` commands, if they write.
     fn begin_call_to(&self, to: Destination, commands: usize) -> Option<OpenCall> {
-        let begin =
-            || self.node.begin_call(&self.cluster.control.map(), to.shard, commands, None, TIMEOUT_MS * 1000);
-        to.writes.then(begin).flatten()
+        if !to.writes {
+            return None;
+        }
+        self.node.begin_call(&self.cluster.control.map(), to.shard, commands, None, TIMEOUT_MS * 1000)
     }
 
     /// Sends encoded lists, each with its number of commands, in one message. Returns the outcome of each.
@@ -159,6 +167,7 @@ impl Router<'_> {
         let open: Vec<_> = lists.iter().map(|(_, count)| self.begin_call_to(to, *count)).collect();
         let calls = open.iter().map(|open| open.as_ref().map(|open| open.call));
         let lists: Vec<EncodedList> = calls.zip(lists).map(|(call, (encoded, _))| (call, encoded)).collect();
+
         let epoch = if to.writes { Epoch::ZERO } else { confirmed_epoch(self.cluster, to.shard) };
         let body = forward_batch::encode_lists(TIMEOUT_MS as u32, to.shard, epoch, lists);
         let replies = if to.leader != self.cluster.me {
@@ -168,14 +177,16 @@ impl Router<'_> {
         } else {
             Err(RetryReason::NotSent)
         };
-        let (mut all, mut closing) = (each_part(replies, open.len()), Vec::<Boxed<'_, ()>>::new());
-        for (open, tried) in open.into_iter().zip(&mut all) {
+
+        let mut outcomes = each_part(replies, open.len());
+        let mut closing: Vec<Boxed<'_, ()>> = Vec::new();
+        for (open, tried) in open.into_iter().zip(&mut outcomes) {
             if let Some(open) = open.and_then(|open| self.node.end_if_known(open, tried)) {
                 closing.push(Box::pin(async move { *tried = self.close(open, tried.clone()).await }));
             }
         }
         join(closing).await;
-        all
+        outcomes
     }
 }
 
@@ -188,6 +199,7 @@ fn may_share_message<'c>(mut commands: impl Iterator<Item = Command<'c>>, writes
         _ if spec.flags.has(Flags::RETURNS_DATA) => true,
         _ => !spec.is_write() || spec.key_flags.contains(&"access") || !spec.key_specs.is_empty(),
     };
+
     !commands.any(|command @ (spec, _)| {
         spec.runs_scripts() || spec.is_block() || writes && may_return_data(command)
     })
@@ -196,6 +208,7 @@ fn may_share_message<'c>(mut commands: impl Iterator<Item = Command<'c>>, writes
 /// Sends the commands of several connections, and returns the outcome for each connection.
 async fn send_shared(node: Node, to: Destination, members: Vec<SharedCommands>) -> Vec<SharedOutcome> {
     let Some(cluster) = node.inner.cluster.get() else { return Vec::new() };
+
     let separate = members.iter().filter(|member| !member.is_joined);
     let mut lists: Vec<_> = separate.map(|member| (member.encoded.clone(), member.count)).collect();
     let has_joined = lists.len() < members.len();
@@ -203,14 +216,19 @@ async fn send_shared(node: Node, to: Destination, members: Vec<SharedCommands>) 
         let joined = members.iter().filter(|member| member.is_joined);
         lists.push(forward_batch::concatenate(joined.map(|member| &member.encoded)));
     }
+
     let detached = DetachedRouting::default();
     let mut outcomes = detached.router(&node, cluster).send_lists(to, lists).await;
+
+    // The joined list is the last one. Its outcomes are divided among its members in order.
     let mut joined = match outcomes.pop_if(|_| has_joined) {
         Some(Ok(ForwardReply::CommandOutcome { last, all })) => Ok((last, all.into_iter())),
         other => Err(other),
     };
-    let (mut separate, was_lost) = (outcomes.into_iter(), detached.has_lost_answer());
-    let own = |member: &SharedCommands| {
+    let mut separate = outcomes.into_iter();
+    let was_lost = detached.has_lost_answer();
+
+    let outcome_of_member = |member: &SharedCommands| {
         let tried = match &mut joined {
             _ if !member.is_joined => separate.next()?,
             Ok((last, all)) => {
@@ -220,7 +238,7 @@ async fn send_shared(node: Node, to: Destination, members: Vec<SharedCommands>) 
         };
         Some(SharedOutcome { tried, was_lost })
     };
-    members.iter().map_while(own).collect()
+    members.iter().map_while(outcome_of_member).collect()
 }
 
 /// Returns the epoch that this node's replica of a group follows, or zero. It confirms the leader for reads.
@@ -230,23 +248,23 @@ fn confirmed_epoch(cluster: &Cluster, shard: ShardId) -> Epoch {
 
 /// Returns the outcome for each of the `count` parts of a batch.
 fn each_part(answers: Result<Vec<ForwardReply>, RetryReason>, count: usize) -> Vec<Tried> {
-    let (mut all, missing) = match answers {
+    let (mut outcomes, missing) = match answers {
         Ok(replies) => (replies.into_iter().map(Ok).collect(), RetryReason::Lost),
         Err(reason) => (Vec::new(), reason),
     };
-    all.resize(count, Err(missing));
-    all
+    outcomes.resize(count, Err(missing));
+    outcomes
 }
 
 /// Executes a batch on this node, whose store is `me`.
 async fn execute_here(
     node: &Node,
     me: StoreId,
-    asked: ForwardBatch,
+    batch: ForwardBatch,
     waits: &Waits,
 ) -> Result<Vec<ForwardReply>, RetryReason> {
     // If the node is shutting down, the outcome is unknown.
-    let answers = batcher::execute(node, me, asked).await.ok_or(RetryReason::Lost)?;
+    let answers = batcher::execute(node, me, batch).await.ok_or(RetryReason::Lost)?;
     if let Some(executed_at) = answers.executed_at {
         waits.committed(executed_at, answers.read_micros);
     }
@@ -265,10 +283,12 @@ async fn call_leader(
         // The batch is too large for one message. The retry divides it.
         return Err(RetryReason::NotSent);
     }
+
     // Allow extra time for the reply to a request that times out on the other node.
     let within = ANSWER_WITHIN + Duration::from_millis(250);
     cluster.exchanges.note(Exchange::Request);
     let called = cluster.forward(to, shard, body, within).await;
+
     match called {
         Ok(body) => forward_batch::decode_replies(body, parts).map_err(|expected| {
             let from = cluster.control.name(to);

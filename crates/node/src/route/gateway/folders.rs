@@ -30,6 +30,7 @@ impl Node {
             let Some(cluster) = self.inner.cluster.get() else {
                 return self.own_folders(namespace, query, self.inner.store.snapshot()).await;
             };
+
             let is_unused = |map: &Map| {
                 map.namespaces.get(&namespace.id()).is_some_and(|row| !row.active && !row.dropped)
             };
@@ -40,6 +41,7 @@ impl Node {
                 // The namespace has no shards yet, and a listing should not create them.
                 return Ok(FolderPage::default());
             }
+
             let detached = DetachedRouting::default();
             let router = detached.router(self, cluster);
             loop {
@@ -68,10 +70,12 @@ impl Node {
         query: &FolderQuery,
         snapshot: Snapshot,
     ) -> Result<FolderPage, ErrorReply> {
-        let (node, query) = (self.clone(), query.clone());
+        let node = self.clone();
+        let query = query.clone();
         let reading = tokio::task::spawn_blocking(move || node.read_folders(namespace, &query, &snapshot));
         let read = reading.await.unwrap_or_else(|error| Err(Error::Storage(error.to_string())));
         let (page, depends_on) = read.map_err(|error| error.error_reply())?;
+
         if let Some(commit) = commit(&self.inner.local, depends_on, self.durability()) {
             commit.durable().await.map_err(|error| error.error_reply())?;
         }
@@ -86,20 +90,19 @@ impl Node {
         snapshot: &Snapshot,
     ) -> Result<(FolderPage, Sequence)> {
         let local = &self.inner.local;
-        let (now_ms, hidden) = (local.expiry_now(namespace), BTreeSet::new());
-        let mut walk = Walk::new(
-            snapshot,
-            namespace.mode(),
-            local.namespaces.expiry_time(namespace.id(), now_ms),
-            &hidden,
-        );
+        let now_ms = local.expiry_now(namespace);
+        let hidden = BTreeSet::new();
+        let expiry_time = local.namespaces.expiry_time(namespace.id(), now_ms);
+        let mut walk = Walk::new(snapshot, namespace.mode(), expiry_time, &hidden);
+
         let parts = local.trees(namespace).map(|(_, tree)| query.read(tree, snapshot, &mut walk));
         let page = query.merge(parts.collect::<Result<_>>()?);
-        let noted = match walk.expired() {
+
+        let expiry_sequence = match walk.expired() {
             Some(expires_at) => local.note_expiry(expires_at, now_ms, local.durability())?,
             None => 0,
         };
-        Ok((page, noted.max(snapshot.sequence())))
+        Ok((page, expiry_sequence.max(snapshot.sequence())))
     }
 }
 
@@ -108,22 +111,25 @@ impl Router<'_> {
     async fn folders(&self, namespace: NamespaceId, query: &FolderQuery) -> Result<FolderPage, ErrorReply> {
         let work = Work::Folders(query.clone());
         let mut parts = Vec::new();
-        for (shard, asked) in self.ask_each_shard(namespace, &work).await {
-            let answer = self.read(shard, asked)?;
+
+        for (shard, response) in self.ask_each_shard(namespace, &work).await {
+            let answer = self.read(shard, response)?;
             let outcome = match &answer {
                 ForwardReply::CommandOutcome { all, .. } => all.first(),
                 _ => None,
             };
+
             match outcome {
                 Some(CommandOutcome::Reply(Reply::Error(error))) => return Err(error.clone()),
                 Some(CommandOutcome::Reply(reply)) => {
-                    parts.push(
-                        ShardListing::of_reply(reply.clone()).ok_or_else(|| unexpected_reply(&answer))?,
-                    );
+                    let listing =
+                        ShardListing::of_reply(reply.clone()).ok_or_else(|| unexpected_reply(&answer))?;
+                    parts.push(listing);
                 }
                 _ => return Err(unexpected_reply(&answer)),
             }
         }
+
         Ok(query.merge(parts))
     }
 }

@@ -38,14 +38,19 @@ impl Router<'_> {
         call: Option<&Call>,
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
-        let left = until.micros_since(now());
-        let is_long = is_long_timeout(left) && may_take_long(&work);
-        let left = Duration::from_micros(left).min(if is_long { Duration::MAX } else { ANSWER_WITHIN });
+        let left_micros = until.micros_since(now());
+        let is_long = is_long_timeout(left_micros) && may_take_long(&work);
+        let timeout =
+            Duration::from_micros(left_micros).min(if is_long { Duration::MAX } else { ANSWER_WITHIN });
         if is_long {
             offload::begin().await;
         }
-        let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
-        let sender = call.map_or_else(|| self.confirmation(shard, &work), |call| Sender::Calls(*call));
+
+        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        let sender = match call {
+            Some(call) => Sender::Calls(*call),
+            None => self.confirmation(shard, &work),
+        };
         let body = encode_request(shard, timeout_ms, id, sender, &work);
         if body.len() > FRAME_BYTES_MAX {
             let text = format!(
@@ -54,16 +59,19 @@ impl Router<'_> {
             );
             return Ok(ForwardReply::Refused(Error::TooLarge(text).error_reply()));
         }
+
         // Allow extra time for the reply to a request that times out on the other node.
-        let within = left + Duration::from_millis(250);
+        let within = timeout + Duration::from_millis(250);
         let begun = now();
         self.cluster.exchanges.note(Exchange::Request);
-        let call = self.cluster.forward(to, shard, body, within);
-        let called = match is_long {
-            true => Box::pin(self.while_leading(to, shard, call)).await.ok_or(RetryReason::Lost)?,
-            false => call.await,
+        let sending = self.cluster.forward(to, shard, body, within);
+        let called = if is_long {
+            Box::pin(self.while_leading(to, shard, sending)).await.ok_or(RetryReason::Lost)?
+        } else {
+            sending.await
         };
         self.waits.forwarded(begun);
+
         match called {
             Ok(body) => decode_reply(body).map_err(|expected| {
                 let from = self.cluster.control.name(to);
@@ -108,8 +116,11 @@ impl Router<'_> {
         // its history. The follower's confirmation is older than that.
         let needs_round = matches!(work, Work::CloseCall(_) | Work::History(_));
         let is_wanted = !needs_round && Feature::GroupReads.is_in(self.node.inner.cluster_version());
-        let confirmation = is_wanted.then(|| self.cluster.confirmation(shard)).flatten();
-        confirmation.map_or(Sender::Plain, |confirmation| Sender::Follows(confirmation.epoch))
+        if is_wanted && let Some(confirmation) = self.cluster.confirmation(shard) {
+            Sender::Follows(confirmation.epoch)
+        } else {
+            Sender::Plain
+        }
     }
 }
 

@@ -15,15 +15,12 @@ impl Layout {
     /// Returns the shards of the group that contains `shard`. For a namespace that is not in use yet, this is
     /// the group that its first use will create.
     pub(crate) fn group(&self, shard: ShardId) -> ShardRange {
-        match self.0.group_of(shard) {
-            Some((shards, _)) => shards,
-            None => self
-                .0
-                .first_groups(shard.namespace)
-                .into_iter()
-                .find(|group| group.contains(shard))
-                .unwrap_or(shard.into()),
+        if let Some((shards, _)) = self.0.group_of(shard) {
+            return shards;
         }
+
+        let first_groups = self.0.first_groups(shard.namespace);
+        first_groups.into_iter().find(|group| group.contains(shard)).unwrap_or(shard.into())
     }
 
     /// Returns whether one group has all of `shards`.
@@ -33,7 +30,9 @@ impl Layout {
 
     /// Divides `shards` into the parts that lie in one group each.
     pub(crate) fn divide(&self, shards: ShardRange) -> Vec<ShardRange> {
-        let (mut parts, mut first) = (Vec::new(), shards.first);
+        let mut parts = Vec::new();
+        let mut first = shards.first;
+
         while shards.contains(first) {
             let end = self.group(first).end().min(shards.end());
             parts.push(ShardRange { first, count: end - first.index });
@@ -55,7 +54,10 @@ pub(crate) fn shards_used(namespace: NamespaceId, spec: &CommandSpec, args: Args
         return Some(ShardRange::all_of(namespace));
     }
     let of_keys = spec.keys_of(args).map(|key| ShardRange::from(shard_of(namespace, key)));
-    of_keys.reduce(ShardRange::join).or_else(|| spec.runs_scripts().then(|| without_keys(namespace).into()))
+    match of_keys.reduce(ShardRange::join) {
+        None if spec.runs_scripts() => Some(without_keys(namespace).into()),
+        used => used,
+    }
 }
 
 /// Returns the shard to which a script without declared keys is sent. It may use any key of that shard's group.

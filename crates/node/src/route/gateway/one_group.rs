@@ -42,17 +42,25 @@ impl Node {
         {
             return None;
         }
+
         let map = cluster.control.map();
         let (group, row) = match map.group_of(ShardId { namespace: namespace.id(), index: 0 })? {
             whole @ (shards, _) if shards.count == namespace.shards() => whole,
             _ => map.group_of(shards_used(namespace, first.spec, first.args)?.first)?,
         };
         let (_, leader) = row.manager()?;
-        let (mut writes, mut words, mut bytes) = (false, 0, 0);
-        for Request { namespace: of, spec, args } in requests {
+
+        let mut writes = false;
+        let mut words = 0;
+        let mut bytes = 0;
+        for Request { namespace: request_namespace, spec, args } in requests {
             let has_key =
                 spec.reads_string || spec.writes_string.is_some() || spec.keys_of(*args).next().is_some();
-            if *of != namespace || !matches!(spec.run, Run::Data(_)) || spec.runs_scripts() || !has_key {
+            if *request_namespace != namespace
+                || !matches!(spec.run, Run::Data(_))
+                || spec.runs_scripts()
+                || !has_key
+            {
                 return None;
             }
             if group.count < namespace.shards()
@@ -60,15 +68,15 @@ impl Node {
             {
                 return None;
             }
-            (writes, words) = (writes || spec.is_write(), words + args.len());
+
+            writes = writes || spec.is_write();
+            words += args.len();
             bytes += args.words().iter().map(|word| word.len()).sum::<usize>();
         }
+
         let is_for_leader = writes || self.read_mode(session, namespace) == ReadMode::Leader;
-        (is_for_leader && words <= ATOMIC_KEYS_MAX && bytes <= BYTES_MAX).then(|| ShortRoute {
-            layout: Layout(map),
-            shard: group.first,
-            leader,
-        })
+        let is_small = words <= ATOMIC_KEYS_MAX && bytes <= BYTES_MAX;
+        (is_for_leader && is_small).then(|| ShortRoute { layout: Layout(map), shard: group.first, leader })
     }
 
     /// Sends the requests once. Returns their replies if all have one, and otherwise the outcome of this attempt.
@@ -80,8 +88,10 @@ impl Node {
         requests: &[Request<'_>],
     ) -> Result<Vec<Reply>, FirstAttempt> {
         let ShortRoute { shard, leader, .. } = route;
-        let (lost_answer, waits) = (&*session.lost_answer, &*session.waits);
+        let lost_answer = &*session.lost_answer;
+        let waits = &*session.waits;
         let router = Router { node: self, cluster, own_shards: false, lost_answer, waits };
+
         let attempt = router.begin_attempt(
             leader,
             shard,
@@ -89,6 +99,7 @@ impl Node {
             session.expects_short_replies,
         );
         let tried = router.finish_attempt(attempt, now()).await;
+
         let is_reply = |outcome: &CommandOutcome| matches!(outcome, CommandOutcome::Reply(_));
         match tried {
             Ok(ForwardReply::CommandOutcome { all, last })

@@ -21,19 +21,22 @@ pub(crate) fn fail(
     left: &mut Vec<usize>,
     outcomes: &mut [CommandOutcome],
 ) {
-    let is_write = |at: usize| part.pieces.get(at).is_some_and(|piece| piece.spec.is_write());
-    let is_settled = |at: usize| outcomes.get(at) != Some(&CommandOutcome::Again);
-    let is_refused = |at: usize| matches!(outcomes.get(at), Some(CommandOutcome::Reply(Reply::Error(error))) if error.cause() == Cause::Role);
-    let is_lost = retry_reason == RetryReason::Lost;
-    let Some(last_write) =
-        (0..outcomes.len()).rfind(|at| is_write(*at) && !is_refused(*at) && (is_lost || is_settled(*at)))
-    else {
-        return;
+    let is_write = |index: usize| part.pieces.get(index).is_some_and(|piece| piece.spec.is_write());
+    let is_settled = |index: usize| outcomes.get(index) != Some(&CommandOutcome::Again);
+    let is_refused = |index: usize| match outcomes.get(index) {
+        Some(CommandOutcome::Reply(Reply::Error(error))) => error.cause() == Cause::Role,
+        _ => false,
     };
-    left.retain(|at| {
+    let is_lost = retry_reason == RetryReason::Lost;
+
+    let may_have_written =
+        |index: &usize| is_write(*index) && !is_refused(*index) && (is_lost || is_settled(*index));
+    let Some(last_write) = (0..outcomes.len()).rfind(may_have_written) else { return };
+
+    left.retain(|index| {
         // A write whose reply was lost may have been executed, so it must not be reported as failed.
-        let stays = *at >= last_write || is_lost && is_write(*at);
-        if let Some(outcome) = outcomes.get_mut(*at).filter(|_| !stays) {
+        let stays = *index >= last_write || is_lost && is_write(*index);
+        if !stays && let Some(outcome) = outcomes.get_mut(*index) {
             *outcome = CommandOutcome::Reply(Reply::Error(ErrorReply::new(OVERTAKEN)));
         }
         stays
@@ -47,24 +50,26 @@ pub(crate) fn fail_after_interruption(
     outcomes: &mut [CommandOutcome],
 ) {
     let Some((first, interruption)) = first_interruption(part, outcomes) else { return };
-    left.retain(|at| {
+
+    left.retain(|index| {
         let is_refused =
-            *at > first && part.pieces.get(*at).is_some_and(|piece| interruption.refuses(piece.spec));
+            *index > first && part.pieces.get(*index).is_some_and(|piece| interruption.refuses(piece.spec));
         if is_refused {
-            set(outcomes, *at, CommandOutcome::Reply(Reply::Error(interruption.error())));
+            set(outcomes, *index, CommandOutcome::Reply(Reply::Error(interruption.error())));
         }
         !is_refused
     });
 }
 
+/// Returns the index of the first write that was interrupted, and its interruption.
 fn first_interruption(part: &ShardPart<'_>, outcomes: &[CommandOutcome]) -> Option<(usize, Interruption)> {
-    part.pieces.iter().zip(outcomes).enumerate().find_map(|(at, (piece, outcome))| {
+    part.pieces.iter().zip(outcomes).enumerate().find_map(|(index, (piece, outcome))| {
         let interruption = match outcome {
             CommandOutcome::Reply(reply) => Interruption::by_reply(piece.spec, reply)?,
             CommandOutcome::Unknown if piece.spec.is_write() => Interruption::by_error(&unknown(piece.spec))?,
             _ => return None,
         };
-        Some((at, interruption))
+        Some((index, interruption))
     })
 }
 

@@ -42,13 +42,16 @@ impl PartialReplies {
         self,
         requests: &[Request<'r>],
     ) -> (Vec<ShardPart<'r>>, ReplyMerger, Vec<(ShardId, usize)>) {
-        let mut parts =
-            SplitRequests::of(&self.layout, requests.get(..self.at_once).unwrap_or(requests)).parts;
+        let next_requests = requests.get(..self.at_once).unwrap_or(requests);
+        let mut parts = SplitRequests::of(&self.layout, next_requests).parts;
+
+        // Leave out the pieces that the groups have already executed.
         for part in &mut parts {
             let done = self.done.iter().find(|(shard, _)| *shard == part.shard).map_or(0, |(_, done)| *done);
             part.pieces.drain(..done.min(part.pieces.len()));
         }
         parts.retain(|part| !part.pieces.is_empty());
+
         (parts, self.merging, self.done)
     }
 
@@ -65,11 +68,15 @@ impl PartialReplies {
         if merging.len() == 0 {
             return (replies, None);
         }
-        for part in SplitRequests::of(&layout, requests.get(..replies.len()).expect_or_default()).parts {
+
+        // The answered requests are not passed again, so their pieces no longer count as executed.
+        let answered = requests.get(..replies.len()).expect_or_default();
+        for part in SplitRequests::of(&layout, answered).parts {
             for (_, done) in done.iter_mut().filter(|(shard, _)| *shard == part.shard) {
                 *done = done.saturating_sub(part.pieces.len());
             }
         }
+
         let capacity = REPLIES_BYTES.saturating_sub(merging.bytes());
         let at_once = usize::try_from(capacity / mean_bytes.max(1)).unwrap_or(usize::MAX).max(1);
         (replies, Some(PartialReplies { layout, merging, done, at_once }))

@@ -45,6 +45,7 @@ impl Router<'_> {
         if let Some(reply) = records.iter().find_map(|record| recorded_reply(record, whole)) {
             return Some(reply);
         }
+
         // If the earlier attempt was divided in the same way, each leader recognizes its own command, and the
         // groups that the attempt did not reach can still execute theirs.
         let divided = SplitRequests::of(&self.layout(), whole);
@@ -53,7 +54,10 @@ impl Router<'_> {
             pieces
                 .any(|piece| recorded_reply(record, &[Request { args: piece.args(), ..*request }]).is_some())
         };
-        (!records.iter().all(is_recognized)).then(|| Reply::Error(ErrorReply::new(DIVIDED_DIFFERENTLY)))
+        if records.iter().all(is_recognized) {
+            return None;
+        }
+        Some(Reply::Error(ErrorReply::new(DIVIDED_DIFFERENTLY)))
     }
 
     /// Executes `FLUSHDB` or `FLUSHALL`, unless that has already been done under the request id `id`.
@@ -84,12 +88,14 @@ impl Router<'_> {
         if !can_change || namespace.mode() != Mode::Strong {
             return Ok(Vec::new());
         }
-        let (mut records, mut left) = (Vec::new(), self.layout().divide(shards));
+
+        let mut records = Vec::new();
+        let mut left = self.layout().divide(shards);
         while let Some(group) = left.pop() {
             let work = Work::RecordsOfShards(group.count, Bytes::copy_from_slice(id));
             match self.ask(group, namespace, RetrySafety::Read, &work, None).await {
                 ShardResponse::SeveralGroups { .. } => left.extend(self.layout().divide(group)),
-                asked => match self.read(group.first, asked)? {
+                response => match self.read(group.first, response)? {
                     ForwardReply::Page { keys: found, .. } => records.extend(found),
                     answer => return Err(unexpected_reply(&answer)),
                 },

@@ -28,20 +28,24 @@ impl Node {
     /// the rest, or `None` if the command must be executed normally.
     pub(crate) async fn read_remotely(
         &self,
-        asked: &LongRequest,
+        request: &LongRequest,
     ) -> Result<Option<(usize, Reply, RemoteRead)>> {
-        let (Some(cluster), Some(key)) = (self.inner.cluster.get(), asked.words.get(1)) else {
+        let (Some(cluster), Some(key)) = (self.inner.cluster.get(), request.words.get(1)) else {
             return Ok(None);
         };
-        let (namespace, shard) = (asked.namespace, shard_of(asked.namespace, key));
+
+        let namespace = request.namespace;
+        let shard = shard_of(namespace, key);
         let detached = DetachedRouting::default();
         let router = detached.router(self, cluster);
-        let work = Work::LongRead(asked.words.clone());
+
+        let work = Work::LongRead(request.words.clone());
         let part = match router.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await {
             ShardResponse::Reply(answer) => RemotePage::of(answer)?,
             // Fall back to normal execution. The leader may run an earlier release that has no paged replies.
             ShardResponse::Refused(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => None,
         };
+
         Ok(part.map(|RemotePage { at, id, all, left, page }| {
             (all, page, RemoteRead { node: self.clone(), at, shard, id, left })
         }))
@@ -58,6 +62,7 @@ impl RemoteRead {
     pub(crate) async fn next(&mut self) -> Result<Reply> {
         let lost = || Error::Storage("the node that holds the rest of the reply cannot be reached".into());
         let cluster = self.node.inner.cluster.get().ok_or_else(lost)?;
+
         let answer = if self.at == cluster.me {
             next_page(&self.node, self.id).await
         } else {
@@ -67,6 +72,7 @@ impl RemoteRead {
             let work: Work<Bytes> = Work::NextPage(self.id);
             router.forward(self.at, self.shard, work, None, until).await.map_err(|_| lost())?
         };
+
         let part = RemotePage::of(answer)?.ok_or_else(lost)?;
         self.left = part.left;
         Ok(part.page)

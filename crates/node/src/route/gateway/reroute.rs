@@ -1,7 +1,7 @@
 //! Routes commands again after their replica group was split while they were waiting or being retried.
 
 use super::layout::Layout;
-use super::router::{PartResult, ReadOptions, Router, set};
+use super::router::{PartResult, ReadOptions, Router, set_all};
 use super::split::{Piece, ShardPart, unknown};
 use crate::route::across::undeclared::Need;
 use crate::route::wire::forward_codec::CommandOutcome;
@@ -20,18 +20,19 @@ impl Router<'_> {
     /// Returns whether the group of `part` cannot execute the commands at the indexes `left`, because it has been
     /// split or the next one uses an undeclared key of another group.
     pub(crate) fn must_reroute(&self, part: &ShardPart<'_>, namespace: NamespaceId, left: &[usize]) -> bool {
-        let (layout, next) = (self.layout(), left.first().and_then(|at| part.pieces.get(*at)));
-        let is_wide = |piece: &Piece<'_>| {
-            self.node
-                .inner
-                .across
-                .undeclared
-                .expects(&Request { namespace, spec: piece.spec, args: piece.args() }, Need::OtherGroups)
+        let layout = self.layout();
+        let next = left.first().and_then(|index| part.pieces.get(*index));
+        let needs_other_groups = |piece: &Piece<'_>| {
+            let request = Request { namespace, spec: piece.spec, args: piece.args() };
+            self.node.inner.across.undeclared.expects(&request, Need::OtherGroups)
         };
-        match next.is_some_and(is_wide) && layout.can_cross_groups() {
-            true => !layout.is_one_group(ShardRange::all_of(namespace)),
-            false => !layout.is_one_group(ShardRange { first: part.shard, count: part.shards }),
-        }
+
+        let shards = if next.is_some_and(needs_other_groups) && layout.can_cross_groups() {
+            ShardRange::all_of(namespace)
+        } else {
+            ShardRange { first: part.shard, count: part.shards }
+        };
+        !layout.is_one_group(shards)
     }
 
     /// Remembers the commands of `list` that a leader has returned because they use keys of other groups.
@@ -41,37 +42,37 @@ impl Router<'_> {
         list: &[Command<'_>],
         outcomes: &[CommandOutcome],
     ) {
-        for ((spec, args), _) in
-            list.iter().zip(outcomes).filter(|(_, outcome)| **outcome == CommandOutcome::OtherGroups)
-        {
-            self.node
-                .inner
-                .across
-                .undeclared
-                .note(&Request { namespace, spec, args: *args }, Need::OtherGroups);
+        for ((spec, args), outcome) in list.iter().zip(outcomes) {
+            if *outcome == CommandOutcome::OtherGroups {
+                let request = Request { namespace, spec, args: *args };
+                self.node.inner.across.undeclared.note(&request, Need::OtherGroups);
+            }
         }
     }
 
     /// Executes the unfinished commands of `part`, at the indexes `left`, after their replica group was
-    /// split. `outcomes` and `wrote` are the outcomes and the highest log position written so far.
+    /// split. `outcomes` and `last_op` are the outcomes and the highest log position written so far.
     pub(crate) async fn finish_in_new_groups(
         &self,
         part: &ShardPart<'_>,
         (namespace, left, may_be_done): (NamespaceId, &[usize], bool),
         options: ReadOptions<'_>,
-        (mut outcomes, wrote): (Vec<CommandOutcome>, u64),
+        (mut outcomes, last_op): (Vec<CommandOutcome>, u64),
     ) -> PartResult {
         let mut session = Session::new();
-        session.written.note(part.shard, wrote);
-        let pieces: Vec<&Piece<'_>> = left.iter().filter_map(|at| part.pieces.get(*at)).collect();
+        session.written.note(part.shard, last_op);
+
+        let pieces: Vec<&Piece<'_>> = left.iter().filter_map(|index| part.pieces.get(*index)).collect();
         // Only commands at the end of the group's list can be left for a later call.
         let may_stop = left.first().is_some_and(|first| first + left.len() == part.pieces.len());
         let rerouted = self.reroute(namespace, &pieces, options, may_be_done, may_stop, &mut session).await;
+
         let answered = rerouted.len();
-        left.iter().zip(rerouted).for_each(|(at, outcome)| set(&mut outcomes, *at, outcome));
+        set_all(&mut outcomes, left, rerouted);
         if let Some(next) = left.get(answered) {
             outcomes.truncate(*next);
         }
+
         (outcomes, std::mem::take(&mut session.written.shards).into_iter().collect())
     }
 
@@ -91,6 +92,7 @@ impl Router<'_> {
         Box::pin(async move {
             let mut outcomes = Vec::with_capacity(pieces.len());
             let mut interruption: Option<Interruption> = None;
+
             // One at a time, so that the commands take effect in the order in which they were sent.
             for piece in pieces {
                 if let Some(interruption) = &interruption
@@ -102,9 +104,11 @@ impl Router<'_> {
                 if may_stop && interruption.is_none() && !outcomes.is_empty() && options.has_enough() {
                     break;
                 }
-                let id = options.id.filter(|(at, _)| *at == piece.at).map(|(_, id)| (0, id));
+
+                let id = options.id.filter(|(index, _)| *index == piece.at).map(|(_, id)| (0, id));
                 let may_have_run = may_be_done && id.is_some();
                 let requests = [Request { namespace, spec: piece.spec, args: piece.args() }];
+
                 let mut replies = Vec::new();
                 while replies.is_empty() {
                     let replied = AtomicU64::new(0);
@@ -113,11 +117,14 @@ impl Router<'_> {
                         .await;
                 }
                 options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);
+
                 let Some(mut reply) = replies.pop() else { break };
                 if may_have_run && was_not_executed(&reply) {
                     reply = Reply::Error(unknown(piece.spec));
                 }
-                interruption = interruption.or_else(|| Interruption::by_reply(piece.spec, &reply));
+                if interruption.is_none() {
+                    interruption = Interruption::by_reply(piece.spec, &reply);
+                }
                 outcomes.push(CommandOutcome::Reply(reply));
             }
             outcomes

@@ -120,7 +120,9 @@ impl Attempt {
     /// Resets the backoff and the deadline after some of the commands got replies.
     pub(crate) fn advanced(&mut self, now_ms: u64) {
         self.deadline_ms = self.deadline_ms.max(now_ms + TIMEOUT_MS);
-        (self.pause_ms, self.hints, self.long_attempts) = (PAUSE_MIN_MS, 0, 0);
+        self.pause_ms = PAUSE_MIN_MS;
+        self.hints = 0;
+        self.long_attempts = 0;
     }
 
     /// Treats further attempts as reads, because the outcome of all writes is known.
@@ -142,9 +144,11 @@ impl Attempt {
             self.deadline_ms = now_ms + TIMEOUT_MS;
         }
         if retry_reason == RetryReason::NeedsTime && self.long_attempts < LONG_ATTEMPTS_MAX {
-            (self.is_long, self.long_attempts) = (true, self.long_attempts + 1);
+            self.is_long = true;
+            self.long_attempts += 1;
             return RetryDecision::Pause(0);
         }
+
         if retry_reason == RetryReason::Lost {
             match self.kind {
                 RetrySafety::Read => {}
@@ -152,15 +156,18 @@ impl Attempt {
                 RetrySafety::Write => return RetryDecision::Unknown,
             }
         }
+
         if now_ms >= self.deadline_ms {
             return if self.may_be_done { RetryDecision::Unknown } else { RetryDecision::Refuse };
         }
+
         if let RetryReason::NotHere(Some(leader)) = retry_reason
             && self.hints < HINTS_MAX
         {
             self.hints += 1;
             return RetryDecision::Send(leader);
         }
+
         self.hints = 0;
         let pause_ms = self.pause_ms.min(self.deadline_ms - now_ms);
         self.pause_ms = (self.pause_ms * 2).min(PAUSE_MAX_MS);

@@ -57,7 +57,8 @@ impl ReadOptions<'_> {
     /// Returns the options for the requests that follow the first `count`.
     pub(crate) fn skip(self, count: usize) -> Self {
         // A key that has been passed belongs to no request, but still keeps the call from stopping halfway.
-        ReadOptions { id: self.id.map(|(at, id)| (at.checked_sub(count).unwrap_or(usize::MAX), id)), ..self }
+        let id = self.id.map(|(index, id)| (index.checked_sub(count).unwrap_or(usize::MAX), id));
+        ReadOptions { id, ..self }
     }
 
     /// Returns whether the replies so far should be sent before more is executed. Never true with an
@@ -100,47 +101,58 @@ impl Router<'_> {
         tried: Option<Result<ForwardReply, RetryReason>>,
     ) -> Vec<Reply> {
         let mut recalled = None;
-        if let Some((at, id)) = options.id
-            && let Some(request) = requests.get(at).filter(|request| self.needs_recall(request, id))
+        if let Some((index, id)) = options.id
+            && let Some(request) = requests.get(index)
+            && self.needs_recall(request, id)
         {
             let recall: Boxed<'_, _> = Box::pin(self.recall_command(request, id));
-            recalled = recall.await.map(|reply| (at, reply));
+            recalled = recall.await.map(|reply| (index, reply));
         }
-        let former = PartialReplies::take_from(session);
-        let is_new = former.is_none();
-        let layout = former.as_ref().map_or(layout, |former| former.layout.clone());
-        let (parts, mut merging, mut done) = match former {
+
+        let resumed = PartialReplies::take_from(session);
+        let is_new = resumed.is_none();
+        let layout = resumed.as_ref().map_or(layout, |resumed| resumed.layout.clone());
+        let (parts, mut merging, mut done) = match resumed {
             Some(partial_replies) => partial_replies.resume(requests),
             None => {
                 let mut split = SplitRequests::of(&layout, requests);
-                recalled.into_iter().for_each(|(at, reply)| split.answer(at, reply));
+                if let Some((index, reply)) = recalled {
+                    split.answer(index, reply);
+                }
                 (split.parts, split.merging, Vec::new())
             }
         };
         merging.reply_bytes_max = self.node.inner.limits.reply_bytes_max;
-        let first = match tried {
+
+        let first_attempts = match tried {
             Some(tried) => vec![Some(tried)],
             None => self.first_attempt(&parts, options, session.expects_short_replies).await,
         };
-        let all = self.run(&parts, requests, options, first).await;
-        let is_whole =
+        let results = self.run(&parts, requests, options, first_attempts).await;
+        let is_answered =
             |(part, (outcomes, _)): (&ShardPart<'_>, &PartResult)| outcomes.len() == part.pieces.len();
-        let is_done = is_new && parts.iter().zip(&all).all(is_whole);
-        let mut pieces = 0;
-        for (part, (outcomes, written)) in parts.iter().zip(all) {
-            written.into_iter().for_each(|(shard, last)| session.written.note(shard, last));
+        let is_done = is_new && parts.iter().zip(&results).all(is_answered);
+
+        let mut executed_pieces = 0;
+        for (part, (outcomes, written)) in parts.iter().zip(results) {
+            for (shard, last_op) in written {
+                session.written.note(shard, last_op);
+            }
             if !is_done {
                 partial_replies::note(&mut done, part.shard, outcomes.len());
-                pieces += outcomes.len() as u64;
+                executed_pieces += outcomes.len() as u64;
             }
             for (piece, outcomes) in part.pieces.iter().zip(outcomes) {
                 merging.add(piece, outcomes, || self.refusal(part.shard));
             }
         }
+
         if is_done {
             return merging.into_replies();
         }
-        let mean_bytes = options.replied.load(Relaxed) / pieces.max(1);
+
+        // The session holds the replies that cannot be sent yet, and the next call continues from there.
+        let mean_bytes = options.replied.load(Relaxed) / executed_pieces.max(1);
         let (replies, rest) = PartialReplies::take_ready(layout, requests, merging, done, mean_bytes);
         session.partial_replies = rest.map(|rest| Box::new(rest) as _);
         replies
@@ -157,9 +169,10 @@ impl Router<'_> {
     ) -> Vec<PartResult> {
         let mut first = first.into_iter();
         let mut outcomes = Vec::with_capacity(parts.len());
+
         // The first attempt nearly always completes the commands of every group.
         let mut retries: Vec<Boxed<'_, _>> = Vec::new();
-        for (at, part) in parts.iter().enumerate() {
+        for (index, part) in parts.iter().enumerate() {
             match first.next().flatten() {
                 Some(Ok(ForwardReply::CommandOutcome { all, last })) if is_whole(part, &all) => {
                     options.replied.fetch_add(outcome_bytes(&all), Relaxed);
@@ -168,14 +181,15 @@ impl Router<'_> {
                 first => {
                     outcomes.push(PartResult::default());
                     let Some(namespace) = namespace_of(part, requests) else { continue };
-                    retries.push(Box::pin(
-                        async move { (at, self.part(part, namespace, options, first).await) },
-                    ));
+                    retries.push(Box::pin(async move {
+                        (index, self.part(part, namespace, options, first).await)
+                    }));
                 }
             }
         }
-        for (at, outcome) in join(retries).await {
-            set(&mut outcomes, at, outcome);
+
+        for (index, outcome) in join(retries).await {
+            set(&mut outcomes, index, outcome);
         }
         outcomes
     }
@@ -192,18 +206,23 @@ impl Router<'_> {
     ) -> PartResult {
         let mut outcomes = vec![CommandOutcome::Again; part.pieces.len()];
         let mut left: Vec<usize> = (0..part.pieces.len()).collect();
-        let (id_at, mut hint, mut wrote) = (options.id.map(|(at, _)| at), None, 0);
-        let has_id = |at: &usize| id_at.is_some() && part.pieces.get(*at).map(|piece| piece.at) == id_at;
-        let mut attempt = Attempt::new(millis(), TIMEOUT_MS, retry_safety(part, id_at));
+        let id_index = options.id.map(|(index, _)| index);
+        let mut hint = None;
+        let mut last_op = 0;
+        let has_id =
+            |index: &usize| id_index.is_some() && part.pieces.get(*index).map(|piece| piece.at) == id_index;
+        let mut attempt = Attempt::new(millis(), TIMEOUT_MS, retry_safety(part, id_index));
+
         while !left.is_empty() {
             if first.is_none() && self.must_reroute(part, namespace, &left) {
                 let rest = (namespace, &left[..], attempt.may_be_done());
-                return Box::pin(self.finish_in_new_groups(part, rest, options, (outcomes, wrote))).await;
+                return Box::pin(self.finish_in_new_groups(part, rest, options, (outcomes, last_op))).await;
             }
+
             // The first attempt has carried all commands, even if their scripts do not fit into a message as text.
-            let now_left = if first.is_some() { left.clone() } else { at_once(part, &left) };
-            let list = commands_at(part, &now_left);
-            let id = options.id.filter(|_| now_left.iter().any(has_id)).map(|(_, id)| id);
+            let sent = if first.is_some() { left.clone() } else { at_once(part, &left) };
+            let list = commands_at(part, &sent);
+            let id = options.id.filter(|_| sent.iter().any(has_id)).map(|(_, id)| id);
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
             let tried = match first.take() {
                 Some(tried) => tried,
@@ -211,19 +230,22 @@ impl Router<'_> {
                     self.try_commands(part.shard, namespace, &list, (options, id), hint.take(), until).await
                 }
             };
+
             let retry_reason = match tried {
                 Ok(ForwardReply::CommandOutcome { mut all, last }) if all.len() == list.len() => {
                     self.note_undeclared(namespace, &list, &all);
                     let retry_reason = mark_for_retry(&mut all, attempt.is_remembered());
-                    wrote = wrote.max(last);
+                    last_op = last_op.max(last);
                     options.replied.fetch_add(outcome_bytes(&all), Relaxed);
-                    now_left.iter().zip(all).for_each(|(at, one)| set(&mut outcomes, *at, one));
+
+                    set_all(&mut outcomes, &sent, all);
                     if remove_finished(part, &mut left, &mut outcomes) {
                         attempt.advanced(millis());
                     }
-                    let from = part.pieces.len() - left.len();
-                    if options.has_enough() && left.first().is_some_and(|first| *first == from) {
-                        outcomes.truncate(from);
+
+                    let finished = part.pieces.len() - left.len();
+                    if options.has_enough() && left.first().is_some_and(|first| *first == finished) {
+                        outcomes.truncate(finished);
                         break;
                     }
                     retry_reason
@@ -240,10 +262,12 @@ impl Router<'_> {
                 Ok(_) => RetryReason::Lost,
                 Err(retry_reason) => retry_reason,
             };
+
             super::overtaken::fail(part, retry_reason, &mut left, &mut outcomes);
             if left.is_empty() {
                 break;
             }
+
             match self.decide(&mut attempt, namespace, retry_reason) {
                 RetryDecision::Send(leader) => hint = Some(leader),
                 RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
@@ -256,7 +280,8 @@ impl Router<'_> {
                 }
             }
         }
-        (outcomes, smallvec::smallvec![(part.shard, wrote)])
+
+        (outcomes, smallvec::smallvec![(part.shard, last_op)])
     }
 
     fn executor(&self, namespace: NamespaceId, shard: ShardId, until: Moment) -> LeaderExecutor<'_> {
@@ -275,6 +300,7 @@ impl Router<'_> {
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
         let executor = self.executor(namespace, shard, until);
+
         // A follower cannot know in advance which keys a script reads, and transactions are never stale.
         let only_reads =
             list.iter().all(|(spec, _)| !spec.is_write() && !spec.runs_scripts() && !spec.is_block());
@@ -287,17 +313,20 @@ impl Router<'_> {
         {
             return Ok(answer);
         }
-        let to = self.leader(shard, hint).await?;
+
+        let leader = self.leader(shard, hint).await?;
         let writes = list.iter().any(|(spec, _)| spec.is_write());
-        let open = writes.then(|| self.begin_call(shard, list.len(), id, until)).flatten();
-        let call = open.as_ref().map(|open| &open.call);
-        let tried = if to == self.cluster.me {
+        let open_call = if writes { self.begin_call(shard, list.len(), id, until) } else { None };
+        let call = open_call.as_ref().map(|open_call| &open_call.call);
+
+        let tried = if leader == self.cluster.me {
             Ok(execute_list(&LeaderExecutor { call, ..executor }, list, id).await)
         } else {
             let commands = list.iter().map(|(_, args)| args.words().to_vec()).collect();
-            self.forward_call(to, shard, Work::Commands(commands), id, call, until).await
+            self.forward_call(leader, shard, Work::Commands(commands), id, call, until).await
         };
-        self.end_call(open, tried).await
+
+        self.end_call(open_call, tried).await
     }
 
     /// Makes one attempt at any request. It is a call if it `writes`.
@@ -307,17 +336,19 @@ impl Router<'_> {
         work: &Work<Bytes>,
         id: Option<&[u8]>,
         writes: bool,
-        hint: Option<StoreId>,
+        leader_hint: Option<StoreId>,
     ) -> Result<ForwardReply, RetryReason> {
-        let to = self.leader(executor.shard, hint).await?;
-        let open = writes.then(|| self.begin_call(executor.shard, 1, id, executor.until)).flatten();
-        let call = open.as_ref().map(|open| &open.call);
-        let tried = if to == self.cluster.me {
+        let leader = self.leader(executor.shard, leader_hint).await?;
+        let open_call = if writes { self.begin_call(executor.shard, 1, id, executor.until) } else { None };
+        let call = open_call.as_ref().map(|open_call| &open_call.call);
+
+        let tried = if leader == self.cluster.me {
             Ok(execute(&LeaderExecutor { call, ..executor }, work, id).await)
         } else {
-            self.forward_call(to, executor.shard, work.clone(), id, call, executor.until).await
+            self.forward_call(leader, executor.shard, work.clone(), id, call, executor.until).await
         };
-        self.end_call(open, tried).await
+
+        self.end_call(open_call, tried).await
     }
 
     /// Sends a request to the leader of a group, retrying until it has a result.
@@ -325,11 +356,11 @@ impl Router<'_> {
         &self,
         shards: ShardRange,
         namespace: NamespaceId,
-        kind: RetrySafety,
+        safety: RetrySafety,
         work: &Work<Bytes>,
         id: Option<&[u8]>,
     ) -> ShardResponse {
-        self.ask_within(TIMEOUT_MS, shards, namespace, kind, work, id).await
+        self.ask_within(TIMEOUT_MS, shards, namespace, safety, work, id).await
     }
 
     /// Like [`Router::ask`], but with a timeout of `timeout_ms`, which also limits the work on the leader.
@@ -338,19 +369,24 @@ impl Router<'_> {
         timeout_ms: u64,
         shards: ShardRange,
         namespace: NamespaceId,
-        kind: RetrySafety,
+        safety: RetrySafety,
         work: &Work<Bytes>,
         id: Option<&[u8]>,
     ) -> ShardResponse {
-        let mut attempt = Attempt::new(millis(), timeout_ms, kind);
-        let (shard, mut hint) = (shards.first, None);
+        let mut attempt = Attempt::new(millis(), timeout_ms, safety);
+        let shard = shards.first;
+        let mut leader_hint = None;
+
         loop {
             if !self.layout().is_one_group(shards) {
                 return ShardResponse::SeveralGroups { may_be_done: attempt.may_be_done() };
             }
+
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
             let executor = self.executor(namespace, shard, until);
-            let tried = self.try_work(executor, work, id, kind != RetrySafety::Read, hint.take()).await;
+            let writes = safety != RetrySafety::Read;
+            let tried = self.try_work(executor, work, id, writes, leader_hint.take()).await;
+
             let retry_reason = match tried {
                 Ok(ForwardReply::NotHere(leader)) => RetryReason::NotHere(leader),
                 Ok(ForwardReply::Retry { hindrance, .. }) => RetryReason::Hindered(hindrance),
@@ -370,8 +406,9 @@ impl Router<'_> {
                 Ok(answer) => return ShardResponse::Reply(answer),
                 Err(retry_reason) => retry_reason,
             };
+
             match self.decide(&mut attempt, namespace, retry_reason) {
-                RetryDecision::Send(leader) => hint = Some(leader),
+                RetryDecision::Send(leader) => leader_hint = Some(leader),
                 RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
                 RetryDecision::Refuse => {
                     return ShardResponse::Refused(self.refusal_after(shard, retry_reason));
@@ -395,20 +432,27 @@ impl Router<'_> {
             // Its groups will never have a leader again.
             attempt.expire();
         }
+
         attempt.next(millis(), retry_reason)
     }
 
     /// The group's leader in the cluster map; if there is none, requests one.
-    pub(crate) async fn leader(&self, shard: ShardId, hint: Option<StoreId>) -> Result<StoreId, RetryReason> {
-        if let Some(leader) = hint {
+    pub(crate) async fn leader(
+        &self,
+        shard: ShardId,
+        leader_hint: Option<StoreId>,
+    ) -> Result<StoreId, RetryReason> {
+        if let Some(leader) = leader_hint {
             return Ok(leader);
         }
+
         let map = self.cluster.control.map();
         if let Some((_, row)) = map.group_of(shard) {
             return row.manager().map(|(_, manager)| manager).ok_or(RetryReason::NoLeader);
         }
-        let unused = map.namespaces.get(&shard.namespace).is_some_and(|row| !row.active && !row.dropped);
-        if unused {
+
+        let is_unused = map.namespaces.get(&shard.namespace).is_some_and(|row| !row.active && !row.dropped);
+        if is_unused {
             // A namespace gets its replicas on first use, so ask the control plane to assign them. The caller
             // retries as for a missing leader, also if this request times out.
             let change = Change::Activate { id: shard.namespace };
@@ -426,9 +470,11 @@ impl Router<'_> {
         if pause_ms == 0 {
             return;
         }
+
         let begun = now();
         let mut maps = self.cluster.control.changes();
         maps.mark_unchanged();
+
         tokio::select! {
             _ = maps.changed() => {}
             () = self.cluster.signals.moved.notified() => {}
@@ -444,14 +490,16 @@ impl Router<'_> {
 
     /// Like [`Router::refusal`]. Names the reason for which the last attempt has failed, if the leader gave one.
     fn refusal_after(&self, shard: ShardId, retry_reason: RetryReason) -> ErrorReply {
-        if let Some(gone) = self.node.inner.namespaces.get(shard.namespace).filter(|known| known.is_dropped())
+        if let Some(gone) = self.node.inner.namespaces.get(shard.namespace)
+            && gone.is_dropped()
         {
             let why = format!("namespace {} was replaced or dropped: nothing was executed", gone.name());
             return Error::TryAgain(why).error_reply();
         }
 
         let map = self.cluster.control.map();
-        let (namespace, shards) = (map.namespace_name(shard.namespace), self.layout().group(shard));
+        let namespace = map.namespace_name(shard.namespace);
+        let shards = self.layout().group(shard);
         self.node.inner.timeouts.note(self.node.inner.clock.monotonic(), format!("{namespace}/{shards}"));
 
         let reason = match retry_reason {
@@ -465,12 +513,13 @@ impl Router<'_> {
     }
 }
 
-/// Returns whether the commands of `part` may be sent again. `id_at` is the index of the request that has an
+/// Returns whether the commands of `part` may be sent again. `id_index` is the index of the request that has an
 /// idempotency key.
-fn retry_safety(part: &ShardPart<'_>, id_at: Option<usize>) -> RetrySafety {
-    match part.pieces.iter().filter(|piece| piece.spec.is_write()).count() {
+fn retry_safety(part: &ShardPart<'_>, id_index: Option<usize>) -> RetrySafety {
+    let writes = part.pieces.iter().filter(|piece| piece.spec.is_write()).count();
+    match writes {
         0 => RetrySafety::Read,
-        1 if part.pieces.iter().any(|piece| Some(piece.at) == id_at) => RetrySafety::IdempotencyKey,
+        1 if part.pieces.iter().any(|piece| Some(piece.at) == id_index) => RetrySafety::IdempotencyKey,
         _ => RetrySafety::Write,
     }
 }
@@ -478,61 +527,72 @@ fn retry_safety(part: &ShardPart<'_>, id_at: Option<usize>) -> RetrySafety {
 /// Returns as many of the command indexes in `left` as fit in one message, and at least one.
 fn at_once(part: &ShardPart<'_>, left: &[usize]) -> Vec<usize> {
     let mut bytes = 0;
-    let fits = |at: &&usize| {
+    let fits = |index: &&usize| {
         let is_first = bytes == 0;
-        bytes += part.pieces.get(**at).map_or(0, |piece| piece.words.iter().map(|word| word.len()).sum()) + 1;
+        let command_bytes: usize =
+            part.pieces.get(**index).map_or(0, |piece| piece.words.iter().map(|word| word.len()).sum());
+        bytes += command_bytes + 1;
         is_first || bytes <= FORWARD_BYTES_MAX
     };
+
     left.iter().take(COMMANDS_MAX).take_while(fits).copied().collect()
 }
 
 /// Returns the retry reason for these outcomes, and marks those that are retried as `Again`. With an
 /// idempotency key, that includes unknown outcomes.
-fn mark_for_retry(all: &mut [CommandOutcome], is_remembered: bool) -> RetryReason {
+fn mark_for_retry(outcomes: &mut [CommandOutcome], is_remembered: bool) -> RetryReason {
     let mut reason = RetryReason::Again;
-    for one in all {
-        match one {
+    for outcome in outcomes {
+        match outcome {
             CommandOutcome::Unknown if is_remembered => reason = RetryReason::Lost,
             CommandOutcome::NeedsTime if reason == RetryReason::Again => reason = RetryReason::NeedsTime,
             CommandOutcome::NeedsTime | CommandOutcome::OtherGroups => {}
             _ => continue,
         }
-        *one = CommandOutcome::Again;
+        *outcome = CommandOutcome::Again;
     }
     reason
 }
 
 fn commands_at<'p>(part: &'p ShardPart<'_>, indexes: &[usize]) -> Vec<Command<'p>> {
-    let pieces = indexes.iter().filter_map(|at| part.pieces.get(*at));
+    let pieces = indexes.iter().filter_map(|index| part.pieces.get(*index));
     pieces.map(|piece| (piece.spec, piece.args())).collect()
 }
 
 /// Removes from `left` the commands that have an outcome or must no longer run. Returns whether there were any.
 fn remove_finished(part: &ShardPart<'_>, left: &mut Vec<usize>, outcomes: &mut [CommandOutcome]) -> bool {
     let before = left.len();
-    left.retain(|at| outcomes.get(*at) == Some(&CommandOutcome::Again));
+    left.retain(|index| outcomes.get(*index) == Some(&CommandOutcome::Again));
     super::overtaken::fail_after_interruption(part, left, outcomes);
     left.len() < before
 }
 
 /// Answers the unfinished commands, at the indexes `left`, with `error`.
 fn refuse(left: &mut Vec<usize>, outcomes: &mut [CommandOutcome], error: &ErrorReply) {
-    for at in left.drain(..) {
-        set(outcomes, at, CommandOutcome::Reply(Reply::Error(error.clone())));
+    for index in left.drain(..) {
+        set(outcomes, index, CommandOutcome::Reply(Reply::Error(error.clone())));
     }
 }
 
 /// Marks the outcomes of the unfinished writes as unknown, so that only reads are `left`.
 fn give_up_writes(part: &ShardPart<'_>, left: &mut Vec<usize>, outcomes: &mut [CommandOutcome]) {
-    let is_write = |at: &mut usize| part.pieces.get(*at).is_some_and(|piece| piece.spec.is_write());
-    for at in left.extract_if(.., is_write) {
-        set(outcomes, at, CommandOutcome::Unknown);
+    let is_write = |index: &mut usize| part.pieces.get(*index).is_some_and(|piece| piece.spec.is_write());
+    for index in left.extract_if(.., is_write) {
+        set(outcomes, index, CommandOutcome::Unknown);
     }
 }
 
-pub(crate) fn set<T>(outcomes: &mut [T], at: usize, one: T) {
-    if let Some(index) = outcomes.get_mut(at) {
-        *index = one;
+/// Stores each of the `received` outcomes at the corresponding one of the `indexes`.
+pub(super) fn set_all(outcomes: &mut [CommandOutcome], indexes: &[usize], received: Vec<CommandOutcome>) {
+    for (index, outcome) in indexes.iter().zip(received) {
+        set(outcomes, *index, outcome);
+    }
+}
+
+/// Replaces the outcome at `index`, if there is one.
+pub(crate) fn set<T>(outcomes: &mut [T], index: usize, outcome: T) {
+    if let Some(slot) = outcomes.get_mut(index) {
+        *slot = outcome;
     }
 }
 
@@ -540,6 +600,7 @@ fn namespace_of(part: &ShardPart<'_>, requests: &[Request<'_>]) -> Option<Namesp
     requests.get(part.pieces.first()?.at).map(|request| request.namespace)
 }
 
+/// Returns the current time of the runtime's clock, in milliseconds.
 pub(crate) fn millis() -> u64 {
     now().0 / 1000
 }

@@ -21,13 +21,16 @@ const SCAN_REQUESTS_MAX: usize = 16;
 type Outcome = Result<Reply, ErrorReply>;
 
 impl Router<'_> {
+    /// Executes a command over all keys of a namespace. Its writes are noted in `written`.
     pub(crate) async fn keyspace(
         &self,
         kind: Keyspace,
         request: &Request<'_>,
         written: &mut Written,
     ) -> Reply {
-        let (namespace, args) = (request.namespace, request.args);
+        let namespace = request.namespace;
+        let args = request.args;
+
         if self.is_flush_across(kind, request) {
             let mut replies = Box::pin(self.run_across(std::slice::from_ref(request), None, written)).await;
             return replies.pop().unwrap_or_else(|| Reply::Error(super::split::unknown(request.spec)));
@@ -37,6 +40,7 @@ impl Router<'_> {
         {
             return Reply::Error(error);
         }
+
         let done = match kind {
             Keyspace::Scan => self.scan(request).await,
             Keyspace::Keys => self.keys(namespace, args.at(1)).await,
@@ -64,6 +68,7 @@ impl Router<'_> {
             Keyspace::FlushAll => self.node.inner.namespaces.databases().all().collect(),
             _ => return false,
         };
+
         let layout = self.layout();
         let is_one_group = matches!(namespaces[..], [only] if layout.is_one_group(ShardRange::all_of(only)));
         let has_history =
@@ -79,6 +84,7 @@ impl Router<'_> {
     ) -> Vec<(ShardId, ShardResponse)> {
         let shards: Vec<ShardId> =
             ShardId::all_of(namespace).filter(|shard| self.is_wanted(*shard)).collect();
+
         let ask = |shard: &ShardId| -> Boxed<'_, _> {
             Box::pin(self.ask((*shard).into(), namespace, RetrySafety::Read, work, None))
         };
@@ -91,31 +97,34 @@ impl Router<'_> {
     pub(super) async fn ask_each_group(
         &self,
         namespaces: &[NamespaceId],
-        kind: RetrySafety,
+        safety: RetrySafety,
         work: impl Fn(u16) -> Work<Bytes> + Sync,
     ) -> Vec<(ShardRange, ShardResponse)> {
         let mut left: Vec<_> =
             namespaces.iter().map(|namespace| (*namespace, ShardRange::all_of(*namespace))).collect();
-        let mut all = Vec::new();
+        let mut responses = Vec::new();
+
         while !left.is_empty() {
             let groups = left.drain(..).flat_map(|(namespace, shards)| {
                 self.wanted_groups(shards).into_iter().map(move |group| (namespace, group))
             });
             let groups: Vec<_> = groups.collect();
+
             let work = &work;
             let ask = |&(namespace, group): &(NamespaceId, ShardRange)| -> Boxed<'_, _> {
-                Box::pin(async move { self.ask(group, namespace, kind, &work(group.count), None).await })
+                Box::pin(async move { self.ask(group, namespace, safety, &work(group.count), None).await })
             };
             let answers = join(groups.iter().map(ask).collect()).await;
+
             for ((namespace, group), answer) in groups.into_iter().zip(answers) {
                 match answer {
                     // The replica group was split meanwhile, so its shards must be queried again.
                     ShardResponse::SeveralGroups { .. } => left.push((namespace, group)),
-                    answer => all.push((group, answer)),
+                    answer => responses.push((group, answer)),
                 }
             }
         }
-        all
+        responses
     }
 
     /// Divides `shards` by replica group. With `own_shards`, leaves out the groups that this node does not
@@ -139,18 +148,23 @@ impl Router<'_> {
         // Use `Work::Count` for a group with one shard, because earlier releases do not know
         // `Work::CountShards`.
         let work = |shards| if shards == 1 { Work::Count } else { Work::CountShards(shards) };
-        for (group, asked) in self.ask_each_group(&[namespace], RetrySafety::Read, work).await {
-            match self.read(group.first, asked)? {
+
+        for (group, response) in self.ask_each_group(&[namespace], RetrySafety::Read, work).await {
+            match self.read(group.first, response)? {
                 ForwardReply::Count(count) => sum += count,
                 answer => return Err(unexpected_reply(&answer)),
             }
         }
+
         Ok(Reply::Integer(i64::try_from(sum).unwrap_or(i64::MAX)))
     }
 
     async fn keys(&self, namespace: NamespaceId, pattern: &[u8]) -> Outcome {
         let pattern = Bytes::copy_from_slice(pattern);
-        let (mut all, mut bytes, bytes_max) = (Vec::new(), 0, self.node.inner.limits.reply_bytes_max);
+        let mut all = Vec::new();
+        let mut bytes = 0;
+        let bytes_max = self.node.inner.limits.reply_bytes_max;
+
         // Query the groups sequentially, so that an oversized list fails before all of it has arrived.
         let mut left = VecDeque::from(self.wanted_groups(ShardRange::all_of(namespace)));
         while let Some(group) = left.pop_front() {
@@ -158,12 +172,13 @@ impl Router<'_> {
                 1 => Work::Keys(pattern.clone()),
                 shards => Work::KeysOfShards(shards, pattern.clone()),
             };
-            let asked = self.ask(group, namespace, RetrySafety::Read, &work, None).await;
-            if matches!(asked, ShardResponse::SeveralGroups { .. }) {
+            let response = self.ask(group, namespace, RetrySafety::Read, &work, None).await;
+            if matches!(response, ShardResponse::SeveralGroups { .. }) {
                 left.extend(self.wanted_groups(group));
                 continue;
             }
-            let keys = match self.read(group.first, asked)? {
+
+            let keys = match self.read(group.first, response)? {
                 ForwardReply::Page { keys, .. } => keys,
                 answer => return Err(unexpected_reply(&answer)),
             };
@@ -173,6 +188,7 @@ impl Router<'_> {
             }
             all.extend(keys.into_iter().map(Reply::Bulk));
         }
+
         Ok(Reply::Array(all))
     }
 
@@ -182,17 +198,21 @@ impl Router<'_> {
         let shards: Vec<ShardId> =
             ShardId::all_of(namespace).filter(|shard| self.is_wanted(*shard)).collect();
         let inner = &*self.node.inner;
-        let known: Vec<Option<u64>> =
+
+        let estimates: Vec<Option<u64>> =
             shards.iter().map(|shard| inner.tree(*shard).map(keys_estimate)).collect();
         // Slots are spread evenly, so assume the mean size for shards that are stored elsewhere.
-        let (sum, count) =
-            known.iter().flatten().fold((0, 0), |(sum, count), known| (sum + known, count + 1));
-        let weights: Vec<u64> = known.iter().map(|known| known.unwrap_or(1 + sum / count.max(1))).collect();
+        let sum: u64 = estimates.iter().flatten().sum();
+        let count = estimates.iter().flatten().count() as u64;
+        let weights: Vec<u64> =
+            estimates.iter().map(|estimate| estimate.unwrap_or(1 + sum / count.max(1))).collect();
+
         let start = weighted_start(&weights, &mut fastrand::Rng::with_seed(inner.cursors.lock().draw()));
         let (before, from) = shards.split_at(start);
         for shard in from.iter().chain(before) {
-            let asked = self.ask((*shard).into(), namespace, RetrySafety::Read, &Work::RandomKey, None).await;
-            match self.read(*shard, asked)? {
+            let response =
+                self.ask((*shard).into(), namespace, RetrySafety::Read, &Work::RandomKey, None).await;
+            match self.read(*shard, response)? {
                 ForwardReply::Page { keys, .. } => {
                     if let Some(key) = keys.into_iter().next() {
                         return Ok(Reply::Bulk(key));
@@ -204,8 +224,9 @@ impl Router<'_> {
         Ok(Reply::Nil)
     }
 
-    pub(crate) fn read(&self, shard: ShardId, asked: ShardResponse) -> Result<ForwardReply, ErrorReply> {
-        match asked {
+    /// Returns the reply in the response to a read of `shard`, or the error for the client.
+    pub(crate) fn read(&self, shard: ShardId, response: ShardResponse) -> Result<ForwardReply, ErrorReply> {
+        match response {
             ShardResponse::Reply(answer) => Ok(answer),
             ShardResponse::Refused(error) => Err(error),
             ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => Err(self.refusal(shard)),
@@ -221,32 +242,36 @@ impl Router<'_> {
             let text = format!("ERR {name} is an available namespace, which cannot be flushed{remedy}");
             return Err(ErrorReply::new(text));
         }
-        let (mut cleared, mut unknown, mut refused) = (0, Vec::new(), None);
+
+        let mut maybe_cleared = 0;
+        let mut unconfirmed = Vec::new();
+        let mut refused = None;
         let work = |shards| if shards == 1 { Work::Clear } else { Work::ClearShards(shards) };
-        for (group, asked) in self.ask_each_group(namespaces, RetrySafety::Write, work).await {
-            match asked {
+        for (group, response) in self.ask_each_group(namespaces, RetrySafety::Write, work).await {
+            match response {
                 ShardResponse::Reply(ForwardReply::CommandOutcome { all, last })
                     if matches!(all.as_slice(), [CommandOutcome::Reply(Reply::Ok)]) =>
                 {
                     written.note(group.first, last);
-                    cleared += 1;
+                    maybe_cleared += 1;
                 }
                 ShardResponse::Refused(error) => {
                     refused = Some(error);
-                    unknown.push(group);
+                    unconfirmed.push(group);
                 }
                 ShardResponse::Reply(_) | ShardResponse::Unknown | ShardResponse::SeveralGroups { .. } => {
-                    cleared += 1;
-                    unknown.push(group);
+                    maybe_cleared += 1;
+                    unconfirmed.push(group);
                 }
             }
         }
+
         match refused {
-            _ if unknown.is_empty() => Ok(Reply::Ok),
-            Some(error) if cleared == 0 => Err(error),
+            _ if unconfirmed.is_empty() => Ok(Reply::Ok),
+            Some(error) if maybe_cleared == 0 => Err(error),
             _ => {
                 let names: Vec<String> =
-                    unknown.iter().map(|group| format!("{}/{group}", group.first.namespace)).collect();
+                    unconfirmed.iter().map(|group| format!("{}/{group}", group.first.namespace)).collect();
                 let text = format!(
                     "UNKNOWN the flush may be incomplete: the shards {} (namespace/index) did not confirm it",
                     names.join(" ")
@@ -258,14 +283,18 @@ impl Router<'_> {
 
     /// `SCAN`: page by page through the groups.
     async fn scan(&self, request: &Request<'_>) -> Outcome {
-        let (namespace, options) = (request.namespace, ScanOptions::parse(request.args)?);
+        let namespace = request.namespace;
+        let options = ScanOptions::parse(request.args)?;
         let mut position = self.position(request, options.cursor).await?;
-        let (count, mut keys) = (options.count.min(SCAN_COUNT_MAX), Vec::<Reply>::new());
+        let count = options.count.min(SCAN_COUNT_MAX);
+        let mut keys: Vec<Reply> = Vec::new();
         let reads_groups = Feature::GroupReads.is_in(self.node.inner.cluster_version());
+
         for _ in 0..SCAN_REQUESTS_MAX {
             if position.shard >= namespace.shards() || keys.len() as u64 >= count {
                 break;
             }
+
             let first = ShardId::of(namespace, position.shard);
             let end = if reads_groups { self.layout().group(first).end() } else { first.index + 1 };
             let shards = ShardRange { first, count: end - first.index };
@@ -273,6 +302,7 @@ impl Router<'_> {
                 position = ScanPosition { shard: end, after: None };
                 continue;
             }
+
             let owned = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
             let work = Work::Page {
                 shards: shards.count,
@@ -281,11 +311,12 @@ impl Router<'_> {
                 pattern: owned(options.pattern),
                 type_name: owned(options.type_name),
             };
-            let asked = self.ask(shards, namespace, RetrySafety::Read, &work, None).await;
-            if matches!(asked, ShardResponse::SeveralGroups { .. }) {
+            let response = self.ask(shards, namespace, RetrySafety::Read, &work, None).await;
+            if matches!(response, ShardResponse::SeveralGroups { .. }) {
                 continue;
             }
-            match self.read(first, asked)? {
+
+            match self.read(first, response)? {
                 ForwardReply::Page { next, keys: page } => {
                     keys.extend(page.into_iter().map(Reply::Bulk));
                     let shard = next.as_ref().map_or(end, |key| namespace.index_of(key));
@@ -297,6 +328,7 @@ impl Router<'_> {
                 break;
             }
         }
+
         let is_over = position.shard >= namespace.shards();
         let cursor = if is_over { 0 } else { self.node.inner.cursors.lock().give(namespace, &position) };
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
@@ -305,16 +337,21 @@ impl Router<'_> {
     /// Resolves a cursor to a scan position. If another node issued the cursor, the group's leader remembers
     /// it or searches for it.
     async fn position(&self, request: &Request<'_>, number: u64) -> Result<ScanPosition, ErrorReply> {
-        let (namespace, inner) = (request.namespace, &*self.node.inner);
+        let namespace = request.namespace;
+        let inner = &*self.node.inner;
         let cursor = inner.cursors.lock().read(namespace, number)?;
+
         let mut key = inner.cursors.lock().key(namespace, cursor);
         if key.is_none() && !cursor.is_at_start() && cursor.shard() < namespace.shards() {
-            let (shard, work) = (ShardId::of(namespace, cursor.shard()), Work::ResolveCursor(number));
-            match self.read(shard, self.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await)? {
+            let shard = ShardId::of(namespace, cursor.shard());
+            let work = Work::ResolveCursor(number);
+            let response = self.ask(shard.into(), namespace, RetrySafety::Read, &work, None).await;
+            match self.read(shard, response)? {
                 ForwardReply::Page { next, .. } => key = next,
                 answer => return Err(unexpected_reply(&answer)),
             }
         }
+
         let visible = VisibleKeys::of(&inner.scripts.guards, request)?;
         Ok(cursor.position(key.filter(|key| visible.contains(key))))
     }

@@ -17,9 +17,9 @@ impl ResolvedScripts {
     /// Returns the name and arguments of each request that names a script by digest, with the script's text
     /// in place of the digest.
     pub(crate) fn words<'w>(&'w self, requests: &[Request<'w>]) -> Vec<Vec<&'w [u8]>> {
-        let words = |(at, spec, script): &'w (usize, &'static CommandSpec, Arc<Script>)| {
+        let words = |(index, spec, script): &'w (usize, &'static CommandSpec, Arc<Script>)| {
             let mut words = vec![spec.name.as_bytes(), script.text()];
-            words.extend(requests.get(*at).map(|request| request.args.from(2)).unwrap_or_default());
+            words.extend(requests.get(*index).map(|request| request.args.from(2)).unwrap_or_default());
             words
         };
         self.0.iter().map(words).collect()
@@ -31,13 +31,13 @@ impl ResolvedScripts {
         requests: &[Request<'w>],
         words: &'w [Vec<&'w [u8]>],
     ) -> Vec<Request<'w>> {
-        let mut all = requests.to_vec();
-        for ((at, spec, _), words) in self.0.iter().zip(words) {
-            if let Some(request) = all.get_mut(*at) {
+        let mut rewritten = requests.to_vec();
+        for ((index, spec, _), words) in self.0.iter().zip(words) {
+            if let Some(request) = rewritten.get_mut(*index) {
                 *request = Request { spec, args: Args::new(words), ..*request };
             }
         }
-        all
+        rewritten
     }
 }
 
@@ -67,6 +67,7 @@ impl Node {
         if !spec.runs_scripts() || !spec.is_write() {
             return spec.is_write();
         }
+
         match script_name(spec.name.as_bytes(), args.at(1)) {
             ScriptName::Function(name) => !self.libraries(|all| {
                 let mut functions = all.rows.values().flat_map(|library| &library.functions);
@@ -101,7 +102,8 @@ impl Node {
     /// later name by digest. Returns `None` if no request needs rewriting.
     pub(crate) fn resolve_scripts(&self, requests: &[Request<'_>]) -> Option<ResolvedScripts> {
         let mut resolved_scripts = Vec::new();
-        for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.spec.runs_scripts()) {
+        for (index, request) in requests.iter().enumerate().filter(|(_, request)| request.spec.runs_scripts())
+        {
             let name = request.spec.name.as_bytes();
             if script_command_by_digest(name).is_some() {
                 // Cache the script, and ignore a compile error: the group's leader reports it to the client.
@@ -112,9 +114,13 @@ impl Node {
 
             // A script that is unknown here may be known to the leader.
             let script = find_script(&self.inner.scripts.scripts, ScriptName::Digest(request.args.at(1)));
-            resolved_scripts
-                .extend(script.ok().zip(lookup(by_text.as_bytes())).map(|(script, spec)| (at, spec, script)));
+            if let Ok(script) = script
+                && let Some(spec) = lookup(by_text.as_bytes())
+            {
+                resolved_scripts.push((index, spec, script));
+            }
         }
+
         (!resolved_scripts.is_empty()).then_some(ResolvedScripts(resolved_scripts))
     }
 

@@ -47,6 +47,7 @@ pub(crate) fn shards_of(databases: &Databases, requests: &[Request<'_>], watched
         }
     }
     shards.extend(watched.keys.iter().map(|(namespace, key, _)| shard_of(*namespace, key)));
+
     shards.sort_unstable();
     shards.dedup();
     shards
@@ -58,6 +59,7 @@ impl Router<'_> {
     pub(crate) async fn execution_site(&self, namespace: NamespaceId) -> ExecutionSite {
         let mut attempt = Attempt::new(millis(), TIMEOUT_MS, RetrySafety::Read);
         let first = ShardId { namespace: namespace.id(), index: 0 };
+
         loop {
             let namespace_entry = self.node.inner.namespaces.get(namespace.id());
             match self.cluster.standalone.replication_mode() {
@@ -72,6 +74,7 @@ impl Router<'_> {
                 ReplicationMode::Standalone => _ = Box::pin(self.leader(first, None)).await,
                 ReplicationMode::Unknown => {}
             }
+
             match attempt.next(millis(), RetryReason::NoLeader) {
                 RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
                 RetryDecision::Send(_) | RetryDecision::Refuse | RetryDecision::Unknown => {
@@ -91,14 +94,15 @@ impl Router<'_> {
         let touched = requests.iter().filter(|request| !matches!(request.spec.run, Run::Answer(_)));
         let touched = touched.map(|request| request.namespace);
         let watched = watched.keys.iter().map(|(namespace, _, _)| *namespace);
-        let mut all = ExecutionSite::Members;
+
+        let mut site = ExecutionSite::Members;
         for namespace in touched.chain(watched).filter(|namespace| namespace.mode() == Mode::Strong) {
             match self.execution_site(namespace).await {
-                ExecutionSite::Standalone => all = ExecutionSite::Standalone,
+                ExecutionSite::Standalone => site = ExecutionSite::Standalone,
                 other => return other,
             }
         }
-        all
+        site
     }
 
     /// Returns whether a request spans several replica groups, none of which is known to have a replica on another
@@ -107,19 +111,24 @@ impl Router<'_> {
         if !matches!(request.spec.run, Run::Data(_)) {
             return false;
         }
+
         let mut shards = request.spec.keys_of(request.args).map(|key| shard_of(request.namespace, key));
         let Some(first) = shards.next() else { return false };
         let used = shards.fold(ShardRange::from(first), |used, shard| used.join(shard.into()));
         if used.count == 1 || self.layout().can_cross_groups() || self.layout().is_one_group(used) {
             return false;
         }
+
         let databases = self.node.inner.namespaces.databases();
         let all = shards_of(databases, std::slice::from_ref(request), &Watched::new());
         self.members(&all) != Members::Others
     }
 
+    /// Returns which nodes have replicas of `shards`, according to the cluster map.
     fn members(&self, shards: &[ShardId]) -> Members {
-        let (map, me) = (self.cluster.control.map(), self.cluster.me);
+        let map = self.cluster.control.map();
+        let me = self.cluster.me;
+
         let mut members = Members::Us;
         for shard in shards {
             match map.group_of(*shard).map(|(_, row)| row) {
@@ -139,8 +148,8 @@ impl Router<'_> {
         requests: &[Request<'_>],
         watched: &Watched,
     ) -> Step<Transaction> {
-        let mut carry_out = |shard, out| self.cluster.execute_effects(shard, out);
-        transaction_as_sole_replica(&self.node.inner.local, session, requests, watched, &mut carry_out)
+        let mut execute_effects = |shard, effects| self.cluster.execute_effects(shard, effects);
+        transaction_as_sole_replica(&self.node.inner.local, session, requests, watched, &mut execute_effects)
     }
 
     /// Executes requests atomically, or returns `None` if other nodes have replicas of these shards.
@@ -171,6 +180,7 @@ impl Router<'_> {
                     }
                 }
             }
+
             match attempt.next(millis(), RetryReason::NoLeader) {
                 RetryDecision::Pause(pause_ms) => self.pause(pause_ms).await,
                 RetryDecision::Send(_) | RetryDecision::Refuse | RetryDecision::Unknown => {

@@ -107,27 +107,33 @@ impl<'r> SplitRequests<'r> {
     /// Splits requests by group. Those that need no data get their replies immediately.
     pub(crate) fn of(layout: &Layout, requests: &[Request<'r>]) -> SplitRequests<'r> {
         let merging = ReplyMerger { slots: Vec::with_capacity(requests.len()), reply_bytes_max: u64::MAX };
-        let mut parts = SplitRequests { parts: Vec::new(), merging };
+        let mut split = SplitRequests { parts: Vec::new(), merging };
+
         for (at, request) in requests.iter().enumerate() {
-            let slot = parts.add(layout, at, request);
-            parts.merging.slots.push(slot);
+            let slot = split.add(layout, at, request);
+            split.merging.slots.push(slot);
         }
-        parts
+        split
     }
 
     /// Gives the request at index `at` its reply, so that no group executes it.
     pub(crate) fn answer(&mut self, at: usize, reply: Reply) {
-        self.parts.iter_mut().for_each(|part| part.pieces.retain(|piece| piece.at != at));
+        for part in &mut self.parts {
+            part.pieces.retain(|piece| piece.at != at);
+        }
         self.parts.retain(|part| !part.pieces.is_empty());
+
         if let Some(slot) = self.merging.slots.get_mut(at) {
             *slot = Slot::Whole(Some(reply));
         }
     }
 
+    /// Adds the request at index `at` to the parts of its groups, and returns the slot for its reply.
     fn add(&mut self, layout: &Layout, at: usize, request: &Request<'r>) -> Slot {
         if let Run::Answer(answer) = request.spec.run {
             return Slot::Whole(Some(answer(request.args).unwrap_or_else(Reply::Error)));
         }
+
         let mut shards: SmallVec<[ShardRange; 4]> = SmallVec::new();
         for key in request.spec.keys_of(request.args) {
             shards.push(layout.group(shard_of(request.namespace, key)));
@@ -138,12 +144,15 @@ impl<'r> SplitRequests<'r> {
         let Some(first) = shards.first().copied() else {
             return Slot::Whole(Some(without_key(request)));
         };
+
         let is_long = shards.len() > ATOMIC_KEYS_MAX && is_divisible(request.spec);
         if !is_long && shards.iter().all(|shard| *shard == first) {
             let words = SmallVec::from_slice(request.args.words());
             self.push(first, Piece { at, spec: request.spec, words, keys: SmallVec::new() });
             return Slot::Whole(None);
         }
+
+        // The request has keys in several groups, or too many keys for one command.
         let merged = match cut_of(request.spec) {
             Cut::Never => return Slot::Whole(Some(Reply::Error(cross_group()))),
             Cut::Sum => Merged::Sum(0),
@@ -152,7 +161,8 @@ impl<'r> SplitRequests<'r> {
         let mut missing = 0;
         for (number, key) in request.spec.keys_of(request.args).enumerate() {
             let Some(shard) = shards.get(number).copied() else { break };
-            missing += usize::from(self.add_key(at, request, shard, number, key));
+            let is_new_piece = self.add_key(at, request, shard, number, key);
+            missing += usize::from(is_new_piece);
         }
         Slot::Cut { missing, merged, failed: None, done: false, messages: Vec::new() }
     }
@@ -169,11 +179,15 @@ impl<'r> SplitRequests<'r> {
     ) -> bool {
         let part = self.parts.iter_mut().find(|part| part.shard == shard.first);
         let last = part.and_then(|part| part.pieces.last_mut());
-        if let Some(piece) = last.filter(|piece| piece.at == at && piece.keys.len() < ATOMIC_KEYS_MAX) {
+        if let Some(piece) = last
+            && piece.at == at
+            && piece.keys.len() < ATOMIC_KEYS_MAX
+        {
             piece.words.push(key);
             piece.keys.push(number);
             return false;
         }
+
         let words = SmallVec::from_slice(&[request.args.name(), key]);
         self.push(shard, Piece { at, spec: request.spec, words, keys: SmallVec::from_slice(&[number]) });
         true
@@ -198,6 +212,7 @@ impl ReplyMerger {
     ) {
         let unknown = || unknown(piece.spec);
         let Some(slot) = self.slots.get_mut(piece.at) else { return };
+
         let (missing, merged, failed, done) = match slot {
             Slot::Whole(reply) => {
                 *reply = Some(match outcome {
@@ -217,6 +232,7 @@ impl ReplyMerger {
             }
         };
         *missing = missing.saturating_sub(1);
+
         let failure = match (outcome, merged) {
             (CommandOutcome::Reply(Reply::Integer(number)), Merged::Sum(sum)) => {
                 *sum += number;
@@ -232,9 +248,10 @@ impl ReplyMerger {
                     *failed = Some(Failure::Error(ErrorReply::long_reply(self.reply_bytes_max)));
                     return;
                 }
+
                 for (number, reply) in piece.keys.iter().zip(replies) {
-                    if let Some(index) = list.get_mut(*number) {
-                        *index = reply;
+                    if let Some(entry) = list.get_mut(*number) {
+                        *entry = reply;
                     }
                 }
                 return;
@@ -249,13 +266,14 @@ impl ReplyMerger {
             }
             (CommandOutcome::Unknown, _) => Failure::Unknown(unknown()),
         };
-        let gravity = |failure: &Failure| match failure {
+
+        // Of several failures, the client gets the most severe.
+        let severity = |failure: &Failure| match failure {
             Failure::NotDone(_) => 1,
             Failure::Error(_) => 2,
             Failure::Unknown(_) => 3,
         };
-        let graver = failed.as_ref().map_or(0, gravity) < gravity(&failure);
-        if graver {
+        if failed.as_ref().map_or(0, severity) < severity(&failure) {
             *failed = Some(failure);
         }
     }
@@ -322,12 +340,14 @@ impl Slot {
 
 /// Returns the reply to a command that names no key, which is usually an argument error.
 pub(crate) fn without_key(request: &Request<'_>) -> Reply {
-    let (mut effects, now_ms) = (Effects::new(), 0);
+    let mut effects = Effects::new();
+    let now_ms = 0;
     let reply = match request.spec.run {
         Run::Data(run) => evaluate(run, request.args, &StringView::UNREADABLE, now_ms, &mut effects),
         Run::Answer(answer) => answer(request.args).map_err(Stop::Error),
         _ => Err(Stop::WouldRead),
     };
+
     match reply {
         Ok(reply) if effects.is_empty() => reply,
         Err(Stop::Error(error)) => Reply::Error(error),

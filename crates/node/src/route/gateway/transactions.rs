@@ -40,24 +40,33 @@ impl Node {
             let Some(cluster) = self.inner.cluster.get() else {
                 return TransactionOutcome::Error(ErrorReply::new("ERR this node is not part of a cluster"));
             };
-            if let Some(namespace) = self.namespace_of_block(session, requests).filter(|_| watched.is_empty())
+
+            if let Some(namespace) = self.namespace_of_block(session, requests)
+                && watched.is_empty()
             {
                 let (spec, words) = as_block(&requests.iter().map(Request::command));
                 let block = [Request { namespace, spec, args: Args::new(&words) }];
                 let reply = self.serve(session, &block).await.pop().unwrap_or(Reply::Nil);
                 return outcome_of(reply, requests.len());
             }
+
             self.count_for_leader(session, requests, Some(watched));
-            let resolved_scripts = self.resolve_scripts(requests);
-            let words = resolved_scripts.as_ref().map(|resolved_scripts| resolved_scripts.words(requests));
-            let resolved_scripts = resolved_scripts.as_ref().zip(words.as_ref());
-            let resolved_scripts =
-                resolved_scripts.map(|(resolved_scripts, words)| resolved_scripts.requests(requests, words));
-            let requests = resolved_scripts.as_deref().unwrap_or(requests);
+
+            // Replace the digests of scripts with their text.
+            let scripts = self.resolve_scripts(requests);
+            let words = scripts.as_ref().map(|scripts| scripts.words(requests));
+            let rewritten = scripts
+                .as_ref()
+                .zip(words.as_ref())
+                .map(|(scripts, words)| scripts.requests(requests, words));
+            let requests = rewritten.as_deref().unwrap_or(requests);
+
+            // Attach the session's access rules to scripts.
             let rules = session.rules.clone();
-            let bound = RestrictedRequests::of(rules.as_ref(), requests);
-            let bound = bound.as_ref().map(|bound| bound.requests(requests));
+            let restricted = RestrictedRequests::of(rules.as_ref(), requests);
+            let bound = restricted.as_ref().map(|restricted| restricted.requests(requests));
             let requests = bound.as_deref().unwrap_or(requests);
+
             let serving: Boxed<'_, _> =
                 Box::pin(self.serve_transaction_clustered(cluster, session, requests, watched));
             serving.await
@@ -85,9 +94,11 @@ impl Node {
         requests: &[Request<'_>],
         watched: &Watched,
     ) -> TransactionOutcome {
-        let (lost, waits) = (Arc::clone(&session.lost_answer), Arc::clone(&session.waits));
+        let lost = Arc::clone(&session.lost_answer);
+        let waits = Arc::clone(&session.waits);
         let router =
             Router { node: self, cluster, own_shards: session.own_shards, lost_answer: &lost, waits: &waits };
+
         loop {
             let attempt = |session: &mut Session| self.transaction(session, requests, watched);
             if let Some(served) = drive_to_commit(session, attempt).await {
@@ -99,12 +110,17 @@ impl Node {
                 ExecutionSite::None(error) => return TransactionOutcome::Error(error),
             }
         }
-        let (id, losses) = (session.request_id.clone(), Losses::begin(&lost));
+
+        let id = session.request_id.clone();
+        let losses = Losses::begin(&lost);
         let outcome = router.route_transaction(session, requests, watched).await;
+
         let has_writes = requests.iter().any(|request| request.spec.is_write());
-        match losses.end(id.as_deref()).filter(|_| has_writes) {
-            Some(id) => Box::pin(router.confirm_transaction(session, requests, watched, id, outcome)).await,
-            None => outcome,
+        match losses.end(id.as_deref()) {
+            Some(id) if has_writes => {
+                Box::pin(router.confirm_transaction(session, requests, watched, id, outcome)).await
+            }
+            _ => outcome,
         }
     }
 
@@ -126,6 +142,7 @@ impl Node {
                 return Err(ErrorReply::needs_strong());
             }
             watched.check_capacity(keys.len()).map_err(|error| error.error_reply())?;
+
             let detached = DetachedRouting::default();
             let router = detached.router(self, cluster);
             let mut session = Session::new();
@@ -140,6 +157,7 @@ impl Node {
                     ExecutionSite::None(error) => return Err(error),
                 }
             }
+
             router.watch(namespace, keys.iter().copied().collect(), watched).await
         })
     }
@@ -159,6 +177,7 @@ impl Router<'_> {
             // Before cluster version 4, a leader may run a release whose reply cannot be divided among several keys.
             let keys_max = if self.layout().can_cross_groups() { WATCHED_AT_ONCE_MAX } else { 1 };
             let keys: Vec<Bytes> = in_group.take(keys_max).map(|key| Bytes::copy_from_slice(key)).collect();
+
             let work = Work::Versions(keys.clone());
             let numbers = match self.ask(group, namespace, RetrySafety::Read, &work, None).await {
                 ShardResponse::Reply(ForwardReply::Versions(numbers)) => numbers,
@@ -168,12 +187,17 @@ impl Router<'_> {
                     return Err(self.refusal(group.first));
                 }
             };
+
             let pairs = match &keys[..] {
                 [key] => numbers.iter().map(|number| (key.clone(), *number)).collect(),
                 _ => decode_versions(keys.clone(), &numbers).ok_or_else(|| self.refusal(group.first))?,
             };
-            decode_watches(&pairs).into_iter().for_each(|(key, watch)| watched.add(namespace, key, watch));
-            keys.iter().for_each(|key| _ = left.remove(&key[..]));
+            for (key, watch) in decode_watches(&pairs) {
+                watched.add(namespace, key, watch);
+            }
+            for key in &keys {
+                left.remove(&key[..]);
+            }
         }
         Ok(())
     }
@@ -212,6 +236,7 @@ impl Router<'_> {
             }
             mode = None;
         }
+
         let id = session.request_id.take();
         let may_omit = Feature::ScriptDigests.is_in(self.node.inner.cluster_version());
         let commands = repeated_words::encode(requests.iter().map(|request| request.args), may_omit);
@@ -219,12 +244,15 @@ impl Router<'_> {
             watched: encode_watches(&watched.keys),
             commands: mode.into_iter().chain(commands).collect(),
         };
-        let kind = match (requests.iter().any(|request| request.spec.is_write()), &id) {
+
+        let has_writes = requests.iter().any(|request| request.spec.is_write());
+        let safety = match (has_writes, &id) {
             (false, _) => RetrySafety::Read,
             (true, Some(_)) => RetrySafety::IdempotencyKey,
             (true, None) => RetrySafety::Write,
         };
-        match self.ask(shards, namespace, kind, &work, id.as_deref()).await {
+
+        match self.ask(shards, namespace, safety, &work, id.as_deref()).await {
             ShardResponse::Reply(ForwardReply::Changed) => TransactionOutcome::Changed,
             ShardResponse::Reply(ForwardReply::CommandOutcome { all, last }) => {
                 session.written.note(shards.first, last);
@@ -264,6 +292,7 @@ impl Router<'_> {
                     .transact_across(requests, watched, id.as_deref(), mode, &mut session.written)
                     .await;
             }
+
             let shards = shards_of(self.node.inner.namespaces.databases(), requests, watched);
             let served = self.execute_as_sole_replica(session, requests, watched, &shards).await;
             session.request_id = None;
@@ -283,28 +312,32 @@ enum Place {
 /// Finds the keys that a transaction uses or watches. Fails if one is in an available namespace.
 fn place(layout: &Layout, requests: &[Request<'_>], watched: &Watched) -> Result<Place, ErrorReply> {
     // The leader of a group does not evaluate these two commands.
-    if requests
-        .iter()
-        .any(|request| matches!(request.spec.run, Run::Keyspace(Keyspace::Scan | Keyspace::FlushAll)))
-    {
+    let needs_all_groups = |request: &Request<'_>| {
+        matches!(request.spec.run, Run::Keyspace(Keyspace::Scan | Keyspace::FlushAll))
+    };
+    if requests.iter().any(needs_all_groups) {
         return Ok(Place::SeveralGroups);
     }
+
     // A script without declared keys runs wherever the rest of the transaction does.
     let is_keyless = |request: &&Request<'_>| {
         request.spec.runs_scripts() && request.spec.keys_of(request.args).next().is_none()
     };
-    let of_requests = requests.iter().filter(|request| !is_keyless(request));
-    let of_requests = of_requests.filter_map(|request| {
-        Some((request.namespace, Some(shards_used(request.namespace, request.spec, request.args)?)))
+    let keyed = requests.iter().filter(|request| !is_keyless(request));
+    let of_requests = keyed.filter_map(|request| {
+        let shards = shards_used(request.namespace, request.spec, request.args)?;
+        Some((request.namespace, Some(shards)))
     });
     let of_watched =
         watched.keys.iter().map(|(namespace, key, _)| (*namespace, Some(shard_of(*namespace, key).into())));
+
     // Without any declared key, the idempotency record belongs to the shard of such scripts.
     let needs_own_shard = layout.can_cross_groups() && of_requests.clone().next().is_none();
     let of_scripts = requests
         .iter()
         .filter(is_keyless)
         .map(|script| (script.namespace, needs_own_shard.then(|| without_keys(script.namespace).into())));
+
     let mut place = Place::Nowhere;
     for (namespace, shards) in of_requests.chain(of_watched).chain(of_scripts) {
         place = match place {
@@ -318,11 +351,9 @@ fn place(layout: &Layout, requests: &[Request<'_>], watched: &Watched) -> Result
             _ => Place::SeveralGroups,
         };
     }
-    Ok(if matches!(place, Place::Group(_, shards) if !layout.is_one_group(shards)) {
-        Place::SeveralGroups
-    } else {
-        place
-    })
+
+    let spans_groups = matches!(place, Place::Group(_, shards) if !layout.is_one_group(shards));
+    Ok(if spans_groups { Place::SeveralGroups } else { place })
 }
 
 fn serve_without_keys(requests: &[Request<'_>]) -> TransactionOutcome {
@@ -343,6 +374,7 @@ pub fn transaction_replies(mut reply: Reply, commands: usize) -> Result<Vec<Repl
     if matches!(reply, Reply::Publishing(_)) {
         reply.take_messages(&mut messages);
     }
+
     match reply {
         Reply::Array(mut replies) if replies.len() == commands => {
             let last = replies.pop().map(|last| last.publishing(messages));

@@ -40,6 +40,7 @@ impl Node {
             let Some(cluster) = self.inner.cluster.get() else {
                 return self.held_standalone(session, wanted.local, within).await;
             };
+
             let deadline = within
                 .map(|within| millis().saturating_add(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)));
             if session.written.sequence > 0
@@ -48,6 +49,7 @@ impl Node {
             {
                 return held;
             }
+
             self.held_by_all(cluster, session, wanted, deadline).await
         })
     }
@@ -65,6 +67,7 @@ impl Node {
     ) -> Option<Held> {
         let detached = DetachedRouting::default();
         let router = detached.router(self, cluster);
+
         while cluster.replicas.standalone_ends.get().is_none() {
             let held = self.held_standalone(session, wanted.local, within).await;
             let is_enough = wanted.replicas == 0 && (held.local || !wanted.local);
@@ -99,9 +102,11 @@ impl Node {
                 None => Some(commit.durable().await),
             };
         }
+
         Held { local: self.is_held_standalone(session), replicas: 0 }
     }
 
+    /// Waits for the `wanted` replicas in every group that the connection has written to, and returns the minimum.
     async fn held_by_all(
         &self,
         cluster: &Arc<Cluster>,
@@ -113,6 +118,7 @@ impl Node {
         let router = detached.router(self, cluster);
         let others = usize::try_from(wanted.replicas).unwrap_or(usize::MAX);
         let wanted = Holders { leader: wanted.local, others };
+
         let mut shards = session.written.shards.clone();
         if session.written.sequence > 0 {
             // It is not known which shards the connection wrote to in standalone mode, so check them all.
@@ -120,16 +126,18 @@ impl Node {
                 shards.entry(*shard).or_insert(op.version());
             }
         }
+
         let asks = shards
             .iter()
             .map(|(shard, op)| {
                 Box::pin(router.held(*shard, *op, wanted, deadline_ms)) as Boxed<'_, Option<Holders>>
             })
             .collect();
-        let mut all = join(asks).await.into_iter().flatten();
+        let mut per_shard = join(asks).await.into_iter().flatten();
+
         // If the connection has written nothing, `WAIT` counts every reachable node as having its writes.
-        let Some(first) = all.next() else { return Held { local: true, replicas: router.others() } };
-        let least = all.fold(first, |least, held| Holders {
+        let Some(first) = per_shard.next() else { return Held { local: true, replicas: router.others() } };
+        let least = per_shard.fold(first, |least, held| Holders {
             leader: least.leader && held.leader,
             others: least.others.min(held.others),
         });
@@ -149,30 +157,21 @@ impl Router<'_> {
     ) -> Option<Holders> {
         let mut last = Holders::default();
         loop {
-            let namespace_entry = self
-                .node
-                .inner
-                .namespaces
-                .get(shard.namespace)
-                .filter(|namespace_entry| !namespace_entry.is_dropped())?;
-            let left = deadline_ms.map_or(TIMEOUT_MS, |deadline| deadline.saturating_sub(millis()));
+            let namespace =
+                self.node.inner.namespaces.get(shard.namespace).filter(|entry| !entry.is_dropped())?;
+            let left_ms = deadline_ms.map_or(TIMEOUT_MS, |deadline| deadline.saturating_sub(millis()));
             let work = Work::Held { op, wanted };
             // Repeat the request periodically, because the leader may change.
-            let asked = self
-                .ask_within(
-                    left.min(TIMEOUT_MS),
-                    shard.into(),
-                    namespace_entry.id(),
-                    RetrySafety::Read,
-                    &work,
-                    None,
-                )
+            let timeout_ms = left_ms.min(TIMEOUT_MS);
+            let response = self
+                .ask_within(timeout_ms, shard.into(), namespace.id(), RetrySafety::Read, &work, None)
                 .await;
-            match asked {
+            match response {
                 ShardResponse::Reply(ForwardReply::Held(held)) => last = held,
                 // An immediate retry would get the same result.
-                _ => self.pause(PAUSE_MS.min(left)).await,
+                _ => self.pause(PAUSE_MS.min(left_ms)).await,
             }
+
             let is_enough = last.others >= wanted.others && (last.leader || !wanted.leader);
             if is_enough || deadline_ms.is_some_and(|deadline| millis() >= deadline) {
                 return Some(last);
