@@ -106,7 +106,7 @@ impl Node {
         }
 
         // To keep their order, all later requests run again too.
-        let can_repeat = |(at, request): (usize, &Request<'_>)| match replies.get(at) {
+        let can_repeat = |(index, request): (usize, &Request<'_>)| match replies.get(index) {
             Some(reply) => had_no_effect(request, reply),
             None => !request.spec.is_write() || !session.has_partial_replies(),
         };
@@ -203,7 +203,9 @@ impl Node {
                 let refused = rest.iter().zip(&served).find_map(|(request, reply)| {
                     Some((request.namespace, reply.error().filter(|error| error.is_temporary_refusal())?))
                 });
-                if let Some((namespace, error)) = refused.filter(|_| session.follows_copies) {
+                if session.follows_copies
+                    && let Some((namespace, error)) = refused
+                {
                     self.copy_after(namespace, error).await;
                 }
 
@@ -225,6 +227,7 @@ impl Node {
                 } else {
                     replies.append(&mut served);
                 }
+
                 let Some(from) = from else { return replies };
                 session.rewind(request_id, &rest[..from]);
             }

@@ -46,7 +46,9 @@ impl Node {
         caller: &mut C,
         requests: &[Request<'_>],
     ) -> Result<(Vec<Reply>, Option<Commit>), C::Error> {
-        let (mut replies, mut commit) = (Vec::with_capacity(requests.len()), None);
+        let mut replies = Vec::with_capacity(requests.len());
+        let mut commit = None;
+
         if let Some(moment) = caller.session().as_of {
             while let Some(rest) = unanswered(requests, &replies) {
                 replies.extend(self.read_past(moment, caller.session().rules.as_ref(), rest).await);
@@ -87,6 +89,7 @@ impl Node {
         if requests.len() >= offload::COMMANDS_MIN {
             offload::begin().await;
         }
+
         if let Some(moment) = caller.session().as_of {
             let outcome = self.transact_past(moment, caller.session().rules.as_ref(), requests).await;
             return Ok(Transaction { outcome, commit: None });
@@ -124,6 +127,7 @@ impl Node {
             caller.session().request_id = None;
             return Ok(Transaction { outcome: TransactionOutcome::Changed, commit: None });
         }
+
         let done = match drive(caller, |session| self.transaction(session, requests, watched)).await? {
             Some(done) => done,
             None => {
@@ -132,6 +136,7 @@ impl Node {
                 Transaction { outcome, commit: None }
             }
         };
+
         caller.session().request_id = None;
         Ok(done)
     }
@@ -170,7 +175,11 @@ impl Node {
         let attempt = |session: &mut Session| {
             while let Some(rest) = unanswered(requests, replies) {
                 let progress = self.execute(session, rest, replies);
-                *commit = commit.take().into_iter().chain(progress.commit).reduce(Commit::later);
+                *commit = match (commit.take(), progress.commit) {
+                    (Some(earlier), Some(next)) => Some(Commit::later(earlier, next)),
+                    (earlier, next) => earlier.or(next),
+                };
+
                 if progress.is_interrupted {
                     break;
                 }
@@ -183,6 +192,7 @@ impl Node {
             }
             Step::Done(())
         };
+
         drive(caller, attempt).await.map(drop)
     }
 }
@@ -199,6 +209,7 @@ pub(super) async fn drive<C: Caller, T>(
             Step::Elsewhere => return Ok(None),
             Step::Blocked(prefetch) => prefetch,
         };
+
         let fetched = caller.fetch(prefetch).await?;
         caller.session().resume(fetched);
     }
@@ -216,6 +227,7 @@ pub(super) async fn drive_to_commit(
     Some(durable.unwrap_or_else(|error| TransactionOutcome::Error(error.error_reply())))
 }
 
+/// Returns the requests that have no reply yet, if there are any.
 fn unanswered<'r, 'a>(requests: &'r [Request<'a>], replies: &[Reply]) -> Option<&'r [Request<'a>]> {
     requests.get(replies.len()..).filter(|rest| !rest.is_empty())
 }
@@ -232,6 +244,7 @@ impl Caller for Session {
         let begun = now();
         let _interest = prefetch.interest();
         prefetch.wait_for_turn().await;
+
         let fetched = tokio::task::spawn_blocking(move || prefetch.run()).await;
         self.waits.read(begun);
         fetched.map_err(|error| Error::Storage(error.to_string()))

@@ -57,8 +57,10 @@ impl<K: Copy + PartialEq + Send + 'static, I: Send + 'static, O: Send + 'static>
         let Some(mut open) = self.0.get(STRIPE.with(|stripe| *stripe)).map(Mutex::lock) else {
             return receiver;
         };
-        if let Some(members) =
-            open.iter().rfind(|(other, _)| *other == key).and_then(|(_, last)| last.upgrade())
+
+        // An operation without members has already begun.
+        if let Some((_, newest)) = open.iter().rfind(|(other, _)| *other == key)
+            && let Some(members) = newest.upgrade()
         {
             let mut members = members.lock();
             if (1..MEMBERS_MAX).contains(&members.len()) {
@@ -66,10 +68,13 @@ impl<K: Copy + PartialEq + Send + 'static, I: Send + 'static, O: Send + 'static>
                 return receiver;
             }
         }
-        let (members, context) = (Arc::new(Mutex::new(vec![(input, sender)])), context.clone());
+
+        let members = Arc::new(Mutex::new(vec![(input, sender)]));
+        let context = context.clone();
         open.retain(|(_, members)| members.strong_count() > 0);
         open.push((key, Arc::downgrade(&members)));
         drop(open);
+
         tokio::spawn(async move {
             gather(|| members.lock().len()).await;
             let (inputs, senders): (Vec<_>, Vec<_>) = members.lock().drain(..).unzip();

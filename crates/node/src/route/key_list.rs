@@ -17,7 +17,7 @@ pub(super) struct KeyList {
     pattern: Vec<u8>,
     snapshot: Snapshot,
     depends_on: Sequence,
-    index: ListPosition,
+    position: ListPosition,
 }
 
 /// The position at which a `KEYS` listing continues: in a shard, after a key or at the start.
@@ -34,28 +34,33 @@ impl KeyList {
         let reading = KeyspaceCommand::parse(&node.inner, Keyspace::Keys, request, now_ms)?;
         let pattern = request.args.at(1).to_vec();
         let depends_on = snapshot.sequence();
+
         Ok(KeyList {
             node: node.clone(),
             reading,
             pattern,
             snapshot,
             depends_on,
-            index: ListPosition::default(),
+            position: ListPosition::default(),
         })
     }
 
     /// Returns the total number of keys and the first page. Scans all keys; blocks.
     pub(super) fn begin(&mut self) -> Result<(usize, Vec<Bytes>)> {
-        let (first, mut expired) = self.read()?;
-        let (mut rest, mut count) = (self.index.clone(), first.len());
-        expired = expired.max(self.walk(&mut rest, |_| {
+        let (first, expired_in_first) = self.read()?;
+
+        // Count the other keys without advancing the list.
+        let mut rest = self.position.clone();
+        let mut count = first.len();
+        let expired_in_rest = self.walk(&mut rest, |_| {
             count += 1;
             ControlFlow::Continue(())
-        })?);
-        if let Some(expires_at) = expired {
-            let noted =
+        })?;
+
+        if let Some(expires_at) = expired_in_first.max(expired_in_rest) {
+            let sequence =
                 self.node.inner.note_expiry(expires_at, self.reading.now_ms(), self.node.durability())?;
-            self.depends_on = self.depends_on.max(noted);
+            self.depends_on = self.depends_on.max(sequence);
         }
         Ok((count, first))
     }
@@ -70,42 +75,48 @@ impl KeyList {
         self.read().map(|(keys, _)| keys)
     }
 
+    /// Reads the next page. Also returns the latest expiry that hid a key.
     fn read(&mut self) -> Result<(Vec<Bytes>, Option<u64>)> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         let page_bytes = self.node.inner.limits.thresholds.page_bytes;
-        let mut index = std::mem::take(&mut self.index);
-        let expired = self.walk(&mut index, |key| {
+
+        let mut position = std::mem::take(&mut self.position);
+        let expired = self.walk(&mut position, |key| {
             bytes += key.len() + KEY_OVERHEAD_BYTES;
             keys.push(Bytes::copy_from_slice(key));
             if (bytes as u64) < page_bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        self.index = index;
+        self.position = position;
+
         Ok((keys, expired))
     }
 
-    /// Calls `each` with the matching keys from `index` on, advancing `index`. Returns the latest expiry that
+    /// Calls `visit` with the matching keys from `position` on, advancing `position`. Returns the latest expiry that
     /// hid a key.
     fn walk(
         &self,
-        index: &mut ListPosition,
-        mut each: impl FnMut(&[u8]) -> ControlFlow<()>,
+        position: &mut ListPosition,
+        mut visit: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<Option<u64>> {
-        let (inner, prefix) = (&*self.node.inner, literal_prefix(&self.pattern));
+        let inner = &*self.node.inner;
+        let prefix = literal_prefix(&self.pattern);
         let mut walk = self.reading.walk(&self.node.inner, &self.snapshot);
-        while index.shard < self.reading.namespace.shards() {
-            let after = index.after.take();
-            if let Some(tree) = inner.tree(ShardId::of(self.reading.namespace, index.shard)) {
+
+        while position.shard < self.reading.namespace.shards() {
+            let after = position.after.take();
+            if let Some(tree) = inner.tree(ShardId::of(self.reading.namespace, position.shard)) {
                 for entry in range(tree, &prefix, after.as_deref(), &self.snapshot)? {
                     let (key, found) = entry?;
                     let key = key.get(1..).expect_or_default();
-                    if walk.exists(key, &found) && pattern_matches(&self.pattern, key) && each(key).is_break()
-                    {
-                        index.after = Some(key.to_vec());
+                    let is_listed = walk.exists(key, &found) && pattern_matches(&self.pattern, key);
+                    if is_listed && visit(key).is_break() {
+                        position.after = Some(key.to_vec());
                         return Ok(walk.expired());
                     }
                 }
             }
-            index.shard += 1;
+            position.shard += 1;
         }
         Ok(walk.expired())
     }

@@ -54,14 +54,18 @@ impl Node {
                 let Ok(list) = KeyList::new(self, request) else { return Ok(None) };
                 return blocking(move || LongRead::of_keys(list, lease)).await?.map(Some);
             }
-            let asked = LongRequest::of(request.namespace, request.spec, request.args);
+
+            let long_request = LongRequest::of(request.namespace, request.spec, request.args);
             let namespace_entry = self.inner.namespaces.get(request.namespace.id());
-            let (Some(asked), Some(namespace_entry)) = (asked, namespace_entry) else { return Ok(None) };
+            let (Some(long_request), Some(namespace_entry)) = (long_request, namespace_entry) else {
+                return Ok(None);
+            };
+
             let guard = self.inner.standalone().filter(|guard| guard.covers(namespace_entry));
             let Some((snapshot, now_ms)) =
                 guard.map(|_guard| self.inner.snapshot_for_scan(request.namespace))
             else {
-                let begun = self.read_remotely(&asked).await?;
+                let begun = self.read_remotely(&long_request).await?;
                 let remote = |(left, first, remote)| LongRead {
                     left,
                     first: Some(first),
@@ -70,9 +74,11 @@ impl Node {
                 };
                 return Ok(begun.map(remote));
             };
+
             let local = Arc::clone(&self.inner.local);
             let durability = namespace_entry.durability(session.consistency.durability, local.durability());
-            blocking(move || LongRead::begin(&local, snapshot, now_ms, &asked, durability, lease)).await?
+            blocking(move || LongRead::begin(&local, snapshot, now_ms, &long_request, durability, lease))
+                .await?
         })
     }
 }
@@ -83,23 +89,21 @@ impl LongRead {
         local: &Arc<LocalStore>,
         snapshot: Snapshot,
         now_ms: u64,
-        asked: &LongRequest,
+        request: &LongRequest,
         durability: Durability,
         lease: TreeLease,
     ) -> Result<Option<LongRead>> {
         let state = State { local: Arc::clone(local), snapshot, tree: None, now_ms };
-        let Some(pages) = Pages::begin(state, asked) else { return Ok(None) };
+        let Some(pages) = Pages::begin(state, request) else { return Ok(None) };
+
         let mut sequence = pages.sequence;
         if let Some(expired) = pages.expired {
             sequence = sequence.max(local.note_expiry(expired, now_ms, durability)?);
         }
-        let (left, pages) = (pages.left(), Box::new(pages));
-        Ok(Some(LongRead {
-            left,
-            first: None,
-            source: Source::Here { pages, depends_on: (sequence, durability) },
-            lease,
-        }))
+
+        let left = pages.left();
+        let source = Source::Here { pages: Box::new(pages), depends_on: (sequence, durability) };
+        Ok(Some(LongRead { left, first: None, source, lease }))
     }
 
     /// Starts the reply to `KEYS`. Blocks.
@@ -111,7 +115,9 @@ impl LongRead {
     /// Returns the commit to await, if the reply depends on writes that are not durable yet.
     pub fn commit(&self) -> Option<Commit> {
         match &self.source {
-            Source::Here { pages, depends_on } => commit(&pages.state.local, depends_on.0, depends_on.1),
+            Source::Here { pages, depends_on: (sequence, durability) } => {
+                commit(&pages.state.local, *sequence, *durability)
+            }
             // The leader has already waited for the commit.
             Source::Leader(_) => None,
             Source::Keys(list) => list.commit(),
@@ -137,19 +143,15 @@ impl LongRead {
                 };
                 return Ok((first, self));
             }
+
             match self.source {
                 Source::Here { mut pages, depends_on } => {
                     let (page, pages) = blocking(move || (pages.next_page(), pages)).await?;
                     let left = pages.left();
-                    Ok((
-                        page?,
-                        LongRead {
-                            left,
-                            first: None,
-                            lease: self.lease,
-                            source: Source::Here { pages, depends_on },
-                        },
-                    ))
+                    let page = page?;
+
+                    let source = Source::Here { pages, depends_on };
+                    Ok((page, LongRead { left, first: None, lease: self.lease, source }))
                 }
                 Source::Keys(mut list) => {
                     let (keys, list) = blocking(move || (list.next_page(), list)).await?;
@@ -157,22 +159,16 @@ impl LongRead {
                     let left = self.left.checked_sub(keys.len()).filter(|_| !keys.is_empty());
                     let left =
                         left.ok_or_else(|| Error::Storage("the keys differ from those counted".into()))?;
-                    Ok((
-                        key_page(keys),
-                        LongRead { left, first: None, lease: self.lease, source: Source::Keys(list) },
-                    ))
+
+                    let source = Source::Keys(list);
+                    Ok((key_page(keys), LongRead { left, first: None, lease: self.lease, source }))
                 }
                 Source::Leader(mut remote) => {
                     let page = remote.next().await?;
-                    Ok((
-                        page,
-                        LongRead {
-                            left: remote.left(),
-                            first: None,
-                            lease: self.lease,
-                            source: Source::Leader(remote),
-                        },
-                    ))
+                    let left = remote.left();
+
+                    let source = Source::Leader(remote);
+                    Ok((page, LongRead { left, first: None, lease: self.lease, source }))
                 }
             }
         })

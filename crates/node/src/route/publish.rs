@@ -15,15 +15,17 @@ impl Node {
         &self.inner.pubsub
     }
 
-    /// Sends a client-side cache invalidation to all nodes except `asked`, which forwarded the write and gets
+    /// Sends a client-side cache invalidation to all nodes except `gateway`, which forwarded the write and gets
     /// the invalidation with its reply. Returns the message for that node, marked so that it is not sent
     /// again. Other messages are returned as they are.
-    pub(crate) fn send_invalidation(&self, asked: StoreId, publication: Publication) -> Publication {
+    pub(crate) fn send_invalidation(&self, gateway: StoreId, publication: Publication) -> Publication {
         if publication.audience != Audience::Caches || publication.is_propagated() {
             return publication;
         }
+
         self.inner.pubsub.deliver(publication.clone());
-        self.send(&publication, Some(asked));
+        self.send(&publication, Some(gateway));
+
         // An invalidation of all keys is not marked as propagated, because the mark would change the content
         // by which it is recognized. It is sent twice instead.
         if publication.is_any_written() { publication } else { publication.propagated() }
@@ -56,14 +58,17 @@ impl Node {
         self.inner.expired_keys(&|| self.led_shards())
     }
 
+    /// Returns the shards that this node leads, by namespace name and index, or `None` if it knows no replica group.
     fn led_shards(&self) -> Option<BTreeSet<(String, u16)>> {
         let groups = self.cluster_summary()?.groups;
+
         let mut led = BTreeSet::new();
         for group in &groups {
             if group.local_role() == Some("leader") {
                 led.extend(group.indexes().map(|index| (group.namespace.clone(), index)));
             }
         }
+
         (!groups.is_empty()).then_some(led)
     }
 

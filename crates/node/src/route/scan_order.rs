@@ -32,6 +32,7 @@ impl Node {
             else {
                 return Ok(ScanOrder { namespace, is_merged: false });
             };
+
             let detached = DetachedRouting::default();
             match detached.router(self, cluster).execution_site(namespace).await {
                 ExecutionSite::None(error) => Err(error),
@@ -43,9 +44,12 @@ impl Node {
 
     /// Returns the cursor with which `SCAN` continues after `key`.
     pub fn scan_cursor_after(&self, order: ScanOrder, key: &Bytes) -> u64 {
-        if let Some(cluster) = self.inner.cluster.get().filter(|_| order.is_merged) {
+        if let Some(cluster) = self.inner.cluster.get()
+            && order.is_merged
+        {
             return cluster.available.cursor(order.namespace.id(), key);
         }
+
         let position = ScanPosition { shard: order.part_of(key), after: Some(key.clone()) };
         self.inner.cursors.lock().give(order.namespace, &position)
     }

@@ -35,12 +35,10 @@ impl ClosedCalls {
         if epoch > call.epoch {
             return Err(CallRefusal::LaterEpoch);
         }
+
+        let key = (shard, call.session, call.slot);
         let is_closed = self.has_any.load(Relaxed)
-            && self
-                .all
-                .lock()
-                .get(&(shard, call.session, call.slot))
-                .is_some_and(|last| call.number <= last.number);
+            && self.all.lock().get(&key).is_some_and(|last| call.number <= last.number);
         if is_closed { Err(CallRefusal::Closed) } else { Ok(()) }
     }
 
@@ -50,11 +48,13 @@ impl ClosedCalls {
         reach!("call/closed-by-leader");
         let mut all = self.all.lock();
         all.retain(|(shard, ..), closed| !group.contains(*shard) || closed.epoch >= epoch);
+
         let is_stored = epoch == call.epoch && all.len() < SLOTS_MAX;
         if is_stored {
             let last = all.entry((shard, call.session, call.slot)).or_insert(*call);
             last.number = last.number.max(call.number);
         }
+
         self.has_any.store(!all.is_empty(), Relaxed);
         is_stored || epoch > call.epoch
     }

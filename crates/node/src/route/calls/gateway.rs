@@ -41,10 +41,8 @@ impl OpenCall {
 impl Node {
     /// Returns whether a write that loses its reply is resolved without an idempotency key.
     pub fn has_calls(&self) -> bool {
-        self.inner
-            .cluster
-            .get()
-            .is_some_and(|cluster| Feature::Calls.is_in(cluster.control.map().cluster_version()))
+        let Some(cluster) = self.inner.cluster.get() else { return false };
+        Feature::Calls.is_in(cluster.control.map().cluster_version())
     }
 
     /// Returns whether all commands in strong namespaces are forwarded to leaders, which know calls and blocks. This
@@ -68,8 +66,10 @@ impl Node {
         if !Feature::Calls.is_in(map.cluster_version()) || id.is_some_and(|id| id.starts_with(OWN_KEYS)) {
             return None;
         }
+
         let nominated = map.group_of(shard).and_then(|(_, row)| row.manager());
-        let call = self.inner.batcher.slots.begin(shard, nominated.map_or(Epoch::ZERO, |(epoch, _)| epoch));
+        let epoch = nominated.map_or(Epoch::ZERO, |(epoch, _)| epoch);
+        let call = self.inner.batcher.slots.begin(shard, epoch);
         Some(OpenCall { call, shard, commands, begun: now(), timeout_micros, local: None })
     }
 
@@ -86,6 +86,7 @@ impl Node {
             }
             _ => {}
         }
+
         self.inner.batcher.slots.finish(open.call);
         None
     }
@@ -119,18 +120,21 @@ impl Router<'_> {
             self.lost_answer.store(true, Relaxed);
             let Some((recorded_last, mut recorded)) = self.recorded(&open).await else { return tried };
             self.node.inner.batcher.slots.finish(open.call);
+
             let (last, mut all) = match tried {
                 Ok(ForwardReply::CommandOutcome { last, all }) => (last, all),
                 _ => (0, vec![CommandOutcome::Unknown; open.commands]),
             };
-            let known = recorded.iter().position(|outcome| *outcome == CommandOutcome::Unknown);
+
+            // From an `Unknown` on, a flush may have dropped the records, so their absence proves nothing.
+            let first_unknown = recorded.iter().position(|outcome| *outcome == CommandOutcome::Unknown);
             if let Some(local) = &open.local {
-                let committed = known.unwrap_or(recorded.len());
+                let committed = first_unknown.unwrap_or(recorded.len());
                 local.complete(&mut recorded[..committed]);
             }
 
             let mut recorded = recorded.into_iter();
-            for outcome in all.iter_mut().take(known.unwrap_or(usize::MAX)) {
+            for outcome in all.iter_mut().take(first_unknown.unwrap_or(usize::MAX)) {
                 match (recorded.next(), &outcome) {
                     (
                         Some(reply @ CommandOutcome::Reply(_)),
@@ -142,6 +146,7 @@ impl Router<'_> {
                     _ => {}
                 }
             }
+
             Ok(ForwardReply::CommandOutcome { last: last.max(recorded_last), all })
         })
     }
@@ -152,12 +157,14 @@ impl Router<'_> {
         let elapsed_ms = || now().micros_since(open.begun) / 1000;
         let spent_ms = if is_long_timeout(open.timeout_micros) { 0 } else { elapsed_ms() };
         let timeout_ms = TIMEOUT_MS.saturating_sub(spent_ms).max(CLOSE_MS_MIN);
+
         let work = Work::CloseCall(open.call);
-        let asked =
+        let response =
             self.ask_within(timeout_ms, open.shard.into(), namespace, RetrySafety::Read, &work, None).await;
+
         // A node that was paused may ask after the records have expired. Their absence then proves nothing.
         let is_in_time = elapsed_ms() < open.timeout_micros / 1000 + OWN_AGE_MS_MAX;
-        match asked {
+        match response {
             ShardResponse::Reply(ForwardReply::Recorded { last, all }) if is_in_time => Some((last, all)),
             _ => None,
         }

@@ -78,40 +78,47 @@ impl CallRecorder {
         done: &[Evaluated],
         items: &mut [Item<'_>],
     ) {
-        let continues = |at: &usize| position(*at).is_some_and(|position| position.index > 0);
+        let continues = |command: &usize| position(*command).is_some_and(|position| position.index > 0);
         // The index of the current call's next write in this round, or else of the command after the call or the round.
         let mut next_write = 0;
         let find_write = |from: usize| {
-            let is_without_write =
-                |at: &usize| continues(at) && done.get(*at).is_some_and(|one| one.item.is_none());
+            let is_without_write = |command: &usize| {
+                continues(command) && done.get(*command).is_some_and(|evaluated| evaluated.item.is_none())
+            };
             from + (from..).take_while(is_without_write).count()
         };
-        for (at, evaluated) in done.iter().enumerate() {
-            let Some(CallPosition { call, index, local }) = position(at) else { continue };
+
+        for (command, evaluated) in done.iter().enumerate() {
+            let Some(CallPosition { call, index, local }) = position(command) else { continue };
             if index == 0 {
                 self.begin(0);
             }
-            if next_write <= at {
-                next_write = find_write(at + 1);
+
+            if next_write <= command {
+                next_write = find_write(command + 1);
             }
             let is_last = !continues(&next_write);
             if evaluated.item.is_none() && is_last {
                 continue;
             }
+
             let item = evaluated.item.and_then(|item| items.get_mut(item));
             // With a history, an item stores each key three times.
             let used = item.as_ref().map_or(0, |item| 3 * item.bytes as u64);
             let room = settings.batch_bytes_max.min(ITEM_BYTES_MAX).saturating_sub(used);
-            self.add(evaluated, settings.error_format, (!is_read(at)).then_some(room.max(READ_BYTES_MAX)));
-            let next_item = done.get(next_write).filter(|_| !is_last).and_then(|next| next.item);
-            if let Some(item) = item.filter(|_| next_item != evaluated.item) {
+            let bytes_max = if is_read(command) { None } else { Some(room.max(READ_BYTES_MAX)) };
+            self.add(evaluated, settings.error_format, bytes_max);
+
+            // A record ends with the call's last write in an item.
+            let next_item = if is_last { None } else { done.get(next_write).and_then(|next| next.item) };
+            if let Some(item) = item
+                && next_item != evaluated.item
+            {
                 let key = record_key(call, self.first);
                 let value = self.finish(call, local);
                 item.bytes += key.len() + value.len();
-                item.records.push((
-                    settings.shard,
-                    IdempotencyRecord { key, value, expires_at: settings.expires_at },
-                ));
+                let record = IdempotencyRecord { key, value, expires_at: settings.expires_at };
+                item.records.push((settings.shard, record));
                 self.begin(index + 1);
             }
         }
@@ -156,7 +163,8 @@ impl CallRecorder {
 }
 
 fn record_key(call: &Call, first: u32) -> Vec<u8> {
-    let [session, slot] = [call.session, call.slot].map(u64::to_le_bytes);
+    let session = call.session.to_le_bytes();
+    let slot = call.slot.to_le_bytes();
     [&[KeyKind::Request as u8], CALL_KEYS, &session, &slot, &first.to_le_bytes()].concat()
 }
 
@@ -179,12 +187,13 @@ pub(crate) fn recorded_outcomes<E: From<DecodeError>>(
 /// Appends the outcome for each of a record's entries.
 pub(super) fn read_entries(from: &mut Reader, outcomes: &mut Vec<CommandOutcome>) -> Result<(), DecodeError> {
     while !from.is_done() {
-        outcomes.push(match from.byte()? {
+        let outcome = match from.byte()? {
             NO_EFFECT => CommandOutcome::Again,
             EXECUTED => CommandOutcome::Reply(Reply::Error(ErrorReply::new(REPLY_LOST))),
             REPLY => CommandOutcome::Reply(reply::get(from)?),
             _ => return Err(DecodeError("an entry of a call")),
-        });
+        };
+        outcomes.push(outcome);
     }
     Ok(())
 }

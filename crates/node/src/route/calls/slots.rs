@@ -40,12 +40,13 @@ impl CallSlots {
     /// Returns a new call for `shard`, whose leader has the epoch `nominated` according to the cluster map.
     pub(crate) fn begin(&self, shard: ShardId, nominated: Epoch) -> Call {
         let state = &mut *self.state.lock();
-        let (slot, last) = state.free.pop().unwrap_or_else(|| {
+        let (slot, last_number) = state.free.pop().unwrap_or_else(|| {
             state.next_slot += 1;
             (state.next_slot, 0)
         });
+
         let epoch = state.reported.get(&shard).map_or(nominated, |reported| nominated.max(*reported));
-        Call { session: self.session, slot, number: last + 1, epoch }
+        Call { session: self.session, slot, number: last_number + 1, epoch }
     }
 
     /// Frees the slot of a call that has ended. The slot of a call that may still run must never be used again,

@@ -91,18 +91,23 @@ pub(crate) fn for_own_group<'c>(
     call: Option<Call>,
 ) -> ForwardBatch {
     let part = BatchPart { shard, epoch: None, record_key, call, commands: 0..commands.len() };
+
     // The calls of a script share one copy of its text.
     let others = commands.clone().filter(|(spec, _)| !spec.runs_scripts());
     let bytes = others.flat_map(|(_, args)| args.words()).map(|word| word.len()).sum();
     let mut originals = Originals::new();
 
-    let (mut body, count) = (Vec::with_capacity(bytes), commands.len());
-    let (mut ends, mut words) = (SmallVec::with_capacity(count), SmallVec::with_capacity(3 * count));
+    let mut body = Vec::with_capacity(bytes);
+    let count = commands.len();
+    let mut ends = SmallVec::with_capacity(count);
+    let mut words = SmallVec::with_capacity(3 * count);
     let mut specs = SmallVec::with_capacity(count);
+
     for (spec, args) in commands {
         for word in args.words() {
             let place = body.len()..body.len() + word.len();
-            let original = spec.runs_scripts().then(|| originals.find_or_add(word, place.clone())).flatten();
+            let original =
+                if spec.runs_scripts() { originals.find_or_add(word, place.clone()) } else { None };
             if original.is_none() {
                 body.extend_from_slice(word);
             }
@@ -111,6 +116,7 @@ pub(crate) fn for_own_group<'c>(
         ends.push(words.len());
         specs.push(spec);
     }
+
     let parts = SmallVec::from_buf([part]);
     ForwardBatch {
         body: body.into(),
@@ -139,8 +145,11 @@ pub(crate) fn concatenate<'l>(lists: impl Iterator<Item = &'l Bytes> + Clone) ->
     let mut to = BytesMut::with_capacity(lists.clone().map(Bytes::len).sum());
     let split = lists.filter_map(|list| list.split_first_chunk());
     let count = split.clone().map(|(count, _)| u32::from_le_bytes(*count) as usize).sum();
+
     put_count(count, &mut to);
-    split.for_each(|(_, commands)| to.put_slice(commands));
+    for (_, commands) in split {
+        to.put_slice(commands);
+    }
     (to.freeze(), count)
 }
 
@@ -195,7 +204,9 @@ fn put_commands<'c>(commands: impl ExactSizeIterator<Item = Command<'c>>, to: &m
     put_count(commands.len(), to);
     for (_, args) in commands {
         put_count(args.len(), to);
-        args.words().iter().for_each(|word| put_bytes(word, to));
+        for word in args.words() {
+            put_bytes(word, to);
+        }
     }
 }
 
@@ -209,16 +220,21 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
         _ => return Err(DecodeError("version 2, 4 or 7 of forwarded commands")),
     };
     let timeout_ms = from.word()?;
-    let (mut parts, mut ends, mut words) = (SmallVec::new(), SmallVec::new(), SmallVec::new());
+
+    let mut parts = SmallVec::new();
+    let mut ends = SmallVec::new();
+    let mut words = SmallVec::new();
     while !from.is_done() {
         let shard = ShardId { namespace: from.short()?, index: from.short()? };
         let epoch = if has_epochs { Field::get(&mut from)? } else { Epoch::ZERO };
         let call = if has_calls { Field::get(&mut from)? } else { None };
+
         let count = from.count(4)?;
         let first = ends.len();
         if count > COMMANDS_MAX {
             return Err(DecodeError("at most 65536 commands"));
         }
+
         for _ in 0..count {
             for _ in 0..from.count(4)? {
                 let length = from.count(1)?;
@@ -228,9 +244,11 @@ pub(crate) fn decode(body: Bytes) -> Result<ForwardBatch, DecodeError> {
             }
             ends.push(words.len());
         }
+
         let epoch = Some(epoch).filter(|epoch| *epoch != Epoch::ZERO);
         parts.push(BatchPart { shard, epoch, record_key: None, call, commands: first..ends.len() });
     }
+
     Ok(ForwardBatch {
         body,
         timeout_ms,
@@ -291,7 +309,11 @@ impl ForwardBatch {
         let mut known = known.iter().copied();
         let resolved = |words: &'w [&'w [u8]]| {
             let args = Args::new(words);
-            Ok((known.next().map_or_else(|| resolve_forwarded(args), Ok)?, args))
+            let spec = match known.next() {
+                Some(spec) => spec,
+                None => resolve_forwarded(args)?,
+            };
+            Ok((spec, args))
         };
         self.commands(part, words).map(resolved).collect()
     }
@@ -312,20 +334,21 @@ impl ForwardBatch {
         words: &'w [&'w [u8]],
     ) -> impl Iterator<Item = &'w [&'w [u8]]> {
         part.commands.clone().map(|command| {
-            let end = |command: Option<usize>| command.and_then(|command| self.ends.get(command)).copied();
-            let start = end(command.checked_sub(1)).unwrap_or(0);
-            words.get(start..end(Some(command)).unwrap_or(start)).expect_or_default()
+            let start =
+                command.checked_sub(1).and_then(|previous| self.ends.get(previous)).copied().unwrap_or(0);
+            let end = self.ends.get(command).copied().unwrap_or(start);
+            words.get(start..end).expect_or_default()
         })
     }
 }
 
 /// Looks up forwarded commands in the command table.
 pub(crate) fn resolved<'w>(words: &'w [Vec<&'w [u8]>]) -> Result<Vec<Command<'w>>, ErrorReply> {
-    let one = |words: &'w Vec<&'w [u8]>| {
+    let resolve = |words: &'w Vec<&'w [u8]>| {
         let args = Args::new(words);
         Ok((resolve_forwarded(args)?, args))
     };
-    words.iter().map(one).collect()
+    words.iter().map(resolve).collect()
 }
 
 /// Encodes the replies to a batch.
@@ -333,7 +356,9 @@ pub(crate) fn encode_replies(answers: &[ForwardReply], format: ErrorFormat) -> B
     // A buffer that has to grow is copied, so a long reply would be in memory once more.
     let bytes_of = |answer: &ForwardReply| answer.outcomes_bytes().max(COMMAND_BYTES);
     let mut to = BytesMut::with_capacity(answers.iter().map(bytes_of).sum());
-    answers.iter().for_each(|answer| answer.put_with(format, &mut to));
+    for answer in answers {
+        answer.put_with(format, &mut to);
+    }
     to.freeze()
 }
 

@@ -180,7 +180,7 @@ const COUNT: u8 = 7;
 const SCAN: u8 = 8;
 const HELD: u8 = 9;
 const RANDOM_KEY: u8 = 10;
-const BEHIND: u8 = 11;
+const RESOLVE_CURSOR: u8 = 11;
 const FOLDERS: u8 = 12;
 const LONG_READ: u8 = 13;
 const NEXT_PAGE: u8 = 14;
@@ -212,11 +212,13 @@ pub(crate) fn encode_request<B: AsRef<[u8]>>(
     to.put_u16_le(shard.index);
     to.put_u32_le(timeout_ms);
     put_maybe(request_id, &mut to, put_bytes);
+
     match sender {
         Sender::Plain => {}
         Sender::Calls(call) => call.put(&mut to),
         Sender::Follows(epoch) => epoch.put(&mut to),
     }
+
     work.put(&mut to);
     to.freeze()
 }
@@ -289,7 +291,7 @@ impl<B: AsRef<[u8]>> Work<B> {
                 to.put_u8(SCAN);
                 put_words(words, to);
             }
-            Work::ResolveCursor(cursor) => put_field(BEHIND, cursor, to),
+            Work::ResolveCursor(cursor) => put_field(RESOLVE_CURSOR, cursor, to),
             Work::Held { op, wanted } => put_field(HELD, &(*op, *wanted), to),
         }
     }
@@ -300,7 +302,9 @@ fn put_optional<B: AsRef<[u8]>>(bytes: Option<&B>, to: &mut BytesMut) {
 }
 
 fn put_folder_query(query: &FolderQuery, to: &mut BytesMut) {
-    [&query.prefix, &query.delimiter, &query.from].into_iter().for_each(|part| put_bytes(part, to));
+    put_bytes(&query.prefix, to);
+    put_bytes(&query.delimiter, to);
+    put_bytes(&query.from, to);
     to.put_u32_le(query.entries_max);
 }
 
@@ -312,14 +316,19 @@ fn put_field(kind: u8, field: &impl Field, to: &mut BytesMut) {
 
 fn put_words<B: AsRef<[u8]>>(words: &[B], to: &mut BytesMut) {
     put_count(words.len(), to);
-    words.iter().for_each(|word| put_bytes(word.as_ref(), to));
+    for word in words {
+        put_bytes(word.as_ref(), to);
+    }
 }
 
 fn put_commands<B: AsRef<[u8]>>(commands: &[Vec<B>], to: &mut BytesMut) {
     let words = commands.iter().flatten().map(|word| size_of::<u32>() + word.as_ref().len());
     to.reserve(words.sum::<usize>() + (1 + commands.len()) * size_of::<u32>());
+
     put_count(commands.len(), to);
-    commands.iter().for_each(|words| put_words(words, to));
+    for words in commands {
+        put_words(words, to);
+    }
 }
 
 /// Decodes a request from another node.
@@ -342,6 +351,7 @@ pub(crate) fn decode_commands(body: &Bytes) -> Result<Option<(ForwardRequest, Bo
     if from.byte()? != COMMANDS {
         return Ok(None);
     }
+
     let commands = get_commands(&mut from, |from| {
         let length = from.count(1)?;
         let start = body.len() - from.left();
@@ -360,15 +370,12 @@ fn get_head(from: &mut Reader) -> Result<ForwardRequest> {
         VERSION_WITH_EPOCH => |from| Field::get(from).map(Sender::Follows),
         _ => return Err(DecodeError("version 1, 6 or 8 of forwarded commands")),
     };
+
     let shard = ShardId { namespace: from.short()?, index: from.short()? };
-    let (timeout_ms, request_id) = (from.word()?, from.maybe(Reader::bytes)?);
-    Ok(ForwardRequest {
-        shard,
-        timeout_ms,
-        request_id,
-        sender: get_sender(from)?,
-        work: Work::Commands(Vec::new()),
-    })
+    let timeout_ms = from.word()?;
+    let request_id = from.maybe(Reader::bytes)?;
+    let sender = get_sender(from)?;
+    Ok(ForwardRequest { shard, timeout_ms, request_id, sender, work: Work::Commands(Vec::new()) })
 }
 
 fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
@@ -391,10 +398,12 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
             type_name: from.maybe(Reader::bytes)?,
         },
         KEYS => Work::Keys(from.bytes()?),
-        FOLDERS => {
-            let (prefix, delimiter, from_key) = (from.bytes()?, from.bytes()?, from.bytes()?);
-            Work::Folders(FolderQuery { prefix, delimiter, from: from_key, entries_max: from.word()? })
-        }
+        FOLDERS => Work::Folders(FolderQuery {
+            prefix: from.bytes()?,
+            delimiter: from.bytes()?,
+            from: from.bytes()?,
+            entries_max: from.word()?,
+        }),
         LONG_READ => Work::LongRead(Field::get(from)?),
         NEXT_PAGE => Work::NextPage(from.number()?),
         COUNT => Work::Count,
@@ -408,7 +417,7 @@ fn get_work(from: &mut Reader) -> Result<Work<Bytes>> {
         SEARCH => Work::Search(from.short()?, Field::get(from)?),
         RANDOM_KEY => Work::RandomKey,
         SCAN => Work::Scan(Field::get(from)?),
-        BEHIND => Work::ResolveCursor(from.number()?),
+        RESOLVE_CURSOR => Work::ResolveCursor(from.number()?),
         HELD => Work::Held { op: from.number()?, wanted: Field::get(from)? },
         _ => return Err(DecodeError("a kind of work")),
     })
@@ -419,7 +428,12 @@ fn get_commands<W>(from: &mut Reader, word: impl Fn(&mut Reader) -> Result<W>) -
     if count > COMMANDS_MAX {
         return Err(DecodeError("at most 65536 commands"));
     }
-    (0..count).map(|_| (0..from.count(4)?).map(|_| word(from)).collect()).collect()
+
+    let get_command = |from: &mut Reader| -> Result<Vec<W>> {
+        let words = from.count(4)?;
+        (0..words).map(|_| word(from)).collect()
+    };
+    (0..count).map(|_| get_command(from)).collect()
 }
 
 fields!(enum ForwardReply {

@@ -49,12 +49,12 @@ pub(crate) fn encode<'w>(commands: impl Iterator<Item = Args<'w>>, may_omit: boo
         let mut words = Vec::with_capacity(args.len());
         for (index, word) in (0_u32..).zip(args.words()) {
             let place = [command, index];
-            match originals.find_or_add(word, place).filter(|_| may_omit) {
-                Some(original) => {
+            match originals.find_or_add(word, place) {
+                Some(original) if may_omit => {
                     repeats.extend(place.into_iter().chain(original).flat_map(u32::to_le_bytes));
                     words.push(Bytes::new());
                 }
-                None => words.push(Bytes::copy_from_slice(word)),
+                _ => words.push(Bytes::copy_from_slice(word)),
             }
         }
         encoded.push(words);

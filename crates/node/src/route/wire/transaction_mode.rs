@@ -19,15 +19,18 @@ pub(crate) fn is_understood(map: &Map) -> bool {
 
 /// Returns the command that precedes those of a transaction, if its mode needs one.
 pub(crate) fn encode(mode: TransactionMode) -> Option<Vec<Bytes>> {
-    let (_, words) = COMMANDS.iter().find(|(of, _)| *of == mode)?;
+    let (_, words) = COMMANDS.iter().find(|(other, _)| *other == mode)?;
     Some(words.map(Bytes::from_static).to_vec())
 }
 
 /// Separates the mode of a forwarded transaction from its commands.
 pub(crate) fn decode(commands: &[Vec<Bytes>]) -> (TransactionMode, &[Vec<Bytes>]) {
-    let marked = commands.split_first().and_then(|(first, rest)| {
-        let (mode, _) = COMMANDS.iter().find(|(_, words)| first.iter().map(|word| &word[..]).eq(*words))?;
-        Some((*mode, rest))
-    });
-    marked.unwrap_or((TransactionMode::Multi, commands))
+    if let Some((first, rest)) = commands.split_first() {
+        for (mode, words) in COMMANDS {
+            if first.iter().map(|word| &word[..]).eq(words) {
+                return (mode, rest);
+            }
+        }
+    }
+    (TransactionMode::Multi, commands)
 }
