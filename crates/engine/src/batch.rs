@@ -156,13 +156,20 @@ impl Batch {
             takes_over,
             last,
         } = self;
+
         record.clear();
         trees.clear();
         tree_hints.fill(0);
         hashes.clear();
         hashed_trees.clear();
-        (*operations, *longest_value, *error, *last) = (0, 0, None, record::Last::default());
-        (*added_bytes, *deleted_bytes, *takes_over) = (0, 0, false);
+
+        *operations = 0;
+        *longest_value = 0;
+        *error = None;
+        *last = record::Last::default();
+        *added_bytes = 0;
+        *deleted_bytes = 0;
+        *takes_over = false;
     }
 
     /// Returns whether the batch deletes data and adds very little. Such a batch is accepted on a full disk.
@@ -185,6 +192,7 @@ impl Batch {
         self.record.len()
     }
 
+    /// Encodes an operation. If its key is too long, records the error for [`Batch::check`] instead.
     fn add(
         &mut self,
         tree: &Tree,
@@ -195,15 +203,15 @@ impl Batch {
         attributes: Attributes,
     ) {
         if key.len() > KEY_BYTES_MAX {
-            let limit = KEY_BYTES_MAX as u64;
             self.error.get_or_insert(Error::TooLarge {
                 what: "key",
                 size: key.len() as u64,
-                limit,
+                limit: KEY_BYTES_MAX as u64,
                 setting: "a fixed limit",
             });
             return;
         }
+
         let index = self.tree_index(tree);
         let entry = &mut self.trees[index];
         // Notes (the caller's opaque records, stored by version) may be written at any version, so they are
@@ -211,6 +219,7 @@ impl Batch {
         if space != Space::Notes {
             entry.lowest = entry.lowest.min(version);
         }
+
         let Attributes { expires_at, tag } = attributes;
         let operation = Operation { tree: tree.id(), space, kind, version, expires_at, tag, key, payload };
         let bytes = key.len() as u64 + payload.len() as u64;
@@ -218,6 +227,7 @@ impl Batch {
             Kind::Tombstone | Kind::Clear => self.deleted_bytes += bytes + 1,
             _ => self.added_bytes += bytes,
         }
+
         record::push(&mut self.record, &mut self.last, &operation);
         if space == Space::Data {
             self.hashes.push(tree.index_hash(key));
@@ -226,15 +236,17 @@ impl Batch {
         self.operations += 1;
     }
 
+    /// Returns the index of a tree in `trees`, and adds the tree if the batch does not touch it yet.
     fn tree_index(&mut self, tree: &Tree) -> usize {
-        let is_it = |other: &BatchTree| Arc::ptr_eq(&other.state, tree.state());
+        let is_same_tree = |other: &BatchTree| Arc::ptr_eq(&other.state, tree.state());
         let hint = &mut self.tree_hints[tree.id() as usize % TREE_HINTS];
+
         // An empty slot means that the tree is not in the batch yet, so no search is needed.
-        if let Some(likely) = hint.checked_sub(1) {
-            if self.trees.get(likely as usize).is_some_and(is_it) {
-                return likely as usize;
+        if let Some(hinted_index) = hint.checked_sub(1) {
+            if self.trees.get(hinted_index as usize).is_some_and(is_same_tree) {
+                return hinted_index as usize;
             }
-            if let Some(index) = self.trees.iter().rposition(is_it) {
+            if let Some(index) = self.trees.iter().rposition(is_same_tree) {
                 *hint = index as u32 + 1;
                 return index;
             }
@@ -257,10 +269,12 @@ impl Batch {
         })
     }
 
+    /// Checks the batch against the size limits, and returns any error that was recorded while it was built.
     pub(crate) fn check(&self, batch_limit: u64, value_limit: u64) -> Result<()> {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
+
         if self.longest_value > value_limit {
             return Err(Error::TooLarge {
                 what: "value",
@@ -269,6 +283,7 @@ impl Batch {
                 setting: "max_value_bytes",
             });
         }
+
         let size = self.record.len() as u64;
         if size > batch_limit {
             return Err(Error::TooLarge {

@@ -16,7 +16,9 @@ const ANY_BYTES: u64 = u64::MAX;
 /// Whether a batch may still be rejected as `Busy`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Admission {
-    Asked,
+    /// The store has yet to decide, and may reject the batch.
+    Pending,
+    /// The batch is already admitted, so it is never rejected as `Busy`.
     Granted,
     /// The batch is already admitted, and may also use the reserved space of a full disk.
     Reserved,
@@ -28,7 +30,7 @@ pub struct Room {
     shared: Arc<Shared>,
     /// The number of times that write buffer memory had been freed or compaction had caught up
     /// (`Stall::easings`) when this future was created.
-    seen: u64,
+    easings_at_creation: u64,
 }
 
 impl Future for Room {
@@ -36,10 +38,12 @@ impl Future for Room {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let shared = &*self.shared;
-        if !matches!(shared.admission(ANY_BYTES, shared.disk.is_full()), Err(Error::Busy { .. })) {
+        let is_busy = matches!(shared.admission(ANY_BYTES, shared.disk.is_full()), Err(Error::Busy { .. }));
+        if !is_busy {
             return Poll::Ready(());
         }
-        if shared.stall.register_capacity_waker(self.seen, context.waker()) {
+
+        if shared.stall.register_capacity_waker(self.easings_at_creation, context.waker()) {
             Poll::Pending
         } else {
             Poll::Ready(())
@@ -125,7 +129,7 @@ impl Store {
     /// [`Store::admission`] is not `Busy`. After `Busy`, a caller should retry when this resolves or the
     /// retry delay has passed, whichever is first, because throttling also ends with time.
     pub fn room(&self) -> Room {
-        Room { seen: self.shared.stall.easings(), shared: Arc::clone(&self.shared) }
+        Room { easings_at_creation: self.shared.stall.easings(), shared: Arc::clone(&self.shared) }
     }
 
     /// Returns how long all writes have been refused because the write buffers are full and no flush has ended.
@@ -160,10 +164,12 @@ impl Shared {
         let clock = &*self.parts.clock;
         let space = self.check_space(bytes, frees);
 
-        if admission == Admission::Asked {
-            let admitted = space.and_then(|()| self.disk.check_pace(self.stall.used())).and_then(|()| {
-                if self.ignores_memory(frees) { Ok(()) } else { self.stall.check(bytes, clock) }
-            });
+        if admission == Admission::Pending {
+            let mut admitted = space.and_then(|()| self.disk.check_pace(self.stall.used()));
+            if admitted.is_ok() && !self.ignores_memory(frees) {
+                admitted = self.stall.check(bytes, clock);
+            }
+
             if matches!(admitted, Err(Error::Busy { .. })) {
                 self.stall.note_refusal();
             }
@@ -177,6 +183,7 @@ impl Shared {
         Ok(())
     }
 
+    /// Checks that the disk has space for a write of `bytes`. A write that removes data (`frees`) may use the reserve.
     fn check_space(&self, bytes: u64, frees: bool) -> Result<()> {
         if !frees {
             let mut space = self.disk.check_space(bytes, self.stall.used());
@@ -184,6 +191,7 @@ impl Shared {
             if space.is_ok() && self.log.needs_flush() {
                 space = self.disk.await_flush(self.stall.used());
             }
+
             if matches!(space, Err(Error::Busy { .. })) {
                 self.wants_full_flush.store(true, Relaxed);
                 self.signals.flush_wanted();
@@ -196,6 +204,7 @@ impl Shared {
         if self.disk.is_full() {
             self.ballast.want();
         }
+
         reserve.or_else(|_| {
             // The ballast file may still be there, because the background thread has not had its turn.
             check_disk_space(self);

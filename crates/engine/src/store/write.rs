@@ -29,7 +29,7 @@ impl Store {
     /// a tree's floor, `TooLarge`, `Invalid` for a dropped tree, `Closed`. In all cases nothing was written,
     /// and the batch can be retried.
     pub fn write(&self, batch: impl Borrow<Batch>, durability: Durability) -> Result<Commit> {
-        self.write_as(batch.borrow(), durability, Admission::Asked)
+        self.write_as(batch.borrow(), durability, Admission::Pending)
     }
 
     /// Like [`Store::write`], but never returns `Busy`. This is for a caller that checked
@@ -59,8 +59,9 @@ impl Store {
     fn write_as(&self, batch: &Batch, durability: Durability, admission: Admission) -> Result<Commit> {
         let _changing = Changing::begin();
         let shared = &*self.shared;
+
         match admission {
-            Admission::Asked => {
+            Admission::Pending => {
                 batch.check(shared.settings.batch_limit_bytes(), shared.settings.value_limit_bytes())?;
             }
             Admission::Granted | Admission::Reserved => {
@@ -70,16 +71,21 @@ impl Store {
         if batch.is_empty() {
             return Ok(self.commit_at(self.visible(), durability));
         }
+
         shared.prefetch_batch(batch);
         let writer = schedule::lock(&shared.writer);
         shared.check_open()?;
+
         let bytes = batch.record.len() as u64;
         // Validate the batch's trees and versions before admission control, so that an invalid batch does not
         // delay other writers.
-        batch.trees.iter().try_for_each(|tree| check_tree(tree, batch.takes_over))?;
+        for tree in &batch.trees {
+            check_tree(tree, batch.takes_over)?;
+        }
         shared.admit(bytes, batch.frees(), admission)?;
+
         let first = match admission {
-            Admission::Asked => shared.log.push(&batch.record, batch.operations, durability)?,
+            Admission::Pending => shared.log.push(&batch.record, batch.operations, durability)?,
             Admission::Granted | Admission::Reserved => {
                 shared.log.push_admitted(&batch.record, batch.operations, durability)?
             }
@@ -87,11 +93,13 @@ impl Store {
         if is_mutated(Mutation::PublishedTooEarly) {
             shared.published.store(first + batch.operations - 1, Release);
         }
+
         shared.insert(batch, first)?;
         let last = first + batch.operations - 1;
         schedule::switch_point();
         shared.published.store(last, Release);
         drop(writer);
+
         let counters = &shared.counters;
         counters.batches.fetch_add(1, Relaxed);
         counters.record_bytes.fetch_add(bytes, Relaxed);
@@ -105,82 +113,94 @@ impl Store {
     /// # Errors
     /// As [`Store::write`], without `Busy`.
     pub fn write_waiting(&self, batch: &Batch, durability: Durability) -> Result<Commit> {
-        let mut begun = None;
+        let mut waiting_since = None;
         loop {
             match self.write(batch, durability) {
                 Err(Error::Busy { retry_after }) => {
-                    begun.get_or_insert_with(|| self.shared.parts.clock.monotonic());
+                    waiting_since.get_or_insert_with(|| self.shared.parts.clock.monotonic());
                     // The log buffer may be full because no caller is waiting for its contents to be written.
                     if !self.lead() {
                         self.shared.stall.wait(retry_after);
                     }
                 }
-                done => {
+                result => {
                     let pause = self.pause_after(batch.record.len() as u64);
-                    if done.is_ok() && !pause.is_zero() && self.shared.settings.background_threads {
-                        begun.get_or_insert_with(|| self.shared.parts.clock.monotonic());
+                    if result.is_ok() && !pause.is_zero() && self.shared.settings.background_threads {
+                        waiting_since.get_or_insert_with(|| self.shared.parts.clock.monotonic());
                         self.shared.stall.wait(pause);
                     }
-                    if let Some(begun) = begun {
-                        self.shared.stall.paused(self.shared.parts.clock.monotonic().saturating_sub(begun));
+
+                    if let Some(waiting_since) = waiting_since {
+                        let waited = self.shared.parts.clock.monotonic().saturating_sub(waiting_since);
+                        self.shared.stall.paused(waited);
                     }
-                    return done;
+                    return result;
                 }
             }
         }
     }
 }
 
+/// Checks that the tree still exists, and that the batch writes only versions above its floor.
 fn check_tree(tree: &BatchTree, takes_over: bool) -> Result<()> {
     tree.state.check_exists()?;
+
     let floor = tree.state.write_floor();
-    let is_asked = !takes_over || !tree.state.settings.newest_only;
-    if is_asked && floor > 0 && tree.lowest <= floor {
+    let enforces_floor = !takes_over || !tree.state.settings.newest_only;
+    if enforces_floor && floor > 0 && tree.lowest <= floor {
         return Err(Error::BelowFloor { version: tree.lowest, floor });
     }
     Ok(())
 }
 
 impl Shared {
+    /// Applies the operations of a logged batch, whose first sequence is `first`, to their trees. The caller holds the
+    /// writer lock.
     fn insert(&self, batch: &Batch, first: Sequence) -> Result<()> {
         let superseding = Superseding::new(self, first);
         let mut hashed = batch.hashes.iter().zip(&batch.hashed_trees);
         // The tree of the previous operation, which usually is that of the next one too.
         let mut current: Option<(usize, LockedTree<'_>)> = None;
-        let mut due_trees = Vec::new();
+        let mut trees_to_seal = Vec::new();
 
         for (sequence, operation) in (first..).zip(Operations::new(&batch.record)) {
             let operation =
                 operation.map_err(|expected| Error::Invalid(format!("a batch's record lacks {expected}")))?;
-            let known = if operation.space == Space::Data { hashed.next() } else { None };
-            let (hash, at) = match known {
-                Some((hash, at)) => (*hash, *at as usize),
+            let precomputed = if operation.space == Space::Data { hashed.next() } else { None };
+            let (hash, tree_index) = match precomputed {
+                Some((hash, tree_index)) => (*hash, *tree_index as usize),
                 None => (0, batch.index_of(operation.tree)?),
             };
 
-            if let Some((other, locked)) = current.take_if(|(other, _)| *other != at) {
-                due_trees.extend(self.finish_run(locked).then_some(other));
+            if let Some((previous, locked)) = current.take_if(|(previous, _)| *previous != tree_index)
+                && self.finish_run(locked)
+            {
+                trees_to_seal.push(previous);
             }
-            let tree = &batch.trees[at];
+
+            let tree = &batch.trees[tree_index];
             let (_, locked) = current.get_or_insert_with(|| {
                 let mut locked = self.lock(&tree.state);
                 if tree.supersedes {
                     locked.drop_replaced(&superseding, tree.lowest);
                 }
-                (at, locked)
+                (tree_index, locked)
             });
+
             let is_late = locked.apply(&operation, hash, first, sequence, tree.supersedes);
             self.counters.operation(operation.kind, is_late);
         }
-        if let Some((at, locked)) = current {
-            due_trees.extend(self.finish_run(locked).then_some(at));
+        if let Some((tree_index, locked)) = current
+            && self.finish_run(locked)
+        {
+            trees_to_seal.push(tree_index);
         }
 
         // A tree with dirty entries is sealed by the flush thread, which writes them back piece by piece.
-        for &at in &due_trees {
-            self.lock(&batch.trees[at].state).try_seal();
+        for &tree_index in &trees_to_seal {
+            self.lock(&batch.trees[tree_index].state).try_seal();
         }
-        if !due_trees.is_empty() || self.stall.used() >= self.disk.unflushed_bytes_max() {
+        if !trees_to_seal.is_empty() || self.stall.used() >= self.disk.unflushed_bytes_max() {
             self.signals.flush_wanted();
         }
         Ok(())

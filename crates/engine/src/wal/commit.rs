@@ -25,12 +25,12 @@ pub struct Commit {
     ticket: Option<Ticket>,
     /// Whether this task has yielded to its executor since it found that no thread is leading the group
     /// commit.
-    gave_way: bool,
+    has_yielded: bool,
 }
 
 impl Commit {
     pub(super) fn new(log: Arc<Log>, sequence: Sequence, durability: Durability) -> Commit {
-        Commit { log, sequence, durability, ticket: None, gave_way: false }
+        Commit { log, sequence, durability, ticket: None, has_yielded: false }
     }
 
     /// Returns the sequence of the write's last operation.
@@ -55,10 +55,8 @@ impl Commit {
     /// until the store is reopened.
     pub fn wait(mut self) -> Result<()> {
         loop {
-            match self
-                .log
-                .look(self.sequence, self.durability, &mut self.ticket, || UNPARK.with(Waker::clone))
-            {
+            let waker = || UNPARK.with(Waker::clone);
+            match self.log.look(self.sequence, self.durability, &mut self.ticket, waker) {
                 PollOutcome::Done(result) => {
                     self.log.write_if_half_full(self.durability);
                     return result;
@@ -78,22 +76,22 @@ impl Future for Commit {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
         let this = &mut *self;
         loop {
-            match this.log.look(this.sequence, this.durability, &mut this.ticket, || context.waker().clone())
-            {
+            let waker = || context.waker().clone();
+            match this.log.look(this.sequence, this.durability, &mut this.ticket, waker) {
                 PollOutcome::Done(result) => {
                     this.log.write_if_half_full(this.durability);
                     return Poll::Ready(result);
                 }
                 PollOutcome::Wait => {
-                    this.gave_way = false;
+                    this.has_yielded = false;
                     return Poll::Pending;
                 }
-                PollOutcome::Lead if this.gave_way => {
-                    this.gave_way = false;
+                PollOutcome::Lead if this.has_yielded => {
+                    this.has_yielded = false;
                     this.log.lead(this.durability);
                 }
                 PollOutcome::Lead => {
-                    this.gave_way = true;
+                    this.has_yielded = true;
                     context.waker().wake_by_ref();
                     return Poll::Pending;
                 }

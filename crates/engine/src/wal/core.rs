@@ -68,7 +68,7 @@ pub(super) struct Core {
     marker_due: bool,
     /// The log's next sequence at the last idle check. If it is unchanged at the following check, the log is
     /// idle.
-    seen_next: Sequence,
+    next_at_idle_check: Sequence,
     poisoned: Option<Arc<str>>,
     closed: bool,
     waiters: Waiters,
@@ -128,7 +128,7 @@ impl Core {
             preparing: false,
             unavailable: None,
             marker_due: false,
-            seen_next: next,
+            next_at_idle_check: next,
             poisoned: None,
             closed: false,
             waiters: Waiters::default(),
@@ -145,7 +145,7 @@ impl Core {
         admitted: bool,
     ) -> Result<Pushed> {
         self.check_open()?;
-        let operations = plausible(record, operations)?;
+        let operations = checked_operation_count(record, operations)?;
         self.check_buffer(record.len(), admitted)?;
         if let Some(request) = self.segment_needed_for(record.len()) {
             return Ok(Pushed::NeedsSegment(request));
@@ -154,6 +154,7 @@ impl Core {
         let first = self.next;
         format::append_record(&mut self.forming, record, operations);
         self.next += u64::from(operations);
+
         let last = self.next - 1;
         match durability {
             Durability::Buffered => self.acknowledged = self.acknowledged.max(last),
@@ -177,19 +178,22 @@ impl Core {
     /// group is within its limit.
     fn check_buffer(&self, record_bytes: usize, admitted: bool) -> Result<()> {
         let limit = self.buffer_bytes_max;
-        let with_header = RECORD_HEADER_BYTES + record_bytes;
-        let needed = self.forming.len() + with_header;
-        let is_large = GROUP_HEADER_BYTES + with_header > limit;
-        let most = if admitted { GROUP_BYTES_MAX - limit } else { 0 };
-        if is_large && with_header > most {
+        let bytes_with_header = RECORD_HEADER_BYTES + record_bytes;
+
+        let is_large = GROUP_HEADER_BYTES + bytes_with_header > limit;
+        let large_bytes_max = if admitted { GROUP_BYTES_MAX - limit } else { 0 };
+        if is_large && bytes_with_header > large_bytes_max {
             return Err(Error::TooLarge {
                 what: "log record",
                 size: record_bytes as u64,
-                limit: most.max(limit) as u64,
+                limit: large_bytes_max.max(limit) as u64,
                 setting: "wal buffer_bytes_max",
             });
         }
-        let is_full = if is_large { self.forming.len() > limit } else { needed > limit };
+
+        let forming_bytes = self.forming.len();
+        let is_full =
+            if is_large { forming_bytes > limit } else { forming_bytes + bytes_with_header > limit };
         if is_full { Err(Error::Busy { retry_after: RETRY_AFTER }) } else { Ok(()) }
     }
 
@@ -233,15 +237,18 @@ impl Core {
 
     /// Returns `Some` once `sequence` has reached `durability`, or never will.
     pub(super) fn outcome(&mut self, sequence: Sequence, durability: Durability) -> Option<Result<()>> {
-        let safe = match durability {
+        let reached = match durability {
             Durability::Buffered => self.acknowledged.max(self.written),
             Durability::Written => self.written,
             Durability::Synced => self.synced,
         };
-        if sequence <= safe || (durability == Durability::Buffered && self.poisoned.is_none()) {
-            self.acknowledged = self.acknowledged.max(sequence.min(safe));
+
+        let needs_no_wait = durability == Durability::Buffered && self.poisoned.is_none();
+        if sequence <= reached || needs_no_wait {
+            self.acknowledged = self.acknowledged.max(sequence.min(reached));
             return Some(Ok(()));
         }
+
         self.poisoned.as_ref().map(|reason| Err(Error::Poisoned { reason: reason.to_string() }))
     }
 
@@ -261,10 +268,12 @@ impl Core {
             }
             return PollOutcome::Done(result);
         }
+
         self.want(sequence, durability);
         if self.needs_leader(durability) {
             return PollOutcome::Lead;
         }
+
         match *ticket {
             Some(ticket) => self.waiters.update(ticket, &waker()),
             None => *ticket = Some(self.waiters.insert(sequence, durability, &waker())),
@@ -302,13 +311,15 @@ impl Core {
 
     /// Returns whether nothing was pushed since the previous call.
     pub(super) fn was_idle(&mut self) -> bool {
-        std::mem::replace(&mut self.seen_next, self.next) == self.next
+        let was_idle = self.next_at_idle_check == self.next;
+        self.next_at_idle_check = self.next;
+        was_idle
     }
 }
 
 /// Checks that a record has at least as many bytes as operations. Recovery relies on this when it searches
 /// for groups.
-fn plausible(record: &[u8], operations: u64) -> Result<u32> {
+fn checked_operation_count(record: &[u8], operations: u64) -> Result<u32> {
     match u32::try_from(operations) {
         Ok(count) if count > 0 && operations <= record.len() as u64 => Ok(count),
         _ => Err(Error::Invalid(format!(

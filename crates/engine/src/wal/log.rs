@@ -127,9 +127,11 @@ impl Log {
         for path in &chain.void {
             fs.remove(path).map_err(|error| Error::io("remove", path, error))?;
         }
+
         let sealed: Vec<_> = chain.older.iter().map(SealedSegment::unneeded).chain(stored.sealed()).collect();
         let last = stored.next_sequence() - 1;
         let previous = sealed.last().map_or((0, 0), |segment| (segment.id, segment.end));
+
         let log = Arc::new(Log {
             dir: dir.to_owned(),
             retention: settings.retention,
@@ -215,7 +217,7 @@ impl Log {
         loop {
             match self.push_as(record, operations, durability, true) {
                 Err(Error::Busy { .. }) => self.make_room(),
-                done => return done,
+                result => return result,
             }
         }
     }
@@ -270,7 +272,10 @@ impl Log {
         core.poison(reason, &mut wakers);
         self.publish(&core);
         drop(core);
-        wakers.into_iter().for_each(Waker::wake);
+
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// Returns the error if the log is nearly out of space: the disk has no space for the next segment, and
@@ -287,35 +292,42 @@ impl Log {
         if self.retention == WalRetention::All {
             return Ok(());
         }
-        let mut freed = {
-            let mut segments = self.segments.lock();
-            let needed = segments.sealed.iter().position(|segment| {
-                segment.last >= watermark
-                    && !(is_mutated(Mutation::SegmentFreedTooEarly) && segment.first <= watermark)
-            });
-            // Until the first write after opening, only the newest segment records the next sequence, so it
-            // must be kept.
-            let newest = usize::from(segments.current_first.is_none());
-            let freeable = segments.sealed.len().saturating_sub(newest);
-            let count = needed.unwrap_or(freeable).min(freeable);
-            segments.sealed.drain(..count).collect::<Vec<_>>().into_iter()
-        };
+
+        let mut freed = self.take_sealed_below(watermark).into_iter();
+
         // Remove the files outside the lock, because the thread that runs a group commit needs that lock. It
         // is harmless if a power failure undoes a removal, because recovery starts at the segment that it
         // needs.
         while let Some(segment) = freed.next() {
             if let Err(error) = self.fs.remove(&segment.path) {
                 let error = Error::io("remove", &segment.path, error);
-                let left = std::iter::once(segment).chain(freed);
-                self.segments.lock().sealed.splice(0..0, left);
+                let not_removed = std::iter::once(segment).chain(freed);
+                self.segments.lock().sealed.splice(0..0, not_removed);
                 return Err(error);
             }
         }
         Ok(())
     }
 
-    #[cfg(test)]
+    /// Takes the oldest segments out of the list of sealed ones, as long as their records are all below `watermark`.
+    fn take_sealed_below(&self, watermark: Sequence) -> Vec<SealedSegment> {
+        let mut segments = self.segments.lock();
+        let first_needed = segments.sealed.iter().position(|segment| {
+            segment.last >= watermark
+                && !(is_mutated(Mutation::SegmentFreedTooEarly) && segment.first <= watermark)
+        });
+
+        // Until the first write after opening, only the newest segment records the next sequence, so it
+        // must be kept.
+        let retained = usize::from(segments.current_first.is_none());
+        let freeable = segments.sealed.len().saturating_sub(retained);
+
+        let count = first_needed.unwrap_or(freeable).min(freeable);
+        segments.sealed.drain(..count).collect()
+    }
+
     /// Makes the next group go to a new segment, so that the current one can be freed once it is flushed.
+    #[cfg(test)]
     pub(crate) fn rotate(&self) {
         self.prepare(true);
         self.core.lock().rotate();
@@ -334,12 +346,13 @@ impl Log {
         drop(core);
 
         let segments = self.segments.lock();
-        let sealed: u64 = segments.sealed.iter().map(|segment| segment.file_bytes).sum();
+        let sealed_bytes: u64 = segments.sealed.iter().map(|segment| segment.file_bytes).sum();
         let oldest = segments.sealed.first().map(|segment| segment.first).or(segments.current_first);
         let newest = segments.current_first.or(segments.sealed.last().map(|segment| segment.first));
+
         LogUsage {
             segments: segments.sealed.len() as u64 + u64::from(segments.current_first.is_some()),
-            bytes: sealed + segments.current_bytes,
+            bytes: sealed_bytes + segments.current_bytes,
             next_segment_bytes,
             free_bytes: self.free_bytes.load(Ordering::Relaxed),
             is_quiet,
@@ -359,6 +372,7 @@ impl Log {
             core.close();
             core.last()
         };
+
         self.commit(last, Durability::Synced).wait()?;
         self.mark();
         Ok(())
@@ -374,10 +388,12 @@ impl Log {
         self.poisoned.store(core.poisoned().is_some(), Ordering::Release);
     }
 
+    /// Returns `Some` once `sequence` has reached `durability`, or never will.
     pub(super) fn outcome(&self, sequence: Sequence, durability: Durability) -> Option<Result<()>> {
         if sequence <= self.synced() {
             return Some(Ok(()));
         }
+
         let mut core = self.core.lock();
         let outcome = core.outcome(sequence, durability);
         self.publish(&core);
@@ -404,12 +420,13 @@ impl Log {
         if ticket.is_none() && sequence <= self.synced() {
             return PollOutcome::Done(Ok(()));
         }
+
         let mut core = self.core.lock();
-        let look = core.look(sequence, durability, ticket, waker);
-        if matches!(look, PollOutcome::Done(_)) {
+        let outcome = core.look(sequence, durability, ticket, waker);
+        if matches!(outcome, PollOutcome::Done(_)) {
             self.publish(&core);
         }
-        look
+        outcome
     }
 
     /// Removes the waiter of a `Commit` that was dropped before it resolved. If that waiter had been woken to
@@ -419,7 +436,10 @@ impl Log {
         let mut core = self.core.lock();
         core.forget(ticket, &mut wakers);
         drop(core);
-        wakers.into_iter().for_each(Waker::wake);
+
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
 

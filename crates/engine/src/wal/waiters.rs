@@ -31,22 +31,25 @@ impl Waiters {
             self.slots[index] = waiter;
             return Ticket(index);
         }
+
         self.slots.push(waiter);
         Ticket(self.slots.len() - 1)
     }
 
     /// Replaces the waker of a commit.
     pub(super) fn update(&mut self, ticket: Ticket, waker: &Waker) {
-        if let Some(Some(waiter)) = self.slots.get_mut(ticket.0)
-            && !waiter.waker.as_ref().is_some_and(|old| old.will_wake(waker))
-        {
+        let Some(Some(waiter)) = self.slots.get_mut(ticket.0) else { return };
+
+        let is_unchanged = waiter.waker.as_ref().is_some_and(|old| old.will_wake(waker));
+        if !is_unchanged {
             waiter.waker = Some(waker.clone());
         }
     }
 
     /// Removes a commit and frees its slot.
     pub(super) fn remove(&mut self, ticket: Ticket) {
-        if self.slots.get_mut(ticket.0).and_then(Option::take).is_some() {
+        let was_occupied = self.slots.get_mut(ticket.0).and_then(Option::take).is_some();
+        if was_occupied {
             self.free.push(ticket.0);
         }
     }
@@ -54,11 +57,11 @@ impl Waiters {
     /// Moves the wakers of all commits that are done into `wakers`.
     pub(super) fn take_done(
         &mut self,
-        mut done: impl FnMut(Sequence, Durability) -> bool,
+        mut is_done: impl FnMut(Sequence, Durability) -> bool,
         wakers: &mut Vec<Waker>,
     ) {
         for waiter in self.slots.iter_mut().flatten() {
-            if waiter.waker.is_some() && done(waiter.sequence, waiter.durability) {
+            if waiter.waker.is_some() && is_done(waiter.sequence, waiter.durability) {
                 wakers.extend(waiter.waker.take());
             }
         }
@@ -66,8 +69,8 @@ impl Waiters {
 
     /// Returns the waker of any commit that is still waiting for `durability`.
     pub(super) fn any_waiting(&self, durability: Durability) -> Option<&Waker> {
-        let of_class = self.slots.iter().flatten().filter(|waiter| waiter.durability == durability);
-        of_class.filter_map(|waiter| waiter.waker.as_ref()).next()
+        let matching = self.slots.iter().flatten().filter(|waiter| waiter.durability == durability);
+        matching.filter_map(|waiter| waiter.waker.as_ref()).next()
     }
 }
 

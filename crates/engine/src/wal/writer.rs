@@ -74,9 +74,9 @@ struct Current {
     path: PathBuf,
     header: SegmentHeader,
     /// The offset of the next group.
-    at: u64,
+    offset: u64,
     /// The end offset of the groups at the last sync.
-    synced_at: u64,
+    synced_offset: u64,
     /// The number of consecutive small syncs.
     small_syncs: u32,
     /// The end offset of the zeros that were written ahead.
@@ -88,14 +88,16 @@ impl Current {
     /// systems mark preallocated blocks as unwritten, so the first sync of each block must also update
     /// metadata. With the zeros, one sync does that for many blocks.
     fn zero_ahead(&mut self) -> std::io::Result<()> {
-        let is_small = self.at - self.synced_at <= SMALL_SYNC_BYTES_MAX;
-        self.synced_at = self.at;
+        let is_small = self.offset - self.synced_offset <= SMALL_SYNC_BYTES_MAX;
+        self.synced_offset = self.offset;
         self.small_syncs = if is_small { self.small_syncs.saturating_add(1) } else { 0 };
-        if self.small_syncs < SMALL_SYNCS_MIN || self.at < self.zeroed_to {
+        if self.small_syncs < SMALL_SYNCS_MIN || self.offset < self.zeroed_to {
             return Ok(());
         }
-        self.zeroed_to = (self.at + ZEROED_BYTES).min(self.file.len()?);
-        self.file.write_at(&vec![0; self.zeroed_to.saturating_sub(self.at) as usize], self.at)
+
+        self.zeroed_to = (self.offset + ZEROED_BYTES).min(self.file.len()?);
+        let zeros = vec![0; self.zeroed_to.saturating_sub(self.offset) as usize];
+        self.file.write_at(&zeros, self.offset)
     }
 }
 
@@ -112,17 +114,24 @@ impl Writer {
         if is_mutated(Mutation::DurabilityOverstated) {
             write.durable_seq = write.first - 1;
         }
-        let (salt, at) = (current.header.salt, current.at);
-        format::seal_group(&mut write.group, salt, at, write.first, write.durable_seq);
-        current.file.write_at(&write.group, at).map_err(|error| Error::io("write", &current.path, error))?;
-        current.at = format::aligned(at + write.group.len() as u64);
+
+        let offset = current.offset;
+        format::seal_group(&mut write.group, current.header.salt, offset, write.first, write.durable_seq);
+        current
+            .file
+            .write_at(&write.group, offset)
+            .map_err(|error| Error::io("write", &current.path, error))?;
+        current.offset = format::aligned(offset + write.group.len() as u64);
         Ok(())
     }
 
     /// Returns the segment that a sync must cover, or `None` if nothing was written since the log was opened.
     pub(super) fn before_sync(&mut self) -> Result<Option<SegmentFile>> {
-        let current = self.current.as_mut().filter(|_| !is_mutated(Mutation::AcknowledgedBeforeSync));
-        let Some(current) = current else { return Ok(None) };
+        let Some(current) = &mut self.current else { return Ok(None) };
+        if is_mutated(Mutation::AcknowledgedBeforeSync) {
+            return Ok(None);
+        }
+
         current.zero_ahead().map_err(|error| Error::io("write", &current.path, error))?;
         Ok(Some(SegmentFile { file: Arc::clone(&current.file), path: current.path.clone() }))
     }
@@ -140,26 +149,37 @@ impl Writer {
             if !is_mutated(Mutation::SegmentLeftUnsynced) {
                 current.file.sync().map_err(|error| Error::io("sync", &current.path, error))?;
             }
-            self.previous = (current.header.id, current.at);
+
+            self.previous = (current.header.id, current.offset);
             sealed = Some(SealedSegment {
                 id: current.header.id,
                 file_bytes: current.header.reserved_bytes,
                 path: current.path,
                 first: current.header.first_sequence,
                 last: first - 1,
-                end: current.at,
+                end: current.offset,
             });
         }
+
         prepared.make_durable(&*self.fs)?;
         let Prepared { id, path, file, bytes: reserved_bytes, .. } = prepared;
+
         let (previous_id, previous_end) = self.previous;
         let salt = self.fs.random();
         let header =
             SegmentHeader { id, previous_id, previous_end, first_sequence: first, salt, reserved_bytes };
         file.write_at(&header.encode(), 0).map_err(|error| Error::io("write", &path, error))?;
         file.sync().map_err(|error| Error::io("sync", &path, error))?;
-        let at = FIRST_GROUP_AT;
-        self.current = Some(Current { file, path, header, at, synced_at: at, small_syncs: 0, zeroed_to: 0 });
+
+        self.current = Some(Current {
+            file,
+            path,
+            header,
+            offset: FIRST_GROUP_AT,
+            synced_offset: FIRST_GROUP_AT,
+            small_syncs: 0,
+            zeroed_to: 0,
+        });
         Ok(sealed)
     }
 }
@@ -180,8 +200,8 @@ mod tests {
         writer.switch(segment, 1).unwrap();
         let current = writer.current.as_mut().unwrap();
         for _ in 0..syncs {
-            file.write_at(&vec![1; each_bytes as usize], current.at).unwrap();
-            current.at += each_bytes;
+            file.write_at(&vec![1; each_bytes as usize], current.offset).unwrap();
+            current.offset += each_bytes;
             current.zero_ahead().unwrap();
         }
         let mut bytes = vec![0; (file_bytes - FIRST_GROUP_AT) as usize];
