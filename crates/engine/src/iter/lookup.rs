@@ -56,6 +56,7 @@ impl<'v> Lookup<'v> {
             self.retracted.push(head.version);
             return Ok(Step::Next);
         }
+
         // For equal versions, the newer source wins.
         if self.best.as_ref().is_none_or(|(best, _)| head.version > best.version) {
             self.best = Some((*head, payload()?));

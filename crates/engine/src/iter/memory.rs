@@ -16,7 +16,7 @@ const PORTION_ENTRIES: usize = 256;
 
 pub(crate) struct MemoryCursor {
     memtable: Arc<dyn Memtable>,
-    ahead: RemainingEntries,
+    remaining: RemainingEntries,
     current: Option<MemtableEntry>,
 }
 
@@ -36,25 +36,26 @@ impl MemoryCursor {
         backward: bool,
         access: Access,
     ) -> Result<MemoryCursor> {
-        let (ahead, current) = if space == Space::Data {
+        let (remaining, current) = if space == Space::Data {
             let keys = (bounds.low.clone(), bounds.high.clone());
-            let mut stretch = memtable.stretch(keys, backward, access).ok_or(Error::WouldRead)?;
-            let first = memtable.next(&mut stretch);
-            (RemainingEntries::Data(stretch), first)
+            let mut cursor = memtable.stretch(keys, backward, access).ok_or(Error::WouldRead)?;
+            let first = memtable.next(&mut cursor);
+            (RemainingEntries::Data(cursor), first)
         } else {
             let mut portion = memtable.side_entries(space, None, backward, PORTION_ENTRIES).into_iter();
             let first = portion.next();
             (RemainingEntries::Side { space, backward, portion }, first)
         };
-        Ok(MemoryCursor { memtable, ahead, current })
+
+        Ok(MemoryCursor { memtable, remaining, current })
     }
 
     /// Creates a cursor over a sealed memtable for a flush. It skips most of the entries that a higher
     /// version shadows (see [`Memtable::survivors`]).
     pub(crate) fn survivors(memtable: Arc<dyn Memtable>, hides: ShadowPredicate<'_>) -> MemoryCursor {
-        let mut stretch = memtable.survivors(hides);
-        let current = memtable.next(&mut stretch);
-        MemoryCursor { memtable, ahead: RemainingEntries::Data(stretch), current }
+        let mut cursor = memtable.survivors(hides);
+        let current = memtable.next(&mut cursor);
+        MemoryCursor { memtable, remaining: RemainingEntries::Data(cursor), current }
     }
 }
 
@@ -77,11 +78,12 @@ impl Cursor for MemoryCursor {
 
     fn advance(&mut self) -> Result<()> {
         let last = self.current.take();
-        self.current = match &mut self.ahead {
-            RemainingEntries::Data(stretch) => self.memtable.next(stretch),
+        self.current = match &mut self.remaining {
+            RemainingEntries::Data(cursor) => self.memtable.next(cursor),
             RemainingEntries::Side { space, backward, portion } => portion.next().or_else(|| {
-                let behind = last.map(|last| (last.head.version, last.head.sequence))?;
-                let next = self.memtable.side_entries(*space, Some(behind), *backward, PORTION_ENTRIES);
+                // The portion is used up, so fetch the one that follows its last entry.
+                let after = last.map(|last| (last.head.version, last.head.sequence))?;
+                let next = self.memtable.side_entries(*space, Some(after), *backward, PORTION_ENTRIES);
                 *portion = next.into_iter();
                 portion.next()
             }),
@@ -89,21 +91,22 @@ impl Cursor for MemoryCursor {
         Ok(())
     }
 
-    /// Passes the remaining entries to `each` until it breaks. Data entries after the current one are visited
+    /// Passes the remaining entries to `visit` until it breaks. Data entries after the current one are visited
     /// in place, which avoids cloning them.
-    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
-        let RemainingEntries::Data(stretch) = &mut self.ahead else {
+    fn run(&mut self, visit: VisitWithKey<'_>) -> Result<()> {
+        let RemainingEntries::Data(cursor) = &mut self.remaining else {
             while let Some(entry) = &self.current
-                && each(&entry.head, entry.key(), entry.borrow_payload()).is_continue()
+                && visit(&entry.head, entry.key(), entry.borrow_payload()).is_continue()
             {
                 self.advance()?;
             }
             return Ok(());
         };
+
         if let Some(entry) = &self.current
-            && each(&entry.head, entry.key(), entry.borrow_payload()).is_continue()
+            && visit(&entry.head, entry.key(), entry.borrow_payload()).is_continue()
         {
-            self.current = self.memtable.run(stretch, each);
+            self.current = self.memtable.run(cursor, visit);
         }
         Ok(())
     }

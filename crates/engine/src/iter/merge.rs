@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 pub(crate) struct Merge {
     /// The sources, sorted by their current entry. Exhausted ones are removed.
     sources: Vec<Source>,
-    way: MergeOrder,
+    order: MergeOrder,
 }
 
 #[derive(Clone, Copy)]
@@ -35,12 +35,13 @@ struct Source {
 impl Merge {
     /// Merges sources given from the newest to the oldest.
     pub(crate) fn new(cursors: Vec<Box<dyn Cursor>>, space: Space, backward: bool) -> Merge {
-        let way = MergeOrder { backward, by_sequence: space != Space::Data };
+        let order = MergeOrder { backward, by_sequence: space != Space::Data };
+
         let mut sources: Vec<Source> =
             cursors.into_iter().enumerate().map(|(rank, cursor)| Source { cursor, rank }).collect();
         sources.retain(|source| source.cursor.head().is_some());
-        sources.sort_by(|a, b| order(a, b, way));
-        Merge { sources, way }
+        sources.sort_by(|a, b| compare(a, b, order));
+        Merge { sources, order }
     }
 
     /// Restores the order of the sources after the first one has advanced.
@@ -53,7 +54,7 @@ impl Merge {
         // The same source usually stays first, which takes one comparison to check.
         let mut index = 0;
         while let Some([a, b]) = self.sources.get(index..index + 2) {
-            if order(a, b, self.way) != Ordering::Greater {
+            if compare(a, b, self.order) != Ordering::Greater {
                 break;
             }
             self.sources.swap(index, index + 1);
@@ -88,24 +89,24 @@ impl Cursor for Merge {
 
     /// Lets the first source run until it reaches the key of the second. Most ranges consist of long stretches that only
     /// one source has.
-    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
-        let before = if self.way.backward { Ordering::Greater } else { Ordering::Less };
+    fn run(&mut self, visit: VisitWithKey<'_>) -> Result<()> {
+        let comes_first = if self.order.backward { Ordering::Greater } else { Ordering::Less };
         while let Some((first, others)) = self.sources.split_first_mut() {
             let Some(second) = others.first() else {
-                first.cursor.run(each)?;
+                first.cursor.run(visit)?;
                 self.reorder();
                 break;
             };
 
-            let end = second.cursor.key();
+            let second_key = second.cursor.key();
             let mut is_current = true;
             let mut flow = ControlFlow::Continue(());
             first.cursor.run(&mut |head, key, payload| {
                 // The current entry is known to come first, even if the second source has the same key.
-                if !std::mem::take(&mut is_current) && key.cmp(end) != before {
+                if !std::mem::take(&mut is_current) && key.cmp(second_key) != comes_first {
                     return ControlFlow::Break(());
                 }
-                flow = each(head, key, payload);
+                flow = visit(head, key, payload);
                 flow
             })?;
 
@@ -118,11 +119,13 @@ impl Cursor for Merge {
     }
 }
 
-fn order(a: &Source, b: &Source, way: MergeOrder) -> Ordering {
+/// Compares two sources by their current entries, in the direction of the merge.
+fn compare(a: &Source, b: &Source, order: MergeOrder) -> Ordering {
     let (Some(left), Some(right)) = (a.cursor.head(), b.cursor.head()) else { return Ordering::Equal };
+
     let keys = a.cursor.key().cmp(b.cursor.key());
-    let sequences = if way.by_sequence { right.sequence.cmp(&left.sequence) } else { Ordering::Equal };
+    let sequences = if order.by_sequence { right.sequence.cmp(&left.sequence) } else { Ordering::Equal };
     let forward =
         keys.then_with(|| right.version.cmp(&left.version)).then(sequences).then_with(|| a.rank.cmp(&b.rank));
-    if way.backward { forward.reverse() } else { forward }
+    if order.backward { forward.reverse() } else { forward }
 }

@@ -39,7 +39,7 @@ pub(crate) trait Cursor: Send {
     fn payload(&self) -> Result<Bytes>;
     /// Moves to the next entry.
     fn advance(&mut self) -> Result<()>;
-    /// Passes the current and following entries to `each` until it breaks. The cursor stays at the entry at
+    /// Passes the current and following entries to `visit` until it breaks. The cursor stays at the entry at
     /// which it broke.
-    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()>;
+    fn run(&mut self, visit: VisitWithKey<'_>) -> Result<()>;
 }

@@ -36,6 +36,7 @@ impl Drop for ScanParts {
             return;
         }
 
+        // A scan that stopped early reports only the keys up to its position.
         if self.merge.head().is_some() {
             let end = if self.backward { &mut self.bounds.low } else { &mut self.bounds.high };
             *end = Bound::Included(self.merge.key_bytes());
@@ -60,14 +61,15 @@ impl Waste {
 
     /// Counts an entry that the scan has examined.
     #[inline]
-    pub(super) fn examine(&mut self) {
+    pub(super) fn count_examined(&mut self) {
         self.entries += 1;
     }
 
     /// Takes back some of the count for an entry that the scan returns, unless that is dead too.
     #[inline]
-    pub(super) fn excuse(&mut self, found: FoundVersion) {
-        if found.kind == FoundKind::Value && found.expires_at.is_none_or(|at| at > self.expired_by) {
+    pub(super) fn count_returned(&mut self, found: FoundVersion) {
+        let is_unexpired = found.expires_at.is_none_or(|expiry| expiry > self.expired_by);
+        if found.kind == FoundKind::Value && is_unexpired {
             self.entries -= ENTRIES_FOR_KEY;
         }
     }

@@ -15,7 +15,7 @@ use std::ops::{Bound, ControlFlow};
 
 /// After this many older entries of one key, the scan seeks to the next key. A seek takes about as long as
 /// skipping them.
-const HIDDEN_MAX: u32 = 32;
+const SKIPPED_VERSIONS_MAX: u32 = 32;
 
 /// The approximate size of an entry's version, lengths and flags in a table.
 pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 16;
@@ -84,15 +84,15 @@ pub enum Visited {
 pub struct Scan {
     parts: ScanParts,
     limit: ScanLimit,
-    tombstones: bool,
-    apart: BlobHandling,
+    with_tombstones: bool,
+    blob_handling: BlobHandling,
     /// The current key of a forward scan.
-    ahead: ForwardState,
+    forward: ForwardState,
     /// The current key of a backward scan.
-    behind: Option<BackwardState>,
+    backward: Option<BackwardState>,
     /// Whether the merge's current entry has been processed. Advancing may need I/O, so it is deferred until
     /// the next step.
-    taken: bool,
+    needs_advance: bool,
     ended: Option<Visited>,
 }
 
@@ -122,7 +122,7 @@ struct ForwardState {
     is_at_key: bool,
     is_decided: bool,
     /// The number of older entries of the current key that were skipped after its visible entry.
-    hidden: u32,
+    skipped: u32,
     /// The most recently retracted version.
     retracted: Option<Version>,
 }
@@ -133,12 +133,16 @@ impl ForwardState {
     fn go_to(&mut self, key: &[u8]) {
         // Adjacent keys have a long common prefix, and nearly always differ in their last bytes.
         if self.is_at_key && self.key.last() == key.last() && self.key == key {
-            self.hidden += u32::from(self.is_decided);
+            self.skipped += u32::from(self.is_decided);
             return;
         }
+
         self.key.clear();
         self.key.extend_from_slice(key);
-        (self.is_at_key, self.is_decided, self.hidden, self.retracted) = (true, false, 0, None);
+        self.is_at_key = true;
+        self.is_decided = false;
+        self.skipped = 0;
+        self.retracted = None;
     }
 
     /// Returns whether this entry determines the result for the current key, as its first entry that was not
@@ -151,6 +155,7 @@ impl ForwardState {
             self.retracted = Some(head.version);
             return false;
         }
+
         self.is_decided = true;
         true
     }
@@ -167,26 +172,35 @@ struct BackwardState {
 }
 
 impl BackwardState {
-    fn take(&mut self, head: Head, payload: impl FnOnce() -> Result<Bytes>) -> Result<()> {
-        if self.decided.as_ref().is_some_and(|(seen, _)| seen.version != head.version) {
+    /// Processes the key's next visible entry.
+    fn offer(&mut self, head: Head, payload: impl FnOnce() -> Result<Bytes>) -> Result<()> {
+        if let Some((decided, _)) = &self.decided
+            && decided.version != head.version
+        {
             self.lower = self.decided.take();
         }
         self.decided = if head.kind == Kind::Retract { None } else { Some((head, payload()?)) };
         Ok(())
     }
+
+    /// Returns the key with its winning entry, if it has one, once all its entries have been offered.
+    #[inline]
+    fn into_winner(self) -> Option<(Bytes, WinningEntry)> {
+        let winner = self.decided.or(self.lower)?;
+        Some((self.key, winner))
+    }
 }
 
 impl Scan {
     pub(crate) fn new(parts: ScanParts, limit: ScanLimit) -> Scan {
-        let (ahead, behind) = (ForwardState::default(), None);
         Scan {
             parts,
             limit,
-            tombstones: false,
-            apart: BlobHandling::Read,
-            ahead,
-            behind,
-            taken: false,
+            with_tombstones: false,
+            blob_handling: BlobHandling::Read,
+            forward: ForwardState::default(),
+            backward: None,
+            needs_advance: false,
             ended: None,
         }
     }
@@ -198,29 +212,33 @@ impl Scan {
 
     /// See [`Range::with_tombstones`](crate::Range::with_tombstones).
     pub(crate) fn with_tombstones(self) -> Scan {
-        Scan { tombstones: true, ..self }
+        Scan { with_tombstones: true, ..self }
     }
 
     /// Skips reading values from blob files. Such values are returned empty.
     #[must_use]
     pub fn keys_only(self) -> Scan {
-        Scan { apart: BlobHandling::Empty, ..self }
+        Scan { blob_handling: BlobHandling::Empty, ..self }
     }
 
     /// Adds up the sizes of the remaining entries of a forward scan, for [`Tree::live_bytes`](crate::Tree::live_bytes).
     pub(crate) fn sum_bytes(mut self, expiry_floor: u64, budget: &mut CountBudget) -> Result<Option<u64>> {
-        (self.apart, self.limit) =
-            (BlobHandling::Empty, ScanLimit { entries: budget.entries, bytes: u64::MAX });
+        self.blob_handling = BlobHandling::Empty;
+        self.limit = ScanLimit { entries: budget.entries, bytes: u64::MAX };
+
         let mut sum = 0;
         loop {
-            let next = self.found_ahead()?;
+            let next = self.find_forward()?;
             budget.entries = self.limit.entries;
             let found = match next {
-                Next::Entry(found) if found.expires_at.is_some_and(|at| at <= expiry_floor) => continue,
+                Next::Entry(found) if found.expires_at.is_some_and(|expiry| expiry <= expiry_floor) => {
+                    continue;
+                }
                 Next::Entry(found) => found,
                 Next::End => return Ok(Some(sum)),
                 Next::LimitReached => return Ok(None),
             };
+
             let Some(keys_left) = budget.keys.checked_sub(1) else { return Ok(None) };
             budget.keys = keys_left;
             sum += self.current_bytes(&found)?;
@@ -237,16 +255,19 @@ impl Scan {
         each: &mut impl FnMut(&[u8], &Found, u64) -> ControlFlow<()>,
     ) -> Result<Visited> {
         debug_assert!(!self.parts.backward, "sizes are visited in ascending order");
-        self.apart = BlobHandling::Empty;
+        self.blob_handling = BlobHandling::Empty;
+
         loop {
-            let step = self.found_ahead();
+            let step = self.find_forward();
             let found = match self.note_end(step)? {
                 Some(Next::Entry(found)) => found,
                 Some(Next::LimitReached) => return Ok(Visited::LimitReached),
                 Some(Next::End) => return Ok(Visited::End),
                 None => return Ok(Visited::WouldRead),
             };
-            if each(&self.ahead.key, &found, self.current_bytes(&found)?).is_break() {
+
+            let bytes = self.current_bytes(&found)?;
+            if each(&self.forward.key, &found, bytes).is_break() {
                 return Ok(Visited::Enough);
             }
         }
@@ -261,7 +282,7 @@ impl Scan {
             }
             _ => found.value.len() as u64,
         };
-        Ok(self.ahead.key.len() as u64 + value_bytes + ENTRY_OVERHEAD_BYTES)
+        Ok(self.forward.key.len() as u64 + value_bytes + ENTRY_OVERHEAD_BYTES)
     }
 
     /// Replaces the remaining limit, so that a paused scan can continue.
@@ -277,7 +298,8 @@ impl Scan {
         if let Some(ended) = self.ended {
             return Ok(if ended == Visited::WouldRead { Scanned::WouldRead } else { Scanned::End });
         }
-        let step = if self.parts.backward { self.back() } else { self.step_forward() };
+
+        let step = if self.parts.backward { self.step_backward() } else { self.step_forward() };
         Ok(match self.note_end(step)? {
             Some(Next::Entry((key, found))) => Scanned::Entry(key, found),
             Some(Next::LimitReached) => Scanned::LimitReached,
@@ -289,12 +311,15 @@ impl Scan {
     /// Seeks past the remaining entries of the current key. A frequently written key, such as a counter, may
     /// have millions.
     fn seek_next_key(&mut self) -> Result<()> {
-        let low = Bound::Included([&self.ahead.key[..], &[0]].concat().into());
+        // Appending a zero byte gives the smallest key above the current one.
+        let low = Bound::Included([&self.forward.key[..], &[0]].concat().into());
         let bounds = Bounds { low, high: self.parts.bounds.high.clone() };
         let cursors =
             self.parts.pin.cursors_of(Space::Data, &bounds, false, self.parts.wanted, self.parts.reading)?;
+
         self.parts.merge = Merge::new(cursors, Space::Data, false);
-        (self.ahead.hidden, self.taken) = (0, false);
+        self.forward.skipped = 0;
+        self.needs_advance = false;
         Ok(())
     }
 
@@ -312,35 +337,39 @@ impl Scan {
     }
 
     fn step_forward(&mut self) -> Result<Next<(Bytes, Found)>> {
-        let found = self.found_ahead()?;
+        let found = self.find_forward()?;
         Ok(found.map(|found| (self.parts.merge.key_bytes(), found)))
     }
 
     /// Returns the entry of the next visible key of a forward scan. The scan stays positioned at that key, so
     /// that the caller can read it.
-    fn found_ahead(&mut self) -> Result<Next<Found>> {
+    fn find_forward(&mut self) -> Result<Next<Found>> {
         loop {
-            if std::mem::take(&mut self.taken) {
+            if std::mem::take(&mut self.needs_advance) {
                 self.parts.merge.advance()?;
             }
+
             let merge = &self.parts.merge;
             let Some(head) = merge.head() else { return Ok(Next::End) };
             if self.limit.is_used_up() {
                 return Ok(Next::LimitReached);
             }
+
             self.limit.entries -= 1;
-            self.parts.waste.examine();
-            self.taken = true;
-            self.ahead.go_to(merge.key());
-            if self.ahead.hidden >= HIDDEN_MAX {
+            self.parts.waste.count_examined();
+            self.needs_advance = true;
+
+            self.forward.go_to(merge.key());
+            if self.forward.skipped >= SKIPPED_VERSIONS_MAX {
                 self.seek_next_key()?;
                 continue;
             }
-            let is_seen = self.parts.view.admits(head.version, head.sequence);
-            if is_seen && self.ahead.decides(head) && self.is_there(head) {
-                let found = self.found(&self.ahead.key, (*head, merge.payload()?))?;
-                self.limit.count(&self.ahead.key, &found.value);
-                self.parts.waste.excuse(found.without_value());
+
+            let is_visible = self.parts.view.admits(head.version, head.sequence);
+            if is_visible && self.forward.decides(head) && self.includes(head) {
+                let found = self.found(&self.forward.key, (*head, merge.payload()?))?;
+                self.limit.count(&self.forward.key, &found.value);
+                self.parts.waste.count_returned(found.without_value());
                 return Ok(Next::Entry(found));
             }
         }
@@ -348,64 +377,78 @@ impl Scan {
 
     /// Returns the next visible key of a backward scan. Its winning entry is known only after all its entries
     /// have been read.
-    fn back(&mut self) -> Result<Next<(Bytes, Found)>> {
+    fn step_backward(&mut self) -> Result<Next<(Bytes, Found)>> {
         loop {
-            if std::mem::take(&mut self.taken) {
+            if std::mem::take(&mut self.needs_advance) {
                 self.parts.merge.advance()?;
             }
+
             let merge = &self.parts.merge;
             let next = merge.head().copied();
-            if self.behind.as_ref().is_some_and(|at| next.is_none() || at.key != merge.key()) {
-                let decided = self.behind.take().and_then(|at| Some((at.key, at.decided.or(at.lower)?)));
-                if let Some((key, decided)) = decided.filter(|(_, (head, _))| self.is_there(head)) {
-                    let found = self.found(&key, decided)?;
-                    self.limit.count(&key, &found.value);
-                    self.parts.waste.excuse(found.without_value());
-                    return Ok(Next::Entry((key, found)));
-                }
+
+            let is_key_complete =
+                self.backward.as_ref().is_some_and(|state| next.is_none() || state.key != merge.key());
+            if is_key_complete
+                && let Some((key, (head, payload))) =
+                    self.backward.take().and_then(BackwardState::into_winner)
+                && self.includes(&head)
+            {
+                let found = self.found(&key, (head, payload))?;
+                self.limit.count(&key, &found.value);
+                self.parts.waste.count_returned(found.without_value());
+                return Ok(Next::Entry((key, found)));
             }
+
             let Some(head) = next else { return Ok(Next::End) };
             if self.limit.is_used_up() {
                 return Ok(Next::LimitReached);
             }
+
             self.limit.entries -= 1;
-            self.parts.waste.examine();
-            self.taken = true;
-            let new = || BackwardState { key: merge.key_bytes(), decided: None, lower: None };
-            let at = self.behind.get_or_insert_with(new);
+            self.parts.waste.count_examined();
+            self.needs_advance = true;
+
+            let new_state = || BackwardState { key: merge.key_bytes(), decided: None, lower: None };
+            let state = self.backward.get_or_insert_with(new_state);
             if self.parts.view.admits(head.version, head.sequence) {
-                at.take(head, || merge.payload())?;
+                state.offer(head, || merge.payload())?;
             }
         }
     }
 
-    fn is_there(&self, head: &Head) -> bool {
-        EntryFilter::of(&self.parts, self.tombstones, self.apart).has(head)
+    fn includes(&self, head: &Head) -> bool {
+        EntryFilter::of(&self.parts, self.with_tombstones, self.blob_handling).includes(head)
     }
 
     fn found(&self, key: &[u8], decided: WinningEntry) -> Result<Found> {
-        EntryFilter::of(&self.parts, self.tombstones, self.apart).found(key, decided)
+        EntryFilter::of(&self.parts, self.with_tombstones, self.blob_handling).found(key, decided)
     }
 }
 
 /// Decides whether a scan returns a key, given its newest visible entry, and converts that entry to a result.
 struct EntryFilter<'s> {
     cleared: Option<Cleared>,
-    tombstones: bool,
-    apart: BlobHandling,
+    with_tombstones: bool,
+    blob_handling: BlobHandling,
     access: Access,
     pin: &'s Sources,
 }
 
 impl EntryFilter<'_> {
-    fn of(parts: &ScanParts, tombstones: bool, apart: BlobHandling) -> EntryFilter<'_> {
-        EntryFilter { cleared: parts.cleared, tombstones, apart, access: parts.access, pin: &parts.pin }
+    fn of(parts: &ScanParts, with_tombstones: bool, blob_handling: BlobHandling) -> EntryFilter<'_> {
+        EntryFilter {
+            cleared: parts.cleared,
+            with_tombstones,
+            blob_handling,
+            access: parts.access,
+            pin: &parts.pin,
+        }
     }
 
     /// Returns whether the scan includes a key with this winning entry.
-    fn has(&self, head: &Head) -> bool {
+    fn includes(&self, head: &Head) -> bool {
         let is_cleared = self.cleared.is_some_and(|cleared| cleared.deletes(head));
-        !is_cleared && (self.tombstones || FoundKind::of(head.kind) == FoundKind::Value)
+        !is_cleared && (self.with_tombstones || FoundKind::of(head.kind) == FoundKind::Value)
     }
 
     fn found(&self, key: &[u8], (head, payload): WinningEntry) -> Result<Found> {
@@ -416,7 +459,7 @@ impl EntryFilter<'_> {
 
     /// Returns the value for an entry whose payload is a pointer into a blob file.
     fn blob(&self, key: &[u8], version: Version, pointer: &[u8]) -> Result<Bytes> {
-        if self.apart != BlobHandling::Read {
+        if self.blob_handling != BlobHandling::Read {
             return Ok(Bytes::new());
         }
         self.pin.blobs.read(pointer, key, version, self.access)?.ok_or(Error::WouldRead)

@@ -38,9 +38,12 @@ impl TableCursor {
             (Reading::Cache | Reading::Bulk, None) => file.table()?,
         };
         let iter = TableIter::reading(Arc::clone(table), space, reading)?;
+
         let ceiling = file.foreign.map(|foreign| foreign.ceiling);
-        let (bounds, all_late) = (bounds.clone(), file.is_all_late());
+        let bounds = bounds.clone();
+        let all_late = file.is_all_late();
         let mut cursor = TableCursor { iter, bounds, backward, ceiling, all_late, head: None };
+
         if backward {
             cursor.seek_high()?;
         } else {
@@ -50,6 +53,7 @@ impl TableCursor {
         Ok(cursor)
     }
 
+    /// Moves to the first entry that the lower bound admits.
     fn seek_low(&mut self) -> Result<()> {
         match &self.bounds.low {
             Bound::Unbounded => self.iter.seek_first(),
@@ -64,6 +68,7 @@ impl TableCursor {
         }
     }
 
+    /// Moves to the last entry that the upper bound admits.
     fn seek_high(&mut self) -> Result<()> {
         match &self.bounds.high {
             Bound::Unbounded => self.iter.seek_last(),
@@ -87,8 +92,15 @@ impl TableCursor {
     #[inline]
     fn settle(&mut self) -> Result<()> {
         loop {
-            self.head = self.iter.head().copied().filter(|_| self.within());
-            let Some(head) = self.head.as_mut().filter(|_| self.all_late) else { return Ok(()) };
+            self.head = match self.iter.head() {
+                Some(head) if self.is_within_bounds() => Some(*head),
+                _ => None,
+            };
+            let Some(head) = &mut self.head else { return Ok(()) };
+            if !self.all_late {
+                return Ok(());
+            }
+
             head.late = true;
             let Some(ceiling) = self.ceiling else { return Ok(()) };
             if head.version <= ceiling {
@@ -97,11 +109,13 @@ impl TableCursor {
                 head.sequence = 0;
                 return Ok(());
             }
+
             self.step()?;
         }
     }
 
-    fn within(&self) -> bool {
+    /// Returns whether the iterator's key has not passed the bound at which the cursor ends.
+    fn is_within_bounds(&self) -> bool {
         let key = self.iter.key();
         if self.backward {
             match &self.bounds.low {
@@ -143,13 +157,17 @@ impl Cursor for TableCursor {
         self.settle()
     }
 
-    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
-        while let Some((head, stored)) = self.head.as_ref().zip(self.iter.stored_payload()) {
+    fn run(&mut self, visit: VisitWithKey<'_>) -> Result<()> {
+        while let Some(head) = &self.head
+            && let Some(stored) = self.iter.stored_payload()
+        {
+            // The stored form of these payloads is not the one that readers expect.
             let flow = if matches!(head.kind, Kind::BlobPointer | Kind::Clear) {
-                each(head, self.iter.key(), BorrowedPayload::of(&self.payload()?))
+                visit(head, self.iter.key(), BorrowedPayload::of(&self.payload()?))
             } else {
-                each(head, self.iter.key(), stored)
+                visit(head, self.iter.key(), stored)
             };
+
             if flow.is_break() {
                 break;
             }
@@ -164,7 +182,7 @@ pub(crate) struct LevelCursor {
     /// All tables of the level. The list is shared, because there may be thousands.
     tables: Arc<Vec<Arc<TableFile>>>,
     /// The indexes of the remaining tables.
-    rest: Range<usize>,
+    remaining: Range<usize>,
     current: Option<TableCursor>,
     bounds: Bounds,
     backward: bool,
@@ -179,16 +197,18 @@ impl LevelCursor {
         backward: bool,
         reading: Reading,
     ) -> Result<LevelCursor> {
-        let rest = bounds.within(tables);
-        let (tables, bounds) = (Arc::clone(tables), bounds.clone());
-        let mut cursor = LevelCursor { tables, rest, current: None, bounds, backward, reading };
+        let remaining = bounds.within(tables);
+        let tables = Arc::clone(tables);
+        let bounds = bounds.clone();
+        let mut cursor = LevelCursor { tables, remaining, current: None, bounds, backward, reading };
         cursor.settle()?;
         Ok(cursor)
     }
 
+    /// Opens further tables until one has an entry within the bounds, or none is left.
     fn settle(&mut self) -> Result<()> {
         while self.current.as_ref().is_none_or(|current| current.head().is_none()) {
-            let next = if self.backward { self.rest.next_back() } else { self.rest.next() };
+            let next = if self.backward { self.remaining.next_back() } else { self.remaining.next() };
             let Some(table) = next.and_then(|next| self.tables.get(next)) else { return Ok(()) };
             self.current =
                 Some(TableCursor::new(table, Space::Data, &self.bounds, self.backward, self.reading)?);
@@ -217,9 +237,11 @@ impl Cursor for LevelCursor {
         self.settle()
     }
 
-    fn run(&mut self, each: VisitWithKey<'_>) -> Result<()> {
-        while let Some(current) = self.current.as_mut().filter(|current| current.head().is_some()) {
-            current.run(each)?;
+    fn run(&mut self, visit: VisitWithKey<'_>) -> Result<()> {
+        while let Some(current) = &mut self.current
+            && current.head().is_some()
+        {
+            current.run(visit)?;
             if current.head().is_some() {
                 break;
             }

@@ -64,22 +64,25 @@ impl ClearMark {
 }
 
 impl Clears {
+    /// Returns a copy of the list that includes this clear.
     pub(crate) fn with(&self, cleared: Cleared) -> Clears {
         let mut marks = self.marks.clone();
-        let index = marks.partition_point(|m| {
-            (m.cleared.version, m.cleared.sequence) < (cleared.version, cleared.sequence)
+        let index = marks.partition_point(|mark| {
+            (mark.cleared.version, mark.cleared.sequence) < (cleared.version, cleared.sequence)
         });
-        if marks.get(index).is_none_or(|m| m.cleared != cleared) {
+        if marks.get(index).is_none_or(|mark| mark.cleared != cleared) {
             marks.insert(index, ClearMark { cleared, retracted: None });
         }
         Clears { marks }
     }
 
+    /// Returns a copy of the list in which the operation at `sequence` has undone the earlier clears at `version`.
     pub(crate) fn without(&self, version: Version, sequence: Sequence) -> Clears {
         let mut marks = self.marks.clone();
-        for mark in marks.iter_mut().filter(|m| m.cleared.version == version && m.cleared.sequence < sequence)
-        {
-            mark.retracted.get_or_insert(sequence);
+        for mark in &mut marks {
+            if mark.cleared.version == version && mark.cleared.sequence < sequence {
+                mark.retracted.get_or_insert(sequence);
+            }
         }
         Clears { marks }
     }
@@ -108,6 +111,7 @@ impl Bounds {
         while end.last() == Some(&u8::MAX) {
             end.pop();
         }
+
         let high = match end.last_mut() {
             Some(last) => {
                 *last += 1;

@@ -32,7 +32,8 @@ struct LookupRequest<'k> {
     ticket: Option<AdmissionTicket>,
 }
 
-enum Begun<'k, T> {
+/// The outcome of the first step of a lookup: a hot object has answered it, or the sources must be searched.
+enum LookupStart<'k, T> {
     Answered(T),
     Request(LookupRequest<'k>),
 }
@@ -41,8 +42,8 @@ impl Tree {
     pub(super) fn get_by(&self, key: &[u8], view: &View<'_>, access: Access, admit: Admit) -> Result<Cached> {
         let copy = |object: Object<'_>| found(&object.head(), Bytes::copy_from_slice(object.value()));
         match self.begin_lookup(key, view, admit, copy)? {
-            Begun::Answered(found) => Ok(Cached::Ready(Some(found))),
-            Begun::Request(request) => self.get_from_sources(&request, view, access),
+            LookupStart::Answered(found) => Ok(Cached::Ready(Some(found))),
+            LookupStart::Request(request) => self.get_from_sources(&request, view, access),
         }
     }
 
@@ -57,24 +58,28 @@ impl Tree {
             begin(out, value.len());
             out.extend_from_slice(value);
         };
-        let begun = self.begin_lookup(key, &view, Admit::IfNewest, |object| {
+
+        let start = self.begin_lookup(key, &view, Admit::IfNewest, |object| {
             append(object.value());
             FoundVersion::of(&object.head())
         })?;
-        let request = match begun {
-            Begun::Answered(found) => return Ok(Cached::Ready(Some(found))),
-            Begun::Request(request) => request,
+        let request = match start {
+            LookupStart::Answered(found) => return Ok(Cached::Ready(Some(found))),
+            LookupStart::Request(request) => request,
         };
 
         let Cached::Ready(found) = self.get_from_sources(&request, &view, Access::Cached)? else {
             return Ok(Cached::WouldRead);
         };
-        if let Some(found) = found.as_ref().filter(|found| found.kind == FoundKind::Value) {
+        if let Some(found) = &found
+            && found.kind == FoundKind::Value
+        {
             append(&found.value);
         }
         Ok(Cached::Ready(found.map(|found| found.without_value())))
     }
 
+    /// Searches the memtables and tables, and reads the value if it is in a blob file.
     fn get_from_sources(
         &self,
         request: &LookupRequest<'_>,
@@ -85,11 +90,13 @@ impl Tree {
             return Ok(Cached::WouldRead);
         };
         let Some((head, payload)) = answer else { return Ok(Cached::Ready(None)) };
+
         let value = match head.kind {
             Kind::BlobPointer => request.sources.blobs.read(&payload, request.key, head.version, access)?,
             _ => Some(payload),
         };
-        Ok(value.map_or(Cached::WouldRead, |value| Cached::Ready(Some(found(&head, value)))))
+        let Some(value) = value else { return Ok(Cached::WouldRead) };
+        Ok(Cached::Ready(Some(found(&head, value))))
     }
 
     /// Returns a key's value as [`Scan::visit_sizes`](crate::Scan::visit_sizes) passes it, with its size, or `None` if
@@ -100,8 +107,8 @@ impl Tree {
     pub fn get_with_size(&self, key: &[u8], view: &View<'_>) -> Result<Option<(Found, u64)>> {
         let copy = |object: Object<'_>| (object.head(), Bytes::copy_from_slice(object.value()));
         let (head, payload) = match self.begin_lookup(key, view, Admit::Never, copy)? {
-            Begun::Answered(entry) => entry,
-            Begun::Request(request) => match self.find(&request, view, Access::Wait)? {
+            LookupStart::Answered(entry) => entry,
+            LookupStart::Request(request) => match self.find(&request, view, Access::Wait)? {
                 Cached::Ready(Some(entry)) => entry,
                 _ => return Ok(None),
             },
@@ -114,7 +121,8 @@ impl Tree {
             _ => (payload.len() as u64, payload),
         };
         let bytes = key.len() as u64 + value_bytes + ENTRY_OVERHEAD_BYTES;
-        Ok(Some(found(&head, value)).filter(Found::is_value).map(|found| (found, bytes)))
+        let entry = found(&head, value);
+        Ok(entry.is_value().then_some((entry, bytes)))
     }
 
     pub(super) fn version_by(
@@ -125,9 +133,10 @@ impl Tree {
         admit: Admit,
     ) -> Result<Cached<Option<FoundVersion>>> {
         let request = match self.begin_lookup(key, view, admit, |object| FoundVersion::of(&object.head()))? {
-            Begun::Answered(found) => return Ok(Cached::Ready(Some(found))),
-            Begun::Request(request) => request,
+            LookupStart::Answered(found) => return Ok(Cached::Ready(Some(found))),
+            LookupStart::Request(request) => request,
         };
+
         Ok(match self.find(&request, view, access)? {
             Cached::Ready(answer) => Cached::Ready(answer.map(|(head, _)| FoundVersion::of(&head))),
             Cached::WouldRead => Cached::WouldRead,
@@ -142,33 +151,35 @@ impl Tree {
         view: &View<'_>,
         admit: Admit,
         read: impl FnOnce(Object<'_>) -> T,
-    ) -> Result<Begun<'k, T>> {
+    ) -> Result<LookupStart<'k, T>> {
         let hash = self.index_hash(key);
         let mut locked = self.shared.lock(&self.state);
         let upto = self.read_sequence(view);
+
         // An object cannot answer for an earlier state, which may have had a higher version that was then retracted. A
         // failure of the log moves the read sequence back to such a state, so the log is checked after the sequence is taken.
-        let is_present = (view.snapshot.is_none() || is_mutated(Mutation::ObjectForAnyView))
+        let reads_present = (view.snapshot.is_none() || is_mutated(Mutation::ObjectForAnyView))
             && (!self.shared.log.is_poisoned() || is_mutated(Mutation::ObjectAfterPoison));
 
         let is_visible = |head: &Head| {
-            let is_admitted =
+            let is_in_view =
                 head.sequence <= upto && head.version <= view.at && !view.hidden.contains(&head.version);
-            is_present && (is_admitted || is_mutated(Mutation::ObjectForAnyView))
+            reads_present && (is_in_view || is_mutated(Mutation::ObjectForAnyView))
         };
         if let Some(object) = locked.object(hash, key, is_visible) {
             self.state.check_readable(view.at)?;
-            return Ok(Begun::Answered(read(object)));
+            return Ok(LookupStart::Answered(read(object)));
         }
 
         // A compaction drops the entries that later writes have replaced. With a sequence that is older than the sources, this
         // read could need such an entry, so the sequence is taken again after them.
         let sources = self.state.sources.load();
         let upto = self.read_sequence(view);
+
         let is_newest =
-            is_present && view.at == Version::MAX && view.hidden.is_empty() && self.past_since.is_none();
+            reads_present && view.at == Version::MAX && view.hidden.is_empty() && self.past_since.is_none();
         let ticket = if is_newest && admit == Admit::IfNewest { locked.admission_ticket(upto) } else { None };
-        Ok(Begun::Request(LookupRequest { key, hash, sources, upto, ticket }))
+        Ok(LookupStart::Request(LookupRequest { key, hash, sources, upto, ticket }))
     }
 
     /// Searches the memtables and tables.
@@ -181,16 +192,17 @@ impl Tree {
         crate::schedule::switch_point();
         let sources = &**request.sources;
         self.state.check_readable(view.at)?;
+
         let visibility = Visibility { at: view.at, upto: request.upto, hidden: view.hidden };
         let cleared = sources.clears.as_ref().and_then(|clears| clears.seen(&visibility));
 
         let mut lookup = Lookup::new(visibility);
         let key = || TableLookup::new(request.key, view.at, request.upto);
-        if find_in_memory(request, view.at, &mut lookup)? != Some(Step::Done)
-            && find_in_tables(sources, &key(), access, &mut lookup)? == LookupOutcome::WouldRead
-        {
+        let is_done = find_in_memory(request, view.at, &mut lookup)? == Some(Step::Done);
+        if !is_done && find_in_tables(sources, &key(), access, &mut lookup)? == LookupOutcome::WouldRead {
             return Ok(Cached::WouldRead);
         }
+
         if let wanted @ Wanted::WithPast { .. } = self.wanted_by(sources, view)
             && find_in_past(sources, wanted, &key(), access, &mut lookup)? == LookupOutcome::WouldRead
         {
@@ -203,9 +215,14 @@ impl Tree {
         {
             // A clear, which deletes the whole tree, is returned as a tombstone for every key, so that the
             // result does not depend on what existed before or what compaction has removed.
-            let (version, sequence) = (cleared.version, cleared.sequence);
-            let head =
-                Head { version, sequence, kind: Kind::Tombstone, late: false, expires_at: None, tag: 0 };
+            let head = Head {
+                version: cleared.version,
+                sequence: cleared.sequence,
+                kind: Kind::Tombstone,
+                late: false,
+                expires_at: None,
+                tag: 0,
+            };
             answer = Some((head, Bytes::new()));
         }
 
@@ -238,20 +255,22 @@ fn found(head: &Head, value: Bytes) -> Found {
 /// Offers the memtables' entries to the lookup and returns its last step, or `None` if they have no entry for
 /// the key.
 fn find_in_memory(request: &LookupRequest<'_>, at: Version, lookup: &mut Lookup<'_>) -> Result<Option<Step>> {
-    let mut last = None;
+    let mut last_step = None;
     for memtable in request.sources.memtables() {
         memtable.lookup(request.key, request.hash, at, &mut |head, payload| {
             let step = lookup.offer(head, || Ok(payload()))?;
-            last = Some(step);
+            last_step = Some(step);
             Ok(if step == Step::Next { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
-        if last == Some(Step::Done) {
+
+        if last_step == Some(Step::Done) {
             break;
         }
     }
-    Ok(last)
+    Ok(last_step)
 }
 
+/// Offers the tables' entries to the lookup, level by level, until it is done.
 fn find_in_tables(
     sources: &Sources,
     key: &TableLookup<'_>,
@@ -304,17 +323,21 @@ fn find_in_table(
     if !file.meta.properties.covers(key.key) {
         return Ok(Some(Step::Next));
     }
+
     let table = match (access, file.table_if_open()) {
         (_, Some(table)) => table,
         (Access::Wait, None) => file.table()?,
         (Access::Cached, None) => return Ok(None),
     };
-    let mut outcome = Ok(Step::Next);
-    // The sequences in an ingested table belong to another store.
-    let max_sequence = if file.foreign.is_some() { Sequence::MAX } else { key.max_sequence };
+
     let mut key = *key;
-    key.max_sequence = max_sequence;
-    let looked = table.get(&key, access, &mut |candidate| {
+    if file.foreign.is_some() {
+        // The sequences in an ingested table belong to another store.
+        key.max_sequence = Sequence::MAX;
+    }
+
+    let mut last_step = Ok(Step::Next);
+    let table_outcome = table.get(&key, access, &mut |candidate| {
         let mut head = candidate.head;
         head.late |= file.is_all_late();
         if let Some(foreign) = file.foreign {
@@ -324,11 +347,13 @@ fn find_in_table(
                 return ControlFlow::Continue(());
             }
         }
-        outcome = lookup.offer(&head, || candidate.payload());
-        if matches!(outcome, Ok(Step::Next)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+
+        last_step = lookup.offer(&head, || candidate.payload());
+        if matches!(last_step, Ok(Step::Next)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    match looked {
-        LookupOutcome::Done => outcome.map(Some),
+
+    match table_outcome {
+        LookupOutcome::Done => last_step.map(Some),
         LookupOutcome::WouldRead => Ok(None),
     }
 }

@@ -81,27 +81,33 @@ impl Tree {
         access: Access,
         limit: ScanLimit,
     ) -> Result<Scan> {
+        // Pinning fails if writing back the dirty objects in the range would take longer than `access` allows.
         let pinned = self.pin_keys(&first_bytes_of(&bounds), view, access);
         let is_complete = pinned.is_some();
         let (pin, upto) = pinned.unwrap_or_else(|| self.pin(&self.shared.lock(&self.state), view));
         self.state.check_readable(view.at)?;
+
         let wanted = self.wanted_by(&pin, view);
         let backward = direction == Direction::Backward;
         let view = Visibility { at: view.at, upto, hidden: view.hidden.to_vec() };
         let cleared = pin.clears.as_ref().and_then(|clears| clears.seen(&view));
+
         let reading = if access == Access::Cached { Reading::Memory } else { Reading::Cache };
-        let cursors = match is_complete {
-            true => pin.cursors_of(Space::Data, &bounds, backward, wanted, reading),
-            false => Err(Error::WouldRead),
+        let cursors = if is_complete {
+            pin.cursors_of(Space::Data, &bounds, backward, wanted, reading)
+        } else {
+            Err(Error::WouldRead)
         };
         let (cursors, would_read) = match cursors {
             Err(Error::WouldRead) => (Vec::new(), true),
             cursors => (cursors?, false),
         };
         let merge = Merge::new(cursors, Space::Data, backward);
+
         // A reader of the past wants entries that are dead in the present, so cleaning would not help it.
-        let is_of_present = matches!(wanted, Wanted::All) && self.past_since.is_none();
-        let waste = Waste::new(is_of_present, self.state.expired_by());
+        let reads_present = matches!(wanted, Wanted::All) && self.past_since.is_none();
+        let waste = Waste::new(reads_present, self.state.expired_by());
+
         let parts = ScanParts { merge, view, cleared, backward, access, pin, bounds, wanted, reading, waste };
         let scan = Scan::new(parts, limit);
         Ok(if would_read { scan.that_would_read() } else { scan })

@@ -1,6 +1,6 @@
 //! Passes the entries of a scan to a callback, which is cheaper than returning each of them.
 
-use super::{EntryFilter, HIDDEN_MAX, Next, Scan, Visited};
+use super::{EntryFilter, Next, SKIPPED_VERSIONS_MAX, Scan, Visited};
 use crate::error::{Error, Result};
 use crate::iter::{Cursor as _, ScanParts};
 use crate::sst::BorrowedPayload;
@@ -79,7 +79,7 @@ impl Scan {
         each: &mut impl FnMut(&[u8], FoundVersion, BorrowedPayload<'_>) -> ControlFlow<()>,
     ) -> Result<Visited> {
         loop {
-            let (key, found) = match self.back()? {
+            let (key, found) = match self.step_backward()? {
                 Next::Entry(entry) => entry,
                 Next::LimitReached => return Ok(Visited::LimitReached),
                 Next::End => return Ok(Visited::End),
@@ -98,12 +98,12 @@ impl Scan {
         each: &mut impl FnMut(&[u8], FoundVersion, BorrowedPayload<'_>) -> ControlFlow<()>,
     ) -> Result<Visited> {
         loop {
-            if std::mem::take(&mut self.taken) {
+            if std::mem::take(&mut self.needs_advance) {
                 self.parts.merge.advance()?;
             }
 
             let visited = self.visit_until_seek(entries, each)?;
-            if self.ahead.hidden < HIDDEN_MAX {
+            if self.forward.skipped < SKIPPED_VERSIONS_MAX {
                 return Ok(visited);
             }
             self.seek_next_key()?;
@@ -116,10 +116,15 @@ impl Scan {
         entries: u64,
         each: &mut impl FnMut(&[u8], FoundVersion, BorrowedPayload<'_>) -> ControlFlow<()>,
     ) -> Result<Visited> {
-        let Scan { parts, limit, ahead, taken, tombstones, apart, .. } = self;
+        let Scan { parts, limit, forward, needs_advance, with_tombstones, blob_handling, .. } = self;
         let ScanParts { merge, view, cleared, access, pin, waste, .. } = parts;
-        let filter =
-            EntryFilter { cleared: *cleared, tombstones: *tombstones, apart: *apart, access: *access, pin };
+        let filter = EntryFilter {
+            cleared: *cleared,
+            with_tombstones: *with_tombstones,
+            blob_handling: *blob_handling,
+            access: *access,
+            pin,
+        };
 
         let mut visited = Ok(Visited::End);
         merge.run(&mut |head, key, payload| {
@@ -129,12 +134,13 @@ impl Scan {
             }
 
             limit.entries -= 1;
-            waste.examine();
-            ahead.go_to(key);
-            if ahead.hidden >= HIDDEN_MAX {
+            waste.count_examined();
+            forward.go_to(key);
+            if forward.skipped >= SKIPPED_VERSIONS_MAX {
                 return ControlFlow::Break(());
             }
-            if !view.admits(head.version, head.sequence) || !ahead.decides(head) || !filter.has(head) {
+
+            if !view.admits(head.version, head.sequence) || !forward.decides(head) || !filter.includes(head) {
                 return ControlFlow::Continue(());
             }
 
@@ -153,10 +159,10 @@ impl Scan {
 
             let found = FoundVersion::of(head);
             limit.count(key, value.bytes);
-            waste.excuse(found);
+            waste.count_returned(found);
             if each(key, found, value).is_break() {
                 visited = Ok(Visited::Enough);
-                *taken = true;
+                *needs_advance = true;
                 return ControlFlow::Break(());
             }
 
