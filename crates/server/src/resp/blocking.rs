@@ -65,7 +65,7 @@ pub(super) struct Attempt {
 /// The event that wakes a blocked client.
 enum Event {
     /// The client should try its keys again.
-    Call,
+    Retry,
     /// The wait is over. The client gets this reply unless it has received elements.
     Over(Reply),
     /// The client has disconnected, or the server is stopping.
@@ -126,21 +126,25 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
         self.session.client.facts.lock().last_command = request.spec.name;
+
         let call = BlockingCall::parse(request.spec, request.args);
         let (Ok(call), None) = (call, &self.refusal) else {
             // The arguments are invalid, or the pipeline was interrupted. Executing the command normally produces
             // the right error.
             return self.execute(&mut vec![request], wire).await;
         };
+
         if call.last_ids().is_empty() {
             return self.try_or_wait(request, &call, may_defer, wire).await;
         }
+
         let words = match self.resolve_last_ids(request, &call, wire).await? {
             Ok(words) => words,
             Err(error) => return self.answer(error, wire).await,
         };
         let words: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
         let request = Request { args: Args::new(&words), ..request };
+
         match BlockingCall::parse(request.spec, request.args) {
             Ok(call) => self.try_or_wait(request, &call, may_defer, wire).await,
             Err(error) => self.answer(Reply::Error(error), wire).await,
@@ -156,6 +160,7 @@ impl Pipeline {
     ) -> io::Result<()> {
         let until = call.timeout.and_then(|timeout| time::now().checked_add(timeout));
         let mut tries = self.tries();
+
         // A command with a client's idempotency key may be a retry, which must get its original reply even if
         // other clients are blocked on the key by now.
         if tries.has_client_request_id
@@ -165,19 +170,22 @@ impl Pipeline {
                 Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
                 attempt => attempt?,
             };
-            let waits = attempt.is_nil()
+
+            let must_wait = attempt.is_nil()
                 || self.may_succeed_later(request, &attempt)
                 || tries.switch_to_separate_keys(&attempt, call);
-            if !waits {
-                return self.settle(request, attempt, &tries, wire).await;
+            if !must_wait {
+                return self.reply_with(request, attempt, &tries, wire).await;
             }
             if !tries.tries_keys_separately {
                 tries.grace_until = None;
             }
         }
+
         let words = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
         let command = BlockedCommand { spec: request.spec, namespace: request.namespace, words };
         let waiting = PendingWait { command: Arc::new(command), tries, until };
+
         if may_defer {
             self.waiting = Some(Box::new(waiting));
             return Ok(());
@@ -192,16 +200,19 @@ impl Pipeline {
         self.wait_for_elements(*waiting, wire).await
     }
 
+    /// Returns the retry state for a new blocking command, which takes the idempotency key that the client has set.
     pub(super) fn tries(&mut self) -> RetryState {
-        let named = self.session.node.request_id.take();
-        let has_client_request_id = named.is_some();
+        let client_request_id = self.session.node.request_id.take();
+        let has_client_request_id = client_request_id.is_some();
         let shared = self.shared();
-        let id = named.or_else(|| shared.node.is_clustered().then(|| shared.request_ids.make()));
+        let id = client_request_id.or_else(|| shared.node.is_clustered().then(|| shared.request_ids.make()));
+
         // A command gets no grace period if it may have waited for long before it was read, because its client
         // may have left long ago. A cluster node can listen for seconds before it serves.
         let has_just_started =
             shared.node.is_clustered() && time::now() < shared.started + BACKLOG_READ_WITHIN;
         let grace_until = (!self.was_held_back && !has_just_started).then(|| time::now() + HALF_CLOSE_GRACE);
+
         RetryState {
             id,
             has_client_request_id,
@@ -215,6 +226,7 @@ impl Pipeline {
         }
     }
 
+    /// Blocks until the command has its reply, even if its namespace is replaced in the meantime.
     async fn wait_for_elements(&mut self, wait: PendingWait, wire: &mut ClientSocket) -> io::Result<()> {
         let mut next = Some(wait);
         while let Some(wait) = next.take() {
@@ -240,11 +252,14 @@ impl Pipeline {
         if let Some(error) = self.note_consumer(request, &call, wire).await? {
             return self.answer(error, wire).await;
         }
+
         // Send all earlier replies first, so that a client that does not read cannot be at the head of a wait
         // queue.
         self.flush(wire).await?;
         wire.finish().await?;
-        let (shared, client) = (Arc::clone(&self.session.shared), Arc::clone(&self.session.client));
+
+        let shared = Arc::clone(&self.session.shared);
+        let client = Arc::clone(&self.session.client);
         let keys = call.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
         let mut place = match shared.wait_queues.join(&client, wait_kind(command.namespace, &call), keys) {
             Ok(place) => place,
@@ -252,47 +267,56 @@ impl Pipeline {
         };
         let _overhead = Overhead::new(&shared.memory, BLOCKED_BYTES);
         shared.wait_queues.subscribe(&shared.node).await;
+
         let reply = loop {
-            let (paused, generation) = (self.session.paused_until(command.spec, args), shared.generation());
-            if paused.is_none() {
+            let paused_until = self.session.paused_until(command.spec, args);
+            let generation = shared.generation();
+            if paused_until.is_none() {
                 if let Some(command) = command.in_replacement(&shared.node) {
                     *next = Some(PendingWait { command: command.into(), tries, until });
                     return Ok(());
                 }
+
                 // The user may have lost permissions in the meantime.
                 if let Err(error) = self.session.permit_again(command.spec, args) {
                     break Reply::Error(error);
                 }
+
                 match self.try_keys(request, &call, &place, &mut tries, wire).await {
                     Ok(false) => {}
                     Err(error) if error.kind() == CLIENT_GONE => return self.leave(),
                     answered => return answered.map(drop),
                 }
+
                 if call.reader.is_some() && tries.pause.is_none() && place.turns().contains(&true) {
                     tries.pause = reader_pause(&call, self.first_expiry(request, call.keys, wire).await?);
                 }
                 if tries.can_be_parked() {
                     let session = std::mem::take(&mut self.session.node);
-                    let (command, host) = (Arc::clone(&command), Arc::clone(&shared) as _);
+                    let command = Arc::clone(&command);
+                    let host = Arc::clone(&shared);
                     place.waiter.park(ParkedSession { command, session, host, generation });
                 }
             }
+
             place.block();
             client.progress.activity.rest();
-            let event = self.until_event(&place, until, paused, &mut tries, wire).await;
+            let event = self.until_event(&place, until, paused_until, &mut tries, wire).await;
             if matches!(event, Event::Gone) {
                 return self.leave();
             }
+
             if let Some((session, delivered)) = place.waiter.unpark().await {
                 self.session.node = session;
                 if let Some(delivered) = delivered {
-                    return self.settle(request, delivered.into(), &tries, wire).await;
+                    return self.reply_with(request, delivered.into(), &tries, wire).await;
                 }
             }
             if let Event::Over(reply) = event {
                 break tries.final_error().unwrap_or(reply);
             }
         };
+
         drop(place);
         self.note_failure(&reply);
         // As in Redis, the time for which a command was blocked does not count as its duration.
@@ -301,22 +325,26 @@ impl Pipeline {
     }
 
     /// Waits until the client should retry its keys or its wait is over. `until` is the command's deadline,
-    /// and `paused` is the end of `CLIENT PAUSE`, if one is active.
+    /// and `paused_until` is the end of `CLIENT PAUSE`, if one is active.
     async fn until_event(
         &self,
         place: &QueueMembership,
         until: Option<Instant>,
-        paused: Option<Instant>,
+        paused_until: Option<Instant>,
         tries: &mut RetryState,
         wire: &mut ClientSocket,
     ) -> Event {
-        let (shared, client) = (&self.session.shared, &self.session.client);
-        let end = async |until: Option<Instant>| match until {
+        let shared = &self.session.shared;
+        let client = &self.session.client;
+        let deadline_passed = async |until: Option<Instant>| match until {
             Some(until) => sleep_until(until).await,
             None => std::future::pending().await,
         };
+
         let pause = tries.pause.take().unwrap_or(RETRY_EVERY);
-        (tries.is_late, tries.grace_until) = (false, None);
+        tries.is_late = false;
+        tries.grace_until = None;
+
         tokio::select! {
             biased;
             () = wire.until_ended() => Event::Gone,
@@ -327,12 +355,14 @@ impl Pipeline {
                     "UNBLOCKED client unblocked via CLIENT UNBLOCK",
                 )),
             }),
-            () = end(until) => Event::Over(Reply::NilArray),
-            () = shared.pause.wait(paused.unwrap_or_else(time::now)), if paused.is_some() => Event::Call,
-            () = place.waiter.woken(), if paused.is_none() => Event::Call,
+            () = deadline_passed(until) => Event::Over(Reply::NilArray),
+            () = shared.pause.wait(paused_until.unwrap_or_else(time::now)), if paused_until.is_some() => {
+                Event::Retry
+            }
+            () = place.waiter.woken(), if paused_until.is_none() => Event::Retry,
             () = sleep(pause) => {
                 tries.is_late = pause == RETRY_EVERY;
-                Event::Call
+                Event::Retry
             }
         }
     }
@@ -355,37 +385,43 @@ impl Pipeline {
     ) -> io::Result<bool> {
         let turns = place.turns();
         let is_first = std::mem::replace(&mut tries.is_first, false);
+
         if !tries.tries_keys_separately && turns.iter().all(|is_turn| *is_turn) {
             let attempt = self.attempt(request, tries, wire).await?;
-            let is_wrong = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
-            if !(tries.switch_to_separate_keys(&attempt, call) || is_wrong && call.keys.len() > 1) {
+            let has_type_changed = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
+            let needs_separate_tries =
+                tries.switch_to_separate_keys(&attempt, call) || (has_type_changed && call.keys.len() > 1);
+
+            if !needs_separate_tries {
                 // The client stays blocked if its key has changed to another type. Only a command with a
                 // destination needs a second read to tell which of its keys caused the error.
                 let has_destination =
-                    is_wrong && request.spec.keys_of(request.args).count() > call.keys.len();
-                let is_ignored = is_wrong
+                    has_type_changed && request.spec.keys_of(request.args).count() > call.keys.len();
+                let is_ignored = has_type_changed
                     && (!has_destination || self.wrong_type(request, call, 0, wire).await?.is_some());
-                return self.settle_unless(is_ignored, request, attempt, tries, wire).await;
+                return self.reply_unless_waiting(is_ignored, request, attempt, tries, wire).await;
             }
         }
-        for (at, (key, is_turn)) in call.keys.iter().zip(turns).enumerate() {
+
+        for (key_index, (key, is_turn)) in call.keys.iter().zip(turns).enumerate() {
             if is_turn {
                 let words = call.only(key);
                 let request = Request { args: Args::new(&words), ..request };
                 let attempt = self.attempt(request, tries, wire).await?;
                 let is_ignored = attempt.code() == Code::WrongType && !is_first && call.reader.is_none();
-                if self.settle_unless(is_ignored, request, attempt, tries, wire).await? {
+                if self.reply_unless_waiting(is_ignored, request, attempt, tries, wire).await? {
                     return Ok(true);
                 }
-            } else if is_first && let Some(error) = self.wrong_type(request, call, at, wire).await? {
+            } else if is_first && let Some(error) = self.wrong_type(request, call, key_index, wire).await? {
                 self.answer(error, wire).await?;
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
-    /// Returns whether an attempt has failed for a passing reason. That includes a switch, but not its result.
+    /// Returns whether an attempt has failed for a temporary reason. That includes a switch, but not its result.
     fn may_succeed_later(&self, request: Request<'_>, attempt: &Attempt) -> bool {
         let node = &self.shared().node;
         let namespace = node.current(request.namespace);
@@ -397,7 +433,7 @@ impl Pipeline {
 
     /// Sends the result of an attempt at a blocking command to the client, unless the client has to keep
     /// waiting. Returns whether it replied.
-    async fn settle_unless(
+    async fn reply_unless_waiting(
         &mut self,
         is_ignored: bool,
         request: Request<'_>,
@@ -409,21 +445,23 @@ impl Pipeline {
             tries.pause = Some(PAUSE);
             return Ok(false);
         }
+
         if is_ignored || attempt.is_nil() {
             return Ok(false);
         }
+
         counters::add(&self.shared().counters.late_wakeups, usize::from(tries.is_late));
-        self.settle(request, attempt, tries, wire).await?;
+        self.reply_with(request, attempt, tries, wire).await?;
         Ok(true)
     }
 
-    /// Returns the `WRONGTYPE` error if the key at index `at` holds a different type than the command waits
+    /// Returns the `WRONGTYPE` error if the key at `key_index` holds a different type than the command waits
     /// for.
     async fn wrong_type(
         &mut self,
         request: Request<'_>,
         call: &BlockingCall<'_>,
-        at: usize,
+        key_index: usize,
         wire: &mut ClientSocket,
     ) -> io::Result<Option<Reply>> {
         let name = match call.value_type {
@@ -431,7 +469,8 @@ impl Pipeline {
             ValueType::SortedSet => b"ZCARD",
             _ => b"XLEN",
         };
-        let (Some(spec), Some(key)) = (lookup(name), call.keys.get(at)) else { return Ok(None) };
+        let (Some(spec), Some(key)) = (lookup(name), call.keys.get(key_index)) else { return Ok(None) };
+
         let words = [name, key];
         let request = Request { spec, args: Args::new(&words), ..request };
         let attempt = self.run_one(request, wire).await?;
@@ -448,30 +487,37 @@ impl Pipeline {
         if tries.grace_until.is_none() && wire.has_ended().await {
             return Err(CLIENT_GONE.into());
         }
+
         // The guard cancels the attempt, or pushes its elements back, if the client never receives them. It is
         // not needed if the client chose the idempotency key, because that client can fetch the elements by
         // repeating the command.
-        let own_id = tries.id.as_ref().filter(|_| !tries.has_client_request_id);
-        let (shared, consistency) = (&self.session.shared, self.session.node.consistency);
-        let guard = own_id.and_then(|id| PopGuard::new(shared, request, id, consistency));
+        let generated_id = tries.id.as_ref().filter(|_| !tries.has_client_request_id);
+        let shared = &self.session.shared;
+        let consistency = self.session.node.consistency;
+        let guard = generated_id.and_then(|id| PopGuard::new(shared, request, id, consistency));
         let abandon_from =
             (!tries.has_client_request_id).then(|| tries.grace_until.unwrap_or_else(time::now));
+
         self.session.node.request_id.clone_from(&tries.id);
         self.session.note_reads(&[request], self.output.is_publishing());
         let attempt = self.run_or_abandon(request, abandon_from, wire).await;
         self.session.confirm_reads();
         self.session.node.request_id = None;
         let mut attempt = attempt?;
+
         if self.session.node.has_lost_answer() {
-            match tries.has_client_request_id {
-                true => tries.may_run_later = request.spec.is_write(),
+            if tries.has_client_request_id {
+                tries.may_run_later = request.spec.is_write();
+            } else {
                 // The node has cancelled the idempotency key, unless the attempt has elements.
-                false => tries.id = Some(self.shared().request_ids.make()),
+                tries.id = Some(self.shared().request_ids.make());
             }
             self.invalidate_after_lost_reply();
         }
-        tries.refusal = (tries.has_client_request_id && retryable_errors::is_retryable(&attempt.reply))
-            .then(|| attempt.reply.clone());
+
+        let keeps_refusal = tries.has_client_request_id && retryable_errors::is_retryable(&attempt.reply);
+        tries.refusal = keeps_refusal.then(|| attempt.reply.clone());
+
         let is_refused = attempt.reply.is_error() && !pop_guard::is_unknown(&attempt.reply);
         match guard {
             Some(guard) if attempt.is_nil() || is_refused => guard.disarm(),
@@ -498,16 +544,18 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<Attempt> {
         self.session.client.progress.begin(request.spec);
-        let (shared, begun) = (Arc::clone(&self.session.shared), time::now());
+        let shared = Arc::clone(&self.session.shared);
+        let begun = time::now();
         let mut caller = ConnectionCaller::new(self, wire);
         caller.abandon_from = abandon_from;
+
         let (mut replies, commit) = shared.node.run(&mut caller, &[request]).await?;
         let reply = replies.pop().unwrap_or(Reply::Nil);
         Ok(Attempt { reply, commit, begun, waited: caller.waited(), guard: None })
     }
 
     /// Adds the reply of a blocking command's final attempt to the connection's output.
-    async fn settle(
+    async fn reply_with(
         &mut self,
         request: Request<'_>,
         mut attempt: Attempt,
@@ -517,9 +565,13 @@ impl Pipeline {
         if request.spec.is_write() {
             self.note_failure(&attempt.reply);
         }
+
         // If the reply is an error such as `UNKNOWN`, the client gets no elements. Drop the guard in that
         // case, which pushes back any elements that the pop removed.
-        attempt.guard.take_if(|_| attempt.reply.is_error());
+        if attempt.reply.is_error() {
+            attempt.guard = None;
+        }
+
         self.replies.push(std::mem::replace(&mut attempt.reply, Reply::Nil));
         self.deliver(&[request], attempt, tries, wire).await
     }
@@ -538,6 +590,7 @@ impl Pipeline {
         if !requests.is_empty() {
             self.adapt_chunk(bytes, requests.len());
         }
+
         if let Some(guard) = attempt.guard {
             guard.disarm();
         }
@@ -565,7 +618,8 @@ impl RetryState {
     fn final_error(&mut self) -> Option<Reply> {
         let unknown =
             "UNKNOWN an attempt got no reply and may still be executed: repeat it with the same request id";
-        self.may_run_later.then(|| Reply::Error(ErrorReply::new(unknown))).or(self.refusal.take())
+        let refusal = self.refusal.take();
+        if self.may_run_later { Some(Reply::Error(ErrorReply::new(unknown))) } else { refusal }
     }
 
     /// Returns whether a connection that writes one of the awaited keys may execute the blocked command on

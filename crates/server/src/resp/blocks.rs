@@ -50,11 +50,13 @@ pub(super) fn has_deferred(requests: &[Request<'_>]) -> bool {
 /// Returns `count`, raised so that this many of `requests` do not end within a block.
 pub(super) fn whole_blocks(requests: &[Request<'_>], count: usize) -> usize {
     let mut end = 0;
-    let ends = units(requests).map(|unit| {
+    for unit in units(requests) {
         end += unit.len();
-        end
-    });
-    ends.into_iter().find(|end| *end >= count).unwrap_or(count)
+        if end >= count {
+            return end;
+        }
+    }
+    count
 }
 
 /// The commands that stand for the blocks among some requests.
@@ -111,26 +113,30 @@ impl Pipeline {
         if !self.may_defer() {
             return 0;
         }
-        let (start, namespace) = (pending.len(), self.session.namespace);
-        for (at, args) in commands.enumerate() {
+
+        let start = pending.len();
+        let namespace = self.session.namespace;
+        for (index, args) in commands.enumerate() {
             let Ok(spec) = resolve(args) else { break };
             let is_expected = match spec.run {
-                Run::Data(_) => at > 0 && cross_database_spec(spec, args).is_none(),
-                _ if at == 0 => is_multi(spec),
+                Run::Data(_) => index > 0 && cross_database_spec(spec, args).is_none(),
+                _ if index == 0 => is_multi(spec),
                 _ => is_exec(spec) || spec.is_publish() && check_channel(args.at(1)).is_ok(),
             };
             if !is_expected || !self.session.is_allowed(spec, args) {
                 break;
             }
+
             pending.push(Request { namespace, spec, args });
             if is_exec(spec) {
-                let queued = pending.get(start + 1..start + at).expect_or_default();
+                let queued = pending.get(start + 1..start + index).expect_or_default();
                 if can_be_block(data_commands(queued)) {
-                    return at + 1;
+                    return index + 1;
                 }
                 break;
             }
         }
+
         pending.truncate(start);
         0
     }
@@ -138,19 +144,28 @@ impl Pipeline {
     /// Replaces the replies to `forwarded` with one for each of the leading `requests` that they cover, and executes
     /// `PUBLISH`. The commands of a block get their own replies, and its `EXEC` gets `OK` or the block's error.
     pub(super) fn spread_replies(&mut self, requests: &[Request<'_>], forwarded: &[Request<'_>]) {
-        let (node, replies) = (&self.session.shared.node, std::mem::take(&mut self.replies));
-        let (mut answered, mut refusal) = (forwarded.iter().zip(replies), None::<Interruption>);
+        let node = &self.session.shared.node;
+        let forwarded_replies = std::mem::take(&mut self.replies);
+        let mut answered = forwarded.iter().zip(forwarded_replies);
+        let mut refusal: Option<Interruption> = None;
+
         for unit in units(requests) {
             if let [request] = unit
                 && request.spec.is_publish()
             {
-                let error = refusal.as_ref().map(Interruption::error);
-                self.replies.extend(error.map(Reply::Error).or_else(|| published(node, request)));
+                match &refusal {
+                    Some(interruption) => self.replies.push(Reply::Error(interruption.error())),
+                    None => self.replies.extend(published(node, request)),
+                }
                 continue;
             }
+
             let Some((request, reply)) = answered.next() else { return };
-            let (request, one) = (std::slice::from_ref(request), std::slice::from_ref(&reply));
-            refusal = refusal.or_else(|| node.interruption(&self.session.node, request, one));
+            if refusal.is_none() {
+                let request = std::slice::from_ref(request);
+                refusal = node.interruption(&self.session.node, request, std::slice::from_ref(&reply));
+            }
+
             let [_multi, commands @ .., _exec] = unit else {
                 self.replies.push(reply);
                 continue;
@@ -172,14 +187,13 @@ impl Pipeline {
 /// and `EXEC` has their replies unless it has an error.
 pub(super) fn gather_replies(requests: &[Request<'_>], mut replies: &mut [Reply]) {
     for unit in units(requests) {
-        let Some(of_unit) = replies.split_off_mut(..unit.len()) else { return };
-        if let [multi, commands @ .., exec] = of_unit {
+        let Some(unit_replies) = replies.split_off_mut(..unit.len()) else { return };
+        if let [multi, commands @ .., exec] = unit_replies {
             *multi = Reply::Ok;
-            let own =
-                commands.iter_mut().map(|reply| std::mem::replace(reply, Reply::Simple("QUEUED".into())));
-            let own = Reply::Array(own.collect());
+            let take_reply = |reply: &mut Reply| std::mem::replace(reply, Reply::Simple("QUEUED".into()));
+            let results = Reply::Array(commands.iter_mut().map(take_reply).collect());
             if !exec.is_error() {
-                *exec = own;
+                *exec = results;
             }
         }
     }

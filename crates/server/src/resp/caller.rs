@@ -51,6 +51,7 @@ impl Caller for ConnectionCaller<'_> {
     async fn fetch(&mut self, prefetch: Prefetch) -> io::Result<Fetched> {
         let (fetched, took) = self.pipeline.fetch(prefetch, self.wire).await?;
         self.disk_time += took;
+
         // The wait may have been for another client's long command.
         if self.abandon_from.is_some_and(|from| from <= time::now()) && self.wire.has_ended().await {
             return Err(CLIENT_GONE.into());
@@ -91,12 +92,14 @@ impl Pipeline {
             self.session.client.progress.begin(spec);
         }
 
-        let (shared, namespace) = (Arc::clone(&self.session.shared), self.session.namespace);
+        let shared = Arc::clone(&self.session.shared);
+        let namespace = self.session.namespace;
         let mut watched = std::mem::take(&mut self.session.watched);
         let mut caller = ConnectionCaller::new(self, wire);
-        let done = shared.node.run_watch(&mut caller, namespace, args.from(1), &mut watched).await;
+        let outcome = shared.node.run_watch(&mut caller, namespace, args.from(1), &mut watched).await;
         self.session.watched = watched;
-        let reply = done?.map_or_else(Reply::Error, |()| Reply::Ok);
+
+        let reply = outcome?.map_or_else(Reply::Error, |()| Reply::Ok);
         // A transaction that follows would run without its condition.
         self.note_failure(&reply);
         Ok(reply)
@@ -111,16 +114,20 @@ impl Pipeline {
                 return self.answer(refusal, wire).await;
             }
         };
+
         self.session.note_queue_reads(&queue, self.output.is_publishing());
-        let (begun, mut caller) = (time::now(), ConnectionCaller::new(self, wire));
+        let begun = time::now();
+        let mut caller = ConnectionCaller::new(self, wire);
         let Executed { reply, commit, invalidation } = session::run_queue(&mut caller, &queue).await?;
         let waited = caller.waited();
+
         self.note_failure(&reply);
         self.session.confirm_reads();
         self.count_queue(&queue, &reply, begun, waited);
         if let Some(invalidation) = invalidation {
             self.output.publish(invalidation);
         }
+
         self.replies.push(reply);
         self.reserve_reply(wire).await?;
         // Use the session's current protocol version: as in Redis, a `HELLO` in the transaction changes the

@@ -58,22 +58,27 @@ pub(crate) async fn serve(
         pipeline: Pipeline::new(Arc::clone(&shared), Arc::clone(&home.local), Arc::clone(&client)),
         is_refused: false,
     });
-    let (mut wire, mut thread) = (Box::new(ClientSocket::new(stream, reservation)), Arc::clone(&home));
+    let mut wire = Box::new(ClientSocket::new(stream, reservation));
+    let mut thread = Arc::clone(&home);
+
     loop {
-        let (is_home, runtime) = (thread.number == home.number, thread.runtime.clone());
-        let stay = ThreadContext {
+        let is_home = thread.number == home.number;
+        let runtime = thread.runtime.clone();
+        let context = ThreadContext {
             shared: Arc::clone(&shared),
             client: Arc::clone(&client),
             home: Arc::clone(&home),
             thread,
         };
+
         let moved = if is_home {
-            offload::allow(stay.serve(connection, wire)).await
+            offload::allow(context.serve(connection, wire)).await
         } else {
-            let mut away = JoinSet::new();
-            away.spawn_on(offload::allow(stay.serve(connection, wire)), &runtime);
-            away.join_next().await.and_then(Result::ok).flatten()
+            let mut remote_task = JoinSet::new();
+            remote_task.spawn_on(offload::allow(context.serve(connection, wire)), &runtime);
+            remote_task.join_next().await.and_then(Result::ok).flatten()
         };
+
         let Some(moved) = moved else { return };
         (connection, wire, thread) = moved;
     }
@@ -95,14 +100,16 @@ impl ThreadContext {
         mut wire: Box<ClientSocket>,
     ) -> Option<(Box<Connection>, Box<ClientSocket>, Arc<Thread>)> {
         let ThreadContext { shared, client, home, thread } = &self;
-        let mut misplaced = 0;
+        let mut misplaced_batches = 0;
+
         loop {
             let received = connection.pipeline.receive(&mut connection.input, &mut wire).await;
             let received = received.ok().filter(|bytes| *bytes > 0)?;
 
             // Mark both the current thread and the thread that first received the connection as busy, so that
             // neither exits before the replies are sent.
-            let busy = (thread.local.begin(), (thread.number != home.number).then(|| home.local.begin()));
+            let is_away = thread.number != home.number;
+            let busy = (thread.local.begin(), is_away.then(|| home.local.begin()));
             let has_others = thread.local.turns.after_receiving(received).await;
             let now = time::now();
             client.begin(now);
@@ -116,6 +123,7 @@ impl ThreadContext {
             }
             client.end();
             served.ok()?;
+
             let is_stopping = shared.shutdown.is_stopping();
             if connection.pipeline.is_closing() || (is_stopping && !wire.has_buffered_input()) {
                 let sent = wire.finish().await;
@@ -126,14 +134,17 @@ impl ThreadContext {
                 }
                 return None;
             }
+
+            // Migrate if the connection has belonged on another thread for several batches in a row.
             let wanted = shared.threads.place(home.number, client.id, now);
             let Some(wanted) = wanted.filter(|wanted| wanted.number != thread.number) else {
-                misplaced = 0;
+                misplaced_batches = 0;
                 continue;
             };
-            misplaced += 1;
-            if misplaced >= BATCHES_BEFORE_MOVE && !wire.has_buffered_input() && !wire.has_unsent() {
-                misplaced = 0;
+
+            misplaced_batches += 1;
+            if misplaced_batches >= BATCHES_BEFORE_MOVE && !wire.has_buffered_input() && !wire.has_unsent() {
+                misplaced_batches = 0;
                 if wire.move_to(&wanted.runtime).is_ok() {
                     return Some((connection, wire, Arc::clone(wanted)));
                 }
@@ -157,17 +168,19 @@ impl Connection {
     /// single wait for durability. Returns when the client has read the replies or sent more. `has_others`
     /// means that other connections take their [turns](crate::net::turns) with this one.
     async fn serve_batch(&mut self, wire: &mut ClientSocket, has_others: bool) -> io::Result<()> {
-        let mut taken = 0;
+        let mut input_bytes = 0;
         loop {
-            taken += self.input.unused().len();
+            input_bytes += self.input.unused().len();
             self.serve_input(wire).await?;
+
             if self.is_refusing() {
-                Box::pin(self.refuse_rest(taken, wire)).await?;
+                Box::pin(self.refuse_rest(input_bytes, wire)).await?;
                 break;
             }
-            if self.pipeline.is_closing() || taken >= BATCH_BYTES_MAX {
+            if self.pipeline.is_closing() || input_bytes >= BATCH_BYTES_MAX {
                 break;
             }
+
             match self.input.receive_more(wire).await {
                 None => break,
                 Some(Ok(received)) if received > 0 => {}
@@ -184,6 +197,7 @@ impl Connection {
         if has_others && !self.pipeline.output.awaits_commit() {
             give_way().await;
         }
+
         self.pipeline.flush(wire).await?;
         self.pipeline.session.client.progress.activity.rest();
 
@@ -252,12 +266,16 @@ impl Connection {
             let bulk_bytes_max = self.pipeline.settings().bulk_bytes_max;
             let limits = Limits { bulk_bytes_max, authenticated: self.pipeline.is_authenticated() };
             let parsed = self.parser.parse(self.input.unused(), limits, &mut self.batch);
+
             if self.batch.spans().len().max(self.parser.incomplete_words()) >= offload::WORDS_MIN {
                 offload::begin().await;
                 self.parser.shrink();
             }
+
             self.pipeline.run(self.input.unused(), &self.batch, wire).await?;
             self.input.consume(parsed.consumed);
+
+            // A blocked client may wait for long, so release its buffers first.
             if self.pipeline.waiting.is_some() {
                 self.batch.shrink();
                 if self.input.unused().is_empty() {
@@ -265,6 +283,7 @@ impl Connection {
                 }
                 self.pipeline.wait_deferred(wire).await?;
             }
+
             if self.pipeline.is_closing() {
                 break;
             }
@@ -282,10 +301,12 @@ impl Connection {
                 break;
             }
         }
+
         if self.is_refused {
             // The rest of the command is discarded, so it needs no buffer.
             return Ok(());
         }
+
         self.batch.shrink();
         self.parser.shrink();
         wire.set_used(MemoryUse::Words, self.parser.memory_bytes());
@@ -298,6 +319,7 @@ impl Connection {
         if bytes == 0 {
             return;
         }
+
         let bytes_max = self.pipeline.settings().query_buffer_bytes_max;
         let with_queue = bytes + self.pipeline.session.queued_bytes() as u64;
         let (what, bytes) = if bytes > bytes_max {
@@ -308,6 +330,7 @@ impl Connection {
         } else {
             return;
         };
+
         counters::add(&self.pipeline.shared().counters.closed_long_command, 1);
         self.refuse(format!(
             "ERR Protocol error: a {what} of {bytes} bytes is over the limit of {bytes_max} (client-query-buffer-limit)"

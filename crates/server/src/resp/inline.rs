@@ -17,11 +17,12 @@ pub(crate) fn split(line: &mut [u8], mut word: impl FnMut(usize, usize)) -> Resu
         if read >= line.len() {
             return Ok(());
         }
+
         let start = read;
         let mut write = read;
         let mut quote = None;
         while let Some(&byte) = line.get(read) {
-            let (kept, taken) = match (quote, byte) {
+            let (decoded, consumed) = match (quote, byte) {
                 (None, _) if is_space(byte) || byte == 0 => break,
                 (None, b'"' | b'\'') => {
                     quote = Some(byte);
@@ -38,19 +39,24 @@ pub(crate) fn split(line: &mut [u8], mut word: impl FnMut(usize, usize)) -> Resu
                 (Some(b'\''), b'\\') if line.get(read + 1) == Some(&b'\'') => (Some(b'\''), 2),
                 _ => (Some(byte), 1),
             };
-            if let (Some(byte), Some(place)) = (kept, line.get_mut(write)) {
+
+            if let (Some(byte), Some(place)) = (decoded, line.get_mut(write)) {
                 *place = byte;
                 write += 1;
             }
-            read += taken;
-            if quote.is_none() && kept.is_none() && byte_closed(line, read) {
+            read += consumed;
+
+            let has_closed_quote = quote.is_none() && decoded.is_none();
+            if has_closed_quote && is_argument_end(line, read) {
                 break;
             }
         }
+
         if quote.is_some() {
             return Err(Unbalanced);
         }
         word(start, write);
+
         // A zero byte ends the line, as it ends a C string.
         if line.get(read) == Some(&0) {
             return Ok(());
@@ -59,14 +65,14 @@ pub(crate) fn split(line: &mut [u8], mut word: impl FnMut(usize, usize)) -> Resu
 }
 
 /// Whether an argument ends after its closing quote.
-fn byte_closed(line: &[u8], read: usize) -> bool {
+fn is_argument_end(line: &[u8], read: usize) -> bool {
     line.get(read).is_none_or(|next| is_space(*next))
 }
 
 /// Resolves an escape within double quotes, given the bytes after the backslash: the byte it stands
 /// for, and the length with the backslash.
-fn escape(behind: &[u8]) -> (Option<u8>, usize) {
-    match behind {
+fn escape(rest: &[u8]) -> (Option<u8>, usize) {
+    match rest {
         [b'x', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
             (Some(hex(*high) * 16 + hex(*low)), 4)
         }

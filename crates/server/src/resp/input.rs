@@ -35,7 +35,8 @@ impl Input {
     pub(crate) fn consume(&mut self, bytes: usize) {
         self.start += bytes;
         if self.start >= self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
         }
     }
 
@@ -44,28 +45,32 @@ impl Input {
     /// known, otherwise twice the present length, so that a large command is not copied many times.
     /// A buffer larger than those in the pool waits for the memory limit.
     pub(crate) async fn settle(&mut self, announced: usize, wire: &mut ClientSocket) -> io::Result<()> {
-        let held = self.end - self.start;
-        if held == 0 {
+        let unused_bytes = self.end - self.start;
+        if unused_bytes == 0 {
             self.local.return_input(std::mem::take(&mut self.buffer));
             wire.set_used(MemoryUse::Input, 0);
             return Ok(());
         }
-        let needed = announced.max(held + 1);
-        if (needed..=INPUT_BYTES.max(needed * 4)).contains(&self.buffer.len()) {
+
+        let needed = announced.max(unused_bytes + 1);
+        let suitable_sizes = needed..=INPUT_BYTES.max(needed * 4);
+        if suitable_sizes.contains(&self.buffer.len()) {
             self.buffer.copy_within(self.start..self.end, 0);
         } else {
-            let doubled = (held * 2).min(growth_limit(needed, wire));
+            let doubled = (unused_bytes * 2).min(growth_limit(needed, wire));
             let room = INPUT_BYTES.max(needed + OPTIONS_BYTES).max(doubled);
-            let other = self.other(room, wire).await?;
-            self.local.return_input(std::mem::replace(&mut self.buffer, other));
+            let replacement = self.allocate_replacement(room, wire).await?;
+            self.local.return_input(std::mem::replace(&mut self.buffer, replacement));
         }
-        (self.start, self.end) = (0, held);
+
+        self.start = 0;
+        self.end = unused_bytes;
         Ok(())
     }
 
     /// Allocates a buffer of `room` bytes that starts with the unconsumed input.
-    async fn other(&mut self, room: usize, wire: &mut ClientSocket) -> io::Result<Vec<u8>> {
-        let mut other = if room > INPUT_BYTES {
+    async fn allocate_replacement(&mut self, room: usize, wire: &mut ClientSocket) -> io::Result<Vec<u8>> {
+        let mut replacement = if room > INPUT_BYTES {
             wire.set_used(MemoryUse::Input, self.buffer.len());
             wire.room(room.saturating_sub(self.buffer.len())).await?;
             wire.set_used(MemoryUse::Input, room);
@@ -75,11 +80,12 @@ impl Input {
             wire.set_used(MemoryUse::Input, 0);
             self.local.input()
         };
+
         let unused = self.buffer.get(self.start..self.end).expect_or_default();
-        if let Some(front) = other.get_mut(..unused.len()) {
+        if let Some(front) = replacement.get_mut(..unused.len()) {
             front.copy_from_slice(unused);
         }
-        Ok(other)
+        Ok(replacement)
     }
 
     /// Receives available input, or waits for some. `Ok(0)`: the client has closed its side.
@@ -93,6 +99,7 @@ impl Input {
         if !wire.may_have_input() {
             return None;
         }
+
         std::future::poll_fn(|context| match self.poll_receive(wire, context) {
             Poll::Ready(received) => Poll::Ready(Some(received)),
             Poll::Pending => Poll::Ready(None),
@@ -108,10 +115,12 @@ impl Input {
         if self.buffer.is_empty() {
             self.buffer = self.local.input();
         }
+
         let mut room = ReadBuf::new(self.buffer.get_mut(self.end..).expect_or_default());
         let polled = wire.poll_receive(context, &mut room);
         let received = room.filled().len();
         self.end += received;
+
         if polled.is_pending() && self.end == 0 {
             self.local.return_input(std::mem::take(&mut self.buffer));
         }

@@ -27,16 +27,18 @@ impl Pipeline {
         if self.session.node.has_partial_replies() || self.output.is_muted() {
             return None;
         }
+
         let is_refused = |(request, reply): (&Request<'_>, &Reply)| {
             let cause = reply.error().map(ErrorReply::cause);
             cause == Some(Cause::TooLarge) && request.spec.long_reply.is_some()
         };
-        let at = requests.iter().zip(&self.replies).position(is_refused)?;
-        let behind = requests.get(at + 1..self.replies.len()).unwrap_or_default();
-        if behind.iter().any(|request| request.spec.is_write()) {
+        let refused_index = requests.iter().zip(&self.replies).position(is_refused)?;
+
+        let later_requests = requests.get(refused_index + 1..self.replies.len()).unwrap_or_default();
+        if later_requests.iter().any(|request| request.spec.is_write()) {
             return None;
         }
-        self.replies.drain(at..).next()
+        self.replies.drain(refused_index..).next()
     }
 
     /// Performs the disk reads that a request is blocked on, or serves it page by page. Returns whether the
@@ -52,8 +54,9 @@ impl Pipeline {
         if is_long && self.reply_by_pages(request, wire).await? {
             return Ok(true);
         }
+
         let (fetched, took) = self.fetch(prefetch, wire).await?;
-        self.read_for += took;
+        self.disk_time += took;
         self.session.node.resume(fetched);
         Ok(false)
     }
@@ -65,9 +68,11 @@ impl Pipeline {
         request: &Request<'_>,
         wire: &mut ClientSocket,
     ) -> io::Result<bool> {
-        if request.spec.long_reply.is_none() && !self.lists_keys(request) || self.output.is_muted() {
+        let can_be_paged = request.spec.long_reply.is_some() || self.lists_keys(request);
+        if !can_be_paged || self.output.is_muted() {
             return Ok(false);
         }
+
         let begun = time::now();
         let read = match self.shared().node.read_long(&self.session.node, request).await {
             Ok(Some(read)) => read,
@@ -78,6 +83,7 @@ impl Pipeline {
             }
         };
         let took = begun.elapsed();
+
         self.flush(wire).await?;
         if let Some(commit) = read.commit()
             && let Err(error) = commit.durable().await
@@ -85,9 +91,12 @@ impl Pipeline {
             self.answer(error.reply(), wire).await?;
             return Ok(true);
         }
-        let waited = Waited { disk: std::mem::take(&mut self.read_for), ..Waited::default() };
+
+        let waited = Waited { disk: std::mem::take(&mut self.disk_time), ..Waited::default() };
         let took = took + waited.disk + self.send_pages(read, wire).await?;
-        let (requests, replies) = (std::slice::from_ref(request), [Reply::Integer(0)]);
+
+        let requests = std::slice::from_ref(request);
+        let replies = [Reply::Integer(0)];
         self.session.shared.command_stats.requests(requests, &replies, took);
         self.output.latencies.add_all(requests, took);
         self.session.note_latency(requests, &BatchTimes::of(&self.session.shared, requests, took, waited));
@@ -97,7 +106,10 @@ impl Pipeline {
     /// Sends a paged reply. All earlier replies must have been sent. Returns the time spent reading the
     /// pages, excluding the time spent waiting for the client.
     async fn send_pages(&mut self, mut read: LongRead, wire: &mut ClientSocket) -> io::Result<Duration> {
-        let (mut count, mut took) = (Some(read.left()), Duration::ZERO);
+        // The total number of items, until the first page has announced it.
+        let mut count = Some(read.left());
+        let mut took = Duration::ZERO;
+
         loop {
             wire.room_for_reply(PAGE_BYTES).await?;
             let begun = time::now();
@@ -113,6 +125,7 @@ impl Pipeline {
             };
             took += begun.elapsed();
             read = rest;
+
             self.session.client.progress.activity.advance();
             self.output.push_page(page, count.take(), self.session.protocol);
             wire.reserve_reply(self.output.len());
@@ -120,6 +133,7 @@ impl Pipeline {
                 self.send_if_long(wire).await?;
                 return Ok(took);
             }
+
             self.output.send(wire)?;
             wire.finish().await?;
         }

@@ -20,12 +20,13 @@ impl Pipeline {
         session.client.note_aborts(&session.shared.node, executed, replies);
 
         let mut times = BatchTimes::of(&session.shared, executed, took, waited);
-        times.set_first_read(std::mem::take(&mut self.read_for));
+        times.set_first_read(std::mem::take(&mut self.disk_time));
 
-        times.for_each(|range, each| {
+        times.for_each(|range, time_per_request| {
             let requests = executed.get(range.clone()).unwrap_or_default();
-            session.shared.command_stats.requests(requests, replies.get(range).unwrap_or_default(), each);
-            output.latencies.add_all(requests, each);
+            let replies = replies.get(range).unwrap_or_default();
+            session.shared.command_stats.requests(requests, replies, time_per_request);
+            output.latencies.add_all(requests, time_per_request);
         });
         output.note_slow(session.note_latency(executed, &times));
     }
@@ -39,25 +40,29 @@ impl Pipeline {
         has_client_request_id: bool,
     ) {
         self.session.filter(requests, &mut self.replies);
+
         let took = begun.elapsed();
         self.output.executed(begun + took);
         let executed = requests.get(..self.replies.len()).unwrap_or(requests);
         self.measure(executed, took, waited);
+
         let session = &self.session;
         if session.shared.node.pubsub().publishes_writes() {
             let invalidations =
                 session::invalidations(&session.shared, executed, &self.replies, has_client_request_id);
-            invalidations.into_iter().for_each(|message| self.output.publish(message));
+            for message in invalidations {
+                self.output.publish(message);
+            }
         }
     }
 
     /// Records the commands of an executed transaction in the command statistics and, if they were slow, in
     /// the slow log.
     pub(super) fn count_queue(&mut self, queue: &Queue, reply: &Reply, begun: Instant, waited: Waited) {
-        let (session, took) = (&self.session, begun.elapsed());
+        let took = begun.elapsed();
         self.output.executed(begun + took);
 
-        let slow = session.count_queue(queue, reply, took, waited, &mut self.output.latencies);
-        self.output.note_slow(slow);
+        let first_slow_id = self.session.count_queue(queue, reply, took, waited, &mut self.output.latencies);
+        self.output.note_slow(first_slow_id);
     }
 }

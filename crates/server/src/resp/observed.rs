@@ -19,12 +19,14 @@ impl Pipeline {
         // An unknown command is refused at once.
         let Ok(spec) = resolve(args) else { return Ok(()) };
         let shared = Arc::clone(&self.session.shared);
+
         let mut has_met_switch = false;
         while let Some(until) = self.session.paused_until(spec, args) {
             has_met_switch |= shared.node.delays_writes(self.session.namespace);
             self.execute(pending, wire).await?;
             self.flush(wire).await?;
             wire.finish().await?;
+
             self.session.client.blocked.set_paused(true);
             self.session.client.progress.activity.rest();
             shared.pause.wait(until).await;

@@ -32,7 +32,7 @@ pub(crate) struct Output {
     /// The time at which the last command that waits for the pending commit was executed.
     executed_at: Option<Instant>,
     /// The slow log id of the first slow command whose reply waits for the pending commit.
-    slow: Option<i64>,
+    first_slow_id: Option<i64>,
     pub(super) latencies: PendingLatencies,
     dependent: Vec<DependentReplies>,
     /// Pub/sub messages and cache invalidations that are published when the buffered replies are sent, each
@@ -41,7 +41,7 @@ pub(crate) struct Output {
     publishing_bytes: usize,
     /// The number of queued pub/sub messages and cache invalidations that have already been used to wake
     /// blocked clients.
-    known: usize,
+    woken_count: usize,
     /// The id of the client whose commands caused the queued pub/sub messages and cache invalidations.
     client: u64,
     /// Whether replies are suppressed (`CLIENT REPLY`).
@@ -65,12 +65,12 @@ impl Output {
             buffer: Vec::new(),
             commit: None,
             executed_at: None,
-            slow: None,
+            first_slow_id: None,
             latencies: PendingLatencies::default(),
             dependent: Vec::new(),
             publishing: Vec::new(),
             publishing_bytes: 0,
-            known: 0,
+            woken_count: 0,
             client,
             is_muted: false,
         }
@@ -89,7 +89,7 @@ impl Output {
     /// Records the first slow log id of the commands whose replies are added next. Later slow commands have
     /// higher ids.
     pub(crate) fn note_slow(&mut self, first: Option<i64>) {
-        self.slow = self.slow.or(first);
+        self.first_slow_id = self.first_slow_id.or(first);
     }
 
     /// Turns the suppression of replies on or off. Returns whether it was on.
@@ -116,7 +116,8 @@ impl Output {
 
     /// Removes and returns the queued pub/sub messages and cache invalidations.
     pub(crate) fn take_unpublished(&mut self) -> Vec<Publication> {
-        (self.publishing_bytes, self.known) = (0, 0);
+        self.publishing_bytes = 0;
+        self.woken_count = 0;
         self.publishing.drain(..).map(|(_, message)| message).collect()
     }
 
@@ -139,14 +140,14 @@ impl Output {
 
     /// Adds a reply that depends on no commit.
     pub(crate) fn push(&mut self, reply: Reply, protocol: Protocol) {
-        self.reserve();
+        self.ensure_buffer();
         self.write(reply, protocol);
     }
 
     /// Adds one page of a long reply. All pages must be replies of the same kind. `count` is the total number
     /// of items, and is given only with the first page.
     pub(crate) fn push_page(&mut self, page: Reply, count: Option<usize>, protocol: Protocol) {
-        self.reserve();
+        self.ensure_buffer();
         if let Some(count) = count {
             self.write_length(&page, count, protocol);
         }
@@ -156,7 +157,7 @@ impl Output {
     /// Starts a push message or the confirmation of a subscription, whose parts follow as separate
     /// replies.
     pub(crate) fn begin_push(&mut self, count: usize, protocol: Protocol) {
-        self.reserve();
+        self.ensure_buffer();
         writer::push_length(&mut self.buffer, count, protocol);
     }
 
@@ -168,33 +169,35 @@ impl Output {
         commit: Option<Commit>,
         protocol: Protocol,
     ) -> usize {
-        self.reserve();
+        self.ensure_buffer();
         let start = self.len();
         let count = if self.is_muted { 0 } else { replies.len() };
+
         for reply in replies.drain(..) {
             self.write(reply, protocol);
         }
-        self.rest(start, count, commit);
+
+        self.depend_on_commit(start, count, commit);
         self.len() - start
     }
 
     /// Returns the buffer, for a caller that appends serialized replies and then calls [`Output::appended`]. Must
     /// not be called while replies are suppressed.
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
-        self.reserve();
+        self.ensure_buffer();
         &mut self.buffer
     }
 
     /// Records that `count` replies, which depend on `commit`, were appended when the output had `start` bytes.
     pub(crate) fn appended(&mut self, start: usize, count: usize, commit: Option<Commit>) {
-        self.rest(start, count, commit);
+        self.depend_on_commit(start, count, commit);
         if self.buffer.len() >= PIECE_BYTES {
-            self.cut();
+            self.finish_piece();
         }
     }
 
     /// Marks the most recent replies, which begin at `start`, as depending on `commit`, if there is one.
-    fn rest(&mut self, start: usize, replies: usize, commit: Option<Commit>) {
+    fn depend_on_commit(&mut self, start: usize, replies: usize, commit: Option<Commit>) {
         if let Some(commit) = commit {
             self.dependent.push(DependentReplies { start, end: self.len(), replies });
             self.commit = Some(match self.commit.take() {
@@ -209,8 +212,12 @@ impl Output {
         if self.is_muted {
             let mut messages = Vec::new();
             reply.take_messages(&mut messages);
-            return messages.into_iter().for_each(|message| self.publish(message));
+            for message in messages {
+                self.publish(message);
+            }
+            return;
         }
+
         match reply {
             Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) => {
                 let count = match &reply {
@@ -231,9 +238,10 @@ impl Output {
             Reply::Strings(strings) => {
                 writer::strings_length(&mut self.buffer, &strings, protocol);
                 for string in strings.iter() {
-                    match self.buffer.len() + string.len() < PIECE_BYTES {
-                        true => writer::bulk(&mut self.buffer, string),
-                        false => self.write(strings.share(string), protocol),
+                    if self.buffer.len() + string.len() < PIECE_BYTES {
+                        writer::bulk(&mut self.buffer, string);
+                    } else {
+                        self.write(strings.share(string), protocol);
                     }
                 }
             }
@@ -246,21 +254,24 @@ impl Output {
                 }
             }
             Reply::Publishing(publishing) => {
-                publishing.messages.into_iter().for_each(|message| self.publish(message));
+                for message in publishing.messages {
+                    self.publish(message);
+                }
                 self.write(publishing.reply, protocol);
             }
             // A long value becomes a separate chunk of the output, so that it is not copied into the buffer.
             Reply::Bulk(value) if value.len() >= PIECE_BYTES => {
                 writer::length(&mut self.buffer, b'$', value.len());
-                self.cut();
+                self.finish_piece();
                 self.pieces_bytes += value.len();
                 self.pieces.push(value);
                 self.buffer.extend_from_slice(b"\r\n");
             }
             reply => writer::write(&mut self.buffer, &reply, protocol),
         }
+
         if self.buffer.len() >= PIECE_BYTES {
-            self.cut();
+            self.finish_piece();
         }
     }
 
@@ -276,10 +287,12 @@ impl Output {
     }
 
     /// Serializes the items of an array, a set, a map or a list of pairs.
-    fn write_items(&mut self, all: Reply, protocol: Protocol) {
-        match all {
+    fn write_items(&mut self, collection: Reply, protocol: Protocol) {
+        match collection {
             Reply::Array(items) | Reply::Set(items) => {
-                items.into_iter().for_each(|item| self.write_item(item, protocol));
+                for item in items {
+                    self.write_item(item, protocol);
+                }
             }
             Reply::Map(pairs) => {
                 for (key, value) in pairs {
@@ -313,14 +326,15 @@ impl Output {
     }
 
     /// Moves the contents of the buffer to the list of completed output chunks.
-    fn cut(&mut self) {
+    fn finish_piece(&mut self) {
         self.pieces_bytes += self.buffer.len();
         let mut piece = std::mem::take(&mut self.buffer);
         piece.shrink_to_fit();
         self.pieces.push(piece.into());
     }
 
-    fn reserve(&mut self) {
+    /// Takes a buffer from the thread's pool, unless the output has one.
+    fn ensure_buffer(&mut self) {
         if self.buffer.capacity() == 0 {
             self.buffer = self.local.output();
         }
@@ -329,9 +343,11 @@ impl Output {
     /// Serves the clients that are blocked on the written keys. They may pop elements before the write is
     /// durable, because their own replies wait for durability too.
     pub(crate) fn wake_waiting(&mut self, shared: &Shared) {
-        let new = self.publishing.get(self.known..).expect_or_default();
-        new.iter().for_each(|(_, message)| shared.wake_waiting(message));
-        self.known = self.publishing.len();
+        let new_messages = self.publishing.get(self.woken_count..).expect_or_default();
+        for (_, message) in new_messages {
+            shared.wake_waiting(message);
+        }
+        self.woken_count = self.publishing.len();
     }
 
     /// Waits until the writes that the buffered replies depend on are durable, then sends as much as the
@@ -343,37 +359,52 @@ impl Output {
         protocol: Protocol,
     ) -> io::Result<()> {
         self.wake_waiting(shared);
+
         if let Some(commit) = self.commit.take() {
             let outcome = commit.durable().await;
-            if let Some(executed_at) = self.executed_at.take() {
-                let took = executed_at.elapsed();
-                shared.node.commit_times().note(took, 1);
-                self.latencies.record(&shared.command_stats, took);
-                if let Some(first) = self.slow {
-                    shared.slow_log.committed(first, self.client, took);
-                }
-            }
+            self.record_commit_time(shared);
             if let Err(error) = outcome {
-                let trace_id = shared.clients.find(self.client).map(|client| {
-                    let trace = client.facts.lock().trace.clone();
-                    String::from_utf8_lossy(&trace).into_owned()
-                });
-                tracing::error!(event = "outcome_unknown", trace_id, "a write was not made durable: {error}");
-                counters::add(
-                    &shared.counters.unknown_outcomes,
-                    self.dependent.iter().map(|part| part.replies).sum(),
-                );
+                self.report_failed_commit(&error, shared);
                 self.replace_dependent_replies(&error, protocol);
             }
             self.dependent.clear();
         }
+
         self.latencies.record(&shared.command_stats, Duration::ZERO);
-        self.slow = None;
-        (self.publishing_bytes, self.known) = (0, 0);
-        let by = Some(self.client);
-        self.publishing.drain(..).for_each(|(_, message)| shared.publish_without_waking(message, by));
+        self.first_slow_id = None;
+
+        self.publishing_bytes = 0;
+        self.woken_count = 0;
+        for (_, message) in self.publishing.drain(..) {
+            shared.publish_without_waking(message, Some(self.client));
+        }
+
         self.send(wire)?;
         wire.catch_up().await
+    }
+
+    /// Records how long the buffered replies have waited for the commit that has just resolved.
+    fn record_commit_time(&mut self, shared: &Shared) {
+        let Some(executed_at) = self.executed_at.take() else { return };
+        let took = executed_at.elapsed();
+
+        shared.node.commit_times().note(took, 1);
+        self.latencies.record(&shared.command_stats, took);
+        if let Some(first_slow_id) = self.first_slow_id {
+            shared.slow_log.committed(first_slow_id, self.client, took);
+        }
+    }
+
+    /// Logs a failed commit, and counts the replies that depend on it as unknown outcomes.
+    fn report_failed_commit(&self, error: &Error, shared: &Shared) {
+        let trace_id = shared.clients.find(self.client).map(|client| {
+            let trace = client.facts.lock().trace.clone();
+            String::from_utf8_lossy(&trace).into_owned()
+        });
+        tracing::error!(event = "outcome_unknown", trace_id, "a write was not made durable: {error}");
+
+        let unknown_replies: usize = self.dependent.iter().map(|part| part.replies).sum();
+        counters::add(&shared.counters.unknown_outcomes, unknown_replies);
     }
 
     /// Sends as much of the buffered output as the socket accepts, and queues the rest. Must not be called
@@ -383,11 +414,13 @@ impl Output {
         for piece in self.pieces.drain(..) {
             wire.send_piece(piece)?;
         }
+
         if !self.buffer.is_empty()
             && let Some(sent) = wire.send(std::mem::take(&mut self.buffer))?
         {
             self.local.return_output(sent);
         }
+
         wire.set_used(MemoryUse::Reply, 0);
         Ok(())
     }
@@ -395,24 +428,28 @@ impl Output {
     /// After a failed commit, replaces the replies that depend on it by its error and drops their
     /// publications. Other replies stay as they are.
     fn replace_dependent_replies(&mut self, error: &Error, protocol: Protocol) {
-        let rests = |at: usize| self.dependent.iter().any(|part| (part.start..part.end).contains(&at));
+        let is_dependent =
+            |offset: usize| self.dependent.iter().any(|part| (part.start..part.end).contains(&offset));
         // Drop the messages of the writes whose commit failed, except for invalidations of client-side
         // caches: the writes may have taken effect all the same.
-        self.publishing.retain(|(at, message)| !rests(*at) || message.audience == Audience::Caches);
-        let text = Reply::Error(error.error_reply());
-        self.cut();
-        let former = self.pieces.concat();
+        self.publishing
+            .retain(|(offset, message)| !is_dependent(*offset) || message.audience == Audience::Caches);
+
+        let error_reply = Reply::Error(error.error_reply());
+        self.finish_piece();
+        let old_output = self.pieces.concat();
         self.pieces.clear();
         self.pieces_bytes = 0;
+
         let mut copied = 0;
         for part in self.dependent.drain(..) {
-            self.buffer.extend_from_slice(former.get(copied..part.start).expect_or_default());
+            self.buffer.extend_from_slice(old_output.get(copied..part.start).expect_or_default());
             for _ in 0..part.replies {
-                writer::write(&mut self.buffer, &text, protocol);
+                writer::write(&mut self.buffer, &error_reply, protocol);
             }
             copied = part.end;
         }
-        self.buffer.extend_from_slice(former.get(copied..).expect_or_default());
+        self.buffer.extend_from_slice(old_output.get(copied..).expect_or_default());
     }
 }
 

@@ -99,13 +99,15 @@ impl Batch {
         self.ends.shrink_to(64);
     }
 
-    fn open_words(&self) -> usize {
-        self.spans.len() - self.ends.last().copied().unwrap_or(0)
+    /// Returns the number of arguments that belong to complete commands. Any later span is part of the command that
+    /// is being parsed.
+    fn complete_words(&self) -> usize {
+        self.ends.last().copied().unwrap_or(0)
     }
 
     fn finish_command(&mut self) {
         // An empty multibulk and an empty line are not commands.
-        if self.open_words() > 0 {
+        if self.spans.len() > self.complete_words() {
             self.ends.push(self.spans.len());
         }
     }
@@ -117,15 +119,16 @@ struct Partial {
     words: Vec<Span>,
     /// The number of arguments of the incomplete command that are still to be parsed; `None` until its `*`
     /// header has been parsed.
-    missing: Option<usize>,
+    missing_words: Option<usize>,
     /// The length of the bulk string that is being parsed, once it is known.
-    bulk: Option<usize>,
+    bulk_length: Option<usize>,
     /// The offset of the first byte of the incomplete command that has not been parsed.
-    at: usize,
+    position: usize,
 }
 
 /// The result of one step of the parser.
 enum Step {
+    /// A command is complete, and ends before this position of the input.
     Complete(usize),
     Incomplete,
 }
@@ -151,22 +154,22 @@ pub(crate) struct Parsed {
 impl Parser {
     /// Minimum length of the incomplete command, from its first byte; 0 if unknown.
     pub(crate) fn announced_bytes(&self) -> usize {
-        self.partial.bulk.map_or(0, |length| self.partial.at + length + 2)
+        self.partial.bulk_length.map_or(0, |length| self.partial.position + length + 2)
     }
 
     /// Memory for the arguments of an incomplete command, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.partial.missing.map_or(0, |_| self.partial.words.capacity() * size_of::<Span>())
+        self.partial.missing_words.map_or(0, |_| self.partial.words.capacity() * size_of::<Span>())
     }
 
     /// Returns the number of words that have been received of an incomplete command.
     pub(crate) fn incomplete_words(&self) -> usize {
-        self.partial.missing.map_or(0, |_| self.partial.words.len())
+        self.partial.missing_words.map_or(0, |_| self.partial.words.len())
     }
 
     /// Releases memory that an unusually large input needed.
     pub(crate) fn shrink(&mut self) {
-        if self.partial.missing.is_none() {
+        if self.partial.missing_words.is_none() {
             self.partial.words.shrink_to(256);
         }
     }
@@ -176,12 +179,13 @@ impl Parser {
     /// place.
     pub(crate) fn parse(&mut self, input: &mut [u8], limits: Limits, batch: &mut Batch) -> Parsed {
         let mut consumed = 0;
-        let failed = |consumed, error| Parsed { consumed, more: false, error: Some(error) };
+
         while consumed < input.len() {
             if batch.len() >= COMMANDS_MAX {
                 return Parsed { consumed, more: true, error: None };
             }
-            let step = if self.partial.missing.is_some() || input.get(consumed) == Some(&b'*') {
+
+            let step = if self.partial.missing_words.is_some() || input.get(consumed) == Some(&b'*') {
                 self.multibulk(input, consumed, limits, batch)
             } else {
                 inline_command(input, consumed, batch)
@@ -190,14 +194,17 @@ impl Parser {
                 Ok(Step::Complete(end)) => consumed = end,
                 Ok(Step::Incomplete) => break,
                 Err(error) => {
-                    batch.spans.truncate(batch.ends.last().copied().unwrap_or(0));
-                    return failed(consumed, error);
+                    let complete_words = batch.complete_words();
+                    batch.spans.truncate(complete_words);
+                    return Parsed { consumed, more: false, error: Some(error) };
                 }
             }
         }
+
         Parsed { consumed, more: false, error: None }
     }
 
+    /// Parses or resumes the multibulk command that begins at `base`.
     fn multibulk(
         &mut self,
         input: &[u8],
@@ -205,42 +212,47 @@ impl Parser {
         limits: Limits,
         batch: &mut Batch,
     ) -> Result<Step, ProtocolError> {
-        let mut at = base + self.partial.at;
-        let mut missing = match self.partial.missing {
-            Some(missing) => missing,
-            None => match count(input, base, LineKind::Multibulk)? {
+        let mut position = base + self.partial.position;
+        let mut missing_words = match self.partial.missing_words {
+            Some(missing_words) => missing_words,
+            None => match parse_count(input, base, LineKind::Multibulk)? {
                 None => return Ok(Step::Incomplete),
                 Some((words, next)) => {
-                    at = next;
+                    position = next;
                     words_allowed(words, limits)?
                 }
             },
         };
-        let mut bulk = self.partial.bulk.take();
-        batch
-            .spans
-            .extend(self.partial.words.drain(..).map(|w| Span { start: w.start + base, end: w.end + base }));
-        while missing > 0 {
-            let length = match bulk.take() {
+
+        // Restore the progress that `suspend` saved.
+        let mut known_length = self.partial.bulk_length.take();
+        let to_absolute = |word: Span| Span { start: word.start + base, end: word.end + base };
+        batch.spans.extend(self.partial.words.drain(..).map(to_absolute));
+
+        while missing_words > 0 {
+            let length = match known_length.take() {
                 Some(length) => length,
-                None => match bulk_count(input, at, limits)? {
+                None => match bulk_count(input, position, limits)? {
                     Some((length, next)) => {
-                        at = next;
+                        position = next;
                         length
                     }
-                    None => return Ok(self.suspend(batch, base, at, missing, None)),
+                    None => return Ok(self.suspend(batch, base, position, missing_words, None)),
                 },
             };
-            if input.len() - at < length + 2 {
-                return Ok(self.suspend(batch, base, at, missing, Some(length)));
+            if input.len() - position < length + 2 {
+                return Ok(self.suspend(batch, base, position, missing_words, Some(length)));
             }
-            batch.spans.push(Span { start: at, end: at + length });
-            at += length + 2;
-            missing -= 1;
+
+            batch.spans.push(Span { start: position, end: position + length });
+            position += length + 2;
+            missing_words -= 1;
         }
+
+        // Reset the state, but keep the allocation of the empty list.
         self.partial = Partial { words: std::mem::take(&mut self.partial.words), ..Partial::default() };
         batch.finish_command();
-        Ok(Step::Complete(at))
+        Ok(Step::Complete(position))
     }
 
     /// Saves the parser's progress within an incomplete command, so that parsing resumes there when more
@@ -249,16 +261,17 @@ impl Parser {
         &mut self,
         batch: &mut Batch,
         base: usize,
-        at: usize,
-        missing: usize,
-        bulk: Option<usize>,
+        position: usize,
+        missing_words: usize,
+        bulk_length: Option<usize>,
     ) -> Step {
-        let whole = batch.ends.last().copied().unwrap_or(0);
-        let words = batch.spans.drain(whole..).map(|w| Span { start: w.start - base, end: w.end - base });
-        self.partial.words.extend(words);
-        self.partial.at = at - base;
-        self.partial.missing = Some(missing);
-        self.partial.bulk = bulk;
+        let complete_words = batch.complete_words();
+        let to_relative = |word: Span| Span { start: word.start - base, end: word.end - base };
+        self.partial.words.extend(batch.spans.drain(complete_words..).map(to_relative));
+
+        self.partial.position = position - base;
+        self.partial.missing_words = Some(missing_words);
+        self.partial.bulk_length = bulk_length;
         Step::Incomplete
     }
 }
@@ -270,19 +283,20 @@ enum LineKind {
     Bulk,
 }
 
-/// Parses the count after the type byte at `at`; returns it with the position after its line, or
+/// Parses the count after the type byte at `position`; returns it with the position after its line, or
 /// `None` while the line is incomplete.
 #[inline]
-fn count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usize)>, ProtocolError> {
-    match short_count(input.get(at + 1..).unwrap_or_default()) {
-        Some((number, length)) => Ok(Some((number, at + 1 + length + 2))),
-        None => any_count(input, at, kind),
+fn parse_count(input: &[u8], position: usize, kind: LineKind) -> Result<Option<(i64, usize)>, ProtocolError> {
+    match short_count(input.get(position + 1..).unwrap_or_default()) {
+        Some((number, length)) => Ok(Some((number, position + 1 + length + 2))),
+        None => any_count(input, position, kind),
     }
 }
 
+/// The slow path of [`parse_count`], for the lines that [`short_count`] does not accept.
 #[cold]
-fn any_count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usize)>, ProtocolError> {
-    let rest = input.get(at + 1..).unwrap_or_default();
+fn any_count(input: &[u8], position: usize, kind: LineKind) -> Result<Option<(i64, usize)>, ProtocolError> {
+    let rest = input.get(position + 1..).unwrap_or_default();
     let Some(length) = memchr(b'\r', rest.get(..LINE_BYTES_MAX).unwrap_or(rest)) else {
         if rest.len() >= LINE_BYTES_MAX {
             return Err(ProtocolError::new(match kind {
@@ -292,17 +306,19 @@ fn any_count(input: &[u8], at: usize, kind: LineKind) -> Result<Option<(i64, usi
         }
         return Ok(None);
     };
+
     // Wait until the byte after `\r` has arrived too. It is assumed to be a line feed, and is not checked.
     if rest.len() < length + 2 {
         return Ok(None);
     }
+
     let number = rest.get(..length).and_then(integer).ok_or_else(|| {
         ProtocolError::new(match kind {
             LineKind::Multibulk => "invalid multibulk length",
             LineKind::Bulk => "invalid bulk length",
         })
     })?;
-    Ok(Some((number, at + 1 + length + 2)))
+    Ok(Some((number, position + 1 + length + 2)))
 }
 
 /// Fast path for a count of up to four digits on a complete line. Returns the count and its number of digits.
@@ -321,6 +337,7 @@ fn short_count(rest: &[u8]) -> Option<(i64, usize)> {
     None
 }
 
+/// Checks the announced number of arguments against the limits. A negative number counts as 0.
 fn words_allowed(words: i64, limits: Limits) -> Result<usize, ProtocolError> {
     if words > WORDS_MAX {
         return Err(ProtocolError::new(format!(
@@ -333,8 +350,14 @@ fn words_allowed(words: i64, limits: Limits) -> Result<usize, ProtocolError> {
     Ok(usize::try_from(words).unwrap_or(0))
 }
 
-fn bulk_count(input: &[u8], at: usize, limits: Limits) -> Result<Option<(usize, usize)>, ProtocolError> {
-    match input.get(at) {
+/// Parses and checks the `$` header at `position`. Returns the length of the bulk string and the position after the
+/// header, or `None` while the header is incomplete.
+fn bulk_count(
+    input: &[u8],
+    position: usize,
+    limits: Limits,
+) -> Result<Option<(usize, usize)>, ProtocolError> {
+    match input.get(position) {
         None => return Ok(None),
         Some(b'$') => {}
         Some(other) => {
@@ -342,8 +365,10 @@ fn bulk_count(input: &[u8], at: usize, limits: Limits) -> Result<Option<(usize, 
             return Err(ProtocolError::new(format!("expected '$', got '{shown}'")));
         }
     }
-    let Some((length, next)) = count(input, at, LineKind::Bulk)? else { return Ok(None) };
+
+    let Some((length, next)) = parse_count(input, position, LineKind::Bulk)? else { return Ok(None) };
     let bytes = usize::try_from(length).map_err(|_| ProtocolError::new("invalid bulk length"))?;
+
     if length > UNAUTHENTICATED_BULK_BYTES_MAX && !limits.authenticated {
         return Err(ProtocolError::new("unauthenticated bulk length"));
     }
@@ -353,30 +378,33 @@ fn bulk_count(input: &[u8], at: usize, limits: Limits) -> Result<Option<(usize, 
             "invalid bulk length: a value of {length} bytes is over the limit of {limit} (max_value, proto-max-bulk-len)"
         )));
     }
+
     Ok(Some((bytes, next)))
 }
 
 /// A decimal integer as Redis' `string2ll` takes it: no sign but `-`, no leading zeros, no spaces, within 64 bits.
 fn integer(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
+    let (is_negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
         _ => (false, text),
     };
     match digits {
         [] => return None,
-        [b'0'] if !negative => return Some(0),
+        [b'0'] if !is_negative => return Some(0),
         [b'0', ..] => return None,
         _ => {}
     }
+
     let mut value: i64 = 0;
     for digit in digits {
         let digit = i64::from(digit.checked_sub(b'0').filter(|digit| *digit <= 9)?);
         value = value.checked_mul(10)?;
-        value = if negative { value.checked_sub(digit)? } else { value.checked_add(digit)? };
+        value = if is_negative { value.checked_sub(digit)? } else { value.checked_add(digit)? };
     }
     Some(value)
 }
 
+/// Parses the inline command that begins at `base`, if its line is complete.
 fn inline_command(input: &mut [u8], base: usize, batch: &mut Batch) -> Result<Step, ProtocolError> {
     let rest = input.get(base..).expect_or_default();
     let Some(length) = memchr(b'\n', rest.get(..=LINE_BYTES_MAX).unwrap_or(rest)) else {
@@ -385,11 +413,13 @@ fn inline_command(input: &mut [u8], base: usize, batch: &mut Batch) -> Result<St
         }
         return Ok(Step::Incomplete);
     };
-    let mut line = base + length;
-    if length > 0 && input.get(line - 1) == Some(&b'\r') {
-        line -= 1;
+
+    let mut line_end = base + length;
+    if length > 0 && input.get(line_end - 1) == Some(&b'\r') {
+        line_end -= 1;
     }
-    let line = input.get_mut(base..line).expect_or_default();
+
+    let line = input.get_mut(base..line_end).expect_or_default();
     inline::split(line, |start, end| batch.spans.push(Span { start: base + start, end: base + end }))
         .map_err(|_| ProtocolError::new("unbalanced quotes in request"))?;
     batch.finish_command();

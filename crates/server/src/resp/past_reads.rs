@@ -17,9 +17,12 @@ impl Pipeline {
     ) -> io::Result<()> {
         while !requests.is_empty() {
             self.make_room(requests, wire).await?;
-            let (session, begun) = (&self.session, time::now());
+
+            let session = &self.session;
+            let begun = time::now();
             self.replies = session.shared.node.read_past(moment, session.node.rules.as_ref(), requests).await;
             let rest = requests.get(self.replies.len()..).expect_or_default();
+
             self.count(requests, begun, Waited::default(), false);
             self.reserve_reply(wire).await?;
             self.append(requests, None);

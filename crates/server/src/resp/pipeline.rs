@@ -15,7 +15,7 @@ use crate::session::{self, Admitted, FAILED_LOGIN_PAUSE, Session};
 use crate::settings::ServerSettings;
 use crate::shared::Shared;
 use kvorum_model::{Args, Audience, BlockingCall, Code, CommandSpec, Invariant, Reply, Run, SessionCommand};
-use kvorum_node::{Commit, Interruption, Request, Waited};
+use kvorum_node::{Commit, Interruption, Progress, Request, Waited};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,7 +31,7 @@ const CHUNK_START: usize = 128;
 
 /// The initial number of pipelined commands that are executed as one batch in a cluster, where the length of
 /// replies from other nodes is not known in advance.
-const CHUNK_START_APART: usize = 16;
+const CHUNK_START_CLUSTERED: usize = 16;
 
 /// Executes the commands of a connection and collects the replies.
 pub(crate) struct Pipeline {
@@ -44,7 +44,7 @@ pub(crate) struct Pipeline {
     pub(super) pending_reply_bytes: usize,
     /// The time spent on disk reads for the request that is executed next. It is added to that request's
     /// duration in the statistics.
-    pub(super) read_for: Duration,
+    pub(super) disk_time: Duration,
     /// Whether the current input was held back until the node knew the users of its cluster.
     pub(super) was_held_back: bool,
     /// The last command of the input, if it has to wait for elements.
@@ -58,7 +58,10 @@ impl Drop for Pipeline {
     /// disconnects before the reply. Other messages are dropped, since their writes may not be durable.
     fn drop(&mut self) {
         let mut messages = self.output.take_unpublished();
-        self.replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
+        for reply in &mut self.replies {
+            reply.take_messages(&mut messages);
+        }
+
         for message in messages.into_iter().filter(|message| message.audience == Audience::Caches) {
             self.session.shared.publish(message, None);
         }
@@ -68,14 +71,15 @@ impl Drop for Pipeline {
 impl Pipeline {
     pub(crate) fn new(shared: Arc<Shared>, local: Arc<WorkerState>, client: Arc<Client>) -> Pipeline {
         let client_id = client.id;
-        let chunk = if shared.node.is_clustered() { CHUNK_START_APART } else { CHUNK_START };
+        let chunk = if shared.node.is_clustered() { CHUNK_START_CLUSTERED } else { CHUNK_START };
+
         Pipeline {
             session: Session::new(shared, client),
             output: Output::new(local, client_id),
             replies: Vec::new(),
             chunk,
             pending_reply_bytes: 0,
-            read_for: Duration::ZERO,
+            disk_time: Duration::ZERO,
             was_held_back: false,
             waiting: None,
             refusal: None,
@@ -131,11 +135,13 @@ impl Pipeline {
         let word = |span: &super::parser::Span| input.get(span.start..span.end).expect_or_default();
         let words: Vec<&[u8]> = batch.spans().iter().map(word).collect();
         let mut pending: Vec<Request<'_>> = Vec::with_capacity(batch.len());
+
         self.was_held_back = self.session.needs_users();
         if self.was_held_back {
             let commands: Vec<Args<'_>> = batch.commands(&words).collect();
             Box::pin(self.session.wait_for_users(&commands)).await;
         }
+
         let is_observed = self.session.shared.is_observed();
         let mut commands = batch.commands(&words).peekable();
         while let Some(args) = commands.next() {
@@ -146,14 +152,17 @@ impl Pipeline {
                 commands.nth(count - 2);
                 continue;
             }
+
             if is_observed {
                 self.observe(args, &mut pending, wire).await?;
             }
+
             let is_quiet = self.session.replies.begin();
             if is_quiet {
                 self.execute(&mut pending, wire).await?;
                 self.output.mute(true);
             }
+
             match self.session.admit(args) {
                 // In the past, no command waits.
                 Admitted::Request(request) if self.session.node.as_of.is_some() => pending.push(request),
@@ -176,6 +185,7 @@ impl Pipeline {
                     self.session.client.watched.store(self.session.watched.len(), Relaxed);
                 }
             }
+
             if is_quiet {
                 self.execute(&mut pending, wire).await?;
                 self.output.mute(false);
@@ -184,10 +194,12 @@ impl Pipeline {
                 self.execute(&mut pending, wire).await?;
                 self.session.clear_caching_override();
             }
+
             if self.session.closing {
                 break;
             }
         }
+
         self.execute(&mut pending, wire).await?;
         self.count_received(batch.len());
         Ok(())
@@ -215,6 +227,7 @@ impl Pipeline {
         if let Some(last) = pending.last() {
             self.note_command(last);
         }
+
         if self.refusal.is_some() {
             let refused = Box::pin(self.refuse_leading(pending, wire)).await?;
             pending.drain(..refused);
@@ -222,70 +235,103 @@ impl Pipeline {
         if let Some(moment) = self.session.node.as_of {
             Box::pin(self.execute_in_past(moment, &std::mem::take(pending), wire)).await?;
         }
+
         self.session.note_reads(pending, self.output.is_publishing());
         let has_client_request_id = self.session.node.request_id.is_some();
-        let (mut done, mut is_split) = (0, false);
         let has_deferred = self.session.shared.node.is_clustered() && blocks::has_deferred(pending);
+        let mut done = 0;
+        let mut is_split = false;
+
         while done < pending.len() {
-            let mut end = (done + self.chunk).min(pending.len());
-            if has_deferred {
-                end = done + blocks::whole_blocks(pending.get(done..).expect_or_default(), end - done);
-            }
-            let first = done;
-            let (mut bytes, mut is_halfway) = (0, false);
-            while done < end {
-                let rest = self.until_refused(pending.get(done..end).expect_or_default());
+            let chunk_start = done;
+            let chunk_end =
+                done + self.next_chunk_length(pending.get(done..).expect_or_default(), has_deferred);
+
+            let mut reply_bytes = 0;
+            // Whether the next request continues after a disk read, and so has its memory reserved already.
+            let mut is_resuming = false;
+            while done < chunk_end {
+                let rest = self.until_refused(pending.get(done..chunk_end).expect_or_default());
                 if rest.is_empty() {
-                    done +=
-                        Box::pin(self.refuse_leading(pending.get(done..).expect_or_default(), wire)).await?;
+                    let remaining = pending.get(done..).expect_or_default();
+                    done += Box::pin(self.refuse_leading(remaining, wire)).await?;
                     continue;
                 }
-                if !is_halfway {
+
+                if !is_resuming {
                     self.make_room(rest, wire).await?;
                 }
-                is_halfway = false;
+                is_resuming = false;
+
                 let (strings, strings_bytes) = self.read_strings(rest).await;
                 if strings > 0 {
-                    (done, bytes) = (done + strings, bytes + strings_bytes);
+                    done += strings;
+                    reply_bytes += strings_bytes;
                     self.reserve_reply(wire).await?;
                     self.send_if_long(wire).await?;
                     continue;
                 }
-                let (shared, begun) = (&self.session.shared, time::now());
-                let rest = rest.get(..shared.wait_queues.until_served(rest)).unwrap_or(rest);
-                self.session.client.progress.set_batch(rest);
-                let progress = shared.node.execute(&mut self.session.node, rest, &mut self.replies);
+
+                let (rest, progress) = self.execute_without_waiting(rest, has_client_request_id);
                 done += progress.executed;
-                if progress.is_interrupted {
-                    self.note_failures(rest);
-                }
-                self.count(rest, begun, Waited::default(), has_client_request_id);
                 if progress.blocked.is_none() && !progress.elsewhere {
                     self.reserve_reply(wire).await?;
                 }
-                bytes += self.append(rest, progress.commit);
+                reply_bytes += self.append(rest, progress.commit);
+
                 if progress.elsewhere {
-                    let rest = self.until_refused(pending.get(done..end).expect_or_default());
-                    let (served, more) = self.serve(rest, has_client_request_id, &mut is_split, wire).await?;
-                    (done, bytes) = (done + served, bytes + more);
+                    let rest = self.until_refused(pending.get(done..chunk_end).expect_or_default());
+                    let (served, bytes) =
+                        self.serve(rest, has_client_request_id, &mut is_split, wire).await?;
+                    done += served;
+                    reply_bytes += bytes;
                 } else if let (Some(prefetch), Some(blocked)) = (progress.blocked, pending.get(done)) {
-                    is_halfway = !self.unblock(blocked, prefetch, wire).await?;
-                    done += usize::from(!is_halfway);
+                    is_resuming = !self.unblock(blocked, prefetch, wire).await?;
+                    done += usize::from(!is_resuming);
                 }
                 self.send_if_long(wire).await?;
             }
-            self.adapt_chunk(bytes, end - first);
+
+            self.adapt_chunk(reply_bytes, chunk_end - chunk_start);
         }
+
         self.session.confirm_reads();
         self.release_reply_estimate(wire);
         pending.clear();
         Ok(())
     }
 
+    /// Returns how many of the `remaining` requests form the next batch. A batch never ends within a `MULTI` block.
+    fn next_chunk_length(&self, remaining: &[Request<'_>], has_deferred: bool) -> usize {
+        let length = self.chunk.min(remaining.len());
+        if has_deferred { blocks::whole_blocks(remaining, length) } else { length }
+    }
+
+    /// Executes the leading `requests` that need neither the disk nor another node, collects their replies and records
+    /// their statistics. Stops after a write that a blocked client waits for. Returns the requests that were passed to
+    /// the node, and how far it got.
+    fn execute_without_waiting<'p, 'r>(
+        &mut self,
+        requests: &'p [Request<'r>],
+        has_client_request_id: bool,
+    ) -> (&'p [Request<'r>], Progress) {
+        let shared = &self.session.shared;
+        let begun = time::now();
+        let requests = requests.get(..shared.wait_queues.until_served(requests)).unwrap_or(requests);
+        self.session.client.progress.set_batch(requests);
+        let progress = shared.node.execute(&mut self.session.node, requests, &mut self.replies);
+
+        if progress.is_interrupted {
+            self.note_failures(requests);
+        }
+        self.count(requests, begun, Waited::default(), has_client_request_id);
+        (requests, progress)
+    }
+
     /// Sets the size of the next batch, after `commands` have had replies of `bytes` in total.
     pub(super) fn adapt_chunk(&mut self, bytes: usize, commands: usize) {
-        let mean = bytes / commands.max(1);
-        self.chunk = (SEND_BYTES / mean.max(1)).clamp(1, CHUNK_MAX);
+        let mean_reply_bytes = bytes / commands.max(1);
+        self.chunk = (SEND_BYTES / mean_reply_bytes.max(1)).clamp(1, CHUNK_MAX);
     }
 
     /// Executes requests on the nodes that own their keys. Returns the number of requests that got a reply
@@ -301,25 +347,33 @@ impl Pipeline {
         let protected_count = self.session.shared.assign_request_id(&mut self.session.node, requests);
         *is_split |= protected_count < requests.len();
         let requests = requests.get(..protected_count).unwrap_or(requests);
+
         let blocks = blocks::has_deferred(requests).then(|| Blocks::of(requests));
         let replaced = blocks.as_ref().map(|blocks| blocks.forwarded(requests));
         let forwarded = replaced.as_deref().unwrap_or(requests);
-        let (shared, begun) = (&self.session.shared, time::now());
+
+        let shared = &self.session.shared;
+        let begun = time::now();
         self.session.node.expects_short_replies = shared.expected.of(requests) == 0;
         self.replies = shared.node.serve(&mut self.session.node, forwarded).await;
+
         self.invalidate_after_lost_reply();
         let refused = self.take_refused(forwarded);
         retryable_errors::mask_retryable_errors(forwarded, &mut self.replies, *is_split);
         self.note_failures(forwarded);
+
         if blocks.is_some() {
             self.spread_replies(requests, forwarded);
         }
-        let (served, waited) = (self.replies.len(), self.session.node.waited());
+        let served = self.replies.len();
+        let waited = self.session.node.waited();
         self.count(requests, begun, waited, has_client_request_id);
         if blocks.is_some() {
             blocks::gather_replies(requests, &mut self.replies);
         }
         let bytes = self.append(requests, None);
+
+        // A reply that was too large to come from another node in one piece is fetched page by page.
         let (Some(refusal), Some(request)) = (refused, requests.get(served)) else {
             return Ok((served, bytes));
         };
@@ -362,20 +416,23 @@ impl Pipeline {
         let begun = time::now();
         let refusal = self.session.refusal_of(&admitted, args, &mut self.refusal);
         let admitted = refusal.map_or(admitted, Admitted::Refused);
-        let own = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
-        let admitted = match own {
+
+        let own_command = if let Admitted::Own(spec, args) = &admitted { Some((*spec, *args)) } else { None };
+        let admitted = match own_command {
             Some((spec, args)) => {
                 self.session.client.progress.begin(spec);
                 self.session.prepare(spec, args).await.map_or_else(Admitted::Refused, |()| admitted)
             }
             None => admitted,
         };
-        if own.is_some_and(|(spec, _)| spec.is_publish()) && wire.is_memory_scarce() {
+
+        if own_command.is_some_and(|(spec, _)| spec.is_publish()) && wire.is_memory_scarce() {
             // Make a publisher wait while memory is scarce, because unread messages of subscribers may be
             // what is using it.
             self.flush(wire).await?;
             wire.admission().await;
         }
+
         let reply = match admitted {
             Admitted::Refused(error) => Reply::Error(error),
             Admitted::Queued => Reply::Simple("QUEUED".into()),
@@ -418,18 +475,21 @@ impl Pipeline {
             // execution.
             Admitted::Request(_) => return Ok(()),
         };
+
         if reply.error().is_some_and(|error| error.code() == Code::WrongPass) {
             // Slow down password guessing. A lockout would let attackers lock out other users.
             tokio::time::sleep(FAILED_LOGIN_PAUSE).await;
         }
+
         self.session.note_context(args, &reply);
         let command_stats = &self.session.shared.command_stats;
-        match own {
+        match own_command {
             Some((spec, _)) => command_stats.command(spec, &reply, begun.elapsed()),
             None => {
                 command_stats.failed(&reply);
             }
         }
+
         self.answer(reply, wire).await
     }
 

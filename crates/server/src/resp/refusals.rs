@@ -28,6 +28,7 @@ impl Pipeline {
     /// limit of its user, the role of a standby, or a `WATCH` that fails.
     pub(super) fn has_lasting_refusal(&self) -> bool {
         let Some(interruption) = &self.refusal else { return self.session.lacks_only_condition() };
+
         let node = &self.shared().node;
         let error = interruption.error();
         let is_standby =
@@ -52,7 +53,11 @@ impl Pipeline {
         let Some(interruption) = &self.refusal else { return Ok(0) };
         let count = units(requests).take_while(|unit| refuses_unit(interruption, unit)).flatten().count();
         let refused = requests.get(..count).expect_or_default();
-        self.session.node.request_id.take_if(|_| refused.iter().any(|request| request.spec.is_write()));
+
+        // A refused write uses up the idempotency key that was set for it.
+        if self.session.node.request_id.is_some() && refused.iter().any(|request| request.spec.is_write()) {
+            self.session.node.request_id = None;
+        }
 
         let mut replies = vec![Reply::Error(interruption.error()); count];
         gather_replies(refused, &mut replies);

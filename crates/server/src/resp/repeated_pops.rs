@@ -32,6 +32,7 @@ impl Pipeline {
         if count == 1 || !self.may_pop_at_once(request) || !can_be_block(repeat_n(pop, count)) {
             return Ok(false);
         }
+
         self.session.client.facts.lock().last_command = request.spec.name;
         let (spec, words) = as_block_of_pops(pop, count);
         let block = Request { spec, args: Args::new(&words), ..request };
@@ -40,6 +41,7 @@ impl Pipeline {
             Err(error) if error.kind() == CLIENT_GONE => return self.leave().map(|()| true),
             attempt => attempt?,
         };
+
         let mut messages = Vec::new();
         attempt.reply.take_messages(&mut messages);
         let mut replies = match std::mem::replace(&mut attempt.reply, Reply::Nil) {
@@ -54,13 +56,24 @@ impl Pipeline {
             // The block was refused and has had no effect. The caller executes the first pop alone.
             _ => return Ok(false),
         };
-        replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
+
+        for reply in &mut replies {
+            reply.take_messages(&mut messages);
+        }
+        for message in messages {
+            self.output.publish(message);
+        }
+
+        // The last pops may have found nothing. They get no reply here, because they have to block.
         while replies.pop_if(|reply| matches!(reply, Reply::Nil | Reply::NilArray)).is_some() {}
-        messages.into_iter().for_each(|message| self.output.publish(message));
         let answered = vec![request; replies.len()];
         self.replies = replies;
         self.deliver(&answered, attempt, &tries, wire).await?;
-        following.take(answered.len().saturating_sub(1)).for_each(drop);
+
+        // The first reply belongs to `request`, and the others to repetitions.
+        for _ in 1..answered.len() {
+            following.next();
+        }
         Ok(!answered.is_empty())
     }
 

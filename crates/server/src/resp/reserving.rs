@@ -43,20 +43,23 @@ impl Pipeline {
         requests: &[Request<'_>],
         wire: &mut ClientSocket,
     ) -> io::Result<()> {
-        let elsewhere = self.session.shared.node.is_clustered();
+        let is_clustered = self.session.shared.node.is_clustered();
         // A standalone node stops executing after the first long reply, so only one reply needs a
         // reservation.
-        let next = if elsewhere { requests } else { requests.get(..1).unwrap_or_default() };
+        let next = if is_clustered { requests } else { requests.get(..1).unwrap_or_default() };
         let expected = self.session.shared.expected.of(next);
+
         if expected >= EXPECTED_BYTES_MIN {
             self.flush(wire).await?;
             self.pending_reply_bytes = wire.room_for_reply(expected).await?;
             return Ok(());
         }
+
         if wire.is_memory_scarce() {
             self.flush(wire).await?;
             wire.admission().await;
         }
+
         self.pending_reply_bytes = 0;
         wire.set_used(MemoryUse::PendingReply, 0);
         Ok(())
@@ -81,11 +84,13 @@ impl Pipeline {
         let begun = time::now();
         let (memory, account) = wire.account();
         let interest = prefetch.interest();
+
         let reading = reading::read(prefetch, &memory, &account, self.pending_reply_bytes);
         let reading = async {
             let read = reading.await?;
             Ok::<_, io::Error>((read, begun.elapsed()))
         };
+
         let ((fetched, read), took) = match &interest {
             None => tokio::try_join!(reading, self.flush(wire))?.0,
             Some(interest) => {
@@ -99,10 +104,11 @@ impl Pipeline {
             }
         };
 
-        self.pending_reply_bytes =
-            self.pending_reply_bytes.max(usize::try_from(fetched.value_bytes()).unwrap_or(usize::MAX));
+        let fetched_bytes = usize::try_from(fetched.value_bytes()).unwrap_or(usize::MAX);
+        self.pending_reply_bytes = self.pending_reply_bytes.max(fetched_bytes);
         wire.set_used(MemoryUse::PendingReply, self.pending_reply_bytes);
         drop(read);
+
         wire.wait_below_limit().await?;
         Ok((fetched, took))
     }
@@ -110,8 +116,8 @@ impl Pipeline {
     /// Charges the buffered output and the newest reply to the connection's memory before that reply is
     /// serialized; only the newest can be long. Waits while the memory limit is exceeded.
     pub(super) async fn reserve_reply(&self, wire: &mut ClientSocket) -> io::Result<()> {
-        let bytes = self.replies.last().map_or(0, Reply::value_bytes);
-        let bytes = self.output.len() + usize::try_from(bytes).unwrap_or(usize::MAX / 2);
+        let newest_bytes = self.replies.last().map_or(0, Reply::value_bytes);
+        let bytes = self.output.len() + usize::try_from(newest_bytes).unwrap_or(usize::MAX / 2);
         wire.reserve_reply(counted(bytes));
         if counted(bytes) > 0 { wire.wait_below_limit().await } else { Ok(()) }
     }

@@ -30,14 +30,16 @@ impl Pipeline {
     ) -> io::Result<Result<Vec<Bytes>, Reply>> {
         let mut words: Vec<Bytes> =
             request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        for (at, key) in call.last_ids() {
+
+        for (word_index, key) in call.last_ids() {
             let newest: [&[u8]; 6] = [b"XREVRANGE", key, b"+", b"-", b"COUNT", b"1"];
             let Some(spec) = lookup(b"XREVRANGE") else { continue };
             let attempt = self.run_one(Request { spec, args: Args::new(&newest), ..request }, wire).await?;
             if attempt.reply.is_error() {
                 return Ok(Err(attempt.reply));
             }
-            if let Some(word) = words.get_mut(at) {
+
+            if let Some(word) = words.get_mut(word_index) {
                 *word = id_of(&attempt.reply).cloned().unwrap_or_else(|| Bytes::from_static(b"0-0"));
             }
         }
@@ -52,21 +54,23 @@ impl Pipeline {
         wire: &mut ClientSocket,
     ) -> io::Result<Option<Duration>> {
         let Some(spec) = lookup(b"PTTL") else { return Ok(None) };
-        let mut first = None;
+        let mut earliest = None;
+
         for key in keys {
             let words: [&[u8]; 2] = [b"PTTL", key];
             let mut reply =
                 self.run_one(Request { spec, args: Args::new(&words), ..request }, wire).await?.reply;
             // Discard the `keymiss` event of this internal read.
             reply.take_messages(&mut Vec::new());
+
             let left = match reply {
                 Reply::Integer(-2) => Duration::ZERO,
                 Reply::Integer(ms @ 0..) => Duration::from_millis(ms.unsigned_abs() + 1),
                 _ => continue,
             };
-            first = Some(left.min(first.unwrap_or(left)));
+            earliest = Some(left.min(earliest.unwrap_or(left)));
         }
-        Ok(first)
+        Ok(earliest)
     }
 
     /// Records that the consumer of an `XREADGROUP` is reading its streams, because blocking by itself leaves
@@ -82,6 +86,7 @@ impl Pipeline {
             let request = Request { spec, args: Args::new(&words), ..request };
             let attempt = self.run_one(request, wire).await?;
             self.append(&[], attempt.commit);
+
             match attempt.reply.error() {
                 Some(error) if error.code() == Code::NoGroup => {
                     let text = format!("{} in XREADGROUP with GROUP option", error.text());

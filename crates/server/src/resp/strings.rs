@@ -12,24 +12,34 @@ impl Pipeline {
     pub(super) async fn read_strings(&mut self, requests: &[Request<'_>]) -> (usize, usize) {
         let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return (0, 0) };
         let Pipeline { session, output, .. } = self;
+
         // Skip the fast path if the value is expected to be long: this path copies values into the output
         // buffer, which is avoided for long ones.
         let is_short = session.shared.expected.of(std::slice::from_ref(first)) == 0;
         if !is_short || output.is_muted() {
             return (0, 0);
         }
-        let (begun, form) = (time::now(), string_form(session.protocol));
-        let (node, start, mut waited) = (&session.shared.node, output.len(), Waited::default());
+
+        let begun = time::now();
+        let form = string_form(session.protocol);
+        let node = &session.shared.node;
+        let start = output.len();
+        let mut waited = Waited::default();
+
         let mut read = node.read_strings(&mut session.node, requests, output.buffer(), &form);
         counters::add(&output.local().string_reads, read.answered);
         if read.answered == 0 && node.is_clustered() {
             read = node.read_strings_as_leader(&mut session.node, requests, output.buffer(), &form).await;
             waited = session.node.waited();
         }
-        let (StringsRead { answered, found, commit }, bytes) = (read, output.len() - start);
+
+        let StringsRead { answered, found, commit } = read;
+        let bytes = output.len() - start;
         output.appended(start, answered, commit);
+
         if answered > 0 {
-            let (executed, took) = (requests.get(..answered).unwrap_or(requests), begun.elapsed());
+            let executed = requests.get(..answered).unwrap_or(requests);
+            let took = begun.elapsed();
             output.executed(begun + took);
             session.client.progress.begin(first.spec);
 

@@ -32,6 +32,7 @@ impl Pipeline {
                 mailbox.check_limits();
                 continue;
             }
+
             tokio::select! {
                 biased;
                 received = input.receive(wire) => return received,
@@ -40,9 +41,11 @@ impl Pipeline {
                 () = mailbox.until_nonempty() => tokio::task::yield_now().await,
             }
         }
+
         if self.session.protocol != Protocol::Three {
             return input.receive(wire).await;
         }
+
         // Another connection may redirect its invalidations to this one at any time.
         let mailbox = Arc::clone(self.session.client.mailbox(&self.shared().memory));
         loop {
@@ -70,7 +73,10 @@ impl Pipeline {
         if messages.is_empty() {
             return Ok(());
         }
-        messages.into_iter().for_each(|message| self.add_message(message));
+
+        for message in messages {
+            self.add_message(message);
+        }
         self.output.send(wire)
     }
 
@@ -89,8 +95,9 @@ impl Pipeline {
                 return self.add_push([Reply::text("tracking-redir-broken"), id]);
             }
         };
-        let (channel, content) = (publication.channel.clone(), publication.message.clone());
-        let (channel, content) = (Reply::Bulk(channel), Reply::Bulk(content));
+
+        let channel = Reply::Bulk(publication.channel.clone());
+        let content = Reply::Bulk(publication.message.clone());
         match pattern {
             Some(pattern) => {
                 self.add_push([Reply::text("pmessage"), Reply::Bulk(pattern), channel, content]);
@@ -126,6 +133,7 @@ impl Pipeline {
         if self.output.is_publishing() {
             self.flush(wire).await?;
         }
+
         let mailbox = self.mailbox();
         let (confirmations, error) = self.session.change_subscriptions(command, args);
         if is_subscribe(command) {
@@ -138,6 +146,7 @@ impl Pipeline {
                 self.send_if_long(wire).await?;
             }
         }
+
         for Confirmation { kind, name, count } in confirmations {
             self.add_push([Reply::text(kind), name.map_or(Reply::Nil, Reply::Bulk), Reply::count(count)]);
         }
@@ -152,7 +161,9 @@ impl Pipeline {
         // `CLIENT REPLY OFF` does not suppress push messages.
         let is_muted = self.output.mute(false);
         self.output.begin_push(N, self.session.protocol);
-        parts.into_iter().for_each(|part| self.add(part));
+        for part in parts {
+            self.add(part);
+        }
         self.output.mute(is_muted);
     }
 }

@@ -100,6 +100,7 @@ impl<B: Buf> Pieces<B> {
         let Some(piece) = self.pieces.front_mut() else { return };
         piece.advance(bytes);
         self.bytes -= bytes;
+
         if !piece.has_remaining() {
             self.pieces.pop_front();
         }
@@ -159,21 +160,22 @@ impl ClientSocket {
         if let Some(held) = self.held.get_mut(what as usize) {
             *held = bytes;
         }
-        self.count();
+        self.update_reservation();
     }
 
     /// Replaces the memory reserved for a reply that was being fetched with the actual size of the unsent
     /// replies, `bytes`. This is a single step, so that no other connection can take the memory in between.
     pub(super) fn reserve_reply(&mut self, bytes: usize) {
-        let [_, _, _, reply, coming] = &mut self.held;
-        (*reply, *coming) = (bytes, 0);
-        self.count();
+        let [_, _, _, reply, pending_reply] = &mut self.held;
+        *reply = bytes;
+        *pending_reply = 0;
+        self.update_reservation();
     }
 
     /// Waits until `bytes` more fit under the memory limit.
     pub(crate) async fn room(&mut self, bytes: usize) -> io::Result<()> {
         let (memory, account) = self.account();
-        self.sending(memory.room_to_grow(bytes as u64, &account)).await
+        self.while_sending(memory.room_to_grow(bytes as u64, &account)).await
     }
 
     /// Waits until a reply of about `bytes` fits under the memory limit, and reserves it.
@@ -181,8 +183,9 @@ impl ClientSocket {
         // Release the reservation for the previous reply first. Connections that waited while they held one
         // could wait for each other forever, because such a reservation gets no client disconnected.
         self.set_used(MemoryUse::PendingReply, 0);
+
         let (memory, account) = self.account();
-        let bytes = self.sending(memory.room_for_reply(bytes as u64, &account)).await?;
+        let bytes = self.while_sending(memory.room_for_reply(bytes as u64, &account)).await?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         self.set_used(MemoryUse::PendingReply, bytes);
         Ok(bytes)
@@ -190,16 +193,15 @@ impl ClientSocket {
 
     /// Waits while the memory limit is exceeded, unless this connection is the largest user.
     pub(crate) async fn wait_below_limit(&mut self) -> io::Result<()> {
-        let (memory, account) =
-            (Arc::clone(self.reservation.memory()), Arc::clone(self.reservation.account()));
-        self.sending(memory.wait_below_limit(&account)).await
+        let (memory, account) = self.account();
+        self.while_sending(memory.wait_below_limit(&account)).await
     }
 
-    /// Waits for `what`, and sends replies in the meantime, which may be what releases the memory.
-    async fn sending<T>(&mut self, what: impl Future<Output = T>) -> io::Result<T> {
+    /// Waits for `future`, and sends replies in the meantime, which may be what releases the memory.
+    async fn while_sending<T>(&mut self, future: impl Future<Output = T>) -> io::Result<T> {
         tokio::select! {
             biased;
-            done = what => Ok(done),
+            done = future => Ok(done),
             error = self.send_all() => Err(error),
         }
     }
@@ -210,10 +212,10 @@ impl ClientSocket {
             if let Err(error) = self.ready(Interest::WRITABLE).await {
                 return error;
             }
-            if let Err(error) = self.send_on() {
+            if let Err(error) = self.send_queued() {
                 return error;
             }
-            self.count();
+            self.update_reservation();
         }
         std::future::pending().await
     }
@@ -235,9 +237,10 @@ impl ClientSocket {
         self.held.iter().sum::<usize>() + self.unsent.bytes + self.ahead.bytes + self.stream.held_bytes()
     }
 
-    fn count(&mut self) {
-        let [_, _, queue, reply, coming] = self.held;
-        self.reservation.set_parts(queue, reply + self.unsent.bytes, coming);
+    /// Charges the memory that the connection uses now to its reservation.
+    fn update_reservation(&mut self) {
+        let [_, _, queue, reply, pending_reply] = self.held;
+        self.reservation.set_parts(queue, reply + self.unsent.bytes, pending_reply);
         self.reservation.set(self.held_bytes());
     }
 
@@ -248,9 +251,10 @@ impl ClientSocket {
         if sent == bytes.len() {
             return Ok(Some(bytes));
         }
+
         // Release the buffer's spare capacity before queueing it.
         bytes.shrink_to_fit();
-        self.keep(Bytes::from(bytes), sent);
+        self.queue_rest(Bytes::from(bytes), sent);
         Ok(None)
     }
 
@@ -258,7 +262,7 @@ impl ClientSocket {
     pub(crate) fn send_piece(&mut self, piece: Bytes) -> io::Result<()> {
         let sent = self.try_send(&piece)?;
         if sent < piece.len() {
-            self.keep(piece, sent);
+            self.queue_rest(piece, sent);
         }
         Ok(())
     }
@@ -268,6 +272,7 @@ impl ClientSocket {
     fn try_send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         counters::add(&self.memory().counters().output_bytes, bytes.len());
         self.reservation.account().add_sent(bytes.len());
+
         let mut sent = 0;
         while self.unsent.bytes == 0 && sent < bytes.len() {
             match self.stream.try_write(bytes.get(sent..).expect_or_default()) {
@@ -281,15 +286,16 @@ impl ClientSocket {
     }
 
     /// Queues the part of `bytes` after the first `sent` bytes, to be sent when the client reads more.
-    fn keep(&mut self, mut bytes: Bytes, sent: usize) {
+    fn queue_rest(&mut self, mut bytes: Bytes, sent: usize) {
         if self.unsent.bytes == 0 {
             self.moved_at = crate::base::time::now();
             self.taken_bytes = 0;
         }
+
         bytes.advance(sent);
         // If much of the buffer has been sent, copy the unsent part so that the buffer can be freed.
-        let kept = if sent >= COPIED_BYTES_MIN { Bytes::copy_from_slice(&bytes) } else { bytes };
-        self.unsent.push(kept);
+        let rest = if sent >= COPIED_BYTES_MIN { Bytes::copy_from_slice(&bytes) } else { bytes };
+        self.unsent.push(rest);
     }
 
     /// Waits until the backlog of unsent replies is small enough to execute more commands.
@@ -299,11 +305,12 @@ impl ClientSocket {
     /// input, whichever is smaller. While memory is scarce, all replies must be sent first.
     pub(crate) async fn catch_up(&mut self) -> io::Result<()> {
         loop {
-            let commands = self.taken_bytes + self.ahead.bytes;
-            let may_wait = if self.is_memory_scarce() { 0 } else { UNSENT_BYTES.max(commands) };
-            if self.unsent.bytes <= may_wait {
+            let input_bytes = self.taken_bytes + self.ahead.bytes;
+            let backlog_max = if self.is_memory_scarce() { 0 } else { UNSENT_BYTES.max(input_bytes) };
+            if self.unsent.bytes <= backlog_max {
                 return Ok(());
             }
+
             self.exchange().await?;
         }
     }
@@ -344,7 +351,7 @@ impl ClientSocket {
             } else if self.stream.ready(Interest::READABLE).await.is_err() || self.receive_ahead().is_err() {
                 return;
             }
-            self.count();
+            self.update_reservation();
         }
     }
 
@@ -367,34 +374,39 @@ impl ClientSocket {
 
     /// Waits until the socket accepts more of the unsent replies or delivers more input.
     async fn exchange(&mut self) -> io::Result<()> {
-        self.count();
+        self.update_reservation();
+
         let is_full = self.held_bytes() as u64 >= self.memory().client_bytes_max();
-        let is_pressed = self.is_memory_scarce();
-        let interest = match self.ended || is_full || is_pressed {
-            true => Interest::WRITABLE,
-            false => Interest::READABLE | Interest::WRITABLE,
+        let is_scarce = self.is_memory_scarce();
+        let interest = if self.ended || is_full || is_scarce {
+            Interest::WRITABLE
+        } else {
+            Interest::READABLE | Interest::WRITABLE
         };
+
         let timeout = if is_full && !self.ended { FULL_FOR } else { STALLED_AFTER };
         let mut until = self.idle_since() + timeout;
-        if is_pressed {
+        if is_scarce {
             until = until.min(crate::base::time::now() + EVICTION_DELAY);
         }
+
         let ready = tokio::select! {
             biased;
             ready = timeout_at(until, self.ready(interest)) => ready,
             // Resume receiving as soon as memory is released: the client may not read until its input has
             // been received.
-            () = self.memory().until_released(self.reservation.account()), if is_pressed => return Ok(()),
+            () = self.memory().until_released(self.reservation.account()), if is_scarce => return Ok(()),
         };
         let Ok(ready) = ready else { return self.check_stalled(timeout) };
         let ready = ready?;
+
         if ready.is_writable() {
-            self.send_on()?;
+            self.send_queued()?;
         }
         if ready.is_readable() && interest.is_readable() {
             self.receive_ahead()?;
         }
-        self.count();
+        self.update_reservation();
         Ok(())
     }
 
@@ -414,6 +426,7 @@ impl ClientSocket {
             self.memory().evict_largest();
             return Ok(());
         }
+
         counters::add(&self.memory().counters().closed_over_limit, 1);
         tracing::warn!(
             event = "client_closed",
@@ -426,7 +439,8 @@ impl ClientSocket {
         Err(io::ErrorKind::TimedOut.into())
     }
 
-    fn send_on(&mut self) -> io::Result<()> {
+    /// Sends as much of the queued replies as the socket accepts without waiting.
+    fn send_queued(&mut self) -> io::Result<()> {
         while self.unsent.bytes > 0 {
             match self.stream.try_write(self.unsent.first()) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -444,6 +458,7 @@ impl ClientSocket {
 
     /// Reads up to one buffer of available input from the socket, and queues it for later execution.
     fn receive_ahead(&mut self) -> io::Result<()> {
+        // Fill the last piece if it has room. Otherwise put it back, and start a new one.
         let mut piece = match self.ahead.pieces.pop_back() {
             Some(last) if last.capacity() > last.len() => last,
             last => {
@@ -451,10 +466,12 @@ impl ClientSocket {
                 BytesMut::with_capacity(INPUT_BYTES)
             }
         };
+
         let received = self.stream.try_read(&mut piece);
         if !piece.is_empty() {
             self.ahead.pieces.push_back(piece);
         }
+
         match received {
             Ok(0) => self.ended = true,
             Ok(received) => {
@@ -477,22 +494,26 @@ impl ClientSocket {
     ) -> Poll<io::Result<()>> {
         if self.ahead.bytes == 0 {
             let read = Pin::new(&mut self.stream).poll_read(context, room);
+
             let awaits_input = read.is_pending() && self.held_bytes() > 0;
             if std::mem::replace(&mut self.awaits_input, awaits_input) != awaits_input {
                 self.reservation.account().set_awaited(awaits_input);
             }
+
             ready!(read)?;
             self.taken_bytes += room.filled().len();
             self.count_received(room.filled().len());
             return Poll::Ready(Ok(()));
         }
+
         while self.ahead.bytes > 0 && room.remaining() > 0 {
             let first = self.ahead.first();
-            let taken = first.get(..room.remaining()).unwrap_or(first);
-            room.put_slice(taken);
-            let taken = taken.len();
-            self.ahead.advance(taken);
+            let part = first.get(..room.remaining()).unwrap_or(first);
+            let part_bytes = part.len();
+            room.put_slice(part);
+            self.ahead.advance(part_bytes);
         }
+
         self.taken_bytes += room.filled().len();
         self.count_received(room.filled().len());
         Poll::Ready(Ok(()))

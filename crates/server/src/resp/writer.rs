@@ -12,7 +12,7 @@ pub(crate) fn string_form(protocol: Protocol) -> StringEncoding {
 
 /// Appends `reply` to `out`.
 pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
-    let three = protocol == Protocol::Three;
+    let is_resp3 = protocol == Protocol::Three;
     match reply {
         Reply::Ok => out.extend_from_slice(b"+OK\r\n"),
         Reply::Simple(text) => line(out, b'+', text.as_bytes()),
@@ -20,16 +20,16 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
         Reply::Integer(number @ 0..1000) => length(out, b':', *number as usize),
         Reply::Integer(number) => prefixed(out, b':', *number),
         Reply::Bulk(bytes) => bulk(out, bytes),
-        Reply::Nil | Reply::NilArray if three => out.extend_from_slice(b"_\r\n"),
+        Reply::Nil | Reply::NilArray if is_resp3 => out.extend_from_slice(b"_\r\n"),
         Reply::Nil => out.extend_from_slice(b"$-1\r\n"),
         Reply::NilArray => out.extend_from_slice(b"*-1\r\n"),
         Reply::Array(items) => {
             length(out, b'*', items.len());
-            items.iter().for_each(|item| write(out, item, protocol));
+            write_all(out, items, protocol);
         }
         Reply::Set(items) => {
             set_length(out, items.len(), protocol);
-            items.iter().for_each(|item| write(out, item, protocol));
+            write_all(out, items, protocol);
         }
         Reply::Map(pairs) => {
             map_length(out, pairs.len(), protocol);
@@ -43,12 +43,14 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
             for (member, number) in strings.scored() {
                 begin_pair(out, protocol);
                 bulk(out, member);
-                score(out, number, three);
+                score(out, number, is_resp3);
             }
         }
         Reply::Strings(strings) => {
             strings_length(out, strings, protocol);
-            strings.iter().for_each(|string| bulk(out, string));
+            for string in strings.iter() {
+                bulk(out, string);
+            }
         }
         Reply::Pairs(pairs) => {
             pairs_length(out, pairs.len(), protocol);
@@ -66,17 +68,25 @@ pub(crate) fn write(out: &mut Vec<u8>, reply: &Reply, protocol: Protocol) {
                 write(out, value, protocol);
             }
         }
-        Reply::Double(number) => score(out, *number, three),
-        Reply::Decimal(number) => double(out, decimal_text(*number).as_bytes(), three),
-        Reply::Boolean(truth) if three => out.extend_from_slice(if *truth { b"#t\r\n" } else { b"#f\r\n" }),
+        Reply::Double(number) => score(out, *number, is_resp3),
+        Reply::Decimal(number) => double(out, decimal_text(*number).as_bytes(), is_resp3),
+        Reply::Boolean(true) if is_resp3 => out.extend_from_slice(b"#t\r\n"),
+        Reply::Boolean(false) if is_resp3 => out.extend_from_slice(b"#f\r\n"),
         Reply::Boolean(truth) => prefixed(out, b':', i64::from(*truth)),
-        Reply::Verbatim(text) if three => verbatim(out, text),
+        Reply::Verbatim(text) if is_resp3 => verbatim(out, text),
         Reply::Verbatim(text) => bulk(out, text.as_bytes()),
         Reply::ByProtocol(both) => {
             let [resp2, resp3] = &**both;
-            write(out, if three { resp3 } else { resp2 }, protocol);
+            write(out, if is_resp3 { resp3 } else { resp2 }, protocol);
         }
         Reply::Publishing(publishing) => write(out, &publishing.reply, protocol),
+    }
+}
+
+/// Appends `replies` one after the other, without a header.
+fn write_all(out: &mut Vec<u8>, replies: &[Reply], protocol: Protocol) {
+    for reply in replies {
+        write(out, reply, protocol);
     }
 }
 
@@ -98,19 +108,19 @@ fn verbatim(out: &mut Vec<u8>, text: &str) {
 }
 
 #[inline]
-fn score(out: &mut Vec<u8>, number: f64, three: bool) {
+fn score(out: &mut Vec<u8>, number: f64, is_resp3: bool) {
     // Most scores are positive integers, which need no allocation.
     let integer = number as i64;
     if (1.0..=1e15).contains(&number) && integer as f64 == number {
-        double(out, digits(integer.unsigned_abs(), &mut [0; INTEGER_BYTES_MAX]), three);
+        double(out, digits(integer.unsigned_abs(), &mut [0; INTEGER_BYTES_MAX]), is_resp3);
     } else {
-        double(out, double_text(number).as_bytes(), three);
+        double(out, double_text(number).as_bytes(), is_resp3);
     }
 }
 
 #[inline]
-fn double(out: &mut Vec<u8>, text: &[u8], three: bool) {
-    if three { line(out, b',', text) } else { bulk(out, text) }
+fn double(out: &mut Vec<u8>, text: &[u8], is_resp3: bool) {
+    if is_resp3 { line(out, b',', text) } else { bulk(out, text) }
 }
 
 fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
@@ -191,6 +201,7 @@ pub(crate) fn begin_key(out: &mut Vec<u8>, protocol: Protocol) {
 /// Digits of the longest 64-bit integer with its sign.
 const INTEGER_BYTES_MAX: usize = 20;
 
+/// Appends a line that consists of the type byte `kind` and a decimal number.
 fn prefixed(out: &mut Vec<u8>, kind: u8, number: i64) {
     out.push(kind);
     if number < 0 {
