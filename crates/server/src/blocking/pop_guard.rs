@@ -47,11 +47,14 @@ impl PopGuard {
         id: &Bytes,
         consistency: Consistency,
     ) -> Option<PopGuard> {
-        request.spec.is_write().then(|| {
-            let words = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
-            let command = BlockedCommand { spec: request.spec, namespace: request.namespace, words };
-            PopGuard(Some(Box::new(Pop { shared: Arc::clone(shared), command, id: id.clone(), consistency })))
-        })
+        if !request.spec.is_write() {
+            return None;
+        }
+
+        let words = request.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        let command = BlockedCommand { spec: request.spec, namespace: request.namespace, words };
+        let pop = Pop { shared: Arc::clone(shared), command, id: id.clone(), consistency };
+        Some(PopGuard(Some(Box::new(pop))))
     }
 
     /// Cancels the undo on drop. Call this once the pop is known to have removed nothing, or its elements are
@@ -67,6 +70,7 @@ impl Drop for PopGuard {
         let (Ok(runtime), Ok(permit)) = (Handle::try_current(), RECOVERIES.try_acquire()) else {
             return warn_of_loss("the recovery could not be started");
         };
+
         runtime.spawn(async move {
             if let Err(error) = pop.undo().await {
                 warn_of_loss(error.text());
@@ -88,6 +92,7 @@ pub(crate) fn is_unknown(reply: &Reply) -> bool {
 }
 
 impl Pop {
+    /// Cancels the pop or, if it has been executed, pushes its elements back.
     async fn undo(&self) -> Result<(), ErrorReply> {
         if !is_mutated!("pop-not-cancelled") && self.cancel().await? == Cancellation::Cancelled {
             return Ok(());
@@ -96,14 +101,18 @@ impl Pop {
             // The invalidations of client-side caches were attached to the reply.
             self.shared.publish(Publication::any_written(), None);
         }
+
         let words: Vec<&[u8]> = self.command.words.iter().map(Bytes::as_ref).collect();
-        let (spec, args) = (self.command.spec, Args::new(&words));
+        let spec = self.command.spec;
+        let args = Args::new(&words);
         // All commands of a guarded block are the same pop, so any of them tells how to undo each reply.
         let repeated = if spec.is_block() { commands_of_block(args)?.pop() } else { None };
         let (spec, args) = repeated.map_or((spec, args), |(spec, _, args)| (spec, args));
         if !BlockingCall::can_undo(spec) {
             return Ok(());
         }
+
+        // Repeating the pop under its request id returns the original reply.
         let replies = match self.execute(&self.command, &self.id).await? {
             Reply::Array(replies) if repeated.is_some() => replies,
             reply => vec![reply],
@@ -117,11 +126,13 @@ impl Pop {
         Ok(())
     }
 
+    /// Tries to cancel the pop's request id until the outcome is definite.
     async fn cancel(&self) -> Result<Cancellation, ErrorReply> {
         let BlockedCommand { spec, namespace, words } = &self.command;
         let words: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
         let requests = [Request { namespace: *namespace, spec, args: Args::new(&words) }];
         let deadline = time::now() + RETRY_FOR;
+
         loop {
             match self.shared.node.cancel(&requests, &self.id).await {
                 Ok(Cancellation::Cancelled) if time::now() >= deadline => {
@@ -140,6 +151,7 @@ impl Pop {
         if !is_transient || time::now() >= deadline || self.shared.shutdown.is_stopping() {
             return Err(error);
         }
+
         tokio::time::sleep(RETRY_PAUSE).await;
         Ok(())
     }
@@ -149,11 +161,15 @@ impl Pop {
         let words: Vec<&[u8]> = command.words.iter().map(Bytes::as_ref).collect();
         let requests =
             [Request { namespace: command.namespace, spec: command.spec, args: Args::new(&words) }];
-        let (shared, deadline) = (&self.shared, time::now() + RETRY_FOR);
+        let shared = &self.shared;
+        let deadline = time::now() + RETRY_FOR;
+
         loop {
             let mut session = Session::new();
-            (session.request_id, session.consistency) = (Some(id.clone()), self.consistency);
+            session.request_id = Some(id.clone());
+            session.consistency = self.consistency;
             let mut reply = shared.node.serve(&mut session, &requests).await.pop().unwrap_or(Reply::Nil);
+
             // Publish the write's notifications, which wake blocked clients and invalidate client-side
             // caches.
             publish_messages(shared, &mut session, std::slice::from_mut(&mut reply));

@@ -6,20 +6,26 @@ use kvorum_model::{Args, BlockingCall, Reply, lookup};
 
 /// Restores the elements that a command popped, then serves the next blocked clients.
 pub(crate) fn put_back(mut parked: ParkedSession, mut reply: Reply) {
-    let (undo_command, mut messages) = (undo_command(&parked.command, &reply), Vec::new());
+    let undo_command = undo_command(&parked.command, &reply);
+    let mut messages = Vec::new();
     reply.take_messages(&mut messages);
+
     if let Some(words) = &undo_command {
         match execute(&mut parked, words) {
             Some(mut reply) if !reply.is_error() => reply.take_messages(&mut messages),
             _ => tracing::warn!("could not restore elements that were popped for a disconnected client"),
         }
     }
-    messages.into_iter().for_each(|message| parked.host.publish(message));
+
+    for message in messages {
+        parked.host.publish(message);
+    }
     if let Some([_, key, ..]) = undo_command.as_deref() {
         parked.host.serve(key);
     }
 }
 
+/// Executes a command in the parked session, including any disk reads that it needs.
 fn execute(parked: &mut ParkedSession, words: &[Bytes]) -> Option<Reply> {
     let spec = lookup(words.first()?)?;
     loop {
@@ -27,6 +33,7 @@ fn execute(parked: &mut ParkedSession, words: &[Bytes]) -> Option<Reply> {
         if reply.is_some() {
             return reply;
         }
+
         // The command needs a disk read. Blocking this thread for it is acceptable, because the collection
         // was popped a moment ago and its data was in memory then.
         parked.session.resume(progress.blocked?.run());

@@ -110,12 +110,13 @@ impl WaitQueues {
         if self.is_empty() {
             return requests.len();
         }
+
         let state = self.state.lock();
         let is_waited_for = |request: &Request<'_>| {
             request.spec.is_write()
                 && request.spec.keys_of(request.args).any(|key| state.by_key.contains_key(key))
         };
-        requests.iter().position(is_waited_for).map_or(requests.len(), |at| at + 1)
+        requests.iter().position(is_waited_for).map_or(requests.len(), |index| index + 1)
     }
 
     /// Returns what the clients that are blocked on `key` wait for, with one entry for each of the key's wait
@@ -137,6 +138,7 @@ impl WaitQueues {
         let state = self.state.lock();
         let queue = state.queue(kind, key)?;
         let (ticket, waiter) = queue.waiting.first_key_value()?;
+
         let has_turn = |key: &Bytes| state.queue(kind, key).is_some_and(|queue| queue.has_turn(*ticket));
         if kind.value_type == ValueType::Stream || !waiter.keys.iter().all(has_turn) {
             queue.wake();
@@ -151,8 +153,12 @@ impl WaitQueues {
         let mut state = self.state.lock();
         let queue = state.queue(kind, key);
         let Some(waiter) = queue.and_then(|queue| queue.waiting.get(&ticket)).map(Arc::clone) else { return };
+
         let is_signalled = waiter.is_signalled();
-        waiter.keys.iter().for_each(|each| state.leave(kind, each, ticket, is_signalled && each != key));
+        for awaited_key in &waiter.keys {
+            let wakes_next = is_signalled && awaited_key != key;
+            state.leave(kind, awaited_key, ticket, wakes_next);
+        }
     }
 
     /// Adds a client to the queues of its keys.
@@ -168,14 +174,19 @@ impl WaitQueues {
                 "ERR {WAITING_CLIENTS_MAX} clients of this node are already blocked, which is the limit"
             )));
         }
+
         let waiter = Arc::new(Waiter::new(keys));
         let ticket = state.arrivals;
-        (state.arrivals, state.is_used) = (ticket + 1, true);
+        state.arrivals += 1;
+        state.is_used = true;
         self.clients.fetch_add(1, Relaxed);
+
         for key in &waiter.keys {
             let queues = state.by_key.entry(key.clone()).or_default();
             match queues.iter_mut().find(|queue| queue.kind == kind) {
-                Some(queue) => drop(queue.waiting.insert(ticket, Arc::clone(&waiter))),
+                Some(queue) => {
+                    queue.waiting.insert(ticket, Arc::clone(&waiter));
+                }
                 None => {
                     let waiting = BTreeMap::from([(ticket, Arc::clone(&waiter))]);
                     queues.push(Queue { kind: kind.clone(), waiting });
@@ -183,8 +194,10 @@ impl WaitQueues {
             }
         }
         drop(state);
+
         client.blocked.begin();
-        let (queues, client) = (Arc::clone(self), Arc::clone(client));
+        let queues = Arc::clone(self);
+        let client = Arc::clone(client);
         Ok(QueueMembership { queues, client, ticket, kind, waiter, is_blocked: false })
     }
 
@@ -193,9 +206,13 @@ impl WaitQueues {
     pub(crate) fn written(&self, publication: &Publication) {
         let state = self.state.lock();
         if publication.is_any_written() {
-            state.by_key.values().flatten().for_each(Queue::wake);
+            for queue in state.by_key.values().flatten() {
+                queue.wake();
+            }
         } else if let Some(queues) = state.by_key.get(&publication.channel) {
-            queues.iter().for_each(Queue::wake);
+            for queue in queues {
+                queue.wake();
+            }
         }
     }
 
@@ -219,6 +236,7 @@ impl WaitQueues {
         let mut state = self.state.lock();
         let is_used = std::mem::replace(&mut state.is_used, false) || !self.is_empty();
         drop(state);
+
         if *is_subscribed && !is_used {
             node.pubsub().unsubscribe(Topic::Awaited, &NAME, ID);
             *is_subscribed = false;
@@ -235,17 +253,19 @@ impl State {
     /// because elements may remain or the client may have been woken for elements that it did not take.
     fn leave(&mut self, kind: &WaitKind, key: &Bytes, ticket: u64, wakes: bool) {
         let Some(queues) = self.by_key.get_mut(key) else { return };
-        let Some(at) = queues.iter().position(|queue| queue.kind == *kind) else { return };
-        if let Some(queue) = queues.get_mut(at) {
+        let Some(index) = queues.iter().position(|queue| queue.kind == *kind) else { return };
+
+        if let Some(queue) = queues.get_mut(index) {
             let was_first = !queue.kind.is_shared() && queue.has_turn(ticket);
             queue.waiting.remove(&ticket);
             if was_first && wakes {
                 queue.wake();
             }
             if queue.waiting.is_empty() {
-                queues.swap_remove(at);
+                queues.swap_remove(index);
             }
         }
+
         if queues.is_empty() {
             self.by_key.remove(key);
         }
@@ -256,7 +276,9 @@ impl Queue {
     /// Wakes the first blocked client of the queue, or all of them if they consume nothing, as with `XREAD`.
     fn wake(&self) {
         let turns = if self.kind.is_shared() { usize::MAX } else { 1 };
-        self.waiting.values().take(turns).for_each(|waiter| waiter.call());
+        for waiter in self.waiting.values().take(turns) {
+            waiter.call();
+        }
     }
 
     fn has_turn(&self, ticket: u64) -> bool {
@@ -287,7 +309,8 @@ impl QueueMembership {
 
     /// Counts the client as blocked, after an attempt found nothing.
     pub(crate) fn block(&mut self) {
-        if !std::mem::replace(&mut self.is_blocked, true) {
+        if !self.is_blocked {
+            self.is_blocked = true;
             self.queues.blocked.fetch_add(1, Relaxed);
         }
     }
@@ -296,6 +319,7 @@ impl QueueMembership {
 impl Drop for QueueMembership {
     fn drop(&mut self) {
         self.client.blocked.end();
+
         let mut state = self.queues.state.lock();
         self.queues.clients.fetch_sub(1, Relaxed);
         if self.is_blocked {
@@ -305,6 +329,7 @@ impl Drop for QueueMembership {
             state.leave(&self.kind, key, self.ticket, true);
         }
         drop(state);
+
         self.waiter.end();
     }
 }

@@ -83,7 +83,7 @@ pub(crate) struct DeliveredReply {
 pub(crate) struct Waiter {
     pub(crate) keys: Vec<Bytes>,
     woken: Notify,
-    turn: Mutex<WaiterState>,
+    state: Mutex<WaiterState>,
 }
 
 /// Who may execute the client's command.
@@ -107,13 +107,13 @@ enum WaiterState {
 
 impl Waiter {
     pub(crate) fn new(keys: Vec<Bytes>) -> Waiter {
-        Waiter { keys, woken: Notify::new(), turn: Mutex::default() }
+        Waiter { keys, woken: Notify::new(), state: Mutex::default() }
     }
 
     /// Signals that the command must be retried, because a key was written or the client has reached the head
     /// of a queue.
     pub(crate) fn call(&self) {
-        match &mut *self.turn.lock() {
+        match &mut *self.state.lock() {
             WaiterState::Claimed { is_signalled, .. } => *is_signalled = true,
             WaiterState::ParkedSession { is_signalled, .. } => {
                 *is_signalled = true;
@@ -130,7 +130,7 @@ impl Waiter {
 
     /// Lets other connections execute the blocked command, until [`unpark`](Waiter::unpark) is called.
     pub(crate) fn park(&self, parked: ParkedSession) {
-        *self.turn.lock() = WaiterState::ParkedSession { parked: Box::new(parked), is_signalled: false };
+        *self.state.lock() = WaiterState::ParkedSession { parked: Box::new(parked), is_signalled: false };
     }
 
     /// Reclaims the parked session, with the reply if another connection has executed the command. Returns
@@ -138,11 +138,11 @@ impl Waiter {
     pub(crate) async fn unpark(&self) -> Option<(Session, Option<DeliveredReply>)> {
         loop {
             {
-                let mut turn = self.turn.lock();
-                if let WaiterState::Claimed { is_wanted, .. } = &mut *turn {
+                let mut state = self.state.lock();
+                if let WaiterState::Claimed { is_wanted, .. } = &mut *state {
                     *is_wanted = true;
                 } else {
-                    return match std::mem::take(&mut *turn) {
+                    return match std::mem::take(&mut *state) {
                         WaiterState::ParkedSession { parked, .. } => Some((parked.session, None)),
                         WaiterState::Done(done) => Some((done.0.session, Some(done.1))),
                         _ => None,
@@ -156,8 +156,8 @@ impl Waiter {
     /// Marks the client as no longer blocked. Elements that were popped for it but not collected are put
     /// back.
     pub(crate) fn end(&self) {
-        let last = std::mem::replace(&mut *self.turn.lock(), WaiterState::Over);
-        if let WaiterState::Done(done) = last {
+        let previous = std::mem::replace(&mut *self.state.lock(), WaiterState::Over);
+        if let WaiterState::Done(done) = previous {
             put_back(done.0, done.1.reply);
         }
     }
@@ -165,21 +165,21 @@ impl Waiter {
     /// Returns whether one of the blocked client's keys was written since the connection that is executing
     /// its command last tried it.
     pub(crate) fn is_signalled(&self) -> bool {
-        matches!(*self.turn.lock(), WaiterState::Claimed { is_signalled: true, .. })
+        matches!(*self.state.lock(), WaiterState::Claimed { is_signalled: true, .. })
     }
 
     /// Claims the right to execute a blocked client's command on its behalf. If the client has to retry by
     /// itself, wakes it and returns `None`.
     pub(crate) fn claim(self: &Arc<Self>, generation: Option<u64>) -> Option<Claim> {
-        let mut turn = self.turn.lock();
-        match std::mem::take(&mut *turn) {
+        let mut state = self.state.lock();
+        match std::mem::take(&mut *state) {
             WaiterState::ParkedSession { parked, is_signalled } if Some(parked.generation) == generation => {
-                *turn = WaiterState::Claimed { is_signalled, is_wanted: false };
+                *state = WaiterState::Claimed { is_signalled, is_wanted: false };
                 Some(Claim { waiter: Arc::clone(self), parked: Some(parked) })
             }
             other => {
-                *turn = other;
-                drop(turn);
+                *state = other;
+                drop(state);
                 self.call();
                 None
             }
@@ -209,7 +209,9 @@ impl Claim {
     /// notified.
     pub(crate) fn execute(mut self, served: impl FnOnce()) -> ClaimOutcome {
         let Some(mut parked) = self.parked.take() else { return ClaimOutcome::No };
-        let (command, begun) = (Arc::clone(&parked.command), time::now());
+        let command = Arc::clone(&parked.command);
+        let begun = time::now();
+
         let (reply, progress) = parked.execute(command.spec, &command.words);
         match reply {
             Some(Reply::Nil | Reply::NilArray) => self.park_again(parked),
@@ -227,23 +229,26 @@ impl Claim {
 
     /// Parks the session again, so that the client stays blocked.
     fn park_again(self, parked: Box<ParkedSession>) -> ClaimOutcome {
-        let mut turn = self.waiter.turn.lock();
-        let WaiterState::Claimed { is_signalled, is_wanted } = *turn else { return ClaimOutcome::No };
-        *turn = WaiterState::ParkedSession { parked, is_signalled: false };
+        let mut state = self.waiter.state.lock();
+        let WaiterState::Claimed { is_signalled, is_wanted } = *state else { return ClaimOutcome::No };
+
+        *state = WaiterState::ParkedSession { parked, is_signalled: false };
         if is_wanted {
             self.waiter.woken.notify_one();
         }
         if is_signalled { ClaimOutcome::Again } else { ClaimOutcome::No }
     }
 
+    /// Leaves the reply for the client and wakes it, or puts the elements back if it is no longer blocked.
     fn deliver_reply(self, parked: Box<ParkedSession>, delivered: DeliveredReply) -> ClaimOutcome {
-        let mut turn = self.waiter.turn.lock();
-        if matches!(*turn, WaiterState::Over) {
-            drop(turn);
+        let mut state = self.waiter.state.lock();
+        if matches!(*state, WaiterState::Over) {
+            drop(state);
             put_back(*parked, delivered.reply);
             return ClaimOutcome::No;
         }
-        *turn = WaiterState::Done(Box::new((*parked, delivered)));
+
+        *state = WaiterState::Done(Box::new((*parked, delivered)));
         self.waiter.woken.notify_one();
         ClaimOutcome::Yes
     }
@@ -254,9 +259,9 @@ impl Drop for Claim {
     /// claimed its command still holds that session.
     fn drop(&mut self) {
         let Some(parked) = self.parked.take() else { return };
-        let mut turn = self.waiter.turn.lock();
-        if matches!(*turn, WaiterState::Claimed { .. }) {
-            *turn = WaiterState::ParkedSession { parked, is_signalled: true };
+        let mut state = self.waiter.state.lock();
+        if matches!(*state, WaiterState::Claimed { .. }) {
+            *state = WaiterState::ParkedSession { parked, is_signalled: true };
             self.waiter.woken.notify_one();
         }
     }

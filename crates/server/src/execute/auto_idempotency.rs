@@ -20,6 +20,7 @@ use kvorum_node::{Mode, Request, Session};
 /// idempotency key. A longer write might be split within a shard.
 const PLAIN_WORDS_MAX: usize = 1_000;
 
+/// Returns whether a request is a pop or a writing script, whose reply may hold the only copy of some data.
 fn is_taking(request: &Request<'_>) -> bool {
     let spec = request.spec;
     spec.is_write() && (spec.runs_scripts() || spec.flags.has(Flags::TAKES))
@@ -44,8 +45,8 @@ impl RequestIds {
     /// forward together. An idempotency key covers one write, so a pipeline of pops or scripts is forwarded
     /// in several batches.
     fn assign(&self, session: &mut Session, requests: &[Request<'_>]) -> usize {
-        let writes = |at: &usize| requests.get(*at).is_some_and(|request| request.spec.is_write());
-        let Some(taking) = requests.iter().position(is_taking) else {
+        let is_write = |index: &usize| requests.get(*index).is_some_and(|request| request.spec.is_write());
+        let Some(taking_index) = requests.iter().position(is_taking) else {
             if let [write] = requests
                 && write.spec.is_write()
                 && self.has_spare_for(write)
@@ -54,21 +55,24 @@ impl RequestIds {
             }
             return requests.len();
         };
-        let other = (0..requests.len()).filter(|at| *at != taking).find(writes);
-        if other.is_some() && !self.has_spare(time::now()) {
+
+        let other_write = (0..requests.len()).filter(|index| *index != taking_index).find(is_write);
+        if other_write.is_some() && !self.has_spare(time::now()) {
             return requests.len();
         }
-        if other.is_some_and(|other| other < taking) {
-            return taking;
+        if other_write.is_some_and(|other_write| other_write < taking_index) {
+            return taking_index;
         }
+
         self.assign_if_unset(session);
-        other.unwrap_or(requests.len())
+        other_write.unwrap_or(requests.len())
     }
 
     /// Gives `session` an idempotency key if the transaction made of `requests` contains a write.
     fn assign_to_transaction(&self, session: &mut Session, requests: &[Request<'_>]) {
-        if requests.iter().any(|request| request.spec.is_write() && matches!(request.spec.run, Run::Data(_)))
-        {
+        let writes_data =
+            |request: &Request<'_>| request.spec.is_write() && matches!(request.spec.run, Run::Data(_));
+        if requests.iter().any(writes_data) {
             self.assign_if_unset(session);
         }
     }

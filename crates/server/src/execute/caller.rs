@@ -49,6 +49,7 @@ impl<S: AsMut<Session> + Send> Caller for Execution<'_, S> {
         let begun = time::now();
         let read = reading::read(prefetch, &self.shared.memory, &self.account, self.expected_bytes).await;
         self.disk_time += begun.elapsed();
+
         let (fetched, reservation) = read?;
         self.read = Some(reservation);
         Ok(fetched)
@@ -56,8 +57,8 @@ impl<S: AsMut<Session> + Send> Caller for Execution<'_, S> {
 
     async fn forward(&mut self, node: &Node, requests: &[Request<'_>]) -> io::Result<Vec<Reply>> {
         let session = self.session.as_mut();
-        let together = self.shared.assign_request_id(session, requests);
-        Ok(node.serve(session, requests.get(..together).unwrap_or(requests)).await)
+        let batch_length = self.shared.assign_request_id(session, requests);
+        Ok(node.serve(session, requests.get(..batch_length).unwrap_or(requests)).await)
     }
 
     fn before_forwarding_transaction(&mut self, requests: &[Request<'_>]) {
@@ -79,5 +80,8 @@ pub(crate) fn publish_messages(shared: &Shared, session: &mut Session, replies: 
         reply.take_messages(&mut messages);
     }
     messages.extend(lost_invalidations(shared, session));
-    messages.into_iter().for_each(|message| shared.publish(message, None));
+
+    for message in messages {
+        shared.publish(message, None);
+    }
 }

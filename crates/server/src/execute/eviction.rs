@@ -22,13 +22,16 @@ const RETRY_AFTER_ERROR: Duration = Duration::from_secs(1);
 /// unavailable does not delay the others.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let scans = Arc::new(Semaphore::new(SCANS_MAX));
-    let (mut tasks, mut running) = (JoinSet::new(), HashMap::new());
+    let mut tasks = JoinSet::new();
+    let mut running = HashMap::new();
+
     loop {
         for namespace in shared.node.evicting_namespaces() {
             running.entry(namespace).or_insert_with(|| {
                 tasks.spawn(evict(Arc::clone(&shared), namespace, Arc::clone(&scans))).id()
             });
         }
+
         tokio::select! {
             () = shared.node.eviction_enabled() => {}
             Some(ended) = tasks.join_next_with_id() => {

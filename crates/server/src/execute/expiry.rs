@@ -47,7 +47,8 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             if reapers.requested.contains_key(&key) {
                 reapers.add(&shared, key, 1).await;
             } else {
-                batches.entry(key.0).or_default().push(key.1);
+                let (namespace, name) = key;
+                batches.entry(namespace).or_default().push(name);
             }
         }
 
@@ -89,6 +90,7 @@ struct Reapers {
 }
 
 impl Reapers {
+    /// Reaps `keys` with one command. If that is slow, also starts a task for each of them.
     async fn reap_batch(&mut self, shared: &Arc<Shared>, namespace: NamespaceId, keys: Vec<Bytes>) {
         // A slow batch is not cancelled, because it may have deleted keys whose events it has yet to publish.
         let batch = reap(Arc::clone(shared), namespace, keys.clone(), 1);

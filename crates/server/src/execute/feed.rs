@@ -69,22 +69,27 @@ impl Feed {
             HistoryPoint::Position(position) if is_recent(position) => None,
             _ => Some(self.read(shared).await?),
         };
-        let (mut give_up, mut waiting) = (std::pin::pin!(give_up), None);
+
+        let mut give_up = std::pin::pin!(give_up);
+        let mut waiting = None;
         while page.as_ref().is_none_or(|page| page.changes.is_empty()) {
-            let (before, waits) = (self.from, page.as_ref().is_none_or(|page| page.is_caught_up));
+            let previous_cursor = self.from;
+            let waits = page.as_ref().is_none_or(|page| page.is_caught_up);
             let next = tokio::select! {
                 biased;
                 () = &mut give_up => None,
                 () = shared.shutdown.stopping() => None,
                 next = Box::pin(self.step(shared, waits, &mut waiting)) => next.ok(),
             };
+
             // After an error the consumer still gets its cursor. If the error lasts, the next call reports it.
             let Some(next) = next else { break };
             page = next.or(page);
-            if !waits && self.from == before {
+            if !waits && self.from == previous_cursor {
                 tokio::time::sleep(STALLED_PAUSE).await;
             }
         }
+
         match page {
             Some(page) => Ok(page),
             None => self.read(shared).await,
@@ -100,8 +105,11 @@ impl Feed {
         waiting: &mut Option<FeedWait>,
     ) -> Result<Option<ChangePage>, ErrorReply> {
         let rights = self.rights(shared).await?;
-        let (id, spec, name, node) =
-            (self.namespace, command()?.0, || shared.name_of(self.namespace), &shared.node);
+        let id = self.namespace;
+        let spec = command()?.0;
+        let name = || shared.name_of(self.namespace);
+        let node = &shared.node;
+
         let may_read = |key: &[u8]| {
             key.starts_with(&self.prefix) && rights.may_read(spec, Namespace { id, name: &name }, key)
         };
@@ -111,12 +119,17 @@ impl Feed {
                 KeyVisibility::Some(starts) => (starts.ranges(b""), Some(&may_read as KeyFilter<'_>)),
             };
         let request = FeedRequest { namespace: id, prefixes: &prefixes, is_visible, options: self.options };
+
         self.memory.set(0);
         let page = match self.from {
             HistoryPoint::Position(position) if waits => {
                 let wait = waiting.get_or_insert_with(|| node.wait_for_changes(request, position));
-                let (woken, after) = (tokio::time::timeout(RIGHTS_EVERY, wait.page()).await, wait.position());
-                waiting.take_if(|_| woken.is_ok());
+                let woken = tokio::time::timeout(RIGHTS_EVERY, wait.page()).await;
+                let after = wait.position();
+                if woken.is_ok() {
+                    *waiting = None;
+                }
+
                 match woken {
                     Ok(Some(page)) => node.changes_in(request, after, page, &mut self.memory).await?,
                     Ok(None) => node.changes(request, self.from, &mut self.memory).await?,
@@ -125,9 +138,15 @@ impl Feed {
             }
             from => node.changes(request, from, &mut self.memory).await?,
         };
+
         let is_valid = self.rights(shared).await?.has_same_rules(&rights);
-        waiting.take_if(|_| !is_valid);
-        Ok(is_valid.then_some(page).inspect(|page| self.from = HistoryPoint::Position(page.end)))
+        if !is_valid {
+            *waiting = None;
+            return Ok(None);
+        }
+
+        self.from = HistoryPoint::Position(page.end);
+        Ok(Some(page))
     }
 
     /// Returns the user's current rights, or an error if they do not allow the feed.
@@ -138,9 +157,12 @@ impl Feed {
         if shared.acl.is_stale(&self.user.name) {
             return Err(ErrorReply::new(STALE_USERS));
         }
+
         let rights = shared.acl.table().current_rights(&self.user);
         let rights = rights.ok_or_else(|| ErrorReply::new("NOPERM the user has been deleted"))?;
-        let ((spec, args), name) = (command()?, || shared.name_of(self.namespace));
+
+        let (spec, args) = command()?;
+        let name = || shared.name_of(self.namespace);
         let refused = |denied: Denied| ErrorReply::new(format!("NOPERM {}", rights.error(spec, &denied)));
         rights.check(spec, args, Namespace { id: self.namespace, name: &name }).map_err(refused)?;
         Ok(rights)
@@ -181,5 +203,7 @@ pub(crate) fn mark_of(
     if options.transactions {
         return Some(("ends_transaction", page.ends_transaction(index)));
     }
-    (page.is_shortened && index + 1 == page.changes.len()).then_some(("shortened", true))
+
+    let is_last = index + 1 == page.changes.len();
+    (page.is_shortened && is_last).then_some(("shortened", true))
 }

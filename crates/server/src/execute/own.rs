@@ -11,12 +11,14 @@ use kvorum_node::{NamespaceId, Request, Session};
 pub(crate) async fn run_internal(shared: &Shared, namespace: NamespaceId, words: &[&[u8]]) -> Option<Reply> {
     let args = Args::new(words);
     let request = Request { namespace, spec: resolve_forwarded(args).ok()?, args };
+
     let mut session = Session::new();
     let mut replies = shared.node.serve(&mut session, &[request]).await;
     publish_messages(shared, &mut session, &mut replies);
+
     let reply = replies.pop()?;
     if reply.error().is_some_and(|error| error.is_unknown()) && shared.node.pubsub().publishes_writes() {
         shared.publish(Publication::any_written(), None);
     }
-    Some(reply).filter(|reply| !reply.is_error())
+    if reply.is_error() { None } else { Some(reply) }
 }

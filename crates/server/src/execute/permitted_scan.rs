@@ -48,7 +48,8 @@ struct Page {
 impl Page {
     /// Returns the last key if the page is full.
     fn end(&self) -> Option<&Place> {
-        self.keys.last().filter(|_| self.keys.len() >= self.keys_max || self.bytes >= PAGE_BYTES_MAX)
+        let is_full = self.keys.len() >= self.keys_max || self.bytes >= PAGE_BYTES_MAX;
+        if is_full { self.keys.last() } else { None }
     }
 
     /// Adds a key, and removes the last ones if the page is full without them.
@@ -57,6 +58,7 @@ impl Page {
         if self.keys.insert((*part, Bytes::copy_from_slice(key))) {
             self.bytes += key.len();
         }
+
         while let Some(last_bytes) = self.keys.last().map(|(_, key)| key.len())
             && (self.keys.len() > self.keys_max || self.bytes - last_bytes >= PAGE_BYTES_MAX)
         {
@@ -96,21 +98,25 @@ impl<'s> PermittedScan<'s> {
     }
 
     async fn try_page(&mut self, rights: &Rights, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        let (spec, options) = (resolve(args)?, ScanOptions::parse(args)?);
-        let (id, name) = (self.namespace, self.shared.name_of(self.namespace));
-        let name = || name.clone();
+        let spec = resolve(args)?;
+        let options = ScanOptions::parse(args)?;
+        let id = self.namespace;
+        let namespace_name = self.shared.name_of(id);
+        let name = || namespace_name.clone();
+
         let prefix = options.pattern.map(literal_prefix).unwrap_or_default();
         let visibility = rights.visibility_under(spec, Namespace { id, name: &name }, &prefix);
         let count = usize::try_from(options.count).map_or(PAGE_KEYS_MAX, |count| count.min(PAGE_KEYS_MAX));
         let cursor = Some(Bytes::copy_from_slice(args.at(1)));
-        let range = |prefix: &Bytes| Range {
+        let new_range = |prefix: &Bytes| Range {
             pattern: pattern_of_prefix(prefix),
             cursor: cursor.clone(),
             rules: rights.script_rules().cloned(),
             reached: None,
             count,
         };
-        let mut ranges: Vec<Range> = prefixes(&visibility, prefix).iter().map(range).collect();
+        let mut ranges: Vec<Range> = prefixes(&visibility, prefix).iter().map(new_range).collect();
+
         let order = self.shared.node.scan_order(id).await?;
         let mut page = Page { keys: BTreeSet::new(), bytes: 0, keys_max: count };
         // Always continue the range that is furthest behind, so that none is read far beyond the page.
@@ -124,24 +130,28 @@ impl<'s> PermittedScan<'s> {
                 }
             }
         }
-        let next = page.end().map_or(0, |(_, key)| self.shared.node.scan_cursor_after(order, key));
+
+        let next_cursor = page.end().map_or(0, |(_, key)| self.shared.node.scan_cursor_after(order, key));
         let mut keys: Vec<Bytes> = page.keys.into_iter().map(|(_, key)| key).collect();
         keys.retain(|key| options.pattern.is_none_or(|pattern| pattern_matches(pattern, key)));
         if let Some(type_name) = options.type_name {
             keys = self.of_type(keys, type_name).await?;
         }
+
         Ok(Reply::Array(vec![
-            Reply::bulk(next.to_string()),
+            Reply::bulk(next_cursor.to_string()),
             Reply::Array(keys.into_iter().map(Reply::Bulk).collect()),
         ]))
     }
 
     /// Returns the next keys of a range.
     async fn advance(&mut self, range: &mut Range, order: ScanOrder) -> Result<Vec<Place>, ErrorReply> {
-        let (cursor, count) = (range.cursor.take().unwrap_or_default(), range.count.to_string());
+        let cursor = range.cursor.take().unwrap_or_default();
+        let count = range.count.to_string();
         let words = [&b"SCAN"[..], &cursor, b"MATCH", &range.pattern, b"COUNT", count.as_bytes()];
         self.execution.session.rules = range.rules.take();
         let replies = self.run(&[words]).await?;
+
         let unexpected = || ErrorReply::new("ERR unexpected reply to SCAN");
         let [Reply::Array(parts)] = replies.as_slice() else { return Err(unexpected()) };
         let [Reply::Bulk(next), Reply::Array(keys)] = parts.as_slice() else { return Err(unexpected()) };
@@ -150,6 +160,7 @@ impl<'s> PermittedScan<'s> {
             _ => Err(unexpected()),
         };
         let places: Vec<Place> = keys.iter().map(place).collect::<Result<_, _>>()?;
+
         range.cursor = (next != "0").then(|| next.clone());
         range.reached = range.reached.take().max(places.iter().max().cloned());
         range.count = (range.count * 2).min(PAGE_KEYS_MAX);
@@ -171,11 +182,13 @@ impl<'s> PermittedScan<'s> {
         for args in commands.iter().map(|words| Args::new(words)) {
             requests.push(Request { namespace: self.namespace, spec: resolve(args)?, args });
         }
-        let ran = self.shared.node.run(&mut self.execution, &requests).await;
-        let (replies, commit) = ran.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
+
+        let outcome = self.shared.node.run(&mut self.execution, &requests).await;
+        let (replies, commit) = outcome.map_err(|error| ErrorReply::new(format!("ERR {error}")))?;
         if let Some(commit) = commit {
             commit.durable().await.map_err(|error| error.error_reply())?;
         }
+
         match replies.iter().find_map(Reply::error) {
             Some(error) => Err(error.clone()),
             None => Ok(replies),

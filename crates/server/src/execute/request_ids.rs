@@ -66,14 +66,18 @@ impl RequestIds {
     /// Takes one optional ("spare") idempotency key from the rate limit, and returns whether one was
     /// available at `now`.
     pub(crate) fn has_spare(&self, now: Instant) -> bool {
-        const EACH_MICROS: u64 = 1_000_000 / SPARE_PER_SECOND;
+        const INTERVAL_MICROS: u64 = 1_000_000 / SPARE_PER_SECOND;
+
         let now = self.micros(now);
         let due = self.spare_due.load(Relaxed);
         if due > now {
             return false;
         }
+
+        // Allowances that are older than a full burst are forfeited.
+        let oldest_allowance = now.saturating_sub(SPARE_AT_ONCE * INTERVAL_MICROS);
         // Two threads may take the same allowance, which is harmless: the rate limit need not be exact.
-        self.spare_due.store(due.max(now.saturating_sub(SPARE_AT_ONCE * EACH_MICROS)) + EACH_MICROS, Relaxed);
+        self.spare_due.store(due.max(oldest_allowance) + INTERVAL_MICROS, Relaxed);
         true
     }
 
@@ -85,9 +89,11 @@ impl RequestIds {
         if self.window.fetch_max(window, Relaxed) < window {
             self.plain_writes.store(0, Relaxed);
         }
+
         if self.plain_writes.fetch_add(1, Relaxed) == FLOOD_WRITES {
             self.flooded_until.store(window + 2, Relaxed);
         }
+
         window >= self.flooded_until.load(Relaxed) && self.has_spare(now)
     }
 

@@ -15,9 +15,11 @@ pub(crate) fn is_retryable(reply: &Reply) -> bool {
 /// If a pipeline contains executed writes, replaces the codes of errors that would make a client repeat it.
 /// `is_split` means that other writes of the pipeline are executed separately.
 pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Reply], is_split: bool) {
-    if replies.len() < 2 && !is_split || !replies.iter().any(is_retryable) {
+    let is_pipeline = replies.len() >= 2 || is_split;
+    if !is_pipeline || !replies.iter().any(is_retryable) {
         return;
     }
+
     // A write with any reply other than a retryable error may have taken effect, so it counts as executed.
     let has_written = requests
         .iter()
@@ -26,6 +28,7 @@ pub(crate) fn mask_retryable_errors(requests: &[Request<'_>], replies: &mut [Rep
     if !has_written && !is_split {
         return;
     }
+
     for reply in replies.iter_mut().filter(|reply| is_retryable(reply)) {
         if let Reply::Error(error) = reply {
             *error = error.reworded(format!("UNAVAILABLE {}", error.message()));

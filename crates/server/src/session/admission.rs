@@ -43,15 +43,13 @@ impl Session {
                 self.closing = true;
                 return Admitted::Hostile;
             }
-            Err(error)
-                if lookup(args.name())
-                    .is_some_and(|spec| matches!(spec.run, Run::Session(SessionCommand::Exec))) =>
-            {
+            Err(error) if is_exec(args.name()) => {
                 let error = self.abort_transaction(&error);
                 return self.reject(args, error);
             }
             Err(error) => return self.reject(args, error),
         };
+
         if !self.is_allowed_by_fast_path(spec, args)
             && let Err(error) = self.permit(spec, args)
         {
@@ -65,6 +63,7 @@ impl Session {
         if let Err(error) = check_debug(&self.settings, spec) {
             return self.reject(args, error);
         }
+
         if self.node.as_of.is_some()
             && let Err(error) = Session::check_in_past(spec)
         {
@@ -83,12 +82,14 @@ impl Session {
         if let Err(error) = self.check_context(spec) {
             return self.reject(args, error);
         }
+
         if matches!(spec.run, Run::Keyspace(Keyspace::FlushDb | Keyspace::FlushAll)) {
             self.shared.audit.add(self.event("flushed").with("command", spec.name));
         }
         if self.queue.is_some() {
             return self.admit_queued(spec, args);
         }
+
         let spec = cross_database_spec(spec, args).unwrap_or(spec);
         match spec.run {
             Run::Keyspace(Keyspace::Scan) if self.scans_hidden_keys(spec, args) => {
@@ -111,11 +112,13 @@ impl Session {
     /// Queues a command after `MULTI`, unless it takes effect at once.
     fn admit_queued<'a>(&mut self, spec: &'static CommandSpec, args: Args<'a>) -> Admitted<'a> {
         use SessionCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
+
         let waits =
             matches!(spec.run, Run::Session(command) if is_waiting(command) || is_subscribing(command));
         if waits || spec.flags.has(Flags::NO_MULTI) {
             return self.refuse(ErrorReply::new("ERR Command not allowed inside a transaction"));
         }
+
         match spec.run {
             Run::Session(Exec) => return Admitted::Exec,
             Run::Session(Multi | Discard | Quit | Reset) => return Admitted::Own(spec, args),
@@ -124,6 +127,7 @@ impl Session {
             }
             _ => {}
         }
+
         // Commands after a queued `SELECT` are checked against the namespace that it selects.
         let selected = match spec.run {
             Run::Session(SessionCommand::Select) => self.find_namespace(args.at(1)).ok(),
@@ -132,6 +136,7 @@ impl Session {
         let limit = self.settings.query_buffer_bytes_max;
         let Some(queue) = &mut self.queue else { return Admitted::Own(spec, args) };
         queue.namespace = selected.or(queue.namespace);
+
         match queue.push(spec, args, limit) {
             Ok(()) => {
                 self.client.facts.lock().queued = Some(queue.len());
@@ -179,18 +184,20 @@ impl Session {
         if !self.shared.pause.is_on() && !is_switching {
             return None;
         }
-        let writes =
+
+        let may_write =
             |spec: &CommandSpec, args: Args<'_>| spec.is_publish() || self.shared.node.may_write(spec, args);
         let writes = match (&self.queue, spec.run) {
-            (Some(queue), Run::Session(SessionCommand::Exec)) => queue.any(writes),
+            (Some(queue), Run::Session(SessionCommand::Exec)) => queue.any(may_write),
             // Commands inside `MULTI` are only queued, so the pause applies to their `EXEC` instead.
             (Some(_), _) => return None,
-            (None, _) => writes(spec, args),
+            (None, _) => may_write(spec, args),
         };
-        self.shared
-            .pause
-            .holds(spec, writes)
-            .or_else(|| (is_switching && writes).then(|| crate::base::time::now() + SWITCH_CHECK_EVERY))
+
+        if let Some(until) = self.shared.pause.holds(spec, writes) {
+            return Some(until);
+        }
+        (is_switching && writes).then(|| crate::base::time::now() + SWITCH_CHECK_EVERY)
     }
 
     /// Sends a command to monitoring connections.
@@ -198,6 +205,7 @@ impl Session {
         if !self.is_authenticated() || spec.flags.has(Flags::ADMIN) || spec.flags.has(Flags::SKIP_MONITOR) {
             return;
         }
+
         let namespace = self.namespace_of_next_command();
         let database =
             namespace.number().map_or_else(|| self.shared.name_of(namespace), |number| number.to_string());
@@ -227,6 +235,11 @@ fn as_flush_with_indexes(flush: &CommandSpec) -> &'static CommandSpec {
         spec.run = Run::Session(SessionCommand::FlushWithIndexes);
         spec
     })
+}
+
+/// Whether `name` is that of `EXEC`.
+fn is_exec(name: &[u8]) -> bool {
+    lookup(name).is_some_and(|spec| matches!(spec.run, Run::Session(SessionCommand::Exec)))
 }
 
 /// Whether a command is the beginning of an HTTP request. Attacks through a browser send one with

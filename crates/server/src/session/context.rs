@@ -115,7 +115,11 @@ impl Session {
     pub(super) fn check_context(&mut self, spec: &CommandSpec) -> Result<(), ErrorReply> {
         // A missing condition concerns only `EXEC`.
         let failed = self.failed_changes.iter().find(|failed| failed.context != Context::Condition);
-        let Some(failed) = failed.filter(|_| !is_independent(spec.run)) else { return Ok(()) };
+        let Some(failed) = failed else { return Ok(()) };
+        if is_independent(spec.run) {
+            return Ok(());
+        }
+
         if let Some(queue) = &mut self.queue {
             queue.refusal = Some(failed.refusal());
             return Ok(());
@@ -154,6 +158,7 @@ impl Session {
         refusal
     }
 
+    /// Records whether a command has failed to change a context, or has corrected an earlier failure.
     fn note_change(&mut self, args: Args<'_>, outcome: Result<(), &Reply>) {
         let Some(command) = named_command(args) else { return };
         if matches!(command, SessionCommand::Exec | SessionCommand::Discard) {
@@ -178,7 +183,7 @@ impl Session {
     /// for clients that send `SELECT 0` without the permission, or a password to a server that needs none.
     fn requested_context(&self, command: SessionCommand, args: Args<'_>) -> Option<(Context, bool)> {
         use SessionCommand as C;
-        let is = |at: usize, word: &str| args.at(at).eq_ignore_ascii_case(word.as_bytes());
+        let is = |index: usize, word: &str| args.at(index).eq_ignore_ascii_case(word.as_bytes());
         // Until a client has logged in, its commands are refused anyway.
         let is_user = |name: &[u8]| self.login.rights.user() == name || !self.is_authenticated();
 
@@ -190,8 +195,9 @@ impl Session {
             C::AsOf if args.len() > 1 => (Context::Past, is(1, "NOW") && self.node.as_of.is_none()),
             C::Auth => (Context::User, is_user(if args.len() > 2 { args.at(1) } else { DEFAULT })),
             C::Hello => {
-                let at = (1..args.len()).find(|at| is(*at, "AUTH") && !is(at - 1, "SETNAME"))?;
-                (Context::User, is_user(args.at(at + 1)))
+                let auth_index =
+                    (1..args.len()).find(|index| is(*index, "AUTH") && !is(index - 1, "SETNAME"))?;
+                (Context::User, is_user(args.at(auth_index + 1)))
             }
             C::Consistency if args.len() > 1 => (Context::Consistency, false),
             C::ReadWrite => (Context::Consistency, self.node.consistency.read.is_none()),

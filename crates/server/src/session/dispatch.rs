@@ -32,8 +32,8 @@ impl Session {
         command: SessionCommand,
         args: Args<'_>,
     ) -> (Vec<Confirmation>, Option<ErrorReply>) {
-        let none = || Box::new(Subscriptions::new(&self.shared, &self.client));
-        self.subscriptions.get_or_insert_with(none).change(command, args.from(1))
+        let new_subscriptions = || Box::new(Subscriptions::new(&self.shared, &self.client));
+        self.subscriptions.get_or_insert_with(new_subscriptions).change(command, args.from(1))
     }
 
     fn info(&self, args: Args<'_>) -> Reply {

@@ -42,6 +42,7 @@ impl Queue {
                 "ERR the transaction is longer than client-query-buffer-limit allows",
             ));
         }
+
         self.bytes += bytes;
         let words = args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
         self.commands.push(Queued { spec, words, denied: None });

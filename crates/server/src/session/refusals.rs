@@ -12,10 +12,12 @@ impl Session {
         if !error.is_temporary() {
             return;
         }
+
         // The refused write consumes its request id, which would otherwise apply to the next, unrelated write.
         if spec.is_write() || self.queue.is_some() {
             self.node.request_id = None;
         }
+
         match spec.run {
             Run::Session(SessionCommand::Exec) => _ = self.discard(),
             Run::Session(SessionCommand::Watch) => self.watched.refusal = Some(error.clone()),
@@ -38,6 +40,7 @@ impl Session {
         self.accept_context();
     }
 
+    /// Sets `interruption` if `error` interrupts the pipeline and no earlier error has.
     fn interrupt(&self, error: &ErrorReply, interruption: &mut Option<Interruption>) {
         if interruption.is_none() {
             *interruption = self.shared.node.interruption_by(&self.node, self.namespace, error);
@@ -63,6 +66,7 @@ impl Session {
                     self.interrupt(error, interruption);
                     self.is_throttled |= interruption.is_some() && error.code() == Code::Limit;
                 }
+
                 self.note_refusal(spec, error);
                 None
             }
@@ -84,12 +88,19 @@ impl Session {
             Admitted::Watch(_) if interruption.as_ref()?.refuses_all() => refusal,
             Admitted::Own(spec, _) if spec.is_publish() => refusal,
             Admitted::Own(spec, _) if spec.is_write() || drops_namespace(spec.run) => {
-                let unused_id = self.node.request_id.take_if(|_| refusal.is_some() || !writes_keys(spec.run));
-                refusal.or_else(|| {
-                    let name = spec.name.to_ascii_uppercase().replace('|', " ");
-                    unused_id.map(|_| {
-                        ErrorReply::new(format!("ERR request ids do not cover {name}: nothing was executed"))
-                    })
+                // A refused write consumes its request id.
+                if refusal.is_some() {
+                    self.node.request_id = None;
+                    return refusal;
+                }
+                if writes_keys(spec.run) {
+                    return None;
+                }
+
+                let unused_id = self.node.request_id.take();
+                let name = spec.name.to_ascii_uppercase().replace('|', " ");
+                unused_id.map(|_| {
+                    ErrorReply::new(format!("ERR request ids do not cover {name}: nothing was executed"))
                 })
             }
             _ => None,

@@ -61,14 +61,16 @@ impl Session {
     pub(super) fn begin_login(&mut self) {
         self.login.is_early = !self.shared.acl.trust.holds();
         self.log_in_without_password();
+
         let Some(names) = self.client.certificate() else { return };
-        self.shared.audit.add(if self.login.is_logged_in {
+        let event = if self.login.is_logged_in {
             self.event("login")
         } else {
             // Unlike a typed user name, a name in a certificate cannot be a password, so it may be logged.
             let name = names.first().map_or("", String::as_str);
-            self.described(audit::Event::new("login_failed").with("object", name))
-        });
+            self.with_connection(audit::Event::new("login_failed").with("object", name))
+        };
+        self.shared.audit.add(event);
     }
 
     /// Returns whether commands must first go through [`Session::wait_for_users`], because the node's copy of
@@ -83,9 +85,11 @@ impl Session {
         let trust = &self.shared.acl.trust;
         let may_skip = commands.iter().all(|args| resolve(*args).is_ok_and(is_health_check));
         let is_trusted = if may_skip { trust.holds() } else { trust.wait().await };
+
         self.settings();
         if is_trusted && self.login.is_early {
-            (self.login.is_early, self.login.is_logged_in) = (false, false);
+            self.login.is_early = false;
+            self.login.is_logged_in = false;
             self.log_in_without_password();
         }
     }
@@ -103,25 +107,33 @@ impl Session {
         let table = self.shared.acl.table();
         let login = &mut self.login;
         let certificate = self.client.certificate();
+
         // A client that presents a certificate is either the user that it names or must authenticate.
         login.is_open = table.is_open(&self.settings) && certificate.is_none();
         if !login.is_logged_in
             && let Some(rights) = certificate.and_then(|names| table.named(names))
         {
             self.client.set_user(rights.identity());
-            (login.rights, login.is_logged_in) = (rights, true);
+            login.rights = rights;
+            login.is_logged_in = true;
         }
+
         match table.current_rights(login.rights.identity()) {
             Some(rights) => login.rights = rights,
             // The user was deleted: the connection is about to be closed.
-            None => (login.is_logged_in, self.closing) = (false, true),
+            None => {
+                login.is_logged_in = false;
+                self.closing = true;
+            }
         }
+
         let is_ready = !login.is_early
             && !self.shared.acl.is_awaited()
             && !self.shared.acl.is_stale(login.rights.user());
         let is_open = login.is_open && login.rights.user() == DEFAULT;
         login.is_admitted = is_ready && (login.is_logged_in || is_open);
         login.is_unrestricted = login.is_admitted && login.rights.is_all();
+
         self.node.rules = self.login.rights.script_rules().cloned();
         self.client.set_authenticated(self.is_authenticated() || self.is_anonymous_sentinel_client());
     }
@@ -155,8 +167,11 @@ impl Session {
     pub(super) fn observable(&self, command: &str) -> impl Fn(NamespaceId) -> bool + use<> {
         let rights = &self.login.rights;
         let allowed: Option<Vec<NamespaceId>> = (!rights.may_observe_all(command)).then(|| {
-            let all = self.shared.node.namespaces().list().into_iter();
-            all.filter(|one| rights.may_observe(command, one.name.as_bytes())).map(|one| one.id).collect()
+            let namespaces = self.shared.node.namespaces().list().into_iter();
+            namespaces
+                .filter(|namespace| rights.may_observe(command, namespace.name.as_bytes()))
+                .map(|namespace| namespace.id)
+                .collect()
         });
         move |namespace| allowed.as_ref().is_none_or(|allowed| allowed.contains(&namespace))
     }
@@ -208,16 +223,19 @@ impl Session {
             self.shared.audit.add(self.event("login"));
             return Ok(());
         }
+
         self.shared.logins.fail(self.client.address().ip(), crate::base::time::now());
         // Passwords are sometimes typed in place of the user name, so unknown names are not recorded.
         let name = table.rights(user).map(|rights| rights.user().clone()).unwrap_or_default();
         self.log_refusal("auth", Bytes::from_static(b"AUTH"), name.clone(), false);
+
         let event = audit::Event::new("login_failed");
         let event = if name.is_empty() { event } else { event.with("user", name) };
-        self.shared.audit.add(self.described(event));
+        self.shared.audit.add(self.with_connection(event));
         Err(ErrorReply::new("WRONGPASS invalid username-password pair or user is disabled."))
     }
 
+    /// Counts the connection towards its user's limit on connections.
     fn seat_for(&self, rights: &Rights) -> Result<Option<Seat>, ErrorReply> {
         // An HTTP request has its seat already.
         if matches!(self.client.endpoint, Endpoint::Http | Endpoint::Sentinel) {
@@ -229,19 +247,21 @@ impl Session {
     /// Counts a command towards the limits of the user. Commands that only change the connection are never refused,
     /// because those after a refused `SELECT` or `MULTI` would have another effect.
     pub(super) fn check_limits(&mut self, spec: &CommandSpec) -> Result<(), ErrorReply> {
-        if !matches!(
+        let is_counted = matches!(
             spec.run,
             Run::Data(_)
                 | Run::Keyspace(_)
                 | Run::Session(SessionCommand::History | SessionCommand::Changes | SessionCommand::Search)
-        ) && !spec.is_publish()
-        {
+        ) || spec.is_publish();
+        if !is_counted {
             return Ok(());
         }
+
         // The connection may have needed no `AUTH`, or be older than the limit.
         if self.login.seat.is_none() {
             self.login.seat = self.seat_for(&self.login.rights)?;
         }
+
         let rights = &self.login.rights;
         if self.is_throttled {
             return self.shared.acl.usages.refuse_request(rights.user(), rights.limits);
@@ -255,6 +275,7 @@ impl Session {
         if self.login.is_unrestricted {
             return true;
         }
+
         let name = || self.shared.name_of(self.namespace);
         let namespace = Namespace { id: self.namespace, name: &name };
         // The fast path does not apply inside `MULTI`, where a queued `SELECT` may have changed the
@@ -270,7 +291,9 @@ impl Session {
         if self.login.rights.limits.is_set() {
             return false;
         }
-        let (rights, name) = (&self.login.rights, || self.shared.name_of(self.namespace));
+
+        let rights = &self.login.rights;
+        let name = || self.shared.name_of(self.namespace);
         let namespace = Namespace { id: self.namespace, name: &name };
         self.is_allowed_by_fast_path(spec, args)
             || self.login.is_admitted
@@ -283,6 +306,7 @@ impl Session {
         if spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
         }
+
         let lacks_users = self.shared.acl.is_awaited() || self.login.is_early && !is_health_check(spec);
         if lacks_users && !(frames_writes(spec.run) && self.is_authenticated()) {
             return Err(ErrorReply::new(NO_USERS));
@@ -290,10 +314,12 @@ impl Session {
         if !self.is_authenticated() {
             return Err(ErrorReply::new("NOAUTH Authentication required."));
         }
+
         let uses_no_data = is_health_check(spec) || frames_writes(spec.run) || routes_writes(spec.run);
         if self.shared.acl.is_stale(self.login.rights.user()) && !uses_no_data {
             return Err(ErrorReply::new(crate::acl::STALE_USERS));
         }
+
         let namespace = self.namespace_of_next_command();
         self.check_rights(spec, args, namespace, false).map_err(|error| {
             ErrorReply::new(if error.starts_with("ERR ") { error } else { format!("NOPERM {error}") })
@@ -322,8 +348,10 @@ impl Session {
         namespace: NamespaceId,
         is_exec: bool,
     ) -> Result<(), String> {
-        let (rights, name) = (&self.login.rights, || self.shared.name_of(namespace));
+        let rights = &self.login.rights;
+        let name = || self.shared.name_of(namespace);
         let namespace = Namespace { id: namespace, name: &name };
+
         match rights.check_on(&self.shared.node, spec, args, namespace) {
             Ok(()) => {
                 rights.check_computed_keys(spec, args, namespace).map_err(|error| error.text().to_owned())
@@ -340,14 +368,17 @@ impl Session {
         self.deny(spec, &Denied::Key(0, pattern), &self.shared.name_of(self.namespace), false);
     }
 
+    /// Records a denied command in the ACL log and in the audit log.
     fn deny(&self, spec: &CommandSpec, denied: &Denied, namespace: &str, is_exec: bool) {
         // The log entry describes the connection, including its current command.
         self.client.facts.lock().last_command = if is_exec { "exec" } else { spec.name };
         self.log_refusal(denied.reason(), denied.object(spec), self.login.rights.user().clone(), is_exec);
-        let event = self.described(denied.event(spec, self.login.rights.user()));
+
+        let event = self.with_connection(denied.event(spec, self.login.rights.user()));
         self.shared.audit.add(event.with("namespace", namespace));
     }
 
+    /// Adds an entry to the ACL log.
     fn log_refusal(&self, reason: &'static str, object: Bytes, user: Bytes, is_exec: bool) {
         let context = if is_exec || self.queue.is_some() { "multi" } else { "toplevel" };
         let client = self.client.line(crate::base::time::now(), &self.shared.node.namespaces().list());
@@ -357,10 +388,11 @@ impl Session {
 
     /// An event of the audit log, with the user and the connection.
     pub(crate) fn event(&self, name: &'static str) -> audit::Event {
-        self.described(audit::Event::new(name).with("user", self.login.rights.user()))
+        self.with_connection(audit::Event::new(name).with("user", self.login.rights.user()))
     }
 
-    fn described(&self, event: audit::Event) -> audit::Event {
+    /// Adds the client's address, id and protocol to an event of the audit log.
+    fn with_connection(&self, event: audit::Event) -> audit::Event {
         let protocol = if self.client.endpoint == Endpoint::Http { "http" } else { "resp" };
         let event = event.with("client", self.client.address().to_string()).number("id", self.client.id);
         event.with("protocol", protocol)
@@ -371,8 +403,12 @@ impl Session {
         if self.login.is_unrestricted {
             return;
         }
-        let tells_keys = |request: &Request<'_>| matches!(request.spec.run, Run::Keyspace(_));
-        for (request, reply) in requests.iter().zip(replies).filter(|(request, _)| tells_keys(request)) {
+
+        for (request, reply) in requests.iter().zip(replies) {
+            if !matches!(request.spec.run, Run::Keyspace(_)) {
+                continue;
+            }
+
             let name = || self.shared.name_of(request.namespace);
             let namespace = Namespace { id: request.namespace, name: &name };
             self.login.rights.filter(request.spec, Some(namespace), reply);

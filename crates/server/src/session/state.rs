@@ -48,9 +48,11 @@ impl Session {
     /// The state of a new connection.
     pub(crate) fn new(shared: Arc<Shared>, client: Arc<Client>) -> Session {
         let settings = shared.settings();
+
         let mut node = kvorum_node::Session::new();
         node.own_shards = client.endpoint == Endpoint::RespCluster;
         node.follows_copies = true;
+
         let rights = shared.acl.table().rights_of_default();
         let mut session = Session {
             node,
@@ -82,6 +84,7 @@ impl Session {
         if self.shared.refresh(&mut self.generation, &mut self.settings) {
             self.reload_rights();
         }
+
         // Look up the selected database again: it may have been recreated, with a new id, since the last
         // commands.
         self.namespace = self.shared.node.current(self.namespace);
@@ -118,7 +121,7 @@ impl Session {
     /// Returns the connection's queue of push messages if the client expects any: it has subscriptions, or
     /// uses `CLIENT TRACKING` or `MONITOR`.
     pub(crate) fn mailbox(&self) -> Option<&Arc<Mailbox>> {
-        let is_waiting = self.has_subscriptions() || self.tracking.is_some() || self.watching.is_some();
-        is_waiting.then(|| self.client.mailbox(&self.shared.memory))
+        let expects_messages = self.has_subscriptions() || self.tracking.is_some() || self.watching.is_some();
+        expects_messages.then(|| self.client.mailbox(&self.shared.memory))
     }
 }

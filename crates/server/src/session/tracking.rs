@@ -97,46 +97,53 @@ impl Options {
     }
 
     /// Refuses invalid combinations of options, and options that contradict the present mode.
-    pub(super) fn check(&self, now: Option<&Tracking>) -> Result<(), ErrorReply> {
-        let wrong = |text: &'static str| Err(ErrorReply::new(text));
+    pub(super) fn check(&self, current: Option<&Tracking>) -> Result<(), ErrorReply> {
+        let refuse = |text: &'static str| Err(ErrorReply::new(text));
         if !self.broadcast && !self.prefixes.is_empty() {
-            return wrong("ERR PREFIX option requires BCAST mode to be enabled");
+            return refuse("ERR PREFIX option requires BCAST mode to be enabled");
         }
-        if now.is_some_and(|now| now.prefixes.is_some() != self.broadcast) {
-            return wrong(
+        if current.is_some_and(|current| current.prefixes.is_some() != self.broadcast) {
+            return refuse(
                 "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode.",
             );
         }
         if self.broadcast && (self.opt_in || self.opt_out) {
-            return wrong("ERR OPTIN and OPTOUT are not compatible with BCAST");
+            return refuse("ERR OPTIN and OPTOUT are not compatible with BCAST");
         }
         if self.opt_in && self.opt_out {
-            return wrong("ERR You can't specify both OPTIN mode and OPTOUT mode");
+            return refuse("ERR You can't specify both OPTIN mode and OPTOUT mode");
         }
-        let choice = now.map_or(CachingMode::All, |now| now.choice);
+
+        let choice = current.map_or(CachingMode::All, |current| current.choice);
         if self.opt_in && choice == CachingMode::OptOut || self.opt_out && choice == CachingMode::OptIn {
-            return wrong(
+            return refuse(
                 "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.",
             );
         }
-        let former = now.and_then(|now| now.prefixes.as_deref()).unwrap_or_default();
-        if former.len() + self.prefixes.len() > PREFIXES_MAX {
+
+        let existing = current.and_then(|current| current.prefixes.as_deref()).unwrap_or_default();
+        if existing.len() + self.prefixes.len() > PREFIXES_MAX {
             return Err(ErrorReply::new(format!(
                 "ERR a connection can have at most {PREFIXES_MAX} prefixes"
             )));
         }
-        for (at, prefix) in self.prefixes.iter().enumerate() {
+
+        for (index, prefix) in self.prefixes.iter().enumerate() {
             let overlaps = |other: &&Bytes| prefix.starts_with(other) || other.starts_with(prefix);
-            let others = self.prefixes.get(at + 1..).expect_or_default();
-            let found = former.iter().find(overlaps).map(|other| ("an existing", other));
-            let found =
-                found.or_else(|| others.iter().find(overlaps).map(|other| ("another provided", other)));
-            if let Some((which, other)) = found {
-                let [prefix, other] = [prefix, other].map(|text| text.escape_ascii());
-                return Err(ErrorReply::new(format!(
-                    "ERR Prefix '{prefix}' overlaps with {which} prefix '{other}'. Prefixes for a single client must not overlap."
-                )));
-            }
+            let others = self.prefixes.get(index + 1..).expect_or_default();
+            let (which, other) = if let Some(other) = existing.iter().find(overlaps) {
+                ("an existing", other)
+            } else if let Some(other) = others.iter().find(overlaps) {
+                ("another provided", other)
+            } else {
+                continue;
+            };
+
+            let prefix = prefix.escape_ascii();
+            let other = other.escape_ascii();
+            return Err(ErrorReply::new(format!(
+                "ERR Prefix '{prefix}' overlaps with {which} prefix '{other}'. Prefixes for a single client must not overlap."
+            )));
         }
         Ok(())
     }
@@ -153,6 +160,7 @@ pub(crate) fn invalidations(
     // The `EXEC` of a forwarded block has the error of the whole block.
     let may_write =
         |spec: &CommandSpec| spec.is_write() || matches!(spec.run, Run::Session(SessionCommand::Exec));
+
     let mut invalidations = Vec::new();
     for (request, reply) in requests.iter().zip(replies).filter(|(request, _)| may_write(request.spec)) {
         let is_unknown =
@@ -161,6 +169,7 @@ pub(crate) fn invalidations(
         if is_unknown || is_flush {
             return vec![Publication::any_written()];
         }
+
         if has_client_request_id {
             let name = shared.name_of(request.namespace);
             let keys = request.spec.keys_of(request.args);

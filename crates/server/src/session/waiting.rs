@@ -29,6 +29,7 @@ impl Session {
         Ok(())
     }
 
+    /// Refreshes the list of namespaces for `NAMESPACE LIST`, and for a `SELECT` of one that this node does not know.
     async fn load_namespaces(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
         let node = &self.shared.node;
         let needs_namespaces = match spec.run {
@@ -39,6 +40,7 @@ impl Session {
         if needs_namespaces {
             node.namespaces().refresh().await?;
         }
+
         if needs_namespaces && matches!(spec.run, Run::Session(SessionCommand::Select)) {
             Box::pin(crate::execute::databases::create_early(&self.shared, args.at(1))).await?;
             if node.namespace(args.at(1)).is_none() && !node.reaches_majority() {
@@ -70,8 +72,10 @@ impl Session {
 
     async fn scan_permitted(&self, args: Args<'_>) -> Reply {
         let mut session = kvorum_node::Session::new();
-        (session.consistency, session.as_of) = (self.node.consistency, self.node.as_of);
+        session.consistency = self.node.consistency;
+        session.as_of = self.node.as_of;
         session.own_shards = self.node.own_shards;
+
         let scan = PermittedScan::new(&self.shared, session, self.client.account(), self.namespace);
         Box::pin(scan.page(&self.login.rights, args)).await.unwrap_or_else(Reply::Error)
     }
