@@ -154,24 +154,27 @@ pub(super) struct Entries {
 /// The location of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum EntryLocation {
-    Small { piece: usize, at: usize },
-    Large { shelf: usize, piece: usize, at: usize },
+    Small { piece: usize, offset: usize },
+    Large { shelf: usize, piece: usize, offset: usize },
 }
 
-fn position(index: u32) -> EntryLocation {
+/// Returns where the entry with this index is stored.
+fn locate(index: u32) -> EntryLocation {
     let index = index as usize;
     let Some(large) = index.checked_sub(SMALL_ENTRIES) else {
         let piece = (index / FIRST_PIECE_ENTRIES + 1).ilog2() as usize;
-        return EntryLocation::Small { piece, at: index - FIRST_PIECE_ENTRIES * ((1 << piece) - 1) };
+        return EntryLocation::Small { piece, offset: index - FIRST_PIECE_ENTRIES * ((1 << piece) - 1) };
     };
+
     let number = large / LARGE_PIECE_ENTRIES + 1;
     let shelf = number.ilog2() as usize;
-    EntryLocation::Large { shelf, piece: number - (1 << shelf), at: large % LARGE_PIECE_ENTRIES }
+    EntryLocation::Large { shelf, piece: number - (1 << shelf), offset: large % LARGE_PIECE_ENTRIES }
 }
 
-fn fresh_piece(entries: usize, taken: &mut u64) -> Piece {
+/// Allocates an empty chunk of the entry list, and adds its size to `allocated_bytes`.
+fn allocate_piece(entries: usize, allocated_bytes: &mut u64) -> Piece {
     let piece: Piece = (0..entries).map(|_| OnceLock::new()).collect();
-    *taken += size_of_val(&*piece) as u64;
+    *allocated_bytes += size_of_val(&*piece) as u64;
     piece
 }
 
@@ -179,15 +182,21 @@ impl Entries {
     /// Prefetches entries, then their keys. Entries that are adjacent in key order are scattered in memory,
     /// and batching lets their cache misses overlap.
     pub(super) fn load_early(&self, indexes: impl Iterator<Item = u32> + Clone) {
-        indexes.clone().for_each(|index| self.prefetch(index));
-        indexes.filter_map(|index| self.get(index)?.bytes.first()).for_each(prefetch);
+        for index in indexes.clone() {
+            self.prefetch(index);
+        }
+        for first_byte in indexes.filter_map(|index| self.get(index)?.bytes.first()) {
+            prefetch(first_byte);
+        }
     }
 
     /// Prefetches an entry.
     #[inline]
     pub(super) fn prefetch(&self, index: u32) {
         // Prefetching the next slot as well covers the end of this entry, which is in another cache line.
-        self.slots_from(index).unwrap_or_default().iter().take(2).for_each(prefetch);
+        for slot in self.slots_from(index).unwrap_or_default().iter().take(2) {
+            prefetch(slot);
+        }
     }
 
     /// Returns the number of entries that readers can access.
@@ -203,10 +212,10 @@ impl Entries {
     /// Returns the slot of an entry and the following slots in the same chunk of the list.
     #[inline]
     fn slots_from(&self, index: u32) -> Option<&[OnceLock<Entry>]> {
-        match position(index) {
-            EntryLocation::Small { piece, at } => self.small.get(piece)?.get()?.get(at..),
-            EntryLocation::Large { shelf, piece, at } => {
-                self.shelves.get(shelf)?.get()?.get(piece)?.get()?.get(at..)
+        match locate(index) {
+            EntryLocation::Small { piece, offset } => self.small.get(piece)?.get()?.get(offset..),
+            EntryLocation::Large { shelf, piece, offset } => {
+                self.shelves.get(shelf)?.get()?.get(piece)?.get()?.get(offset..)
             }
         }
     }
@@ -215,30 +224,35 @@ impl Entries {
     /// time.
     pub(super) fn push(&self, entry: Entry) -> (u32, u64) {
         let index = self.len.load(Relaxed);
-        let mut taken = 0;
-        let slot = self.slot(index, &mut taken).expect("every index has a slot");
-        let fresh = slot.set(entry);
-        assert!(fresh.is_ok(), "a memtable has one writer at a time");
+        let mut allocated_bytes = 0;
+        let slot = self.slot(index, &mut allocated_bytes).expect("every index has a slot");
+        let stored = slot.set(entry);
+        assert!(stored.is_ok(), "a memtable has one writer at a time");
 
         self.len.store(index + 1, Release);
         self.prefetch(index + 1);
-        (index, taken)
+        (index, allocated_bytes)
     }
 
     /// Returns the slot for a new entry, allocating its chunk if necessary.
-    fn slot(&self, index: u32, taken: &mut u64) -> Option<&OnceLock<Entry>> {
-        match position(index) {
-            EntryLocation::Small { piece, at } => {
-                let slots =
-                    self.small.get(piece)?.get_or_init(|| fresh_piece(FIRST_PIECE_ENTRIES << piece, taken));
-                slots.get(at)
+    fn slot(&self, index: u32, allocated_bytes: &mut u64) -> Option<&OnceLock<Entry>> {
+        match locate(index) {
+            EntryLocation::Small { piece, offset } => {
+                let slots = self
+                    .small
+                    .get(piece)?
+                    .get_or_init(|| allocate_piece(FIRST_PIECE_ENTRIES << piece, allocated_bytes));
+                slots.get(offset)
             }
-            EntryLocation::Large { shelf, piece, at } => {
+            EntryLocation::Large { shelf, piece, offset } => {
                 let pieces = self
                     .shelves
                     .get(shelf)?
                     .get_or_init(|| (0..1 << shelf).map(|_| OnceLock::new()).collect());
-                pieces.get(piece)?.get_or_init(|| fresh_piece(LARGE_PIECE_ENTRIES, taken)).get(at)
+                pieces
+                    .get(piece)?
+                    .get_or_init(|| allocate_piece(LARGE_PIECE_ENTRIES, allocated_bytes))
+                    .get(offset)
             }
         }
     }
@@ -267,7 +281,7 @@ mod tests {
         assert!((0..count).all(|index| entries.get(index).is_some_and(|e| e.version() == u64::from(index))));
         assert!(entries.get(count).is_none());
         assert!(
-            matches!(position(u32::MAX), EntryLocation::Large { shelf, .. } if shelf < SHELVES),
+            matches!(locate(u32::MAX), EntryLocation::Large { shelf, .. } if shelf < SHELVES),
             "there is room for all"
         );
     }

@@ -28,6 +28,7 @@ impl FirstBytes {
                 return;
             }
         }
+
         self.overflows.store(true, Relaxed);
     }
 
@@ -35,8 +36,12 @@ impl FirstBytes {
     pub(super) fn of(&self, first: u8) -> Option<u64> {
         let mut values = self.counts.iter().map(|count| count.load(Relaxed));
         let found = values.find(|value| value >> COUNT_BITS == u64::from(first) + 1);
-        let none = || (!self.overflows.load(Relaxed)).then_some(0);
-        found.map_or_else(none, |value| Some(value & ((1 << COUNT_BITS) - 1)))
+        if let Some(value) = found {
+            return Some(value & ((1 << COUNT_BITS) - 1));
+        }
+
+        // A byte without a slot has no entries, unless the slots have run out.
+        (!self.overflows.load(Relaxed)).then_some(0)
     }
 }
 

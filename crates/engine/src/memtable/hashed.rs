@@ -88,28 +88,31 @@ struct Arena {
 
 impl Arena {
     /// Copies the key followed by the payload. Returns the copy and the newly allocated bytes.
-    fn keep(&mut self, key: &[u8], payload: &[u8]) -> (Bytes, u64) {
+    fn copy_in(&mut self, key: &[u8], payload: &[u8]) -> (Bytes, u64) {
         let len = key.len() + payload.len();
         if len > ARENA_VALUE_BYTES_MAX {
-            let mut own = BytesMut::with_capacity(len);
-            own.extend_from_slice(key);
-            own.extend_from_slice(payload);
-            return (own.freeze(), len as u64);
+            let mut buffer = BytesMut::with_capacity(len);
+            buffer.extend_from_slice(key);
+            buffer.extend_from_slice(payload);
+            return (buffer.freeze(), len as u64);
         }
-        let mut taken = 0;
+
+        let mut allocated_bytes = 0;
         if self.piece.capacity() < len {
-            let fresh = (self.total_bytes / 4).clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX).max(len);
-            self.total_bytes += fresh;
-            self.piece = BytesMut::with_capacity(fresh);
-            taken = fresh as u64;
+            let piece_bytes = (self.total_bytes / 4).clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX).max(len);
+            self.total_bytes += piece_bytes;
+            self.piece = BytesMut::with_capacity(piece_bytes);
+            allocated_bytes = piece_bytes as u64;
         }
+
         self.piece.extend_from_slice(key);
         self.piece.extend_from_slice(payload);
+
         // Prefetch the arena memory for the next write, assuming the same length. That write would otherwise
         // stall on a CPU cache miss when it takes its first lock.
         let next = self.piece.spare_capacity_mut();
         prefetch_all(next.get(..len).unwrap_or(next));
-        (self.piece.split().freeze(), taken)
+        (self.piece.split().freeze(), allocated_bytes)
     }
 }
 
@@ -118,35 +121,39 @@ impl HashMemtable {
         HashMemtable { order: Order::new(sections), ..HashMemtable::default() }
     }
 
+    /// Adds an entry to the list of entries and links it into its key's list. Returns the newly allocated bytes.
     fn insert_data(&self, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64 {
-        let (bytes, kept) = self.arena.lock().keep(key, payload);
+        let (bytes, arena_bytes) = self.arena.lock().copy_in(key, payload);
         let mut entry = Entry::new(bytes, u16::try_from(key.len()).unwrap_or(u16::MAX), head);
         entry.set_inserted_at(self.last_sequence.load(Relaxed));
-        let (slot, indexed) = self.index.slot(hash);
-        let mut before = None;
-        let mut behind = slot.as_ref().and_then(Slot::first);
+
+        let (slot, index_bytes) = self.index.slot(hash);
+        let mut previous = None;
+        let mut next = slot.as_ref().and_then(Slot::first);
+
         // Insert after all higher versions; the new entry has the highest sequence of its key. It nearly always
         // has the highest version too, and then no other entry needs to be read.
         if head.version < self.highest_version.load(Relaxed) {
-            while let Some(other) = behind
-                .and_then(|index| self.entries.get(index))
-                .filter(|other| other.version() > head.version)
+            while let Some(other) = next.and_then(|index| self.entries.get(index))
+                && other.version() > head.version
             {
-                before = Some(other);
-                behind = other.next();
+                previous = Some(other);
+                next = other.next();
             }
         }
         raise(&self.highest_version, head.version);
-        entry.set_next(behind);
-        let (index, listed) = self.entries.push(entry);
-        match (before, slot) {
-            (Some(before), _) => before.set_next(Some(index)),
+
+        entry.set_next(next);
+        let (index, list_bytes) = self.entries.push(entry);
+        match (previous, slot) {
+            (Some(previous), _) => previous.set_next(Some(index)),
             (None, Some(slot)) => slot.set_first(index),
             (None, None) => {}
         }
-        kept + listed + indexed
+        arena_bytes + list_bytes + index_bytes
     }
 
+    /// Includes an entry in the statistics that [`Memtable::summary`] returns.
     fn count(&self, space: Space, head: &Head) {
         if space == Space::Data {
             if head.kind == Kind::Retract {
@@ -163,6 +170,7 @@ impl HashMemtable {
         } else {
             add(&self.side_entries, 1);
         }
+
         if self.first_sequence.load(Relaxed) == 0 {
             self.first_sequence.store(head.sequence, Relaxed);
         }
@@ -172,22 +180,23 @@ impl HashMemtable {
 
 impl Memtable for HashMemtable {
     fn insert(&self, space: Space, head: &Head, hash: u64, key: &[u8], payload: &[u8]) -> u64 {
-        let side = |map: &RwLock<SideMap>| {
+        let insert_side = |map: &RwLock<SideMap>| {
             let content = (*head, Bytes::copy_from_slice(payload));
             map.write().insert(side_key(head.version, head.sequence), content);
             SIDE_ENTRY_BYTES + payload.len() as u64
         };
+
         self.count(space, head);
-        let taken = match space {
+        let allocated_bytes = match space {
             Space::Data => {
                 self.first_bytes.count(key);
                 self.insert_data(head, hash, key, payload)
             }
-            Space::Notes => side(&self.notes),
-            Space::Clears => side(&self.clears),
+            Space::Notes => insert_side(&self.notes),
+            Space::Clears => insert_side(&self.clears),
         };
-        add(&self.bytes, taken);
-        taken
+        add(&self.bytes, allocated_bytes);
+        allocated_bytes
     }
 
     fn cover(&self, head: &Head) {
@@ -208,15 +217,17 @@ impl Memtable for HashMemtable {
     }
 
     fn prefetch_entry(&self, hash: u64) -> bool {
-        self.index.first(hash).map(|index| self.entries.prefetch(index)).is_some()
+        let Some(index) = self.index.first(hash) else { return false };
+        self.entries.prefetch(index);
+        true
     }
 
     fn prefetch_content(&self, hash: u64) {
-        self.index
-            .first(hash)
-            .and_then(|index| self.entries.get(index))
-            .into_iter()
-            .for_each(Entry::prefetch);
+        if let Some(index) = self.index.first(hash)
+            && let Some(entry) = self.entries.get(index)
+        {
+            entry.prefetch();
+        }
     }
 
     fn lookup(&self, key: &[u8], hash: u64, at: Version, visit: &mut Visit<'_>) -> Result<()> {
@@ -224,8 +235,8 @@ impl Memtable for HashMemtable {
             self.index.first(hash).map(|first| self.shortcuts.start(&self.entries, hash, first, at));
         while let Some(entry) = next.and_then(|index| self.entries.get(index)) {
             // Keys whose hashes collide share a list, so compare the key.
-            let is_shown = entry.version() <= at && entry.key() == key;
-            if is_shown && visit(&entry.head(), &|| entry.payload())?.is_break() {
+            let is_match = entry.version() <= at && entry.key() == key;
+            if is_match && visit(&entry.head(), &|| entry.payload())?.is_break() {
                 break;
             }
             next = entry.next();
@@ -241,15 +252,16 @@ impl Memtable for HashMemtable {
         RangeCursor::of(survivors(&self.entries, self.order.rule, hides))
     }
 
-    fn next(&self, stretch: &mut RangeCursor) -> Option<MemtableEntry> {
-        Some(self.entries.get(stretch.next(&self.entries, &self.order)?)?.share())
+    fn next(&self, cursor: &mut RangeCursor) -> Option<MemtableEntry> {
+        let index = cursor.next(&self.entries, &self.order)?;
+        self.entries.get(index).map(Entry::share)
     }
 
-    fn run(&self, stretch: &mut RangeCursor, each: VisitWithKey<'_>) -> Option<MemtableEntry> {
-        while let Some(entry) =
-            stretch.next(&self.entries, &self.order).and_then(|index| self.entries.get(index))
+    fn run(&self, cursor: &mut RangeCursor, visit: VisitWithKey<'_>) -> Option<MemtableEntry> {
+        while let Some(index) = cursor.next(&self.entries, &self.order)
+            && let Some(entry) = self.entries.get(index)
         {
-            if each(&entry.head(), entry.key(), entry.borrow_payload()).is_break() {
+            if visit(&entry.head(), entry.key(), entry.borrow_payload()).is_break() {
                 return Some(entry.share());
             }
         }
@@ -259,7 +271,7 @@ impl Memtable for HashMemtable {
     fn side_entries(
         &self,
         space: Space,
-        behind: Option<(Version, Sequence)>,
+        after: Option<(Version, Sequence)>,
         backward: bool,
         limit: usize,
     ) -> Vec<MemtableEntry> {
@@ -268,18 +280,22 @@ impl Memtable for HashMemtable {
             Space::Notes => self.notes.read(),
             Space::Clears => self.clears.read(),
         };
-        let behind = behind
-            .map_or(Bound::Unbounded, |(version, sequence)| Bound::Excluded(side_key(version, sequence)));
-        let entry = |(head, payload): &(Head, Bytes)| MemtableEntry {
+
+        let start = match after {
+            Some((version, sequence)) => Bound::Excluded(side_key(version, sequence)),
+            None => Bound::Unbounded,
+        };
+        let to_entry = |(head, payload): &(Head, Bytes)| MemtableEntry {
             head: *head,
             bytes: payload.clone(),
             key_len: 0,
         };
+
         if backward {
-            let before = map.range((Bound::Unbounded, behind));
-            before.rev().take(limit).map(|(_, content)| entry(content)).collect()
+            let before = map.range((Bound::Unbounded, start));
+            before.rev().take(limit).map(|(_, content)| to_entry(content)).collect()
         } else {
-            map.range((behind, Bound::Unbounded)).take(limit).map(|(_, content)| entry(content)).collect()
+            map.range((start, Bound::Unbounded)).take(limit).map(|(_, content)| to_entry(content)).collect()
         }
     }
 
@@ -287,21 +303,18 @@ impl Memtable for HashMemtable {
         &self,
         after: Sequence,
         upto: Sequence,
-        each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         let newest_first = (0..self.entries.len()).rev().filter_map(|index| self.entries.get(index));
         let later = newest_first.take_while(|entry| entry.inserted_at() > after);
         let is_between = |entry: &&Entry| after < entry.head().sequence && entry.head().sequence <= upto;
-        later.filter(is_between).try_for_each(|entry| each(entry.key()))
+        later.filter(is_between).try_for_each(|entry| visit(entry.key()))
     }
 
     fn sample(&self, step: usize, keys: &mut Vec<Bytes>) {
-        let places = (0..self.entries.len()).step_by(step);
-        keys.extend(
-            places
-                .filter_map(|position| self.entries.get(position))
-                .map(|entry| Bytes::copy_from_slice(entry.key())),
-        );
+        let indexes = (0..self.entries.len()).step_by(step);
+        let sampled = indexes.filter_map(|index| self.entries.get(index));
+        keys.extend(sampled.map(|entry| Bytes::copy_from_slice(entry.key())));
     }
 
     fn data_entries(&self) -> u64 {

@@ -89,17 +89,22 @@ impl Index {
     /// Returns the first entry of the list for this hash.
     pub(super) fn first(&self, hash: u64) -> Option<u32> {
         let (part, bits) = part_and_bits(hash);
-        entry_in(probe(self.table(part)?, bits)?.1)
+        let (_, content) = probe(self.table(part)?, bits)?;
+        entry_in(content)
     }
 
     /// Prefetches the first slot that a write of the key probes.
     pub(super) fn prefetch(&self, hash: u64) {
-        self.first_slot(hash).into_iter().for_each(prefetch);
+        if let Some(slot) = self.first_slot(hash) {
+            prefetch(slot);
+        }
     }
 
     fn first_slot(&self, hash: u64) -> Option<&AtomicU64> {
         let (part, bits) = part_and_bits(hash);
-        self.table(part).and_then(|table| table.get(bits as usize & table.len().wrapping_sub(1)))
+        let table = self.table(part)?;
+        let mask = table.len().wrapping_sub(1);
+        table.get(bits as usize & mask)
     }
 
     /// Returns the hash index slot for the linked list of the key's entries, which the caller must fill, and
@@ -107,17 +112,17 @@ impl Index {
     pub(super) fn slot(&self, hash: u64) -> (Option<Slot<'_>>, u64) {
         let (part, bits) = part_and_bits(hash);
         let Some(used) = self.used.get(part) else { return (None, 0) };
-        let (slots, mut taken) = (self.table(part).map_or(0, |table| table.len()), 0);
+
         // Keep the table at most three quarters full, so that probes stay short.
-        if (used.load(Relaxed) as usize + 1) * 4 > slots * 3 {
-            taken = self.grow(part).unwrap_or(0);
-        }
-        let found = self.table(part).and_then(|table| probe(table, bits));
-        let slot = found.map(|(slot, content)| {
-            used.store(used.load(Relaxed) + u32::from(content == 0), Relaxed);
-            Slot { slot, bits }
-        });
-        (slot, taken)
+        let slots = self.table(part).map_or(0, |table| table.len());
+        let is_crowded = (used.load(Relaxed) as usize + 1) * 4 > slots * 3;
+        let allocated_bytes = if is_crowded { self.grow(part).unwrap_or(0) } else { 0 };
+
+        let Some((slot, content)) = self.table(part).and_then(|table| probe(table, bits)) else {
+            return (None, allocated_bytes);
+        };
+        used.store(used.load(Relaxed) + u32::from(content == 0), Relaxed);
+        (Some(Slot { slot, bits }), allocated_bytes)
     }
 
     /// Rehashes a partition into a larger table. Returns the size of that table in bytes.
@@ -128,6 +133,7 @@ impl Index {
             let tables: Box<[OnceLock<Table>; PARTS]> = Box::new(std::array::from_fn(|_| OnceLock::new()));
             tables
         });
+
         let grown: Table = (0..FIRST_SLOTS << next).map(|_| AtomicU64::new(0)).collect();
         for slot in self.table(part).into_iter().flatten() {
             let content = slot.load(Relaxed);
@@ -138,10 +144,11 @@ impl Index {
                 slot.store(content, Relaxed);
             }
         }
-        let taken = size_of_val(&*grown) as u64;
+
+        let allocated_bytes = size_of_val(&*grown) as u64;
         tables.get(part)?.set(grown).ok()?;
         size.store(next + 1, Release);
-        Some(taken)
+        Some(allocated_bytes)
     }
 }
 

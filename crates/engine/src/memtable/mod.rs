@@ -81,29 +81,29 @@ pub(crate) trait Memtable: Send + Sync {
     fn survivors(&self, hides: ShadowPredicate<'_>) -> RangeCursor;
 
     /// Advances a cursor that this memtable created, and returns its next entry.
-    fn next(&self, stretch: &mut RangeCursor) -> Option<MemtableEntry>;
+    fn next(&self, cursor: &mut RangeCursor) -> Option<MemtableEntry>;
 
-    /// Advances a cursor that this memtable created, passing its entries to `each` until that breaks. Returns
+    /// Advances a cursor that this memtable created, passing its entries to `visit` until that breaks. Returns
     /// the entry at which it broke; the cursor continues after that entry.
-    fn run(&self, stretch: &mut RangeCursor, each: VisitWithKey<'_>) -> Option<MemtableEntry>;
+    fn run(&self, cursor: &mut RangeCursor, visit: VisitWithKey<'_>) -> Option<MemtableEntry>;
 
     /// Returns up to `limit` notes (the caller's opaque records) or clears (tombstones for the whole tree),
-    /// by descending version or backwards. Starts after the version and sequence in `behind`, or at the
+    /// by descending version or backwards. Starts after the version and sequence in `after`, or at the
     /// beginning.
     fn side_entries(
         &self,
         space: Space,
-        behind: Option<(Version, Sequence)>,
+        after: Option<(Version, Sequence)>,
         backward: bool,
         limit: usize,
     ) -> Vec<MemtableEntry>;
 
-    /// Passes the key of each data entry with a sequence above `after` and up to `upto` to `each`, until that breaks.
+    /// Passes the key of each data entry with a sequence above `after` and up to `upto` to `visit`, until that breaks.
     fn keys_between(
         &self,
         after: Sequence,
         upto: Sequence,
-        each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<()>;
 
     /// Appends every `step`-th key to `keys`, unsorted.

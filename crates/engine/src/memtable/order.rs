@@ -27,7 +27,7 @@ const BRIEF_WAIT: Duration = Duration::from_millis(1);
 const AT_ONCE_ENTRIES: usize = 64;
 /// The sorted order is rebuilt from scratch if the number of new entries exceeds the number of sorted entries
 /// divided by this number.
-const MANY: usize = 16;
+const REBUILD_DIVISOR: usize = 16;
 /// The minimum length of a run of new entries that is inserted in bulk. A bulk insertion rebuilds the index of one
 /// group of pieces, so shorter runs are cheaper to insert one by one. Tests use small pieces and groups.
 const SPLICED_ENTRIES_MIN: usize = if cfg!(test) { 4 } else { 32 };
@@ -65,58 +65,67 @@ impl Order {
         if self.covered.load(Acquire) >= len {
             return Some(len);
         }
-        let (sections, is_brief) = (self.sections(keys), access == Access::Cached);
+
+        let sections = self.sections(keys);
+        let is_brief = access == Access::Cached;
         {
             let mut unplaced = lock(&self.unplaced, access)?;
-            if is_brief && len.saturating_sub(unplaced.seen) > BRIEF_SEEN_ENTRIES {
+            if is_brief && len.saturating_sub(unplaced.grouped) > BRIEF_SEEN_ENTRIES {
                 return None;
             }
-            unplaced.see(entries, self.rule, len);
+            unplaced.group_new(entries, self.rule, len);
             if !unplaced.exceeds(&sections, 0) {
                 return Some(len);
             }
         }
-        let mut placed = lock(&self.growing, access)?;
+
+        let mut sorted_count = lock(&self.growing, access)?;
         if is_brief && self.unplaced.lock().exceeds(&sections, BRIEF_ENTRIES) {
             return None;
         }
+
         // Frequently scanned key prefixes have few unsorted entries. Sort those entries first, so that scans
         // of these prefixes do not wait while a long scan sorts the rest.
         let rounds: &[usize] = if is_brief { &[usize::MAX] } else { &[BRIEF_ENTRIES, usize::MAX] };
-        for &most in rounds {
-            let taken = self.unplaced.lock().of(&sections, most);
-            *placed += self.place(entries, &taken, *placed);
+        for &entries_max in rounds {
+            let taken = self.unplaced.lock().entries_of(&sections, entries_max);
+            *sorted_count += self.place(entries, &taken, *sorted_count);
+
             let mut unplaced = self.unplaced.lock();
-            unplaced.placed(&taken);
+            unplaced.remove_sorted(&taken);
             if unplaced.is_empty() {
-                self.covered.store(unplaced.seen, Release);
+                self.covered.store(unplaced.grouped, Release);
             }
         }
         Some(len)
     }
 
+    /// Returns the sections that a range of keys touches.
     fn sections(&self, (low, high): &Keys) -> RangeInclusive<Section> {
-        let of = |bound: &Bound<Bytes>, open| match bound {
+        let section_of = |bound: &Bound<Bytes>, if_unbounded| match bound {
             Bound::Included(key) | Bound::Excluded(key) => section(self.rule, key),
-            Bound::Unbounded => open,
+            Bound::Unbounded => if_unbounded,
         };
-        let low = of(low, Section::MIN);
-        low..=of(high, Section::MAX).max(low)
+        let low = section_of(low, Section::MIN);
+        low..=section_of(high, Section::MAX).max(low)
     }
 
-    /// Inserts the entries in `taken` into the memtable's sorted order, which already has `others` entries.
+    /// Inserts the entries in `taken` into the memtable's sorted order, which already has `sorted_count` entries.
     /// Returns the number of inserted entries.
-    fn place(&self, entries: &Entries, taken: &SectionEntries, others: usize) -> usize {
+    fn place(&self, entries: &Entries, taken: &SectionEntries, sorted_count: usize) -> usize {
         let fresh = sort(entries, taken.iter().map(|(_, section)| &section[..]));
         let scattered = self.splice_adjacent(entries, &fresh);
 
-        if scattered.len() > (others + fresh.len() - scattered.len()) / MANY {
-            let all = self.pieces.read().with(entries, &scattered);
-            *self.change() = all;
+        let placed_count = sorted_count + fresh.len() - scattered.len();
+        if scattered.len() > placed_count / REBUILD_DIVISOR {
+            let rebuilt = self.pieces.read().merged_with(entries, &scattered);
+            *self.change() = rebuilt;
         } else {
-            for some in scattered.chunks(AT_ONCE_ENTRIES) {
+            for chunk in scattered.chunks(AT_ONCE_ENTRIES) {
                 let mut pieces = self.change();
-                some.iter().for_each(|&index| pieces.insert(entries, index));
+                for &index in chunk {
+                    pieces.insert(entries, index);
+                }
             }
         }
         fresh.len()
@@ -143,6 +152,7 @@ impl Order {
         scattered
     }
 
+    /// Locks the sorted order for a change, which invalidates the positions that cursors have saved.
     fn change(&self) -> parking_lot::RwLockWriteGuard<'_, Pieces> {
         let pieces = self.pieces.write();
         self.changes.fetch_add(1, Relaxed);

@@ -27,7 +27,7 @@ struct Group {
 pub(super) struct SortedPosition {
     group: usize,
     piece: usize,
-    at: usize,
+    offset: usize,
 }
 
 impl Group {
@@ -42,22 +42,25 @@ impl Group {
     }
 
     fn insert(&mut self, entries: &Entries, index: u32, new: &Entry) {
-        let number = self.piece(entries, new.key(), |other| other.internal_order(new).is_lt());
-        let Some(piece) = self.pieces.get_mut(number) else { return };
-        let at = piece.insert(entries, index, new);
-        if at == 0 {
+        let piece_index = self.piece(entries, new.key(), |other| other.internal_order(new).is_lt());
+        let Some(piece) = self.pieces.get_mut(piece_index) else { return };
+
+        let offset = piece.insert(entries, index, new);
+        if offset == 0 {
             self.firsts.remove_first();
             self.firsts.insert(entries, index, new);
         }
+
         if piece.placed().len() > PIECE_ENTRIES_MAX {
             // For an append, split at the end, so that sequential writes leave full sorted runs.
-            let kept = if at == PIECE_ENTRIES_MAX { at } else { PIECE_ENTRIES_MAX / 2 };
-            let behind = piece.split_off(entries, kept);
-            if let Some((first, entry)) = behind.first().and_then(|first| Some((first, entries.get(first)?)))
+            let split_offset = if offset == PIECE_ENTRIES_MAX { offset } else { PIECE_ENTRIES_MAX / 2 };
+            let tail = piece.split_off(entries, split_offset);
+            if let Some(first) = tail.first()
+                && let Some(entry) = entries.get(first)
             {
                 self.firsts.insert(entries, first, entry);
             }
-            self.pieces.insert(number + 1, behind);
+            self.pieces.insert(piece_index + 1, tail);
         }
     }
 }
@@ -114,7 +117,7 @@ impl Pieces {
 
         let mut pieces = std::mem::take(&mut group.pieces);
         let divided = pieces.get_mut(place.piece).expect("a position lies in a piece");
-        new.push(divided.split_off(entries, place.at));
+        new.push(divided.split_off(entries, place.offset));
         pieces.splice(place.piece + 1..place.piece + 1, new);
         pieces.retain(|piece| piece.first().is_some());
 
@@ -132,29 +135,32 @@ impl Pieces {
     }
 
     /// Returns a copy of this sorted order, merged with the entry indexes in `others`, which must be sorted.
-    pub(super) fn with(&self, entries: &Entries, others: &[u32]) -> Pieces {
-        let (mut ours, mut others) = (self.all().peekable(), others.iter().copied().peekable());
-        Pieces::of(
-            entries,
-            std::iter::from_fn(|| match (ours.peek(), others.peek()) {
-                (Some(&one), Some(&other)) if internal_order(entries, one, other).is_gt() => others.next(),
-                (Some(_), _) => ours.next(),
-                (None, _) => others.next(),
-            }),
-        )
+    pub(super) fn merged_with(&self, entries: &Entries, others: &[u32]) -> Pieces {
+        let mut ours = self.all().peekable();
+        let mut others = others.iter().copied().peekable();
+        let merged = std::iter::from_fn(|| match (ours.peek(), others.peek()) {
+            (Some(&one), Some(&other)) if internal_order(entries, one, other).is_gt() => others.next(),
+            (Some(_), _) => ours.next(),
+            (None, _) => others.next(),
+        });
+        Pieces::of(entries, merged)
     }
 
     pub(super) fn insert(&mut self, entries: &Entries, index: u32) {
         let Some(new) = entries.get(index) else { return };
-        let number = self.group(entries, |other| other.internal_order(new).is_lt());
-        let Some(group) = self.0.get_mut(number) else {
-            return self.0.push(Group::of(entries, vec![Piece::of(entries, std::iter::once(index))]));
+        let group_index = self.group(entries, |other| other.internal_order(new).is_lt());
+        let Some(group) = self.0.get_mut(group_index) else {
+            // This is the first entry.
+            let piece = Piece::of(entries, std::iter::once(index));
+            self.0.push(Group::of(entries, vec![piece]));
+            return;
         };
+
         group.insert(entries, index, new);
         if group.pieces.len() > GROUP_PIECES_MAX {
-            let behind = group.pieces.split_off(GROUP_PIECES_MAX / 2);
+            let tail = group.pieces.split_off(GROUP_PIECES_MAX / 2);
             *group = Group::of(entries, std::mem::take(&mut group.pieces));
-            self.0.insert(number + 1, Group::of(entries, behind));
+            self.0.insert(group_index + 1, Group::of(entries, tail));
         }
     }
 
@@ -178,11 +184,12 @@ impl Pieces {
         key: &[u8],
         is_before: impl Fn(&Entry) -> bool,
     ) -> SortedPosition {
-        let number = self.group(entries, &is_before);
-        let Some(group) = self.0.get(number) else { return SortedPosition::default() };
+        let group_index = self.group(entries, &is_before);
+        let Some(group) = self.0.get(group_index) else { return SortedPosition::default() };
+
         let piece = group.piece(entries, key, &is_before);
-        let at = group.pieces.get(piece).map_or(0, |piece| piece.place(entries, key, is_before));
-        SortedPosition { group: number, piece, at }
+        let offset = group.pieces.get(piece).map_or(0, |piece| piece.place(entries, key, is_before));
+        SortedPosition { group: group_index, piece, offset }
     }
 
     /// Returns the position after all entries.
@@ -192,37 +199,41 @@ impl Pieces {
 
     fn end_of(&self, group: usize) -> SortedPosition {
         let piece = self.0.get(group).map_or(0, |group| group.pieces.len().saturating_sub(1));
-        let place = SortedPosition { group, piece, at: 0 };
-        SortedPosition { at: self.piece(place).len(), ..place }
+        let place = SortedPosition { group, piece, offset: 0 };
+        SortedPosition { offset: self.piece(place).len(), ..place }
     }
 
     /// Returns up to `limit` entries after `place` and advances it past them. The result is empty only at the
     /// end.
     pub(super) fn ahead(&self, place: &mut SortedPosition, limit: usize) -> &[SortedEntry] {
-        if place.at == self.piece(*place).len() {
-            let is_last = self.0.get(place.group).is_some_and(|group| place.piece + 1 >= group.pieces.len());
-            *place = match is_last {
-                true => SortedPosition { group: place.group + 1, piece: 0, at: 0 },
-                false => SortedPosition { piece: place.piece + 1, at: 0, ..*place },
+        if place.offset == self.piece(*place).len() {
+            let is_last_piece =
+                self.0.get(place.group).is_some_and(|group| place.piece + 1 >= group.pieces.len());
+            *place = if is_last_piece {
+                SortedPosition { group: place.group + 1, piece: 0, offset: 0 }
+            } else {
+                SortedPosition { piece: place.piece + 1, offset: 0, ..*place }
             };
         }
-        let behind = self.piece(*place).get(place.at..).expect_or_default();
-        let taken = behind.get(..limit).unwrap_or(behind);
-        place.at += taken.len();
+
+        let remaining = self.piece(*place).get(place.offset..).expect_or_default();
+        let taken = remaining.get(..limit).unwrap_or(remaining);
+        place.offset += taken.len();
         taken
     }
 
     /// Like [`Pieces::ahead`], but for the entries before `place`.
     pub(super) fn back(&self, place: &mut SortedPosition, limit: usize) -> &[SortedEntry] {
-        if place.at == 0 && place.piece > 0 {
+        if place.offset == 0 && place.piece > 0 {
             let before = SortedPosition { piece: place.piece - 1, ..*place };
-            *place = SortedPosition { at: self.piece(before).len(), ..before };
-        } else if place.at == 0 && place.group > 0 {
+            *place = SortedPosition { offset: self.piece(before).len(), ..before };
+        } else if place.offset == 0 && place.group > 0 {
             *place = self.end_of(place.group - 1);
         }
-        let before = self.piece(*place).get(..place.at).expect_or_default();
+
+        let before = self.piece(*place).get(..place.offset).expect_or_default();
         let taken = before.get(before.len().saturating_sub(limit)..).expect_or_default();
-        place.at -= taken.len();
+        place.offset -= taken.len();
         taken
     }
 }

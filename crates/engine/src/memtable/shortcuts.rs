@@ -34,22 +34,27 @@ impl Shortcuts {
         let near = list(entries, Some(first))
             .take(STEP)
             .find(|(_, entry)| entry.version() <= at || entry.next().is_none());
-        near.map_or_else(|| self.far_start(entries, hash, first, at), |(index, _)| index)
+        match near {
+            Some((index, _)) => index,
+            None => self.far_start(entries, hash, first, at),
+        }
     }
 
+    /// Like [`Shortcuts::start`], for a version that is more than `STEP` entries down the list. First extends the key's
+    /// shortcuts over the entries that were added since they were last used.
     #[cold]
     fn far_start(&self, entries: &Entries, hash: u64, first: u32, at: Version) -> u32 {
         let version = |index: &u32| entries.get(*index).expect("a shortcut refers to an entry").version();
-        let mut all = self.0.lock();
-        let known = all.entry(hash).or_default();
+        let mut by_hash = self.0.lock();
+        let shortcuts = by_hash.entry(hash).or_default();
 
-        let newest_known = known.last().map(version);
+        let newest_known = shortcuts.last().map(version);
         let newer = list(entries, Some(first)).take_while(|(_, entry)| Some(entry.version()) > newest_known);
         let newer: Vec<u32> = newer.map(|(index, _)| index).collect();
-        known.extend(newer.rchunks_exact(STEP).map(|step| step[0]));
+        shortcuts.extend(newer.rchunks_exact(STEP).map(|step| step[0]));
 
-        let above = known.partition_point(|index| version(index) <= at);
-        known.get(above).copied().unwrap_or(first)
+        let above = shortcuts.partition_point(|index| version(index) <= at);
+        shortcuts.get(above).copied().unwrap_or(first)
     }
 }
 

@@ -25,7 +25,8 @@ fn first_bytes(key: &[u8]) -> u64 {
 /// Sorts memtable entries by ascending key, then newest first. `sections` holds their indexes, grouped by
 /// ascending key prefix; each group must be in insertion order.
 pub(super) fn sort<'s>(entries: &Entries, sections: impl Iterator<Item = &'s [u32]>) -> Vec<u32> {
-    let (mut sorted, mut part) = (Vec::new(), Vec::new());
+    let mut sorted = Vec::new();
+    let mut part = Vec::new();
     for section in sections {
         part.extend(section.iter().map(|&index| (0, index)));
         sort_part(entries, &mut part, 0, 0);
@@ -36,40 +37,52 @@ pub(super) fn sort<'s>(entries: &Entries, sections: impl Iterator<Item = &'s [u3
 
 /// Sorts entries, given in insertion order, by the eight key bytes after their common prefix, and then
 /// recursively sorts ties by the following bytes. This avoids most reads of keys, which would dominate the
-/// time.
-fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known: usize, depth: usize) {
+/// time. The keys are known to share their first `known_shared` bytes.
+fn sort_part(entries: &Entries, part: &mut [(u64, u32)], known_shared: usize, depth: usize) {
     let key = |index: u32| entries.get(index).map_or(&[][..], Entry::key);
-    let behind = |index: u32, at: usize| key(index).get(at..).unwrap_or_default();
-    let [(_, one), rest @ ..] = &*part else { return };
+    let suffix = |index: u32, offset: usize| key(index).get(offset..).unwrap_or_default();
+
+    let [(_, first_index), rest @ ..] = &*part else { return };
     // Logs, streams and queues are written in key order, and need no sorting. For other data, this check fails early.
     if part.iter().map(|(_, index)| key(*index)).is_sorted_by(|earlier, later| earlier < later) {
         return;
     }
 
-    let (length, mut shared, mut is_alike, mut last) = (key(*one).len(), behind(*one, known).len(), true, 0);
-    for index in [*one].into_iter().chain(rest.iter().map(|(_, index)| *index)) {
-        shared = shared.min(common_prefix(behind(*one, known), behind(index, known)));
+    // Find the prefix that all keys share, and whether their lengths are equal and their versions never fall.
+    let length = key(*first_index).len();
+    let mut shared = suffix(*first_index, known_shared).len();
+    let mut is_uniform = true;
+    let mut last_version = 0;
+    for index in [*first_index].into_iter().chain(rest.iter().map(|(_, index)| *index)) {
+        shared = shared.min(common_prefix(suffix(*first_index, known_shared), suffix(index, known_shared)));
         let version = entries.get(index).map_or(0, Entry::version);
-        is_alike &= key(index).len() == length && version >= last;
-        last = version;
+        is_uniform &= key(index).len() == length && version >= last_version;
+        last_version = version;
     }
-    let shared = known + shared;
+    let shared = known_shared + shared;
+
     // Each recursion level should extend the keys' common prefix by at least eight bytes. If it did not grow,
     // a key has ended, and further recursion would make no progress.
-    let is_stuck = depth > 0 && shared == known;
-    let is_decided = is_alike && length - shared <= 8;
+    let is_stuck = depth > 0 && shared == known_shared;
+    let is_decided = is_uniform && length - shared <= 8;
     if !is_decided && (part.len() <= FEW_ENTRIES || is_stuck || depth == SORTED_BY_BYTES_MAX) {
-        return part.sort_unstable_by(|a, b| internal_order(entries, a.1, b.1));
+        part.sort_unstable_by(|a, b| internal_order(entries, a.1, b.1));
+        return;
     }
-    part.iter_mut().for_each(|(first, index)| *first = first_bytes(behind(*index, shared)));
+
+    for (digest, index) in &mut *part {
+        *digest = first_bytes(suffix(*index, shared));
+    }
     if is_decided {
         // Here the eight compared bytes determine the whole key, and among the entries of a key the one that
         // was inserted last is the newest.
-        return part.sort_unstable_by_key(|&(first, index)| (first, !index));
+        part.sort_unstable_by_key(|&(digest, index)| (digest, !index));
+        return;
     }
+
     part.sort_unstable();
-    for alike in part.chunk_by_mut(|a, b| a.0 == b.0).filter(|alike| alike.len() > 1) {
-        sort_part(entries, alike, shared, depth + 1);
+    for ties in part.chunk_by_mut(|a, b| a.0 == b.0).filter(|ties| ties.len() > 1) {
+        sort_part(entries, ties, shared, depth + 1);
     }
 }
 

@@ -45,14 +45,13 @@ impl RangeCursor {
         backward: bool,
         access: Access,
     ) -> Option<RangeCursor> {
-        let (portion, portion_entries) = (Vec::new(), FIRST_PORTION_ENTRIES);
         let end = order.cover(entries, &keys, access)?;
         Some(RangeCursor {
             keys,
             backward,
             end,
-            portion,
-            portion_entries,
+            portion: Vec::new(),
+            portion_entries: FIRST_PORTION_ENTRIES,
             place: None,
             last: None,
             is_over: false,
@@ -82,6 +81,7 @@ impl RangeCursor {
         while self.portion.is_empty() && !self.is_over {
             self.take_portion(entries, order);
         }
+
         if self.portion.is_empty() && !self.listed.is_empty() {
             let from = self.listed.len().saturating_sub(LISTED_PORTION_ENTRIES);
             self.portion.extend(self.listed.drain(from..));
@@ -90,15 +90,20 @@ impl RangeCursor {
         self.portion.pop()
     }
 
+    /// Fetches the next entries from the memtable's sorted order into `portion`.
     fn take_portion(&mut self, entries: &Entries, order: &Order) {
         let (pieces, changes) = order.read();
-        let known = self.place.filter(|(_, at)| *at == changes).map(|(place, _)| place);
-        let mut place = known.unwrap_or_else(|| self.find(entries, &pieces));
+        let mut place = match self.place {
+            Some((place, saved_changes)) if saved_changes == changes => place,
+            _ => self.find(entries, &pieces),
+        };
+
         let limit = self.portion_entries;
         let taken =
             if self.backward { pieces.back(&mut place, limit) } else { pieces.ahead(&mut place, limit) };
         self.place = Some((place, changes));
         self.portion_entries = (limit * 4).min(PORTION_ENTRIES_MAX);
+
         // Entries that were written consecutively, such as list elements, are left to the hardware
         // prefetcher.
         let span =
@@ -106,25 +111,38 @@ impl RangeCursor {
         if span as usize > 2 * taken.len() {
             entries.load_early(taken.iter().map(|placed| placed.index));
         }
-        // Usually all fetched entries are within the scan's key range, which takes one comparison to check.
-        let inside = if self.backward {
+
+        let inside = self.within_range(entries, taken);
+        self.is_over = taken.is_empty() || inside.len() < taken.len();
+        let last = if self.backward { inside.first() } else { inside.last() };
+        self.last = last.map(|placed| placed.index);
+
+        let existing_at_start = inside.iter().map(|placed| placed.index).filter(|index| *index < self.end);
+        if self.backward {
+            self.portion.extend(existing_at_start);
+        } else {
+            self.portion.extend(existing_at_start.rev());
+        }
+    }
+
+    /// Returns the fetched entries without those that lie beyond the end of the scan's key range. Usually there are
+    /// none, which takes one comparison to check.
+    #[inline]
+    fn within_range<'p>(&self, entries: &Entries, fetched: &'p [SortedEntry]) -> &'p [SortedEntry] {
+        if self.backward {
             let is_outside = |placed: &SortedEntry| self.is_below(entries, placed.index);
-            let outside =
-                taken.first().filter(|first| is_outside(first)).map(|_| taken.partition_point(is_outside));
-            taken.get(outside.unwrap_or(0)..).expect_or_default()
+            let start = match fetched.first() {
+                Some(first) if is_outside(first) => fetched.partition_point(is_outside),
+                _ => 0,
+            };
+            fetched.get(start..).expect_or_default()
         } else {
             let is_inside = |placed: &SortedEntry| !self.is_above(entries, placed.index);
-            let inside =
-                taken.last().filter(|last| !is_inside(last)).map(|_| taken.partition_point(is_inside));
-            taken.get(..inside.unwrap_or(taken.len())).expect_or_default()
-        };
-        self.is_over = taken.is_empty() || inside.len() < taken.len();
-        self.last = if self.backward { inside.first() } else { inside.last() }.map(|placed| placed.index);
-        let in_time = inside.iter().map(|placed| placed.index).filter(|index| *index < self.end);
-        if self.backward {
-            self.portion.extend(in_time);
-        } else {
-            self.portion.extend(in_time.rev());
+            let end = match fetched.last() {
+                Some(last) if !is_inside(last) => fetched.partition_point(is_inside),
+                _ => fetched.len(),
+            };
+            fetched.get(..end).expect_or_default()
         }
     }
 
@@ -133,9 +151,10 @@ impl RangeCursor {
         if let Some(last) = self.last.and_then(|last| entries.get(last)) {
             // Resume just past the last fetched entry in the scan's direction, so that it is not returned
             // twice.
-            let taken = if self.backward { Ordering::Less } else { Ordering::Equal };
-            return pieces.place(entries, last.key(), |entry| entry.internal_order(last) <= taken);
+            let highest_before = if self.backward { Ordering::Less } else { Ordering::Equal };
+            return pieces.place(entries, last.key(), |entry| entry.internal_order(last) <= highest_before);
         }
+
         match (self.backward, &self.keys.0, &self.keys.1) {
             (false, Bound::Unbounded, _) => SortedPosition::default(),
             (false, Bound::Included(low), _) => pieces.place(entries, low, |entry| entry.key() < &low[..]),

@@ -20,23 +20,29 @@ pub(super) fn survivors(
     hides: ShadowPredicate<'_>,
 ) -> Vec<u32> {
     let mut sections = BTreeMap::<Section, Vec<u32>>::new();
+
     // For each entry, the entry that shadows it, if any, from earlier in the same hash chain. Iterating from
     // the last entry to the first reads memory sequentially.
     let mut hiders = vec![None; entries.len() as usize];
     for (index, entry) in (0..entries.len()).rev().filter_map(|index| Some((index, entries.get(index)?))) {
-        let before: Option<u32> = hiders.get(index as usize).copied().flatten();
+        let candidate: Option<u32> = hiders.get(index as usize).copied().flatten();
         // A hash chain may hold several keys, and an entry shadows only those of its own key.
-        let hider =
-            before.filter(|&before| entries.get(before).is_some_and(|hider| hider.key() == entry.key()));
+        let hider = candidate
+            .filter(|&candidate| entries.get(candidate).is_some_and(|hider| hider.key() == entry.key()));
         if hider.is_none() {
             sections.entry(section(rule, entry.key())).or_default().push(index);
         }
+
         if let Some(next) = entry.next().and_then(|next| hiders.get_mut(next as usize)) {
             *next = hider.or_else(|| hides(&entry.head()).then_some(index));
         }
     }
     drop(hiders);
-    sections.values_mut().for_each(|section| section.reverse());
+
+    // Sorting expects each section in insertion order.
+    for section in sections.values_mut() {
+        section.reverse();
+    }
     sort(entries, sections.values().map(|section| &section[..]))
 }
 

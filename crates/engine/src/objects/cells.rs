@@ -100,6 +100,7 @@ impl Cells {
         let (last, earlier) = chunks.split_last_mut().expect("an address refers to a cell");
         let offset = last.len() - cell_bytes(address.class);
         let moved = Address { chunk: earlier.len() as u32, offset: offset as u16, ..address };
+
         match earlier.get_mut(address.chunk as usize) {
             Some(chunk) => chunk[address.range()].copy_from_slice(&last[offset..]),
             None if moved != address => last.copy_within(offset.., address.range().start),

@@ -99,7 +99,9 @@ impl LockedTree<'_> {
     #[inline]
     pub(crate) fn prefetch_for_write(&self, hash: u64) {
         self.memory.table.prefetch(hash);
-        self.memory.active.iter().for_each(|memtable| memtable.prefetch(hash));
+        if let Some(memtable) = &self.memory.active {
+            memtable.prefetch(hash);
+        }
     }
 
     /// Reads the slots and prefetches the object with this hash. Returns whether there may be one.

@@ -58,36 +58,38 @@ impl Part {
     #[inline]
     fn find(&self, bits: u32, is_wanted: impl Fn(&Slot) -> bool) -> Option<usize> {
         let mask = self.slots.len().wrapping_sub(1);
-        let mut at = bits as usize & mask;
+        let mut index = bits as usize & mask;
         loop {
-            let slot = self.slots.get(at)?.as_ref()?;
+            let slot = self.slots.get(index)?.as_ref()?;
             if slot.bits == bits && is_wanted(slot) {
-                return Some(at);
+                return Some(index);
             }
-            at = (at + 1) & mask;
+            index = (index + 1) & mask;
         }
     }
 
     fn place(&mut self, slot: Slot) {
         let mask = self.slots.len() - 1;
-        let mut at = slot.bits as usize & mask;
-        while self.slots[at].is_some() {
-            at = (at + 1) & mask;
+        let mut index = slot.bits as usize & mask;
+        while self.slots[index].is_some() {
+            index = (index + 1) & mask;
         }
-        self.slots[at] = Some(slot);
+        self.slots[index] = Some(slot);
     }
 
     /// Empties a slot, and moves later objects back so that no probe ends before it reaches them.
-    fn take(&mut self, at: usize) -> Slot {
-        let taken = self.slots[at].take().expect("a position refers to an object");
+    fn take(&mut self, index: usize) -> Slot {
+        let taken = self.slots[index].take().expect("a position refers to an object");
         self.count -= 1;
 
         let mask = self.slots.len() - 1;
-        let mut hole = at;
-        let mut next = (at + 1) & mask;
+        let mut hole = index;
+        let mut next = (index + 1) & mask;
         while let Some(slot) = &self.slots[next] {
+            // An object may move back into the hole unless that lies before its home slot, where probes begin.
             let from_home = next.wrapping_sub(slot.bits as usize) & mask;
-            if from_home >= next.wrapping_sub(hole) & mask {
+            let from_hole = next.wrapping_sub(hole) & mask;
+            if from_home >= from_hole {
                 self.slots.swap(hole, next);
                 hole = next;
             }
@@ -151,7 +153,8 @@ impl Table {
     #[inline]
     pub(super) fn prefetch(&self, hash: u64) {
         let Some(part) = self.parts.get(part_of(hash)) else { return };
-        if let Some(slot) = part.slots.get(hash as u32 as usize & part.slots.len().wrapping_sub(1)) {
+        let mask = part.slots.len().wrapping_sub(1);
+        if let Some(slot) = part.slots.get(hash as u32 as usize & mask) {
             prefetch(slot);
         }
     }
@@ -163,6 +166,7 @@ impl Table {
             self.parts = (0..PARTS).map(|_| Part::default()).collect();
             self.slot_bytes += size_of_val(&*self.parts) as u64;
         }
+
         let index = part_of(hash);
         let part = &self.parts[index];
         if (part.count + 1) * 4 > part.slots.len() * 3 {
@@ -184,7 +188,8 @@ impl Table {
     pub(super) fn replace(&mut self, position: Position, object: NewObject<'_>) {
         let former = self.slot(position).address;
         if former.is_for(object.len()) {
-            return object.write(self.cells.get_mut(former));
+            object.write(self.cells.get_mut(former));
+            return;
         }
 
         let address = self.cells.add(object.len());
@@ -199,6 +204,7 @@ impl Table {
         self.free_cell(taken.address);
     }
 
+    /// Frees a cell, and updates the slot of the object that moves into it.
     fn free_cell(&mut self, address: Address) {
         let Some(moved_from) = self.cells.remove(address) else { return };
         let hash = Object(self.cells.get(address)).hash();
@@ -212,7 +218,9 @@ impl Table {
         let former = std::mem::replace(&mut part.slots, (0..slots).map(|_| None).collect());
         self.slot_bytes += part.bytes();
 
-        former.into_iter().flatten().for_each(|slot| part.place(slot));
+        for slot in former.into_iter().flatten() {
+            part.place(slot);
+        }
     }
 
     /// Passes up to `slots` slots, and removes the stored objects among them that were not used since the last pass (the
@@ -224,6 +232,7 @@ impl Table {
         }
     }
 
+    /// Moves the hand of a part to its next slot, and removes the object there unless it was used or is dirty.
     fn evict_next(&mut self, index: usize) {
         let part = &mut self.parts[index];
         if part.slots.is_empty() {
@@ -233,14 +242,15 @@ impl Table {
         // An odd step visits every slot once in a pass. The golden ratio of the size spreads the emptied slots evenly, without which the
         // others would become so dense that probes are long.
         let step = ((part.slots.len() as u64 * 40_503) >> 16) as usize | 1;
-        let at = (self.hands[index] as usize + step) & (part.slots.len() - 1);
-        self.hands[index] = at as u32;
+        let slot_index = (self.hands[index] as usize + step) & (part.slots.len() - 1);
+        self.hands[index] = slot_index as u32;
 
-        let Some(slot) = &mut part.slots[at] else { return };
-        if std::mem::take(&mut slot.is_used) || slot.is_dirty {
+        let Some(slot) = &mut part.slots[slot_index] else { return };
+        let was_used = std::mem::take(&mut slot.is_used);
+        if was_used || slot.is_dirty {
             return;
         }
-        self.remove(Position { part: index, slot: at });
+        self.remove(Position { part: index, slot: slot_index });
 
         let part = &self.parts[index];
         if part.count * 8 < part.slots.len() {

@@ -63,15 +63,13 @@ impl LockedTree<'_> {
 
         match space {
             Space::Data => {
-                match self.find_object(hash, key).filter(|_| !is_mutated(Mutation::ObjectOutlivesWrite)) {
-                    Some(position) => {
-                        self.overwrite(
-                            position,
-                            NewObject { head: &head, hash, key, value: payload },
-                            may_defer,
-                        );
-                    }
-                    None => self.store(space, &head, hash, key, payload),
+                if let Some(position) = self.find_object(hash, key)
+                    && !is_mutated(Mutation::ObjectOutlivesWrite)
+                {
+                    let object = NewObject { head: &head, hash, key, value: payload };
+                    self.overwrite(position, object, may_defer);
+                } else {
+                    self.store(space, &head, hash, key, payload);
                 }
             }
             Space::Notes => self.store(space, &head, 0, key, payload),
@@ -80,22 +78,25 @@ impl LockedTree<'_> {
         late
     }
 
+    /// Applies a write to a key that has an object. The new entry replaces the object if it can, and otherwise the
+    /// object is removed.
     fn overwrite(&mut self, position: Position, object: NewObject<'_>, may_defer: bool) {
         let NewObject { head, hash, key, value } = object;
         let was_dirty = self.memory.table.slot(position).is_dirty;
         let former = self.memory.table.object(position);
         let fits = object.len() <= former.len() || self.shared.files.cache.lets_objects_grow();
-        let stays = object.is_allowed() && fits && head.version >= former.head().version;
+        let can_replace = object.is_allowed() && fits && head.version >= former.head().version;
 
         // Compaction learns of late writes from the memtable.
         let may_defer = may_defer && !head.late && self.memory.drains == 0;
-        if stays && may_defer && (was_dirty || self.memory.dirty.has_room()) {
-            return self.defer(position, object);
+        if can_replace && may_defer && (was_dirty || self.memory.dirty.has_room()) {
+            self.defer(position, object);
+            return;
         }
 
         self.write_back_object(position);
         self.store(Space::Data, head, hash, key, value);
-        if stays {
+        if can_replace {
             self.memory.table.replace(position, object);
         } else {
             self.memory.table.remove(position);
@@ -113,7 +114,8 @@ impl LockedTree<'_> {
 
         let memory = &mut *self.memory;
         memory.dirty.add(object.len());
-        if std::mem::replace(&mut memory.table.slot(position).is_dirty, true) {
+        let was_dirty = std::mem::replace(&mut memory.table.slot(position).is_dirty, true);
+        if was_dirty {
             let bytes = memory.table.object(position).copy();
             let replaced = Replaced { bytes, by_version: head.version, by_sequence: head.sequence };
             memory.dirty.replaced.push_back(replaced);
@@ -131,11 +133,11 @@ impl LockedTree<'_> {
     #[inline]
     pub(crate) fn drop_replaced(&mut self, superseding: &Superseding, lowest: Version) {
         // The caller may still write or retract a version until it has gone on to a higher one.
-        let is_due = |replaced: &mut Replaced| {
+        let is_final = |replaced: &mut Replaced| {
             replaced.by_sequence <= superseding.settled && replaced.by_version < lowest
         };
 
-        while let Some(replaced) = self.memory.dirty.replaced.pop_front_if(is_due) {
+        while let Some(replaced) = self.memory.dirty.replaced.pop_front_if(is_final) {
             if superseding.is_in_snapshot(self.shared, replaced.object().head().sequence) {
                 self.store_replaced(&replaced);
             } else {

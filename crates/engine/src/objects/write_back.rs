@@ -20,6 +20,7 @@ const BRIEF_OBJECTS: usize = 256;
 
 pub(crate) const ALL_KEYS: FirstBytes = 0..=u8::MAX;
 
+/// Returns the range of the first bytes that the keys within the bounds can have.
 pub(crate) fn first_bytes_of(bounds: &Bounds) -> FirstBytes {
     let first_byte = |key: &Bytes| key.first().copied().unwrap_or(0);
     let low = match &bounds.low {
@@ -67,6 +68,7 @@ impl LockedTree<'_> {
                 MutexGuard::unlocked(&mut self.memory, switch);
             }
         }
+
         while self.write_back_listed(keys, PIECE_OBJECTS) {
             MutexGuard::bump(&mut self.memory);
         }
@@ -106,10 +108,12 @@ impl LockedTree<'_> {
 
         let memory = &mut *self.memory;
         memory.table.slot(position).is_dirty = false;
+
         let object = memory.table.object(position);
         let memtable = memory.active.as_ref().expect("dirty entries belong to an active memtable");
         memory.stored_bytes +=
             memtable.insert(Space::Data, &object.head(), object.hash(), object.key(), object.value());
+
         memory.dirty.remove(object.len());
         self.account();
     }
