@@ -46,8 +46,9 @@ impl Block {
     pub(crate) fn new(bytes: Bytes) -> Result<Block, Malformed> {
         let malformed = |at, expected| Malformed { at, expected };
         let tail = bytes.len().checked_sub(TAIL_BYTES).ok_or(malformed(0, "a block's tail"))?;
+
         let mut reader = Reader::at(&bytes, tail);
-        let mut read = || {
+        let mut read_tail = || {
             Some((
                 reader.u64()?,
                 reader.u32()? as usize,
@@ -55,14 +56,17 @@ impl Block {
                 usize::from(reader.u8()?),
             ))
         };
-        let (base_version, groups, low, high) = read().ok_or(malformed(tail, "a block's tail"))?;
-        let buckets = low | high << 8;
+        let (base_version, groups, buckets_low, buckets_high) =
+            read_tail().ok_or(malformed(tail, "a block's tail"))?;
+        let buckets = buckets_low | buckets_high << 8;
+
         let index_bytes = groups.checked_mul(4).and_then(|restarts| restarts.checked_add(buckets));
         let entries_end = index_bytes.and_then(|index| tail.checked_sub(index));
         let entries_end = entries_end.ok_or(malformed(tail, "restart points that fit into the block"))?;
         if groups == 0 {
             return Err(malformed(tail, "at least one group"));
         }
+
         Ok(Block { bytes, entries_end, groups, buckets, base_version })
     }
 
@@ -109,24 +113,27 @@ impl Block {
     #[inline(always)]
     fn decode(&self, reader: &mut Reader<'_>) -> Option<(Raw, usize)> {
         let shared = reader.varint_len()?;
-        let suffix = reader.varint_len()?;
-        let payload = reader.varint_len()?;
+        let suffix_len = reader.varint_len()?;
+        let payload_len = reader.varint_len()?;
         let flags = reader.u8()?;
+
         let kind = Kind::from_byte(flags & FLAG_KIND)?;
         let version = self.base_version.wrapping_add(unzigzag(reader.varint()?));
         let sequence = if flags & FLAG_SEQUENCE != 0 { reader.varint()? } else { 0 };
         let expires_at = if flags & FLAG_EXPIRES != 0 { Some(reader.varint()?) } else { None };
         let tag = if flags & FLAG_TAG != 0 { reader.u8()? } else { 0 };
-        let from = reader.position();
-        reader.slice(suffix)?;
-        let middle = reader.position();
-        reader.slice(payload)?;
-        let to = reader.position();
-        if shared.saturating_add(suffix) > KEY_BYTES_MAX {
+
+        let suffix_start = reader.position();
+        reader.slice(suffix_len)?;
+        let payload_start = reader.position();
+        reader.slice(payload_len)?;
+        let end = reader.position();
+        if shared.saturating_add(suffix_len) > KEY_BYTES_MAX {
             return None;
         }
+
         let head = Head { version, sequence, kind, late: flags & FLAG_LATE != 0, expires_at, tag };
-        Some((Raw { head, shared, suffix: from..middle, payload: middle..to }, to))
+        Some((Raw { head, shared, suffix: suffix_start..payload_start, payload: payload_start..end }, end))
     }
 
     pub(super) fn bytes_of(&self, range: &Range<usize>) -> &[u8] {
@@ -144,12 +151,14 @@ impl Block {
                 Some(group) => return Ok(Some(usize::from(group))),
             }
         }
+
         self.group_before(key, at).map(Some)
     }
 
     /// Returns the index of the last restart point whose entry is before `(key, at)`, or 0 if there is none.
     fn group_before(&self, key: &[u8], at: Version) -> Result<usize, Malformed> {
-        let (mut low, mut high) = (0, self.groups);
+        let mut low = 0;
+        let mut high = self.groups;
         while high - low > 1 {
             let middle = low + (high - low) / 2;
             let (first, _) = self.entry(self.restart(middle)?)?;
@@ -174,6 +183,7 @@ impl Block {
     ) -> Result<bool, Malformed> {
         let Some(group) = self.group_of(key, hash, at)? else { return Ok(false) };
         let mut position = self.restart(group)?;
+
         // `matched` is the length of the prefix that `key` shares with the previous entry, which sorts before
         // it. An entry that shares more with the previous entry also sorts before `key`; one that shares less
         // sorts after it.
@@ -189,20 +199,23 @@ impl Block {
             if raw.shared != 0 && raw.shared < matched {
                 return Ok(false);
             }
-            let base = raw.shared;
+
             let suffix = self.bytes_of(&raw.suffix);
-            let rest = key.get(base..).unwrap_or_default();
-            let same = common_prefix(suffix, rest);
-            match (suffix.get(same), rest.get(same)) {
+            let rest = key.get(raw.shared..).unwrap_or_default();
+            let common = common_prefix(suffix, rest);
+            match (suffix.get(common), rest.get(common)) {
+                // The entry has the key.
                 (None, None) => {
                     matched = key.len();
                     if raw.head.version <= at && visit(&raw.head, raw.payload).is_break() {
                         return Ok(false);
                     }
                 }
-                (Some(a), Some(b)) if a > b => return Ok(false),
+                // The entry sorts after the key.
+                (Some(stored), Some(wanted)) if stored > wanted => return Ok(false),
                 (Some(_), None) => return Ok(false),
-                _ => matched = base + same,
+                // The entry sorts before the key.
+                _ => matched = raw.shared + common,
             }
         }
         Ok(true)
@@ -261,10 +274,9 @@ impl BlockCursor {
     pub(super) fn seek(&mut self, key: &[u8], version: Version) -> Result<(), Malformed> {
         self.restart(self.block.group_before(key, version)?)?;
         self.advance()?;
-        while let Some(raw) = &self.current {
-            if compare(&self.key, raw.head.version, key, version).is_ge() {
-                break;
-            }
+        while let Some(raw) = &self.current
+            && compare(&self.key, raw.head.version, key, version).is_lt()
+        {
             self.advance()?;
         }
         Ok(())
@@ -300,6 +312,7 @@ impl BlockCursor {
             self.current = None;
             return Ok(());
         }
+
         let (raw, next) = self.block.entry(self.next)?;
         if raw.shared > self.key.len() {
             return Err(Malformed {
@@ -307,6 +320,7 @@ impl BlockCursor {
                 expected: "a shared prefix no longer than the previous key",
             });
         }
+
         self.key.truncate(raw.shared);
         self.key.extend_from_slice(self.block.bytes.get(raw.suffix.clone()).unwrap_or_default());
         self.position = self.next;
@@ -323,15 +337,24 @@ impl BlockCursor {
     /// Moves to the last entry that starts before `end`.
     fn before(&mut self, end: usize) -> Result<(), Malformed> {
         self.current = None;
-        let (mut low, mut high) = (0, self.block.groups());
+
+        // Find the last restart point before `end`, and decode forward from there.
+        let mut low = 0;
+        let mut high = self.block.groups();
         while high - low > 1 {
             let middle = low + (high - low) / 2;
-            if self.block.restart(middle)? < end { low = middle } else { high = middle }
+            if self.block.restart(middle)? < end {
+                low = middle;
+            } else {
+                high = middle;
+            }
         }
+
         self.restart(low)?;
         if self.next >= end {
             return Ok(());
         }
+
         self.advance()?;
         while self.next < end {
             self.advance()?;
@@ -339,6 +362,7 @@ impl BlockCursor {
         Ok(())
     }
 
+    /// Moves to just before the first entry of a group.
     fn restart(&mut self, group: usize) -> Result<(), Malformed> {
         self.next = self.block.restart(group)?;
         self.position = self.next;

@@ -48,10 +48,12 @@ pub(crate) struct TableIter {
     cursor: Option<BlockCursor>,
     /// The index of the last block that was read from the file, and the number of consecutive misses before
     /// it.
-    missed: (usize, u32),
+    last_missed: usize,
+    consecutive_misses: u32,
     reading: Reading,
-    ahead: Vec<u8>,
-    ahead_at: u64,
+    /// The bytes that were read ahead, and their offset in the file.
+    buffer: Vec<u8>,
+    buffer_offset: u64,
 }
 
 impl TableIter {
@@ -60,19 +62,19 @@ impl TableIter {
     }
 
     pub(crate) fn reading(table: Arc<Table>, space: Space, reading: Reading) -> Result<TableIter> {
-        let indexes =
-            table.indexes(if reading == Reading::Memory { Access::Cached } else { Access::Wait })?;
-        let missed = (usize::MAX, 0);
+        let access = if reading == Reading::Memory { Access::Cached } else { Access::Wait };
+        let indexes = table.indexes(access)?;
         Ok(TableIter {
             table,
             indexes,
             space,
             block: 0,
             cursor: None,
-            missed,
+            last_missed: usize::MAX,
+            consecutive_misses: 0,
             reading,
-            ahead: Vec::new(),
-            ahead_at: 0,
+            buffer: Vec::new(),
+            buffer_offset: 0,
         })
     }
 
@@ -138,6 +140,7 @@ impl TableIter {
         if cursor.current().is_some() {
             return Ok(());
         }
+
         match self.block.checked_sub(1) {
             Some(before) => self.enter(before, |cursor| cursor.last()),
             None => self.leave(),
@@ -153,14 +156,17 @@ impl TableIter {
     /// Returns the current key, which is empty beyond either end.
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
-        self.cursor.as_ref().filter(|cursor| cursor.current().is_some()).map_or(&[], BlockCursor::key)
+        match &self.cursor {
+            Some(cursor) if cursor.current().is_some() => cursor.key(),
+            _ => &[],
+        }
     }
 
     /// Returns the current payload, which shares the block's memory. A blob pointer is translated to contain
     /// its file's id.
     pub(crate) fn payload(&self) -> Result<Bytes> {
-        let current = self.cursor.as_ref().and_then(|cursor| Some((cursor, cursor.current()?)));
-        let Some((cursor, raw)) = current else { return Ok(Bytes::new()) };
+        let Some(cursor) = &self.cursor else { return Ok(Bytes::new()) };
+        let Some(raw) = cursor.current() else { return Ok(Bytes::new()) };
         self.table.payload(raw.head.kind, cursor.block(), raw.payload.clone())
     }
 
@@ -209,34 +215,37 @@ impl TableIter {
         Ok(())
     }
 
-    /// Loads block `at` and positions the cursor in it. If there is no such block, the cursor is beyond the
+    /// Loads the block at `index` and positions the cursor in it. If there is no such block, the cursor is beyond the
     /// end.
     fn enter(
         &mut self,
-        at: usize,
+        index: usize,
         position: impl FnOnce(&mut BlockCursor) -> Result<(), Malformed>,
     ) -> Result<()> {
-        let Some(handle) = self.index().handle(at) else { return self.leave() };
-        if self.cursor.is_none() || self.block != at {
-            let block = self.load(at, handle)?;
+        let Some(handle) = self.index().handle(index) else { return self.leave() };
+        if self.cursor.is_none() || self.block != index {
+            let block = self.load(index, handle)?;
             match &mut self.cursor {
                 Some(cursor) => cursor.reset(block),
                 None => self.cursor = Some(BlockCursor::new(block)),
             }
-            self.block = at;
+            self.block = index;
         }
+
         match &mut self.cursor {
             Some(cursor) => position(cursor).map_err(|e| self.table.malformed(handle.offset, e)),
             None => Ok(()),
         }
     }
 
-    fn load(&mut self, at: usize, handle: BlockHandle) -> Result<Block> {
+    /// Returns a block from the read-ahead buffer, the cache or the file, as `reading` allows.
+    fn load(&mut self, index: usize, handle: BlockHandle) -> Result<Block> {
         if self.reading == Reading::Memory {
             return self.table.cached_block(handle, Access::Cached)?.ok_or(Error::WouldRead);
         }
-        if let Some(stored) = self.in_ahead(handle) {
-            self.missed.0 = at;
+
+        if let Some(stored) = self.buffered(handle) {
+            self.last_missed = index;
             return self.table.decode(stored, handle.offset);
         }
         if self.reading != Reading::Bulk
@@ -244,15 +253,17 @@ impl TableIter {
         {
             return Ok(block);
         }
-        let (last, row) = self.missed;
-        let backward = last == at + 1;
-        let row = if backward || last.wrapping_add(1) == at { row + 1 } else { 0 };
-        self.missed = (at, row);
-        if self.reading != Reading::Bulk && row < MISSES_BEFORE_READ_AHEAD {
+
+        let backward = self.last_missed == index + 1;
+        let is_consecutive = backward || self.last_missed.wrapping_add(1) == index;
+        self.consecutive_misses = if is_consecutive { self.consecutive_misses + 1 } else { 0 };
+        self.last_missed = index;
+        if self.reading != Reading::Bulk && self.consecutive_misses < MISSES_BEFORE_READ_AHEAD {
             return self.table.block(handle);
         }
+
         self.read_ahead(handle, backward)?;
-        match self.in_ahead(handle) {
+        match self.buffered(handle) {
             Some(stored) => self.table.decode(stored, handle.offset),
             None => self.table.block(handle),
         }
@@ -269,24 +280,27 @@ impl TableIter {
             let bytes = if handle.offset == 0 { FIRST_READ_AHEAD_BYTES } else { READ_AHEAD_BYTES };
             (handle.offset, index.end().min(handle.offset + bytes).max(block_end))
         };
-        self.ahead.clear();
-        self.ahead.resize((end - start) as usize, 0);
-        self.ahead_at = start;
-        let read = self.table.read_stretch(&mut self.ahead, start);
+
+        self.buffer.clear();
+        self.buffer.resize((end - start) as usize, 0);
+        self.buffer_offset = start;
+
+        let read = self.table.read_stretch(&mut self.buffer, start);
         if read.is_err() {
-            self.ahead.clear();
+            self.buffer.clear();
         }
         read
     }
 
     #[cfg(test)]
     pub(super) fn read_ahead_bytes(&self) -> usize {
-        self.ahead.capacity()
+        self.buffer.capacity()
     }
 
-    fn in_ahead(&self, handle: BlockHandle) -> Option<Vec<u8>> {
-        let start = usize::try_from(handle.offset.checked_sub(self.ahead_at)?).ok()?;
+    /// Returns a copy of the stored block, if the read-ahead buffer holds all of it.
+    fn buffered(&self, handle: BlockHandle) -> Option<Vec<u8>> {
+        let start = usize::try_from(handle.offset.checked_sub(self.buffer_offset)?).ok()?;
         let end = start.checked_add(usize::try_from(handle.stored_bytes).ok()?)?;
-        self.ahead.get(start..end).map(<[u8]>::to_vec)
+        self.buffer.get(start..end).map(<[u8]>::to_vec)
     }
 }

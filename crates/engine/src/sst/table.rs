@@ -112,12 +112,14 @@ impl Table {
                 format!("{len}"),
             ));
         }
+
         let parts = Parts::read(&*file, path, len)?;
         parts.check_id(path, meta.properties.id)?;
 
         let indexes = parts.read_indexes(&*file, path)?;
         let filter = parts.read_filter(&*file, path)?;
         let index_bytes = indexes.iter().map(Index::memory_bytes).sum::<usize>() + size_of::<Indexes>();
+
         let table = Arc::new(Table {
             fs,
             path: path.to_owned(),
@@ -172,7 +174,8 @@ impl Table {
             return Ok(Arc::clone(indexes));
         }
 
-        let indexes = Arc::new(self.cache.damaged.watch(turn.run(self.reader_of(Parts::read_indexes)))?);
+        let read = turn.run(self.reader_of(Parts::read_indexes));
+        let indexes = Arc::new(self.cache.damaged.watch(read)?);
         self.cache.keep_metadata(&self.indexes, Arc::clone(&indexes));
         Ok(indexes)
     }
@@ -205,6 +208,7 @@ impl Table {
         if !self.meta.properties.covers(lookup.key) || !self.filter_admits(lookup.hash) {
             return Ok(LookupOutcome::Done);
         }
+
         let indexes = match self.indexes(access) {
             Err(Error::WouldRead) => return Ok(LookupOutcome::WouldRead),
             indexes => indexes?,
@@ -215,13 +219,14 @@ impl Table {
             has_entry = true;
             visit(candidate)
         })?;
-        if let Some(filter) = self.filter.as_ref().filter(|_| !has_entry) {
+        if !has_entry && let Some(filter) = &self.filter {
             // The filter would have saved this search, if it had been in memory.
             filter.note_use();
         }
         Ok(outcome)
     }
 
+    /// Passes the key's entries to `visit`, from the block that the index names and any that continue it.
     #[inline]
     fn search(
         &self,
@@ -230,21 +235,25 @@ impl Table {
         access: Access,
         visit: &mut impl FnMut(&Candidate<'_>) -> ControlFlow<()>,
     ) -> Result<LookupOutcome> {
-        let mut at = index.find(lookup.key, lookup.at);
+        let mut block_index = index.find(lookup.key, lookup.at);
         loop {
-            let Some(handle) = index.handle(at) else { return Ok(LookupOutcome::Done) };
+            let Some(handle) = index.handle(block_index) else { return Ok(LookupOutcome::Done) };
             let Some(block) = self.cached_block(handle, access)? else { return Ok(LookupOutcome::WouldRead) };
-            let mut show = |head: &Head, range: Range<usize>| {
+
+            let mut visit_entry = |head: &Head, range: Range<usize>| {
                 if head.sequence > lookup.max_sequence {
                     return ControlFlow::Continue(());
                 }
                 visit(&Candidate { head: *head, table: self, block: &block, range })
             };
-            let ran_out = block.visit_key(lookup.key, lookup.hash, lookup.at, &mut show);
-            if !ran_out.map_err(|e| self.malformed(handle.offset, e))? || index.continues(at).is_none() {
+            let reached_end = block
+                .visit_key(lookup.key, lookup.hash, lookup.at, &mut visit_entry)
+                .map_err(|error| self.malformed(handle.offset, error))?;
+
+            if !reached_end || index.continues(block_index).is_none() {
                 return Ok(LookupOutcome::Done);
             }
-            at += 1;
+            block_index += 1;
         }
     }
 
@@ -252,9 +261,10 @@ impl Table {
     pub(crate) fn sample(&self, count: u64, keys: &mut Vec<Bytes>) -> Result<()> {
         let indexes = self.indexes(Access::Wait)?;
         let index = of_space(&indexes, Space::Data);
+
         let count = usize::try_from(count).unwrap_or(usize::MAX).clamp(1, index.len().max(1));
-        let places = (1..count).map(|position| position * index.len() / count);
-        keys.extend(places.map(|position| index.separator(position.saturating_sub(1)).into()));
+        let positions = (1..count).map(|position| position * index.len() / count);
+        keys.extend(positions.map(|position| index.separator(position.saturating_sub(1)).into()));
         Ok(())
     }
 
@@ -264,6 +274,7 @@ impl Table {
         if let Some(block) = self.cache.block(self.key, handle.offset) {
             return Ok(Some(block));
         }
+
         let mut stored = vec![0; handle.stored_bytes as usize];
         match access {
             Access::Wait => self.read_stretch(&mut stored, handle.offset)?,
@@ -278,6 +289,7 @@ impl Table {
                 }
             }
         }
+
         let block = self.decode(stored, handle.offset)?;
         self.cache.keep_block(self.key, handle.offset, block.clone());
         Ok(Some(block))
@@ -295,13 +307,14 @@ impl Table {
 
     /// Reads a range of the file, bypassing the cache, for iterators.
     pub(super) fn read_stretch(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.cache.damaged.watch(self.file().and_then(|file| read_exact(&*file, &self.path, buffer, offset)))
+        let read = self.file().and_then(|file| read_exact(&*file, &self.path, buffer, offset));
+        self.cache.damaged.watch(read)
     }
 
     /// Verifies and decompresses a block that was read from `offset`.
     pub(super) fn decode(&self, stored: Vec<u8>, offset: u64) -> Result<Block> {
-        let raw =
-            self.cache.damaged.watch(open_block(&self.path, self.meta.properties.id, offset, stored))?;
+        let opened = open_block(&self.path, self.meta.properties.id, offset, stored);
+        let raw = self.cache.damaged.watch(opened)?;
         Block::new(raw).map_err(|e| self.malformed(offset, e))
     }
 
@@ -321,6 +334,8 @@ impl Table {
         if kind != Kind::BlobPointer {
             return Ok(bytes);
         }
+
+        // A stored pointer names its file by the position in the table's list of blob files.
         let pointer = BlobPointer::decode(&bytes).and_then(|mut pointer| {
             let position = usize::try_from(pointer.file).ok()?;
             pointer.file = self.meta.blobs().get(position)?.file;
@@ -338,6 +353,7 @@ impl Table {
         if (len, hash) == (self.meta.file_bytes, self.meta.hash) {
             return Ok(());
         }
+
         let expected = format!("{} bytes with hash {:032x}", self.meta.file_bytes, self.meta.hash);
         let found = format!("{len} bytes with hash {hash:032x}");
         Err(self.cache.damaged.note(Error::damaged(&self.path, 0, expected, found)))
@@ -355,12 +371,17 @@ impl Owner for Table {
     fn evict(&self, kind: PartKind) {
         match kind {
             PartKind::Indexes => self.indexes.set(None),
-            PartKind::Filter => self.filter.iter().for_each(|slot| slot.set(None)),
+            PartKind::Filter => {
+                if let Some(slot) = &self.filter {
+                    slot.set(None);
+                }
+            }
         }
     }
 
     fn reload_filter(&self) -> Result<()> {
-        let filter = self.cache.damaged.watch(self.reader_of(Parts::read_filter)())?;
+        let read_filter = self.reader_of(Parts::read_filter);
+        let filter = self.cache.damaged.watch(read_filter())?;
         if let (Some(slot), Some(filter)) = (&self.filter, filter) {
             self.cache.keep_metadata(slot, Arc::new(filter));
         }
@@ -379,6 +400,7 @@ impl TableMeta {
     pub(crate) fn of_file(fs: &dyn Fs, path: &Path, id: u64) -> Result<TableMeta> {
         let file = fs.open(path, false).map_err(|e| Error::io("open", path, e))?;
         let (file_bytes, hash) = hash_file(&*file, path)?;
+
         let parts = Parts::read(&*file, path, file_bytes)?;
         parts.read_filter(&*file, path)?;
         parts.read_indexes(&*file, path)?;
@@ -401,6 +423,7 @@ pub(crate) fn hash_file_paced(
     // Most files of a small store are far shorter than a full buffer, which would have to be zeroed for each.
     let length = file.len().map_err(|error| Error::io("read", path, error))?;
     let mut buffer = vec![0; length.clamp(1, FILE_READ_BYTES as u64) as usize];
+
     let mut offset = 0;
     loop {
         let read = match file.read_at(&mut buffer, offset) {
@@ -409,6 +432,7 @@ pub(crate) fn hash_file_paced(
             Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
             Err(e) => return Err(Error::io("read", path, e)),
         };
+
         hasher.update(buffer.get(..read).expect_or_default());
         offset += read as u64;
         if pace(read as u64).is_break() {
