@@ -48,9 +48,11 @@ impl Admission {
         // Such a command, like `EXPIRE` or `RENAME`, stores a value again as it was.
         let copies = matches!(spec.group, Group::Generic | Group::String)
             && effects.as_slice().iter().any(|effect| matches!(effect, Effect::Put { .. }));
+
         // A standby cluster cannot advance without the few bytes of a barrier, and may be the way out of a full disk.
         let grows_history =
             |namespace: &Namespace| namespace.keeps_history() && !namespace.holds_cluster_link();
+
         if copies || namespace.is_some_and(grows_history) { SpaceUse::Moves } else { SpaceUse::Removes }
     }
 

@@ -107,6 +107,7 @@ impl<'n> AtomicUnit<'n> {
         if self.kind != Kind::Script {
             self.reply_bytes += reply.value_bytes();
         }
+
         let limit = self.local.limits.reply_bytes_max;
         if self.reply_bytes > limit { Err(ErrorReply::long_reply(limit)) } else { Ok(()) }
     }
@@ -124,6 +125,7 @@ impl<'n> AtomicUnit<'n> {
         if !error.is_from_server() {
             return Ok(());
         }
+
         if self.kind == Kind::Script && may_catch(spec, error) {
             self.catchable = Some(error.clone());
         } else {
@@ -187,10 +189,11 @@ impl<'n> AtomicUnit<'n> {
         }
 
         // In Lua, a refusal has lost its type, and may have got the script's position.
-        let mut refusals = self.refusal.iter().chain(&self.catchable);
-        match refusals.find(|refusal| {
+        let is_cause = |refusal: &&ErrorReply| {
             refusal.first_word() == error.first_word() && error.text().contains(refusal.message())
-        }) {
+        };
+        let mut refusals = self.refusal.iter().chain(&self.catchable);
+        match refusals.find(is_cause) {
             Some(refusal) => Err(refusal.reworded(error.text().to_owned())),
             None => self.finish(),
         }

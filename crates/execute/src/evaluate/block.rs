@@ -47,7 +47,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
 
     fn execute(
         &mut self,
-        at: usize,
+        index: usize,
         request: &Request<'r>,
         other_args: Option<Args<'_>>,
         unit: &mut AtomicUnit<'_>,
@@ -58,7 +58,7 @@ impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
 
         let no_scripts =
             |_: &dyn View, _: &ScriptCall<'_>, _: &mut Effects<'_>| Err(ErrorReply::syntax().into());
-        let seed = seed_of(self.block.view.seed(), at);
+        let seed = seed_of(self.block.view.seed(), index);
         let view =
             StagedView { below: self.block.view, effects: self.effects, seed, scripts: Some(&no_scripts) };
         let call = Call {
@@ -70,11 +70,13 @@ impl<'r> CommandSteps<'r> for Steps<'_, 'r> {
             admission: unit.admission(),
         };
 
-        let mut own = Effects::new();
-        let reply = match self.env.local.work_timer.measure(request, || self.env.evaluate(&call, &mut own)) {
+        let mut command_effects = Effects::new();
+        let outcome =
+            self.env.local.work_timer.measure(request, || self.env.evaluate(&call, &mut command_effects));
+        let reply = match outcome {
             Ok(reply) => {
-                unit.add_effects(namespace, spec, &own);
-                self.effects.extend(own);
+                unit.add_effects(namespace, spec, &command_effects);
+                self.effects.extend(command_effects);
                 reply
             }
             Err(Stop::Error(error)) => Reply::Error(error),

@@ -53,7 +53,7 @@ impl<'r> Call<'_, 'r> {
         let key = self.args.at(1);
         self.spec.is_write()
             || earlier.contains(key)
-            || self.script_effects.is_some_and(|own| own.contains(key))
+            || self.script_effects.is_some_and(|effects| effects.contains(key))
     }
 
     /// Returns whether the command follows a flush. That is stored together with the command's effects, and would

@@ -33,6 +33,7 @@ impl LocalStore {
         let Request { namespace, spec, args } = *request;
         let env = CommandEnv { local: self, namespace, now_ms, pacing };
         let call = Call { run, spec, args, view, script_effects: None, admission: Admission::Individual };
+
         let reply = self.work_timer.measure(request, || env.evaluate(&call, effects))?;
         self.accesses.note(self.time.now(), (namespace, spec, args), || reply.value_bytes());
         Ok(reply)
@@ -49,11 +50,13 @@ impl CommandEnv<'_> {
             kvorum_catalog::reach!("path/block");
             return self.evaluate_block(call, effects);
         }
+
         self.local.namespaces.check_access(self.namespace, spec)?;
         if (spec.uses_version)(args) {
             view.expose_versions();
         }
         self.local.namespaces.note_command(self.namespace, spec, args, self.now_ms);
+
         let mut reply = self.evaluate_short_or_long(call, effects)?;
         // A long script may have begun before the role changed. A read such as `PFCOUNT` only updates a cache.
         if !effects.is_empty()
@@ -65,26 +68,29 @@ impl CommandEnv<'_> {
                 return Err(error.into());
             }
         }
+
         if spec.flags.has(Flags::BLOCKING) && spec.group == Group::Stream && spec.is_write() {
-            spec.keys_of(args).for_each(|key| self.local.pubsub.group_streams.insert(key));
+            for key in spec.keys_of(args) {
+                self.local.pubsub.group_streams.insert(key);
+            }
         }
         if let Some(notices) = self.local.pubsub.notices(self.namespace, !effects.is_empty()) {
             reply = notices.add_to(reply, spec, args, view, self.now_ms, effects)?;
         }
+
         if !effects.is_empty() {
             check_size(&self.local.limits, effects)?;
             self.check_types(effects)?;
+
             let namespace = self.local.namespaces.get(self.namespace.id());
             effects.note_space_use(call.admission.disk_use(spec, effects, namespace));
             if let Some(namespace) = self.local.namespaces.limited(self.namespace) {
                 call.admission.admit(namespace, spec, effects)?;
             }
+
             self.local.write_sizes.note(spec, args, || effects_bytes(effects));
-            self.local.namespaces.note_writes(
-                self.namespace,
-                effects.as_slice().iter().filter_map(put),
-                self.now_ms,
-            );
+            let written_keys = effects.as_slice().iter().filter_map(key_and_expiry);
+            self.local.namespaces.note_writes(self.namespace, written_keys, self.now_ms);
         }
         Ok(reply)
     }
@@ -112,15 +118,15 @@ impl CommandEnv<'_> {
             return Call { run, ..*call }.evaluate(Pace::Unlimited, self.now_ms, effects);
         }
 
-        match self.pacing.filter(|_| !call.spec.runs_scripts()) {
-            Some(pacing) => pacing.evaluate(call, effects),
-            None => call.evaluate(Pace::Unlimited, self.now_ms, effects),
+        match self.pacing {
+            Some(pacing) if !call.spec.runs_scripts() => pacing.evaluate(call, effects),
+            _ => call.evaluate(Pace::Unlimited, self.now_ms, effects),
         }
     }
 }
 
 /// Returns the key and the expiry time that an effect writes, unless it is a delete.
-fn put<'e>(effect: &'e Effect<'_>) -> Option<(&'e [u8], Option<u64>)> {
+fn key_and_expiry<'e>(effect: &'e Effect<'_>) -> Option<(&'e [u8], Option<u64>)> {
     match effect {
         Effect::Put { expires_at, .. } => Some((effect.key(), *expires_at)),
         Effect::Delete { .. } => None,

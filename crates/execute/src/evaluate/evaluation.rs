@@ -21,7 +21,7 @@ use kvorum_model::{Args, DataFn, Effects, Reply, Run, Stop};
 /// proposes log entries.
 pub(crate) trait CommitSite<'r>: Site + Sized {
     /// Starts a request and returns the time against which its keys' expiry is checked.
-    fn begin(&mut self, request: &Request<'r>, at: usize) -> u64;
+    fn begin(&mut self, request: &Request<'r>, index: usize) -> u64;
 
     /// Takes the effects of a request outside a transaction. If an error replaces its reply, the effects are
     /// cleared.
@@ -49,9 +49,9 @@ pub(crate) trait CommitSite<'r>: Site + Sized {
 pub(crate) struct Ended<'e, 'r> {
     pub(super) request: &'e Request<'r>,
     /// The request's index among those being evaluated.
-    pub(super) at: usize,
+    pub(super) index: usize,
     /// Whether no later request reads this request's changes.
-    pub(super) last: bool,
+    pub(super) is_last: bool,
     pub(super) has_idempotency_key: bool,
 }
 
@@ -66,10 +66,15 @@ pub(crate) struct Evaluation<'f, 'r, S> {
 }
 
 impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
-    /// Evaluates the request at index `at` and returns its reply, or what it needs first. `last` means that
+    /// Evaluates the request at `index` and returns its reply, or what it needs first. `is_last` means that
     /// no later request reads its changes.
-    pub(crate) fn step(&mut self, request: &Request<'r>, at: usize, last: bool) -> Result<Reply, Needs> {
-        self.step_with(request, None, at, last)
+    pub(crate) fn step(
+        &mut self,
+        request: &Request<'r>,
+        index: usize,
+        is_last: bool,
+    ) -> Result<Reply, Needs> {
+        self.step_with(request, None, index, is_last)
             .map_err(|obstacle| self.view.resolve(obstacle, std::slice::from_ref(request), None))
     }
 
@@ -79,20 +84,27 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         &mut self,
         request: &Request<'r>,
         args: Option<Args<'_>>,
-        at: usize,
-        last: bool,
+        index: usize,
+        is_last: bool,
     ) -> Result<Reply, Obstacle> {
         let view = &mut self.view;
-        (view.namespace, view.index, view.is_write) = (request.namespace, at, request.spec.is_write());
+        view.namespace = request.namespace;
+        view.index = index;
+        view.is_write = request.spec.is_write();
         view.ignores_expiry = request.spec.ignores_expiry();
-        view.has_next_command = !last;
-        view.now_ms = view.site.begin(request, at);
-        let is_apart = view.isolation == Isolation::Each;
-        let has_idempotency_key = is_apart && self.idempotency_key.is_some_and(|(of, _)| of == at);
-        self.view.site.lock_contacts().inspect(|contacts| contacts.begin(request, !is_apart));
+        view.has_next_command = !is_last;
+        view.now_ms = view.site.begin(request, index);
+
+        let is_in_transaction = view.isolation == Isolation::All;
+        let has_idempotency_key =
+            !is_in_transaction && self.idempotency_key.is_some_and(|(owner, _)| owner == index);
+        if let Some(contacts) = self.view.site.lock_contacts() {
+            contacts.begin(request, is_in_transaction);
+        }
         self.check_locks()?;
+
         let evaluated = match (request.spec.run, args) {
-            (Run::Data(run), None) => self.data(run, request, has_idempotency_key),
+            (Run::Data(run), None) => self.evaluate_data(run, request, has_idempotency_key),
             (Run::Data(run), Some(args)) => {
                 let mut effects = Effects::new();
                 let reply = evaluate(&self.view, run, &Request { args, ..*request }, &mut effects);
@@ -101,29 +113,31 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             }
             (run, _) => {
                 self.effects.clear();
-                self.without_keys(run, request, has_idempotency_key)
+                self.evaluate_without_keys(run, request, has_idempotency_key)
             }
         };
+        // The command may have used keys that it has not declared.
         self.check_locks()?;
-        let reply = match evaluated.map_err(|stop| self.view.take_obstacle(stop, Some(request))) {
+
+        let reply = match evaluated {
             Ok(reply) => reply,
-            Err(Ok(obstacle)) => return Err(obstacle),
-            Err(Err(error)) => {
-                self.effects.clear();
-                Reply::Error(error)
-            }
+            Err(stop) => match self.view.take_obstacle(stop, Some(request)) {
+                Ok(obstacle) => return Err(obstacle),
+                Err(error) => {
+                    self.effects.clear();
+                    Reply::Error(error)
+                }
+            },
         };
-        if !is_apart {
+
+        if is_in_transaction {
             self.add_to_overlay();
             return Ok(reply);
         }
-        let reply = S::finish(self, &Ended { request, at, last, has_idempotency_key }, reply)?;
+
+        let reply = S::finish(self, &Ended { request, index, is_last, has_idempotency_key }, reply)?;
         if has_idempotency_key
-            && !self.view.local.mutation.is(self
-                .view
-                .site
-                .led_group()
-                .map_or(ExecutionPath::Standalone, |_| ExecutionPath::Leader))
+            && !self.view.local.mutation.is(self.execution_path())
             && !self.effects.is_empty()
             && let Some((shard, record)) = self.record(std::slice::from_ref(request), &[], &reply)
         {
@@ -132,22 +146,32 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(reply)
     }
 
+    #[inline]
+    fn execution_path(&self) -> ExecutionPath {
+        if self.view.site.led_group().is_some() { ExecutionPath::Leader } else { ExecutionPath::Standalone }
+    }
+
     /// Fails if the keys that have been used so far are locked by a transaction across groups.
     #[inline]
     pub(super) fn check_locks(&self) -> Result<(), Needs> {
-        self.view
-            .site
-            .lock_contacts()
-            .and_then(LockContacts::awaited)
-            .map_or(Ok(()), |keys| Err(Needs::Unlock(keys)))
+        match self.view.site.lock_contacts().and_then(LockContacts::awaited) {
+            Some(keys) => Err(Needs::Unlock(keys)),
+            None => Ok(()),
+        }
     }
 
     /// Evaluates a data command. The caller stores its effects.
-    fn data(&mut self, run: DataFn, request: &Request<'r>, has_idempotency_key: bool) -> Result<Reply, Stop> {
+    fn evaluate_data(
+        &mut self,
+        run: DataFn,
+        request: &Request<'r>,
+        has_idempotency_key: bool,
+    ) -> Result<Reply, Stop> {
         if has_idempotency_key && let Some(reply) = self.remembered(std::slice::from_ref(request), &[])? {
             self.effects.clear();
             return Ok(reply);
         }
+
         if self.view.is_long() {
             return self.adopt_command(request);
         }
@@ -175,7 +199,8 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         Ok(replies)
     }
 
-    fn without_keys(
+    /// Evaluates a request that is not a data command, such as `SCAN` or `FLUSHDB`.
+    fn evaluate_without_keys(
         &mut self,
         run: Run,
         request: &Request<'r>,
@@ -187,6 +212,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
                 if let Some(reply) = self.remembered(&identity, &[])? {
                     return Ok(reply);
                 }
+
                 let reply = self.keyspace(kind, request)?;
                 if let Some((shard, record)) = self.record(&identity, &[], &reply) {
                     self.view.site.remember(shard, record);
@@ -205,10 +231,12 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         if self.effects.clears_all() {
             overlay.clear(*namespace);
         }
+
         for effect in self.effects.as_slice() {
             let version = site.next_version(*namespace, effect.key(), None);
             overlay.set(Change { namespace: *namespace, version, effect: effect.clone(), waits_for: None });
         }
+
         overlay.extend_elements(*namespace, self.effects.elements());
         overlay.space_use = overlay.space_use.max(self.effects.space_use());
     }
@@ -229,6 +257,7 @@ fn evaluate<'a, S: Site>(
         view.check_hold_on_all(request.namespace)?;
     }
     view.check_space(request.spec)?;
+
     let env =
         CommandEnv { local: view.local, namespace: view.namespace, now_ms: view.now_ms, pacing: Some(view) };
     let call = Call {
@@ -239,9 +268,11 @@ fn evaluate<'a, S: Site>(
         script_effects: None,
         admission: Admission::Individual,
     };
+
     let reply = view.local.work_timer.measure(request, || env.evaluate(&call, effects))?;
     view.check_holds(effects)?;
     view.settle_incarnations(effects)?;
+
     let command = (request.namespace, request.spec, request.args);
     view.local.accesses.note(view.now_ms, command, || reply.value_bytes());
     Ok(reply)

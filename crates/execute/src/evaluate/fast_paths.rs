@@ -18,10 +18,15 @@ impl LocalStore {
     /// Returns the namespace if reading a string involves nothing but its lookup.
     #[inline]
     pub fn for_plain_reads(&self, id: NamespaceId) -> Option<&Namespace> {
-        self.strong_namespace(id).filter(|namespace| {
-            (namespace.access() != Access::Loading || is_mutated!("plain-read-while-loading"))
-                && (self.pubsub.notices(id, false).is_none() || is_mutated!("plain-read-without-event"))
-        })
+        let namespace = self.strong_namespace(id)?;
+
+        if namespace.access() == Access::Loading && !is_mutated!("plain-read-while-loading") {
+            return None;
+        }
+        if self.pubsub.notices(id, false).is_some() && !is_mutated!("plain-read-without-event") {
+            return None;
+        }
+        Some(namespace)
     }
 
     /// Returns the namespace if the commands involve nothing but storing their strings. The caller must hold the
@@ -32,13 +37,23 @@ impl LocalStore {
         commands: impl StringCommands<'r>,
         now_ms: u64,
     ) -> Option<&Namespace> {
-        self.strong_namespace(id).filter(|namespace| {
-            (namespace.access() == Access::Full || is_mutated!("plain-write-to-standby"))
-                && (self.pubsub.notices(id, true).is_none() || is_mutated!("plain-write-without-event"))
-                && self.long_commands.holds.is_empty()
-                && (namespace.has_space_for(|| self.written_bytes(commands, now_ms))
-                    || is_mutated!("plain-write-above-max-size"))
-        })
+        let namespace = self.strong_namespace(id)?;
+
+        if namespace.access() != Access::Full && !is_mutated!("plain-write-to-standby") {
+            return None;
+        }
+        if self.pubsub.notices(id, true).is_some() && !is_mutated!("plain-write-without-event") {
+            return None;
+        }
+        if !self.long_commands.holds.is_empty() {
+            return None;
+        }
+
+        let has_space = namespace.has_space_for(|| self.written_bytes(commands, now_ms));
+        if !has_space && !is_mutated!("plain-write-above-max-size") {
+            return None;
+        }
+        Some(namespace)
     }
 
     /// Records executed reads. `lengths` holds the size of each value.
@@ -70,6 +85,7 @@ impl LocalStore {
         self.count_accesses(namespace.id(), commands, &[], now_ms);
     }
 
+    /// Returns the namespace if it is a strong one that has not been dropped.
     pub(super) fn strong_namespace(&self, id: NamespaceId) -> Option<&Namespace> {
         self.namespaces.get(id.id()).filter(|namespace| id.mode() == Mode::Strong && !namespace.is_dropped())
     }
@@ -86,8 +102,8 @@ impl LocalStore {
         now_ms: u64,
     ) {
         if !self.accesses.passes(now_ms, commands.len() as u64) {
-            for (at, (spec, args)) in commands.enumerate() {
-                self.accesses.note(now_ms, (id, spec, args), || lengths.get(at).copied().unwrap_or(0));
+            for (index, (spec, args)) in commands.enumerate() {
+                self.accesses.note(now_ms, (id, spec, args), || lengths.get(index).copied().unwrap_or(0));
             }
         }
     }

@@ -14,7 +14,7 @@ use crate::namespaces::Databases;
 use crate::session::Request;
 use bytes::{BufMut, Bytes, BytesMut};
 use kvorum_catalog::keys::shard_of;
-use kvorum_catalog::{Mode, NamespaceId, ShardId, ShardRange};
+use kvorum_catalog::{Mode, NamespaceId, ShardId};
 use kvorum_engine::{Cached, Found, View};
 use kvorum_model::{ErrorReply, Keyspace, Reply, Run, Stop, expired_since};
 use xxhash_rust::xxh3::Xxh3;
@@ -28,7 +28,8 @@ impl IdempotencyRecord {
         format: ErrorFormat,
         now_ms: u64,
     ) -> IdempotencyRecord {
-        let expires_at = now_ms.saturating_add(if is_own(key) { OWN_MS } else { IDEMPOTENCY_MS });
+        let retention_ms = if is_own(key) { OWN_MS } else { IDEMPOTENCY_MS };
+        let expires_at = now_ms.saturating_add(retention_ms);
         IdempotencyRecord {
             key: key.to_vec(),
             value: encode(fingerprint(requests), reply, format),
@@ -75,32 +76,41 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         if requests.iter().any(|request| request.namespace.mode() == Mode::Available) {
             return Err(ErrorReply::new("ERR request ids need a strong namespace").into());
         }
-        let Some((namespace, first)) = self.place(requests, watched) else { return Ok(None) };
+        let Some((namespace, shard_key)) = self.shard_key(requests, watched) else { return Ok(None) };
+
         let view = &self.view;
-        view.site.lock_contacts().inspect(|contacts| contacts.use_record(key));
-        let Some(tree) = view.site.tree(namespace, first) else {
+        if let Some(contacts) = view.site.lock_contacts() {
+            contacts.use_record(key);
+        }
+
+        let Some(tree) = view.site.tree(namespace, shard_key) else {
             // The request may write elsewhere, or flush, and then needs a tree for its record.
             let needs_tree = view.site.led_group().is_none() && index(requests).is_some();
             return if needs_tree { Err(view.lacks(Needs::Trees(namespace))) } else { Ok(None) };
         };
+
         let found = match tree.get_cached(key, &View::newest()) {
             Ok(Cached::Ready(found)) => found,
             Ok(Cached::WouldRead) => {
                 let fetched = view.fetched.record.as_ref().filter(|(_, pending_read)| {
-                    let pending_reads = view.site.pending_reads(namespace, first);
+                    let pending_reads = view.site.pending_reads(namespace, shard_key);
                     pending_reads.is_some_and(|pending_reads| {
                         pending_reads.is_newest(&pending_read.key, pending_read.mark)
                     })
                 });
                 let Some((found, _)) = fetched else {
-                    return Err(view.lacks(Needs::Record(shard_of(namespace, first), key.to_vec())));
+                    return Err(view.lacks(Needs::Record(shard_of(namespace, shard_key), key.to_vec())));
                 };
                 found.clone()
             }
             Err(error) => return Err(stop(error)),
         };
-        let is_over = |found: &Found| expired_since(found.expires_at, view.now_ms).is_some();
-        let Some(found) = found.filter(|found| found.is_value() && !is_over(found)) else { return Ok(None) };
+
+        let has_expired = |found: &Found| expired_since(found.expires_at, view.now_ms).is_some();
+        let Some(found) = found.filter(|found| found.is_value() && !has_expired(found)) else {
+            return Ok(None);
+        };
+
         view.site.depend_on(Read::Record { version: found.version, sequence: found.sequence });
         match recorded_reply(&found.value, requests) {
             Some(reply) => Ok(Some(reply)),
@@ -117,34 +127,43 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         reply: &Reply,
     ) -> Option<(ShardId, IdempotencyRecord)> {
         let (_, key) = self.idempotency_key?;
-        let (namespace, first) = self.place(requests, watched)?;
+        let (namespace, shard_key) = self.shard_key(requests, watched)?;
+
         let record =
             IdempotencyRecord::new(key, requests, reply, self.view.local.error_format(), self.view.now_ms);
-        Some((shard_of(namespace, first), record))
+        Some((shard_of(namespace, shard_key), record))
     }
 
     /// Returns the key whose shard stores the record: the requests' first key. The empty key stands in for a
     /// flush, for a script that declares none, and for other requests without keys if they are confined to one shard.
-    fn place<'q>(
+    fn shard_key<'q>(
         &self,
         requests: &[Request<'q>],
         watched: &[WatchedKey<'q>],
     ) -> Option<(NamespaceId, &'q [u8])> {
-        let first = |request: &Request<'q>| {
+        let first_key = |request: &Request<'q>| {
             request.spec.keys_of(request.args).next().map(|key| (request.namespace, key))
         };
-        let any = || {
-            let write = requests.iter().find(|request| request.spec.is_write());
-            let request =
-                write.or_else(|| requests.first().filter(|_| self.view.site.led_group().is_some()))?;
-            // A transaction without keys of its own runs in the replica group of its watched keys, and can
-            // store its record only there.
-            let is_elsewhere =
-                |(group, _): (ShardRange, _)| !group.contains(shard_of(request.namespace, b""));
-            let watched = watched.first().filter(|_| self.view.site.led_group().is_some_and(is_elsewhere));
-            Some((request.namespace, watched.map_or(&b""[..], |(_, key, _)| key)))
+        if let Some(first) = requests.iter().find_map(first_key) {
+            return Some(first);
+        }
+
+        let led_group = self.view.site.led_group();
+        let request = match requests.iter().find(|request| request.spec.is_write()) {
+            Some(write) => write,
+            None if led_group.is_some() => requests.first()?,
+            None => return None,
         };
-        requests.iter().find_map(first).or_else(any)
+
+        // A transaction without keys of its own runs in the replica group of its watched keys, and can
+        // store its record only there.
+        if let Some((_, watched_key, _)) = watched.first()
+            && let Some((group, _)) = led_group
+            && !group.contains(shard_of(request.namespace, b""))
+        {
+            return Some((request.namespace, *watched_key));
+        }
+        Some((request.namespace, &b""[..]))
     }
 }
 
@@ -152,6 +171,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
 fn fingerprint(requests: &[Request<'_>]) -> u128 {
     let mut hasher = Xxh3::new();
     let identifying = if is_composite(requests) { 1 } else { requests.len() };
+
     for words in requests.iter().take(identifying).map(|request| request.args.words()) {
         hasher.update(&(words.len() as u64).to_le_bytes());
         for (index, word) in words.iter().enumerate() {
@@ -169,27 +189,29 @@ fn fingerprint(requests: &[Request<'_>]) -> u128 {
 /// Encodes a record. Pub/sub messages are stripped from the reply, so that a retry does not publish them
 /// again.
 fn encode(fingerprint: u128, answer: &Reply, format: ErrorFormat) -> Vec<u8> {
-    let mut to = BytesMut::with_capacity(size_of::<u128>() + reply_bytes(answer) as usize);
-    to.put_u128_le(fingerprint);
+    let mut buffer = BytesMut::with_capacity(size_of::<u128>() + reply_bytes(answer) as usize);
+    buffer.put_u128_le(fingerprint);
+
     if answer.is_publishing() {
         let mut bare = answer.clone();
         bare.take_messages(&mut Vec::new());
-        reply::put(&bare, format, &mut to);
+        reply::put(&bare, format, &mut buffer);
     } else {
-        reply::put(answer, format, &mut to);
+        reply::put(answer, format, &mut buffer);
     }
-    to.into()
+    buffer.into()
 }
 
 /// Returns the reply in a record, or `None` if the record belongs to another command or is malformed.
 fn decode(record: &Bytes, fingerprint: u128) -> Option<Reply> {
-    let (known, _) = record.split_first_chunk::<16>()?;
-    if u128::from_le_bytes(*known) != fingerprint {
+    let (recorded, _) = record.split_first_chunk::<16>()?;
+    if u128::from_le_bytes(*recorded) != fingerprint {
         return None;
     }
-    let mut from = Reader::new(record.slice(16..));
-    let answer = reply::get(&mut from).ok()?;
-    from.end().ok()?;
+
+    let mut reader = Reader::new(record.slice(16..));
+    let answer = reply::get(&mut reader).ok()?;
+    reader.end().ok()?;
     Some(answer)
 }
 

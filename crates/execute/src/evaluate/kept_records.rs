@@ -37,7 +37,9 @@ pub(super) fn has_any_records(namespace: &Namespace) -> bool {
 pub fn load(local: &LocalStore, shards: impl Iterator<Item = ShardId>) {
     let mut keeper =
         RecordKeeper { now_ms: local.time.now(), left_bytes: KEPT_BYTES_MAX, is_incomplete: false };
-    shards.filter_map(|shard| local.tree(shard)).for_each(|tree| drop(keeper.records_of(tree)));
+    for tree in shards.filter_map(|shard| local.tree(shard)) {
+        drop(keeper.records_of(tree));
+    }
 }
 
 /// Collects the records that one batch or log item keeps. A flush never fails because of them: it is the way out of
@@ -62,17 +64,22 @@ impl RecordKeeper {
     /// Returns the records of a tree that a retry may still need, as far as they fit.
     pub fn records_of(&mut self, tree: &Tree) -> Vec<IdempotencyRecord> {
         let mut records = Vec::new();
-        if has_records(tree) && !self.read(tree, &mut records).unwrap_or(false) {
-            let (key, expires_at) = (incomplete_key(), self.now_ms.saturating_add(CANCELLED_MS));
-            self.is_incomplete = true;
-            // Few shards have records of calls, so these writes are small enough for a full disk.
-            if tree
-                .prefix(&key, &View::newest(), Direction::Forward)
-                .map_or(true, |mut calls| calls.next().is_some())
-            {
-                records.retain(|record| record.key != key);
-                records.push(IdempotencyRecord { key, value: Vec::new(), expires_at });
-            }
+        let is_complete = !has_records(tree) || self.read(tree, &mut records).unwrap_or(false);
+        if is_complete {
+            return records;
+        }
+
+        self.is_incomplete = true;
+        let key = incomplete_key();
+        let expires_at = self.now_ms.saturating_add(CANCELLED_MS);
+
+        // Few shards have records of calls, so these writes are small enough for a full disk.
+        let may_have_calls = tree
+            .prefix(&key, &View::newest(), Direction::Forward)
+            .map_or(true, |mut calls| calls.next().is_some());
+        if may_have_calls {
+            records.retain(|record| record.key != key);
+            records.push(IdempotencyRecord { key, value: Vec::new(), expires_at });
         }
         records
     }
@@ -81,10 +88,15 @@ impl RecordKeeper {
     fn read(&mut self, tree: &Tree, records: &mut Vec<IdempotencyRecord>) -> kvorum_engine::Result<bool> {
         for entry in tree.prefix(&[KeyKind::Request as u8], &View::newest(), Direction::Forward)? {
             let (key, found) = entry?;
+            let Some(expires_at) = found.expires_at else { continue };
+
             let unneeded_ms = if is_own(&key) { OWN_MS - OWN_AGE_MS_MAX } else { 0 };
             let is_needed =
                 expired_since(found.expires_at, self.now_ms.saturating_add(unneeded_ms)).is_none();
-            let Some(expires_at) = found.expires_at.filter(|_| is_needed) else { continue };
+            if !is_needed {
+                continue;
+            }
+
             let bytes = (key.len() + found.value.len()) as u64 + WRITE_OVERHEAD_BYTES;
             let Some(left_bytes) = self.left_bytes.checked_sub(bytes) else { return Ok(false) };
             self.left_bytes = left_bytes;

@@ -31,9 +31,14 @@ impl<'l> LockContacts<'l> {
             self.seen.take();
         }
         self.seen.borrow_mut().is_write |= request.spec.is_write();
+
         match request.spec.run {
             Run::Keyspace(_) => self.use_key(None),
-            _ => request.spec.keys_of(request.args).for_each(|key| self.use_key(Some(key))),
+            _ => {
+                for key in request.spec.keys_of(request.args) {
+                    self.use_key(Some(key));
+                }
+            }
         }
     }
 
@@ -62,11 +67,16 @@ impl<'l> LockContacts<'l> {
         self.locks.must_wait(seen.strongest, seen.is_write, seen.saw_expiry).then(|| seen.keys.clone())
     }
 
+    /// Adds the lock of one key, or those of all keys for `None`.
     fn add(&self, lock: Option<u64>) {
-        let (contact, mut seen) = (self.locks.contact(lock), self.seen.borrow_mut());
+        let contact = self.locks.contact(lock);
+        let mut seen = self.seen.borrow_mut();
         seen.strongest = seen.strongest.max(contact);
+        if contact == Contact::Free {
+            return;
+        }
+
         match lock {
-            _ if contact == Contact::Free => {}
             Some(lock) => seen.keys.insert(lock),
             None => seen.keys = Scope::All,
         }

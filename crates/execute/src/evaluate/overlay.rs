@@ -64,7 +64,7 @@ impl<'r> Overlay<'r> {
         if self.changes.is_empty() && self.cleared.is_empty() {
             return OverlayLookup::Nothing;
         }
-        match self.place(namespace, key).and_then(|place| self.changes.get(place)) {
+        match self.position(namespace, key).and_then(|position| self.changes.get(position)) {
             Some(change) => OverlayLookup::Change(change),
             None if self.is_cleared(namespace) => OverlayLookup::Cleared,
             None => OverlayLookup::Nothing,
@@ -73,15 +73,19 @@ impl<'r> Overlay<'r> {
 
     /// The version of the key's change, if it has one.
     pub(crate) fn version(&self, namespace: NamespaceId, key: &[u8]) -> Option<u64> {
-        let place = self.place(namespace, key)?;
-        self.changes.get(place).map(|change| change.version)
+        let position = self.position(namespace, key)?;
+        self.changes.get(position).map(|change| change.version)
     }
 
     /// Adds a change, and returns the key's previous change that it replaces.
     pub(crate) fn set(&mut self, change: Change<'r>) -> Option<Change<'r>> {
-        let (namespace, key) = (change.namespace, change.effect.key());
+        let namespace = change.namespace;
+        let key = change.effect.key();
+
         self.change_bytes += effect_bytes(&change.effect);
-        if let Some(former) = self.place(namespace, key).and_then(|place| self.changes.get_mut(place)) {
+        if let Some(former) =
+            self.position(namespace, key).and_then(|position| self.changes.get_mut(position))
+        {
             self.change_bytes -= effect_bytes(&former.effect);
             return Some(std::mem::replace(former, change));
         }
@@ -91,10 +95,11 @@ impl<'r> Overlay<'r> {
             self.changes.reserve(SCANNED_MAX / 2);
         }
         self.changes.push(change);
+
         if self.changes.len() == SCANNED_MAX + 1 {
             self.index_all();
         } else if self.changes.len() > SCANNED_MAX {
-            self.index_place(self.changes.len() - 1);
+            self.add_to_index(self.changes.len() - 1);
         }
         None
     }
@@ -110,7 +115,8 @@ impl<'r> Overlay<'r> {
         if later.is_empty() {
             return;
         }
-        match self.elements.iter_mut().find(|(of, _)| *of == namespace) {
+
+        match self.elements.iter_mut().find(|(other, _)| *other == namespace) {
             Some((_, changes)) => changes.extend(later),
             None => self.elements.push((namespace, later.clone())),
         }
@@ -123,7 +129,7 @@ impl<'r> Overlay<'r> {
 
     /// Returns a namespace's changes to collection elements that are stored as separate entries.
     pub(crate) fn elements(&self, namespace: NamespaceId) -> Option<&ElementChanges<'r>> {
-        self.elements.iter().find(|(of, _)| *of == namespace).map(|(_, changes)| changes)
+        self.elements.iter().find(|(other, _)| *other == namespace).map(|(_, changes)| changes)
     }
 
     /// Returns, for each namespace, the changes to collection elements that are stored as separate entries.
@@ -137,9 +143,11 @@ impl<'r> Overlay<'r> {
         if !self.is_cleared(namespace) {
             self.cleared.push(namespace);
         }
+
         self.changes.retain(|change| change.namespace != namespace);
         self.change_bytes = self.changes.iter().map(|change| effect_bytes(&change.effect)).sum();
-        self.elements.retain(|(of, _)| *of != namespace);
+        self.elements.retain(|(other, _)| *other != namespace);
+
         self.index.clear();
         if self.changes.len() > SCANNED_MAX {
             self.index_all();
@@ -187,19 +195,22 @@ impl<'r> Overlay<'r> {
         &self.changes
     }
 
+    /// Returns the position of a key's change in `changes`.
     #[inline]
-    fn place(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
+    fn position(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
         if self.key_bits & bit_of(key) == 0 { None } else { self.search(namespace, key) }
     }
 
     fn search(&self, namespace: NamespaceId, key: &[u8]) -> Option<usize> {
-        let is = |change: &Change<'_>| change.effect.key() == key && change.namespace == namespace;
+        let is_match = |change: &Change<'_>| change.effect.key() == key && change.namespace == namespace;
         if self.changes.len() <= SCANNED_MAX {
-            return self.changes.iter().position(is);
+            return self.changes.iter().position(is_match);
         }
+
         let hash = self.hash(namespace, key);
-        let found = self.index.find(hash, |place| self.changes.get(*place as usize).is_some_and(is));
-        found.map(|place| *place as usize)
+        let found =
+            self.index.find(hash, |position| self.changes.get(*position as usize).is_some_and(is_match));
+        found.map(|position| *position as usize)
     }
 
     fn hash(&self, namespace: NamespaceId, key: &[u8]) -> u64 {
@@ -208,23 +219,24 @@ impl<'r> Overlay<'r> {
 
     fn index_all(&mut self) {
         let Overlay { changes, index, hasher, .. } = self;
-        let hash = |place: &u32| {
+        let hash = |position: &u32| {
             changes
-                .get(*place as usize)
+                .get(*position as usize)
                 .map_or(0, |change| hasher.hash_one((change.namespace, change.effect.key())))
         };
         index.reserve(FIRST_INDEXED, hash);
-        for place in 0..self.changes.len() {
-            self.index_place(place);
+
+        for position in 0..self.changes.len() {
+            self.add_to_index(position);
         }
     }
 
-    fn index_place(&mut self, place: usize) {
+    fn add_to_index(&mut self, position: usize) {
         let Overlay { changes, index, hasher, .. } = self;
-        let hash = |place: usize| {
-            changes.get(place).map_or(0, |change| hasher.hash_one((change.namespace, change.effect.key())))
+        let hash = |position: usize| {
+            changes.get(position).map_or(0, |change| hasher.hash_one((change.namespace, change.effect.key())))
         };
-        index.insert_unique(hash(place), place as u32, |other| hash(*other as usize));
+        index.insert_unique(hash(position), position as u32, |other| hash(*other as usize));
     }
 }
 

@@ -13,20 +13,22 @@ impl<'r> RestrictedRequests<'r> {
     /// such requests.
     pub fn of(rules: Option<&'r Bytes>, requests: &[Request<'r>]) -> Option<RestrictedRequests<'r>> {
         let rules = rules?;
-        let bound = |(at, request): (usize, &Request<'r>)| {
+        let rewrite = |(index, request): (usize, &Request<'r>)| {
             let Request { spec, args, .. } = *request;
-            let scan = || Some((spec, scan_with_rules(rules, spec, args)?));
-            with_caller_rules(rules, spec, args).or_else(scan).map(|(spec, words)| (at, spec, words))
+            let as_scan = || Some((spec, scan_with_rules(rules, spec, args)?));
+            let (spec, words) = with_caller_rules(rules, spec, args).or_else(as_scan)?;
+            Some((index, spec, words))
         };
-        let bound: Vec<_> = requests.iter().enumerate().filter_map(bound).collect();
-        (!bound.is_empty()).then_some(RestrictedRequests(bound))
+
+        let rewritten: Vec<_> = requests.iter().enumerate().filter_map(rewrite).collect();
+        (!rewritten.is_empty()).then_some(RestrictedRequests(rewritten))
     }
 
     /// Returns `requests` with the rewritten ones substituted.
     pub fn requests<'b>(&'b self, requests: &[Request<'b>]) -> Vec<Request<'b>> {
         let mut all = requests.to_vec();
-        for (at, spec, words) in &self.0 {
-            if let Some(request) = all.get_mut(*at) {
+        for (index, spec, words) in &self.0 {
+            if let Some(request) = all.get_mut(*index) {
                 *request = Request { spec, args: Args::new(words), ..*request };
             }
         }

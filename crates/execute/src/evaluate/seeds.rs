@@ -29,9 +29,9 @@ impl Seeds {
         self.0.get().map(|first| first.wrapping_add(index as u64))
     }
 
-    /// Skips `done` commands, so that the next one has index 0.
-    pub fn pass(&self, done: usize) {
-        self.0.set(self.first(done));
+    /// Skips `count` commands, so that the next one has index 0.
+    pub fn pass(&self, count: usize) {
+        self.0.set(self.first(count));
     }
 }
 

@@ -39,9 +39,16 @@ impl<'s> SnapshotView<'s> {
         namespace: NamespaceId,
         now_ms: u64,
     ) -> SnapshotView<'s> {
-        let (sequence, expired) = (Cell::default(), Cell::default());
         let now_ms = local.namespaces.expiry_time(namespace.id(), now_ms);
-        SnapshotView { local, snapshot, tree, namespace, now_ms, sequence, expired }
+        SnapshotView {
+            local,
+            snapshot,
+            tree,
+            namespace,
+            now_ms,
+            sequence: Cell::default(),
+            expired: Cell::default(),
+        }
     }
 
     /// Returns the highest log sequence of the keys read. This covers elements, because each write to a
@@ -55,7 +62,7 @@ impl<'s> SnapshotView<'s> {
         self.expired.get()
     }
 
-    fn now(&self) -> TreeView<'_> {
+    fn tree_view(&self) -> TreeView<'_> {
         TreeView::newest().of(self.snapshot)
     }
 
@@ -63,16 +70,20 @@ impl<'s> SnapshotView<'s> {
         self.tree.or_else(|| self.local.tree(shard_of(self.namespace, key)))
     }
 
-    fn hide(&self, expired_since: u64) {
+    /// Records that data was skipped because it expired at this time.
+    fn record_expiry(&self, expired_since: u64) {
         self.expired.set(self.expired.get().max(Some(expired_since)));
     }
 
     /// Returns whether an entry is a live value, and records its sequence and expiry.
-    fn is_there(&self, sequence: Sequence, kind: FoundKind, expires_at: Option<u64>) -> bool {
+    fn is_live(&self, sequence: Sequence, kind: FoundKind, expires_at: Option<u64>) -> bool {
         self.sequence.set(self.sequence.get().max(sequence));
-        let gone = expired_since(expires_at, self.now_ms);
-        gone.into_iter().for_each(|at| self.hide(at));
-        kind == FoundKind::Value && gone.is_none()
+
+        if let Some(expired_at) = expired_since(expires_at, self.now_ms) {
+            self.record_expiry(expired_at);
+            return false;
+        }
+        kind == FoundKind::Value
     }
 }
 
@@ -91,9 +102,10 @@ impl View for SnapshotView<'_> {
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let Some(tree) = self.tree(key) else { return Ok(None) };
-        let found = with_user_key(key, |key| tree.get(key, &self.now())).map_err(failed)?;
+        let found = with_user_key(key, |key| tree.get(key, &self.tree_view())).map_err(failed)?;
         tree.check_not_dropped().map_err(failed)?;
-        let found = found.filter(|found| self.is_there(found.sequence, found.kind, found.expires_at));
+
+        let found = found.filter(|found| self.is_live(found.sequence, found.kind, found.expires_at));
         Ok(found.map(|Found { version, value, expires_at, tag, .. }| Record {
             version,
             value,
@@ -104,9 +116,10 @@ impl View for SnapshotView<'_> {
 
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
         let Some(tree) = self.tree(key) else { return Ok(None) };
-        let found = with_user_key(key, |key| tree.version_of(key, &self.now())).map_err(failed)?;
+        let found = with_user_key(key, |key| tree.version_of(key, &self.tree_view())).map_err(failed)?;
         tree.check_not_dropped().map_err(failed)?;
-        let found = found.filter(|found| self.is_there(found.sequence, found.kind, found.expires_at));
+
+        let found = found.filter(|found| self.is_live(found.sequence, found.kind, found.expires_at));
         Ok(found.map(|FoundVersion { version, expires_at, tag, .. }| Meta {
             version,
             expires_at,
@@ -115,19 +128,21 @@ impl View for SnapshotView<'_> {
     }
 
     fn note_expired(&self, last_ms: u64) {
-        expired_since(Some(last_ms), self.now_ms).into_iter().for_each(|at| self.hide(at));
+        if let Some(expired_at) = expired_since(Some(last_ms), self.now_ms) {
+            self.record_expiry(expired_at);
+        }
     }
 
     fn element(&self, key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
         let Some(tree) = self.tree(key.owner()) else { return Ok(None) };
-        let found = tree.get(key.tree_key(), &self.now()).map_err(failed)?;
+        let found = tree.get(key.tree_key(), &self.tree_view()).map_err(failed)?;
         tree.check_not_dropped().map_err(failed)?;
         Ok(found.filter(Found::is_value).map(|found| found.value))
     }
 
-    fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
+    fn elements(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
         let Some(tree) = self.tree(range.owner()) else { return Ok(()) };
-        visit_elements(tree, &self.now(), range, each)
+        visit_elements(tree, &self.tree_view(), range, visit)
     }
 
     fn shard(&self, key: &[u8]) -> u16 {
@@ -179,20 +194,21 @@ pub(super) fn visit_elements(
     tree: &Tree,
     view: &kvorum_engine::View<'_>,
     range: &ElementRange<'_>,
-    each: Visit<'_>,
+    visit: Visit<'_>,
 ) -> Result<(), Stop> {
     let direction = if range.is_backward() { Direction::Backward } else { Direction::Forward };
     let (low, high) = range.bounds();
     let mut scan = tree.scan(low..high, view, direction, ScanLimit::NONE).map_err(failed)?;
 
-    let mut left = range.elements_max();
-    let mut show = |key: &[u8], value: &[u8], buffer: &Bytes| {
-        left -= 1;
-        each(rest_of(key), &ElementValue::within(buffer, value))?;
-        if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    let mut remaining = range.elements_max();
+    let mut visit_entry = |key: &[u8], value: &[u8], buffer: &Bytes| {
+        remaining -= 1;
+        visit(rest_of(key), &ElementValue::within(buffer, value))?;
+        if remaining == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
+
     if range.elements_max() > 0 {
-        scan.visit_values(ScanLimit::NONE.entries, &mut show).map_err(failed)?;
+        scan.visit_values(ScanLimit::NONE.entries, &mut visit_entry).map_err(failed)?;
     }
     Ok(tree.check_not_dropped().map_err(failed)?)
 }

@@ -36,10 +36,13 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         watched: &[WatchedKey<'_>],
         mode: TransactionMode,
     ) -> TransactionResult {
-        if mode == TransactionMode::Cancel {
-            // The request to cancel may be part of a batch across groups that is still being evaluated.
-            self.view.site.lock_contacts().inspect(|contacts| contacts.note_write());
+        // The request to cancel may be part of a batch across groups that is still being evaluated.
+        if mode == TransactionMode::Cancel
+            && let Some(contacts) = self.view.site.lock_contacts()
+        {
+            contacts.note_write();
         }
+
         let local = self.view.local;
         let mut steps = Steps { evaluation: self, requests, watched, mode };
         let outcome = match run_transaction(&mut steps, requests, watched, mode, local) {
@@ -49,6 +52,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             Ok(Conclusion::Changed) => TransactionResult::Changed,
             Ok(Conclusion::Aborted(error)) => TransactionResult::Aborted(error),
         };
+
         // These outcomes write nothing, but may rely on an expiry, whose time `store` persists.
         self.view.overlay.reset();
         self.store(None, outcome)
@@ -63,6 +67,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         if let Err(needs) = self.check_locks() {
             return TransactionResult::Blocked(0, needs);
         }
+
         let Err(error) = S::store(self, record) else { return outcome };
         match self.view.may_wait(&error) {
             Some(retry_after) => {
@@ -83,15 +88,18 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
             match self.presence(namespace, key) {
                 // An absent key has no version to compare later, so the watch records the version of the
                 // shard's next write. Any write of the key from that version on counts as a change.
-                Ok(now) => watches.push(Watch::begin(now, self.view.site.next_version(namespace, key, None))),
+                Ok(presence) => {
+                    let next_version = self.view.site.next_version(namespace, key, None);
+                    watches.push(Watch::begin(presence, next_version));
+                }
                 Err(Stop::Error(error)) => return Err(Error::Storage(without_code(&error))),
                 Err(Stop::WouldRead | Stop::TooLong) => {
-                    return Ok(Err(
-                        self.needs_versions(keys.iter().map(|key| (namespace, key.to_vec())).collect())
-                    ));
+                    let wanted = keys.iter().map(|key| (namespace, key.to_vec())).collect();
+                    return Ok(Err(self.needs_versions(wanted)));
                 }
             }
         }
+
         Ok(self.check_locks().map(|()| watches))
     }
 
@@ -102,6 +110,7 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         self.view.presence(key)
     }
 
+    /// Returns what a stopped lookup needs. If that is a key from disk, the versions of all `keys` are read together.
     fn needs_versions(&mut self, keys: Vec<(NamespaceId, Vec<u8>)>) -> Needs {
         match self.view.take_needs(None) {
             // `keys` includes the missing key that the view has recorded.
@@ -120,8 +129,9 @@ struct Steps<'s, 'f, 'r, S> {
 }
 
 impl<'r, S: CommitSite<'r>> Steps<'_, '_, 'r, S> {
-    fn blocked(&self, at: usize, obstacle: Obstacle) -> TransactionResult {
-        TransactionResult::Blocked(at, self.evaluation.view.resolve(obstacle, self.requests, Some(self.mode)))
+    fn blocked(&self, index: usize, obstacle: Obstacle) -> TransactionResult {
+        let needs = self.evaluation.view.resolve(obstacle, self.requests, Some(self.mode));
+        TransactionResult::Blocked(index, needs)
     }
 }
 
@@ -130,15 +140,15 @@ impl<'r, S: CommitSite<'r>> CommandSteps<'r> for Steps<'_, '_, 'r, S> {
 
     fn execute(
         &mut self,
-        at: usize,
+        index: usize,
         request: &Request<'r>,
         args: Option<Args<'_>>,
         unit: &mut AtomicUnit<'_>,
     ) -> Result<Reply, TransactionResult> {
         let reply = self
             .evaluation
-            .step_with(request, args, at, false)
-            .map_err(|obstacle| self.blocked(at, obstacle))?;
+            .step_with(request, args, index, false)
+            .map_err(|obstacle| self.blocked(index, obstacle))?;
         unit.add_effects(request.namespace, request.spec, &self.evaluation.effects);
         Ok(reply)
     }
@@ -184,14 +194,21 @@ impl<'r, S: CommitSite<'r>> TransactionSteps<'r> for Steps<'_, '_, 'r, S> {
     }
 
     fn keep(&mut self, replies: &[Reply]) -> Result<(), TransactionResult> {
-        let (evaluation, is_cancel) = (&mut *self.evaluation, self.mode == TransactionMode::Cancel);
-        let is_remembered =
+        let evaluation = &mut *self.evaluation;
+        let is_cancel = self.mode == TransactionMode::Cancel;
+        let needs_record =
             evaluation.idempotency_key.is_some() && (is_cancel || !evaluation.view.overlay.is_empty());
-        let reply = is_remembered.then(|| Reply::Array(replies.to_vec()));
-        let mut record = reply.and_then(|reply| evaluation.record(self.requests, self.watched, &reply));
-        if let Some((_, record)) = record.as_mut().filter(|_| is_cancel) {
+
+        let mut record = if needs_record {
+            let reply = Reply::Array(replies.to_vec());
+            evaluation.record(self.requests, self.watched, &reply)
+        } else {
+            None
+        };
+        if is_cancel && let Some((_, record)) = &mut record {
             record.expires_at = evaluation.view.now_ms.saturating_add(CANCELLED_MS);
         }
+
         match evaluation.store(record, TransactionResult::Done(Vec::new())) {
             TransactionResult::Done(_) => Ok(()),
             stopped => Err(stopped),

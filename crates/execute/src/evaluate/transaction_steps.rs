@@ -14,11 +14,11 @@ pub(super) trait CommandSteps<'r> {
     /// Why the transaction cannot go on. It has then written nothing.
     type Stop;
 
-    /// Evaluates the request at index `at` over the writes of its predecessors, and reports its effects to `unit`.
+    /// Evaluates the request at `index` over the writes of its predecessors, and reports its effects to `unit`.
     /// `args` replaces those of the request.
     fn execute(
         &mut self,
-        at: usize,
+        index: usize,
         request: &Request<'r>,
         args: Option<Args<'_>>,
         unit: &mut AtomicUnit<'_>,
@@ -103,12 +103,12 @@ pub(super) fn run_commands<'r, S: CommandSteps<'r>>(
     unit: &mut AtomicUnit<'_>,
 ) -> Result<Result<Vec<Reply>, ErrorReply>, S::Stop> {
     let mut replies = Vec::with_capacity(requests.len());
-    for (at, request) in requests.iter().enumerate() {
+    for (index, request) in requests.iter().enumerate() {
         let reply = match next_execution(mode, requests, &mut replies) {
-            Execution::AsSent => steps.execute(at, request, None, unit)?,
+            Execution::AsSent => steps.execute(index, request, None, unit)?,
             Execution::With(words) => {
                 let words: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
-                steps.execute(at, request, Some(Args::new(&words)), unit)?
+                steps.execute(index, request, Some(Args::new(&words)), unit)?
             }
             Execution::Skipped => Reply::Nil,
         };

@@ -29,16 +29,24 @@ pub(super) fn next_execution(
     requests: &[Request<'_>],
     replies: &mut [Reply],
 ) -> Execution {
-    let is_due = mode == TransactionMode::Transfer && replies.len() >= DUMP_AT;
-    let Some(restore) = requests.get(RESTORE_AT).filter(|_| is_due) else { return Execution::AsSent };
+    if mode != TransactionMode::Transfer || replies.len() < DUMP_AT {
+        return Execution::AsSent;
+    }
+    let Some(restore) = requests.get(RESTORE_AT) else { return Execution::AsSent };
+
+    // The last command runs only if `RESTORE` has run.
     if replies.len() > RESTORE_AT {
         return if replies[EXISTS_AT] == Reply::Ok { Execution::AsSent } else { Execution::Skipped };
     }
+
     // The events of these reads are not those of the client's command.
-    replies.iter_mut().for_each(|reply| reply.take_messages(&mut Vec::new()));
+    for reply in replies.iter_mut() {
+        reply.take_messages(&mut Vec::new());
+    }
     if replies.iter().any(Reply::is_error) {
         return Execution::Skipped;
     }
+
     let replaces = restore.args.len() > 5;
     if replies[EXISTS_AT] != Reply::Integer(0) && !replaces {
         return Execution::Skipped;
@@ -46,11 +54,13 @@ pub(super) fn next_execution(
     if replies.len() < RESTORE_AT {
         return Execution::AsSent;
     }
+
     // The payload must not be stored with the replies.
     let payload = std::mem::replace(&mut replies[DUMP_AT], Reply::Nil);
     let (Reply::Bulk(payload), Some(Reply::Integer(expires_at))) = (payload, replies.last()) else {
         return Execution::Skipped;
     };
+
     let mut words: Vec<Bytes> =
         restore.args.words().iter().map(|word| Bytes::copy_from_slice(word)).collect();
     words.splice(2..4, [expires_at.max(&0).to_string().into(), payload]);

@@ -128,7 +128,10 @@ impl Entry for FoundVersion {
 impl<S: Site> BufferView<'_, '_, S> {
     /// The newest entry of a key in its tree, which may be a tombstone.
     fn newest<E: Entry>(&self, key: &[u8]) -> Result<Option<E>, Stop> {
-        self.site.lock_contacts().inspect(|contacts| contacts.use_key(Some(key)));
+        if let Some(contacts) = self.site.lock_contacts() {
+            contacts.use_key(Some(key));
+        }
+
         let Some(tree) = self.site.tree(self.namespace, key) else { return Ok(None) };
         let found = match with_user_key(key, |tree_key| E::cached(tree, tree_key, self.is_write)) {
             Ok(Cached::Ready(found)) => found,
@@ -138,23 +141,25 @@ impl<S: Site> BufferView<'_, '_, S> {
             },
             Err(error) => return Err(stop(error)),
         };
+
         if self.has_holds
             && let Some(found) = &found
         {
             self.check_expiry(key, found.version().expires_at, found.first_expiry())?;
         }
 
-        self.site.depend_on(match found.as_ref().map(E::version) {
+        let read = match found.as_ref().map(E::version) {
             Some(FoundVersion { version, sequence, kind, .. }) => {
                 Read::Entry { version, sequence, is_value: kind == FoundKind::Value }
             }
             None => Read::NoEntry,
-        });
+        };
+        self.site.depend_on(read);
         Ok(found)
     }
 
     /// Returns the entry of a key if it is live.
-    fn present<E: Entry>(&self, key: &[u8]) -> Result<Option<(E, Meta)>, Stop> {
+    fn live_entry<E: Entry>(&self, key: &[u8]) -> Result<Option<(E, Meta)>, Stop> {
         let found = match self.newest::<E>(key) {
             Err(Stop::WouldRead) if E::WITH_VALUE && self.is_known_to_be_gone(key) => {
                 self.lacks.borrow_mut().keys.pop();
@@ -171,6 +176,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         if self.has_expired(key, version, expires_at) {
             return Ok(None);
         }
+
         // In an available namespace the stored tag holds the replica count, not the type, and all values are
         // strings.
         let value_type = if self.namespace.mode() == Mode::Available {
@@ -189,19 +195,21 @@ impl<S: Site> BufferView<'_, '_, S> {
             return false;
         };
 
-        let lacked = self.lacks.borrow().keys.len();
+        let missing_before = self.lacks.borrow().keys.len();
         let has_expired =
             |found: &FoundVersion| expired_since(found.expires_at, self.expiry_time(self.now_ms)).is_some();
         let found = with_user_key(key, |tree_key| FoundVersion::cached(tree, tree_key, false));
         let is_gone = matches!(found, Ok(Cached::Ready(Some(found))) if has_expired(&found))
-            && matches!(self.present::<FoundVersion>(key), Ok(None));
-        self.lacks.borrow_mut().keys.truncate(lacked);
+            && matches!(self.live_entry::<FoundVersion>(key), Ok(None));
+
+        // The lookups above must not add to the keys that the command waits for.
+        self.lacks.borrow_mut().keys.truncate(missing_before);
         is_gone
     }
 
     /// Returns the key's state in the overlay: `Some(None)` if it is gone, or `None` if the tree must be
     /// read.
-    fn own(&self, key: &[u8]) -> Option<Option<(Meta, &Value<'_>)>> {
+    fn in_overlay(&self, key: &[u8]) -> Option<Option<(Meta, &Value<'_>)>> {
         let change = match self.overlay.get(self.namespace, key) {
             OverlayLookup::Nothing => return None,
             OverlayLookup::Cleared => {
@@ -211,13 +219,14 @@ impl<S: Site> BufferView<'_, '_, S> {
             OverlayLookup::Change(change) => change,
         };
         self.site.depend_on(Read::Own(Some(change.version)));
-        Some(match &change.effect {
-            Effect::Put { value, expires_at, value_type, .. } if !self.is_expired(*expires_at) => Some((
-                Meta { version: change.version, expires_at: *expires_at, value_type: *value_type },
-                value,
-            )),
-            _ => None,
-        })
+
+        match &change.effect {
+            Effect::Put { value, expires_at, value_type, .. } if !self.is_expired(*expires_at) => {
+                let meta = Meta { version: change.version, expires_at: *expires_at, value_type: *value_type };
+                Some(Some((meta, value)))
+            }
+            _ => Some(None),
+        }
     }
 
     /// Returns whether `expires_at` has passed, and if so records the reply's dependency on it.
@@ -241,6 +250,7 @@ impl<S: Site> BufferView<'_, '_, S> {
     fn fetched(&self, key: &[u8], with_value: bool) -> Option<&FetchedKey> {
         let found = self.fetched.get(self.namespace, key, with_value)?;
         let pending_reads = self.site.pending_reads(self.namespace, key);
+
         let is_valid = match found.mark {
             Some(mark) => pending_reads?.is_newest(key, mark),
             // The record may be outdated. It can serve only the read that has waited for it, which then takes effect
@@ -250,6 +260,7 @@ impl<S: Site> BufferView<'_, '_, S> {
         is_valid.then_some(found)
     }
 
+    /// Notes that the command needs a key from disk.
     fn lacks_key(&self, key: &[u8], with_value: bool) -> Stop {
         let mut lacks = self.lacks.borrow_mut();
         lacks.keys.push((self.namespace, key.to_vec()));
@@ -275,11 +286,12 @@ impl<S: Site> BufferView<'_, '_, S> {
         if other.is_none() && !elements.is_empty() {
             return Needs::Elements(elements);
         }
-        let named = request.iter().flat_map(|request| {
+
+        let request_keys = request.iter().flat_map(|request| {
             request.spec.keys_of(request.args).map(|key| (request.namespace, key.to_vec()))
         });
         other.unwrap_or_else(|| {
-            keys.extend(named);
+            keys.extend(request_keys);
             Needs::Keys { keys, with_values }
         })
     }
@@ -293,11 +305,13 @@ impl<S: Site> BufferView<'_, '_, S> {
         {
             return Ok(Presence::Version(found.version));
         }
+
         // Read the watermark of dropped tombstones after the key, because it rises before a tombstone is
         // dropped.
         let dropped = self.site.tree(self.namespace, key).map_or(0, Tree::dropped_tombstones);
-        let never_came = self.site.without_tombstones(self.namespace, key);
-        Ok(Presence::AbsentSince(found.map_or(0, |found| found.version).max(dropped).max(never_came)))
+        let never_received = self.site.without_tombstones(self.namespace, key);
+        let last_version = found.map_or(0, |found| found.version);
+        Ok(Presence::AbsentSince(last_version.max(dropped).max(never_received)))
     }
 
     /// Returns how long to wait before retrying a refused write, or `None` if it should not be retried.
@@ -320,12 +334,15 @@ impl<S: Site> BufferView<'_, '_, S> {
 
     /// Checks that a script may access a key, or all keys for `None`. If not, requests more latches or
     /// returns an error.
-    fn reaches(&self, key: Option<&[u8]>) -> Result<(), Stop> {
-        if self.site.is_held(self.namespace, key) {
-            self.site.lock_contacts().inspect(|contacts| contacts.use_key(key));
-            return Ok(());
+    fn check_reachable(&self, key: Option<&[u8]>) -> Result<(), Stop> {
+        if !self.site.is_held(self.namespace, key) {
+            return Err(self.lacks_shards(key));
         }
-        Err(self.lacks_shards(key))
+
+        if let Some(contacts) = self.site.lock_contacts() {
+            contacts.use_key(key);
+        }
+        Ok(())
     }
 
     /// Requests the latches of all shards in order to reach `key`, or returns an error if they cannot be had.
@@ -333,7 +350,11 @@ impl<S: Site> BufferView<'_, '_, S> {
         if self.site.can_hold_all() && !self.fetched.all_shards {
             return self.lacks(Needs::AllShards);
         }
-        key.map_or_else(multi_shard_error, script::elsewhere)
+
+        match key {
+            Some(key) => script::elsewhere(key),
+            None => multi_shard_error(),
+        }
     }
 
     /// Returns and resets the reason why a command has stopped, or returns its error.
@@ -378,10 +399,10 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
-        let (value, Meta { version, expires_at, value_type }) = match self.own(key) {
+        let (value, Meta { version, expires_at, value_type }) = match self.in_overlay(key) {
             Some(Some((meta, value))) => (value.to_bytes(), meta),
             Some(None) => return Ok(None),
-            None => match self.present::<Found>(key)? {
+            None => match self.live_entry::<Found>(key)? {
                 Some((found, meta)) => (found.value, meta),
                 None => return Ok(None),
             },
@@ -390,9 +411,9 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
-        match self.own(key) {
-            Some(own) => Ok(own.map(|(meta, _)| meta)),
-            None => Ok(self.present::<FoundVersion>(key)?.map(|(_, meta)| meta)),
+        match self.in_overlay(key) {
+            Some(changed) => Ok(changed.map(|(meta, _)| meta)),
+            None => Ok(self.live_entry::<FoundVersion>(key)?.map(|(_, meta)| meta)),
         }
     }
 
@@ -404,8 +425,8 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         self.stored_element(key)
     }
 
-    fn elements(&self, range: &ElementRange<'_>, each: Visit<'_>) -> Result<(), Stop> {
-        self.stored_elements(range, each)
+    fn elements(&self, range: &ElementRange<'_>, visit: Visit<'_>) -> Result<(), Stop> {
+        self.stored_elements(range, visit)
     }
 
     fn shard(&self, key: &[u8]) -> u16 {
@@ -413,7 +434,7 @@ impl<S: Site> View for BufferView<'_, '_, S> {
     }
 
     fn has_all_slots(&self) -> Result<bool, Stop> {
-        match self.reaches(None) {
+        match self.check_reachable(None) {
             Err(Stop::Error(_)) => Ok(false),
             reached => reached.map(|()| true),
         }
@@ -454,8 +475,8 @@ impl<S: Site> View for BufferView<'_, '_, S> {
         let env = ScriptEnv {
             remote_reads: None,
             view: self,
-            reaches: &|key| self.reaches(Some(key)).inspect(|()| sample.add(key)),
-            reaches_all: &|| self.reaches(None),
+            reaches: &|key| self.check_reachable(Some(key)).inspect(|()| sample.add(key)),
+            reaches_all: &|| self.check_reachable(None),
             local: self.local,
             namespace: self.namespace,
             all_keys: None,
@@ -463,18 +484,23 @@ impl<S: Site> View for BufferView<'_, '_, S> {
             holder: None,
             now_ms: self.now_ms,
         };
+
         let code = self.local.scripts.find(script.name)?;
-        script::run_briefly(&env, &code, script, effects).inspect(|_| sample.finish())
+        let reply = script::run_briefly(&env, &code, script, effects)?;
+        sample.finish();
+        Ok(reply)
     }
 
     fn expired(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         if !matches!(self.overlay.get(self.namespace, key), OverlayLookup::Nothing) {
             return Ok(None);
         }
+
         let found = self.newest::<FoundVersion>(key)?.filter(|found| {
             found.kind == FoundKind::Value && self.has_expired(key, found.version, found.expires_at)
         });
         let Some(FoundVersion { version, expires_at, tag, .. }) = found else { return Ok(None) };
+
         let value_type = ValueType::from_tag(tag);
         let value = match value_type {
             ValueType::Hash => self.newest::<Found>(key)?.map(|hash| hash.value),
@@ -486,10 +512,9 @@ impl<S: Site> View for BufferView<'_, '_, S> {
 
 impl<S: Site> Hints for BufferView<'_, '_, S> {
     fn expect_write(&self, key: &ElementKey<'_>) {
-        self.site
-            .tree(self.namespace, key.owner())
-            .into_iter()
-            .for_each(|tree| tree.prefetch_to_write(key.tree_key()));
+        if let Some(tree) = self.site.tree(self.namespace, key.owner()) {
+            tree.prefetch_to_write(key.tree_key());
+        }
     }
 
     fn read_part(&self, range: &ElementRange<'_>) -> Option<(TreeKey, TreeKey)> {
