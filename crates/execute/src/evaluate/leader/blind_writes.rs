@@ -27,23 +27,31 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
         if commands.len() < WRITES_MIN || commands.iter().any(|(spec, _)| spec.writes_string.is_none()) {
             return None;
         }
+
         let mut item = Item { effects: Vec::with_capacity(commands.len()), ..Item::default() };
-        let (mut keys, mut time_ms) =
-            (HashSet::with_capacity_and_hasher(commands.len(), FixedState::default()), None);
+        let mut keys = HashSet::with_capacity_and_hasher(commands.len(), FixedState::default());
+        let mut time_ms = None;
+
         // The last write of a key replaces the earlier ones.
         for (spec, args) in commands.iter().rev() {
-            let (key, StringWrite { value, expires_at }) = (args.at(1), spec.writes_string?(*args, now_ms)?);
+            let key = args.at(1);
+            let StringWrite { value, expires_at } = spec.writes_string?(*args, now_ms)?;
             item.bytes += local.limits.string_bytes(key, value)? as usize;
-            time_ms = time_ms.or(expires_at.map(|_| now_ms));
+            if expires_at.is_some() {
+                time_ms = Some(now_ms);
+            }
+
             if keys.insert(key) || is_mutated!("blind-write-repeats-keys") {
+                let expires_at = if local.mutation.is(ExecutionPath::BlindWrite) { None } else { expires_at };
                 item.effects.push(Effect::Put {
                     key: Value::Borrowed(key),
                     value: Value::Borrowed(value),
-                    expires_at: expires_at.filter(|_| !local.mutation.is(ExecutionPath::BlindWrite)),
+                    expires_at,
                     value_type: ValueType::String,
                 });
             }
         }
+
         let fits = item.bytes as u64 <= local.limits.batch_bytes_max.min(ITEM_BYTES_MAX as u64);
         fits.then_some(BlindWrites { commands, item, time_ms })
     }
@@ -51,19 +59,21 @@ impl<'l, 'r> BlindWrites<'l, 'r> {
     /// Returns what evaluating the commands would return, or `None` if that involves more than storing them.
     pub fn accept(self, context: &EvalContext<'_>) -> Option<EvaluatedBatch<'r>> {
         let EvalContext { namespace, local, now_ms, .. } = *context;
-        if context.full.is_some() && !is_mutated!("blind-write-to-full-disk")
-            || context.locks.is_some() && !is_mutated!("blind-write-ignores-locks")
-            || self.time_ms.is_some_and(|time_ms| time_ms != now_ms)
-                && !is_mutated!("blind-write-by-own-clock")
-        {
+
+        if context.full.is_some() && !is_mutated!("blind-write-to-full-disk") {
             return None;
         }
+        if context.locks.is_some() && !is_mutated!("blind-write-ignores-locks") {
+            return None;
+        }
+        let used_other_time = self.time_ms.is_some_and(|time_ms| time_ms != now_ms);
+        if used_other_time && !is_mutated!("blind-write-by-own-clock") {
+            return None;
+        }
+
         let commands = self.commands.iter().copied();
-        local.note_plain_writes(
-            local.for_plain_writes(namespace, commands.clone(), now_ms)?,
-            commands,
-            now_ms,
-        );
+        let stored = local.for_plain_writes(namespace, commands.clone(), now_ms)?;
+        local.note_plain_writes(stored, commands, now_ms);
 
         reach!("path/blind-write");
         let count = self.commands.len() as u64;

@@ -227,6 +227,7 @@ impl<'g> EvalContext<'g> {
     ) -> Evaluation<'g, 'r, LeaderSite<'g, 'r>> {
         kvorum_catalog::reach!("path/leader");
         self.local.note_leadership(self.namespace, self.shards, self.next);
+
         let view = BufferView {
             site: LeaderSite::new(self),
             local: self.local,
@@ -262,41 +263,55 @@ pub fn commands<'r, 'k>(
 ) -> EvaluatedBatch<'r> {
     let mut evaluation = context.evaluation(Isolation::Each, None);
     let mut done = Vec::with_capacity(list.size_hint().0.min(ITEM_KEYS_MAX));
-    let (mut stopped, mut words, mut record_keys) = (None, 0, BTreeSet::new());
-    let (begun, mut cpu_begun, mut was_script) = (now(), None, false);
-    for (at, (command, record_key)) in list.enumerate() {
-        let is_checked = std::mem::replace(&mut was_script, command.0.runs_scripts()) || at % 8 == 7;
-        if is_checked && now().micros_since(begun) >= MEASURED_FROM_MICROS {
+    let mut stopped = None;
+    let mut words = 0;
+    let mut record_keys = BTreeSet::new();
+
+    let begun = now();
+    let mut cpu_begun = None;
+    let mut follows_script = false;
+
+    for (index, (command, record_key)) in list.enumerate() {
+        let (spec, args) = command;
+
+        // The clock is read after each script, and otherwise for every eighth command.
+        let checks_time = follows_script || index % 8 == 7;
+        follows_script = spec.runs_scripts();
+        if checks_time && now().micros_since(begun) >= MEASURED_FROM_MICROS {
             let cpu_micros = thread_cpu_micros();
-            if cpu_micros - *cpu_begun.get_or_insert(cpu_micros) >= context.cpu_micros_max {
+            let used_micros = cpu_micros - *cpu_begun.get_or_insert(cpu_micros);
+            if used_micros >= context.cpu_micros_max {
                 stopped = Some(Needs::ResponseFull);
                 break;
             }
         }
+
         // A retry looks for the record of its first attempt in the tree, so that attempt must be stored first.
         let is_retry = record_key.is_some_and(|key| !record_keys.insert(key));
         if is_retry || words >= HOLD_WORDS_MAX || evaluation.view.site.is_full() {
             stopped = Some(Needs::NewRound);
             break;
         }
-        evaluation.idempotency_key = record_key.map(|key| (at, key));
-        words += command.1.len();
-        match evaluation.step(&context.request(command), at, false) {
-            Ok(reply) => {
-                let is_interrupted = Interruption::by_reply(command.0, &reply).is_some();
-                done.push(Evaluated { reply, item: evaluation.view.site.last_item() });
-                if is_interrupted {
-                    // Only the gateway nodes know which of the remaining commands belong to the same pipeline.
-                    stopped = Some(Needs::ResponseFull);
-                    break;
-                }
-            }
+
+        evaluation.idempotency_key = record_key.map(|key| (index, key));
+        words += args.len();
+        let reply = match evaluation.step(&context.request(command), index, false) {
+            Ok(reply) => reply,
             Err(needs) => {
                 stopped = Some(needs);
                 break;
             }
+        };
+
+        let is_interrupted = Interruption::by_reply(spec, &reply).is_some();
+        done.push(Evaluated { reply, item: evaluation.view.site.last_item() });
+        if is_interrupted {
+            // Only the gateway nodes know which of the remaining commands belong to the same pipeline.
+            stopped = Some(Needs::ResponseFull);
+            break;
         }
     }
+
     let (items, dependencies, reply_bytes) = evaluation.view.site.into_parts();
     assert!(
         done.iter().all(|command| command.item.is_none_or(|item| item < items.len())),
@@ -317,6 +332,7 @@ pub fn transaction<'r>(
 ) -> (TransactionResult, Option<Item<'r>>, ReadDependencies) {
     let requests: Vec<_> = list.iter().map(|command| context.request(*command)).collect();
     let watched: Vec<_> = watched.iter().map(|(key, watch)| (context.namespace, *key, *watch)).collect();
+
     let mut evaluation = context.evaluation(Isolation::All, idempotency_key.map(|key| (0, key)));
     let transacted = evaluation.transaction(&requests, &watched, mode);
     let (item, dependencies) = evaluation.view.site.into_item();
@@ -335,6 +351,7 @@ pub fn watch(
     Ok(watches.map(|watches| (watches, dependencies)))
 }
 
+/// Adds an op id, unless the list already has it.
 fn add(ops: &mut Ops, op: OpId) {
     if !ops.contains(&op) {
         ops.push(op);

@@ -99,7 +99,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
     pub(super) fn into_item(mut self) -> (Option<Item<'r>>, ReadDependencies) {
         let item = self.items.pop();
         if item.is_none() {
-            self.rest(false);
+            self.add_reply_dependencies(false);
             // Drop the dependency on the transaction's own log entry. It was refused, so waiting for it would
             // be pointless.
             self.dependencies.ops.retain(|op| *op != self.context.next);
@@ -109,13 +109,18 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
 
     /// Adds the log entries that the last command read to those that read-only replies wait for. `labelled`
     /// means that the reply itself reports uncommitted writes and need not wait for them.
-    pub(super) fn rest(&mut self, labelled: bool) {
-        let (ops, expired_at) = (self.read.ops.take(), self.read.expired_at.take());
+    pub(super) fn add_reply_dependencies(&mut self, labelled: bool) {
+        let ops = self.read.ops.take();
+        let expired_at = self.read.expired_at.take();
+
         self.dependencies.wanted = true;
         self.dependencies.met = self.dependencies.met.max(self.read.met.take());
         if !labelled {
-            ops.iter().for_each(|op| add(&mut self.dependencies.ops, *op));
+            for op in &ops {
+                add(&mut self.dependencies.ops, *op);
+            }
         }
+
         let EvalContext { leader, next, now_ms, .. } = *self.context;
         if expired_at > leader.last_time_ms(now_ms) {
             self.dependencies.on_time = true;
@@ -130,7 +135,7 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
     }
 
     /// Fails if the effects cannot be stored.
-    fn check(
+    fn check_storable(
         &self,
         effects: &[Effect<'_>],
         elements: &ElementChanges<'_>,
@@ -140,55 +145,65 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
         if effects.is_empty() {
             return Ok(());
         }
+
         self.check_disk(space_use)?;
         check_item(effects, elements, record_bytes, self.context.leader.has_history())
     }
 
     fn check_disk(&self, space_use: SpaceUse) -> Result<(), Error> {
-        self.context.full.map_or(Ok(()), |full| full.check(space_use))
+        match self.context.full {
+            Some(full) => full.check(space_use),
+            None => Ok(()),
+        }
     }
 
     /// Adds a command's writes to the log entry that is being built, or to a new one.
-    fn take(&mut self, overlay: &mut Overlay<'r>, effects: &Effects<'r>) {
+    fn add_writes(&mut self, overlay: &mut Overlay<'r>, effects: &Effects<'r>) {
         let namespace = self.context.namespace;
-        let written = |key| overlay.version(namespace, key);
+        let version_of = |key| overlay.version(namespace, key);
         let needs_version = |op: OpId| {
             self.are_versions_exposed.get()
-                && effects.as_slice().iter().any(|effect| written(effect.key()) == Some(op.version()))
+                && effects.as_slice().iter().any(|effect| version_of(effect.key()) == Some(op.version()))
         };
+
         // A log entry clears its shards before it applies its other changes, so a command that clears needs a
         // new entry.
         let open = self.open.filter(|open| !effects.clears_all() && !needs_version(*open));
         let op = open.unwrap_or(self.next);
         if open.is_none() {
-            self.items.push(if effects.clears_all() {
-                Item::clear(self.context.shards)
-            } else {
-                Item::default()
-            });
-            (self.open, self.next) = (Some(op), next_after(op));
+            let item = if effects.clears_all() { Item::clear(self.context.shards) } else { Item::default() };
+            self.items.push(item);
+            self.open = Some(op);
+            self.next = next_after(op);
         }
         if effects.clears_all() {
             overlay.clear(namespace);
         }
+
         let item = self.items.last_mut().expect("an item is open");
-        item.read(self.read.ops.take(), op);
+        item.add_reads(self.read.ops.take(), op);
         // The log entry records the current time, so expiries that the command relied on need no separate
         // dependency.
         self.read.expired_at.set(0);
+
         for effect in effects.as_slice() {
             let bytes = effect_bytes(effect);
             item.bytes += bytes as usize;
             self.effect_bytes += bytes;
+
             let version = op.version();
             let replaced =
                 overlay.set(Change { namespace, version, effect: effect.clone(), waits_for: None });
-            let earlier = replaced.filter(|earlier| earlier.version == version);
-            match earlier.and_then(|_| item.effects.iter_mut().rfind(|other| other.key() == effect.key())) {
-                Some(earlier) => *earlier = effect.clone(),
-                None => item.effects.push(effect.clone()),
+            let is_in_item = replaced.is_some_and(|earlier| earlier.version == version);
+            if is_in_item
+                && let Some(earlier) = item.effects.iter_mut().rfind(|other| other.key() == effect.key())
+            {
+                *earlier = effect.clone();
+            } else {
+                item.effects.push(effect.clone());
             }
         }
+
         if !effects.elements().is_empty() {
             let bytes = effects.elements().batch_bytes();
             item.bytes += bytes as usize;
@@ -201,8 +216,12 @@ impl<'g, 'r> LeaderSite<'g, 'r> {
 
 impl Item<'_> {
     /// Adds `ops` to the item's dependencies, except its own op id.
-    fn read(&mut self, ops: Ops, own: OpId) {
-        ops.into_iter().filter(|op| *op != own).for_each(|op| add(&mut self.reads, op));
+    fn add_reads(&mut self, ops: Ops, own_op: OpId) {
+        for op in ops {
+            if op != own_op {
+                add(&mut self.reads, op);
+            }
+        }
     }
 }
 
@@ -239,42 +258,57 @@ impl Site for LeaderSite<'_, '_> {
     }
 
     fn depend_on(&self, read: Read) {
-        let (known, leader) = (&self.read, self.context.leader);
-        let expired_at = |at: u64| {
-            self.contacts.iter().for_each(LockContacts::note_expiry);
-            known.expired_at.set(known.expired_at.get().max(at));
-        };
+        let unconfirmed = &self.read;
+        let leader = self.context.leader;
+
         // A key may be absent only because of an uncommitted clear of its shard, so reading an absent key
         // depends on that clear.
-        let absence = || leader.pending_clear().into_iter().for_each(|clear| known.add(clear, leader));
+        let depend_on_clear = || {
+            if let Some(clear) = leader.pending_clear() {
+                unconfirmed.add(clear, leader);
+            }
+        };
+
         match read {
             Read::Entry { .. } if is_mutated!("pending-read-does-not-wait") => {}
             Read::Entry { version, is_value, .. } => {
-                known.add(OpId::from_version(version), leader);
+                unconfirmed.add(OpId::from_version(version), leader);
                 if !is_value {
-                    absence();
+                    depend_on_clear();
                 }
             }
-            Read::NoEntry => absence(),
+            Read::NoEntry => depend_on_clear(),
             Read::Record { version, .. } => {
                 let op = OpId::from_version(version);
-                known.met.set(Some(op));
-                known.add(op, leader);
+                unconfirmed.met.set(Some(op));
+                unconfirmed.add(op, leader);
             }
             Read::Own(Some(version)) => {
-                known.in_flight.set(true);
-                add(&mut known.ops.borrow_mut(), OpId::from_version(version));
+                unconfirmed.in_flight.set(true);
+                add(&mut unconfirmed.ops.borrow_mut(), OpId::from_version(version));
             }
             Read::Own(None) => {}
-            Read::Expired(at) => expired_at(at),
-            Read::Snapshot(_) => leader.pending().into_iter().for_each(|op| known.add(op, leader)),
+            Read::Expired(expires_at) => {
+                if let Some(contacts) = &self.contacts {
+                    contacts.note_expiry();
+                }
+                unconfirmed.expired_at.set(unconfirmed.expired_at.get().max(expires_at));
+            }
+            Read::Snapshot(_) => {
+                for op in leader.pending() {
+                    unconfirmed.add(op, leader);
+                }
+            }
         }
     }
 
     fn next_version(&self, _namespace: NamespaceId, _key: &[u8], rewritten_at: Option<u64>) -> u64 {
-        let open =
-            self.open.filter(|open| !self.are_versions_exposed.get() || rewritten_at != Some(open.version()));
-        open.unwrap_or(self.next).version()
+        let needs_version =
+            |open: OpId| self.are_versions_exposed.get() && rewritten_at == Some(open.version());
+        match self.open {
+            Some(open) if !needs_version(open) => open.version(),
+            _ => self.next.version(),
+        }
     }
 
     fn expose_versions(&self) {
@@ -304,8 +338,9 @@ impl Site for LeaderSite<'_, '_> {
 }
 
 impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
-    fn begin(&mut self, _request: &Request<'r>, _at: usize) -> u64 {
+    fn begin(&mut self, _request: &Request<'r>, _index: usize) -> u64 {
         self.read.in_flight.set(false);
+
         let is_full = |item: &Item<'_>| item.effects.len() >= ITEM_KEYS_MAX || item.bytes >= ITEM_BYTES_MAX;
         if self.items.last().is_some_and(is_full) {
             self.open = None;
@@ -322,21 +357,24 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
         let record_bytes = if ended.has_idempotency_key { reply_bytes(&reply) } else { 0 };
         let effects = &evaluation.effects;
         if let Err(error) =
-            site.check(effects.as_slice(), effects.elements(), record_bytes, effects.space_use())
+            site.check_storable(effects.as_slice(), effects.elements(), record_bytes, effects.space_use())
         {
             evaluation.effects.clear();
             reply = error.reply();
         }
-        let (bytes, before) = (reply_bytes(&reply), site.context.replied_bytes + site.reply_bytes);
-        if before > 0 && before + bytes > REPLIES_AT_ONCE_BYTES {
+
+        let bytes = reply_bytes(&reply);
+        let earlier_bytes = site.context.replied_bytes + site.reply_bytes;
+        if earlier_bytes > 0 && earlier_bytes + bytes > REPLIES_AT_ONCE_BYTES {
             return Err(Needs::ResponseFull);
         }
         site.reply_bytes += bytes;
+
         site.last_item = None;
         if evaluation.effects.is_empty() {
-            site.rest(ended.request.spec.flags.has(Flags::LABELLED));
+            site.add_reply_dependencies(ended.request.spec.flags.has(Flags::LABELLED));
         } else {
-            site.take(overlay, &evaluation.effects);
+            site.add_writes(overlay, &evaluation.effects);
             site.last_item = site.items.len().checked_sub(1);
         }
         Ok(reply)
@@ -367,16 +405,19 @@ impl<'r> CommitSite<'r> for LeaderSite<'_, 'r> {
             // The record of a cancellation frees nothing.
             site.check_disk(SpaceUse::Moves)?;
         }
+
         let effects: Vec<_> = overlay.changes().iter().map(|change| change.effect.clone()).collect();
         let elements = overlay.elements(site.context.namespace).cloned().unwrap_or_default();
         let bytes = overlay.batch_bytes();
         let record_bytes = record.as_ref().map_or(0, |(_, record)| record.value.len() as u64);
-        site.check(&effects, &elements, record_bytes, overlay.space_use)?;
-        let clears =
-            site.context.shards.iter().take_while(|_| overlay.is_cleared(site.context.namespace)).collect();
+        site.check_storable(&effects, &elements, record_bytes, overlay.space_use)?;
+
+        // A flush clears all shards of the group.
+        let is_cleared = overlay.is_cleared(site.context.namespace);
+        let clears = site.context.shards.iter().take_while(|_| is_cleared).collect();
         let records = record.into_iter().collect();
         let mut item = Item { clears, effects, elements, records, bytes: bytes as usize, ..Item::default() };
-        item.read(site.read.ops.take(), site.next);
+        item.add_reads(site.read.ops.take(), site.next);
         site.items.push(item);
         Ok(())
     }

@@ -25,16 +25,19 @@ pub(super) struct Stamps(Vec<(ShardId, Stamp)>);
 impl ChangeRecords {
     /// Returns the keys that the batch changes in a shard, which must have a history.
     pub(super) fn of(&mut self, shard: ShardId) -> &mut ChangedKeys {
-        let place = self.shards.binary_search_by_key(&shard, |(other, _)| *other).unwrap_or_else(|place| {
-            if self.keys.is_empty() {
-                self.keys.reserve(SHARDS);
+        let position = match self.shards.binary_search_by_key(&shard, |(other, _)| *other) {
+            Ok(position) => position,
+            Err(position) => {
+                if self.keys.is_empty() {
+                    self.keys.reserve(SHARDS);
+                }
+                self.shards.insert(position, (shard, self.keys.len() as u32));
+                self.keys.push(ChangedKeys::default());
+                position
             }
-            self.shards.insert(place, (shard, self.keys.len() as u32));
-            self.keys.push(ChangedKeys::default());
-            place
-        });
+        };
 
-        let (_, index) = self.shards[place];
+        let (_, index) = self.shards[position];
         &mut self.keys[index as usize]
     }
 
@@ -46,9 +49,13 @@ impl ChangeRecords {
         };
 
         let stamp = namespaces().map(|namespace| namespace.next_stamp(now_ms)).max().unwrap_or_default();
+
         let namespace_of = |entry: &(ShardId, u32)| entry.0.namespace;
-        if self.shards.first().map(namespace_of) != self.shards.last().map(namespace_of) {
-            namespaces().for_each(|namespace| namespace.raise_last_stamp(stamp));
+        let spans_namespaces = self.shards.first().map(namespace_of) != self.shards.last().map(namespace_of);
+        if spans_namespaces {
+            for namespace in namespaces() {
+                namespace.raise_last_stamp(stamp);
+            }
         }
         stamp
     }
@@ -73,7 +80,9 @@ impl ChangeRecords {
             writer.close();
 
             keys.write(&commit, |key, value, attributes| batch.put(tree, key, commit.op, value, attributes));
-            if let Some(window) = writer.window.filter(|_| keys.is_flushed()) {
+            if let Some(window) = writer.window
+                && keys.is_flushed()
+            {
                 batch.put(tree, Window::KEY, commit.op, &window.encode(), Attributes::default());
             }
             stamps.push((shard, stamp));
@@ -90,12 +99,18 @@ impl Stamps {
     pub(super) fn recorded(&self, local: &LocalStore, latches: &mut Latches<'_>) {
         for of_namespace in self.0.chunk_by(|one, other| one.0.namespace == other.0.namespace) {
             for (shard, stamp) in of_namespace {
-                let window = latches.get_mut(*shard).and_then(|writer| writer.window.as_mut());
-                window.into_iter().for_each(|window| window.reserved = *stamp);
+                if let Some(writer) = latches.get_mut(*shard)
+                    && let Some(window) = writer.window.as_mut()
+                {
+                    window.reserved = *stamp;
+                }
             }
 
-            let namespace = of_namespace.first().and_then(|(shard, _)| local.namespaces.get(shard.namespace));
-            namespace.into_iter().for_each(|namespace| namespace.changed.notify_waiters());
+            if let Some((shard, _)) = of_namespace.first()
+                && let Some(namespace) = local.namespaces.get(shard.namespace)
+            {
+                namespace.changed.notify_waiters();
+            }
         }
     }
 }

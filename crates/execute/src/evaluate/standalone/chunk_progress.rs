@@ -28,12 +28,17 @@ impl Merged {
     /// Returns how the command's chunks are merged, or `None` if it cannot be split. This follows the command
     /// tips that cluster clients use.
     pub(crate) fn of(spec: &CommandSpec) -> Option<Merged> {
-        let says = |tip: &str| spec.tips.contains(&tip);
-        match (says("request_policy:multi_shard"), says("response_policy:agg_sum")) {
-            (true, true) => Some(Merged::Sum(0)),
-            (true, false) if says("response_policy:all_succeeded") => Some(Merged::Ok),
-            (true, false) => Some(Merged::List(Vec::new())),
-            _ => None,
+        let has_tip = |tip: &str| spec.tips.contains(&tip);
+        if !has_tip("request_policy:multi_shard") {
+            return None;
+        }
+
+        if has_tip("response_policy:agg_sum") {
+            Some(Merged::Sum(0))
+        } else if has_tip("response_policy:all_succeeded") {
+            Some(Merged::Ok)
+        } else {
+            Some(Merged::List(Vec::new()))
         }
     }
 

@@ -2,7 +2,7 @@
 //! executed in chunks, so that other commands on their shards need not wait for the end.
 
 use super::chunk_progress::{ChunkProgress, Merged};
-use super::execute_round;
+use super::{combine, execute_round};
 use crate::base::limits::ATOMIC_KEYS_MAX;
 use crate::base::paths::ExecutionPath;
 use crate::evaluate::disk::fetched::Fetched;
@@ -29,18 +29,18 @@ pub(crate) fn is_chunked(local: &Arc<LocalStore>, session: &Session, request: &R
     if words <= ATOMIC_KEYS_MAX && !is_long {
         return false;
     }
+
     let step = usize::try_from(request.spec.key_step).unwrap_or(1).max(1);
     let is_whole = (words - 1).is_multiple_of(step);
     let keys = (words - 1) / step;
-    is_whole
-        && (keys > ATOMIC_KEYS_MAX || is_long && keys > 1)
-        && session.request_id.is_none()
-        && Merged::of(request.spec).is_some()
+    let needs_chunks = keys > ATOMIC_KEYS_MAX || (is_long && keys > 1);
+    is_whole && needs_chunks && session.request_id.is_none() && Merged::of(request.spec).is_some()
 }
 
 /// Returns the exclusive end index of the chunk that starts at word `from`.
 fn chunk_end(words: &[&[u8]], from: usize, step: usize, bytes_max: u64) -> usize {
-    let (mut end, mut bytes) = (from, 0);
+    let mut end = from;
+    let mut bytes = 0;
     for key in words.get(from..).expect_or_default().chunks(step).take(CHUNK_KEYS) {
         bytes += key.iter().map(|word| word.len() as u64).sum::<u64>();
         if bytes > bytes_max && end > from {
@@ -70,34 +70,40 @@ pub(crate) fn execute_chunk(
         depends_on: (0, Durability::Buffered),
     };
     let mut chunk_progress = session.chunk_progress.take().unwrap_or_else(begin);
+
     let step = usize::try_from(request.spec.key_step).unwrap_or(1).max(1);
-    let all = request.args.words();
-    let end = chunk_end(all, chunk_progress.words, step, CHUNK_BYTES.min(local.limits.batch_bytes_max / 2));
+    let all_words = request.args.words();
+    let chunk_bytes_max = CHUNK_BYTES.min(local.limits.batch_bytes_max / 2);
+    let end = chunk_end(all_words, chunk_progress.words, step, chunk_bytes_max);
     let mut words = vec![request.args.name()];
-    words.extend_from_slice(&all[chunk_progress.words..end]);
-    let piece = Request { args: Args::new(&words), ..*request };
-    let (mut reply, mut done) = (Vec::with_capacity(1), Progress::default());
-    let (sequence, durability) =
-        execute_round(local, session, &[piece], &mut reply, guard, &mut done, capacity);
-    chunk_progress.depends_on =
-        (chunk_progress.depends_on.0.max(sequence), chunk_progress.depends_on.1.max(durability));
-    progress.elsewhere = done.elsewhere;
-    progress.blocked = done.blocked;
-    let Some(mut reply) = reply.pop() else {
+    words.extend_from_slice(&all_words[chunk_progress.words..end]);
+    let chunk = Request { args: Args::new(&words), ..*request };
+
+    let mut round_replies = Vec::with_capacity(1);
+    let mut round_progress = Progress::default();
+    let dependency =
+        execute_round(local, session, &[chunk], &mut round_replies, guard, &mut round_progress, capacity);
+    chunk_progress.depends_on = combine(chunk_progress.depends_on, dependency);
+    progress.elsewhere = round_progress.elsewhere;
+    progress.blocked = round_progress.blocked;
+    let Some(mut reply) = round_replies.pop() else {
         session.chunk_progress = Some(chunk_progress);
         return (0, Durability::Buffered);
     };
+
     let is_first = chunk_progress.words == 1;
     reply.take_messages(&mut chunk_progress.messages);
     chunk_progress.bytes += reply.value_bytes();
     let bytes_max = local.limits.reply_bytes_max;
-    let added = match chunk_progress.bytes > bytes_max {
-        true => Err(ErrorReply::long_reply(bytes_max)),
-        false => chunk_progress.merged.add(reply),
+    let added = if chunk_progress.bytes > bytes_max {
+        Err(ErrorReply::long_reply(bytes_max))
+    } else {
+        chunk_progress.merged.add(reply)
     };
+
     kvorum_catalog::reach!("path/chunked");
     let reply = match added {
-        Ok(()) if end < all.len() => {
+        Ok(()) if end < all_words.len() => {
             chunk_progress.words = end;
             session.chunk_progress = Some(chunk_progress);
             progress.blocked = Some(Prefetch::new(local, Work::Yield, Fetched::default()));
@@ -110,6 +116,7 @@ pub(crate) fn execute_chunk(
         ))),
         Err(error) => Reply::Error(error),
     };
+
     replies.push(reply.publishing(chunk_progress.messages));
     progress.executed += 1;
     chunk_progress.depends_on

@@ -28,20 +28,24 @@ pub fn answer(
     guard: &StandaloneGuard<'_>,
     capacity: &mut u64,
 ) -> (usize, Sequence, Durability) {
-    let none = (0, 0, Durability::Buffered);
-    let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return none };
+    let nothing_served = (0, 0, Durability::Buffered);
+    let Some(first) = requests.first().filter(|first| first.spec.reads_string) else { return nothing_served };
     let namespace = first.namespace;
     let Some(durability) = durability(local, session, local.for_plain_reads(namespace), guard) else {
-        return none;
+        return nothing_served;
     };
+
     let is_alike = |request: &&Request<'_>| {
         (request.spec.reads_string || is_mutated!("direct-read-of-any-command"))
             && request.namespace == namespace
     };
-    let alike = requests.get(..requests.iter().take_while(is_alike).count()).expect_or_default();
+    let alike_count = requests.iter().take_while(is_alike).count();
+    let alike = requests.get(..alike_count).expect_or_default();
+
     let mut depends_on = 0;
     let tree_of = |key: &[u8]| {
-        local.tree(shard_of(namespace, key)).filter(|_| !local.mutation.is(ExecutionPath::DirectRead))
+        let tree = local.tree(shard_of(namespace, key))?;
+        if local.mutation.is(ExecutionPath::DirectRead) { None } else { Some(tree) }
     };
     let lengths = read(local, alike, tree_of, 0, strings, capacity, |found| {
         depends_on = depends_on.max(found.sequence);
@@ -49,6 +53,7 @@ pub fn answer(
     if is_mutated!("direct-read-does-not-wait") {
         depends_on = 0;
     }
+
     if !lengths.is_empty() {
         reach!("path/direct-read");
         local.note_plain_reads(namespace, alike.iter().map(Request::command), &lengths, local.time.now());
@@ -81,19 +86,19 @@ pub fn read<'t>(
     mut depend_on: impl FnMut(FoundVersion),
 ) -> SmallVec<[u64; 16]> {
     let keys = requests.iter().map(|request| request.args.at(1));
+
     // Finding a tree costs as much as a lookup, so the trees of the prefetched keys are kept.
     let mut trees = SmallVec::<[Option<&Tree>; 32]>::new();
     if requests.len() > 1 {
         trees.extend(keys.clone().take(early_loads::KEYS_MAX).map(&tree_of));
-        early_loads::load_from(
-            &local.store,
-            trees.iter().zip(keys.clone()).filter_map(|(tree, key)| Some(((*tree)?, key))),
-        );
+        let keys_with_trees = trees.iter().zip(keys.clone()).filter_map(|(tree, key)| Some(((*tree)?, key)));
+        early_loads::load_from(&local.store, keys_with_trees);
     }
 
     let mut lengths = SmallVec::new();
-    for (at, key) in keys.enumerate() {
-        let found = match trees.get(at).copied().unwrap_or_else(|| tree_of(key)) {
+    for (index, key) in keys.enumerate() {
+        let tree = trees.get(index).copied().unwrap_or_else(|| tree_of(key));
+        let found = match tree {
             Some(tree) => match with_user_key(key, |key| strings.take(tree, key)) {
                 Ok(Cached::Ready(found)) => found,
                 Ok(Cached::WouldRead) if is_mutated!("plain-read-skips-disk") => None,
@@ -101,22 +106,26 @@ pub fn read<'t>(
             },
             None => None,
         };
+
         match found {
             Some(found) if found.kind == FoundKind::Value => {
                 let has_expired = || {
                     found.expires_at.is_some()
                         && expired_since(found.expires_at, local.time.now().max(group_ms)).is_some()
                 };
-                if found.tag != ValueType::String.tag() && !is_mutated!("plain-read-of-any-type")
-                    || has_expired() && !is_mutated!("plain-read-of-expired")
-                {
+                let is_other_type =
+                    found.tag != ValueType::String.tag() && !is_mutated!("plain-read-of-any-type");
+                if is_other_type || (has_expired() && !is_mutated!("plain-read-of-expired")) {
                     strings.undo_last();
                     break;
                 }
             }
             _ => strings.add_none(),
         }
-        found.into_iter().for_each(&mut depend_on);
+
+        if let Some(found) = found {
+            depend_on(found);
+        }
         lengths.push(strings.last_bytes());
         *capacity = capacity.saturating_sub(strings.last_bytes());
         if *capacity == 0 {

@@ -36,39 +36,48 @@ pub(crate) fn write(
     replies: &mut Vec<Reply>,
     guard: &StandaloneGuard<'_>,
 ) -> (usize, Sequence, Durability) {
-    let none = (0, 0, Durability::Buffered);
-    let Some(first) = requests.first().filter(|first| plain(first, 0).is_some()) else { return none };
+    let nothing_written = (0, 0, Durability::Buffered);
+    let Some(first) = requests.first().filter(|first| blind_write(first, 0).is_some()) else {
+        return nothing_written;
+    };
     let namespace = first.namespace;
     let stored = local.strong_namespace(namespace).filter(|namespace| namespace.has_trees());
-    let Some(durability) = durability(local, session, stored, guard)
-        .filter(|_| session.request_id.is_none() || is_mutated!("direct-write-forgets-id"))
-    else {
-        return none;
-    };
+    let Some(durability) = durability(local, session, stored, guard) else { return nothing_written };
+    if session.request_id.is_some() && !is_mutated!("direct-write-forgets-id") {
+        return nothing_written;
+    }
+
     let is_alike =
         |request: &&Request<'_>| request.spec.writes_string.is_some() && request.namespace == namespace;
     let writes = || requests.iter().take_while(is_alike).take(WRITES_MAX);
     let slots: SmallVec<[u16; 64]> = writes().map(|request| slot(request.args.at(1))).collect();
     if slots.len() < WRITES_MIN.min(requests.len()) {
-        return none;
+        return nothing_written;
     }
+
     let mut shards = ShardSet::default();
-    slots.iter().for_each(|slot| shards.insert(ShardId::of_slot(namespace, *slot)));
+    for slot in &slots {
+        shards.insert(ShardId::of_slot(namespace, *slot));
+    }
     let mut latches = Latches::take(&local.namespaces, &shards);
+
     // Read the clock after taking the latches, so that the time is not earlier than that of any visible
     // write.
     let now_ms = local.time.now();
     let commands = requests.iter().take(slots.len()).map(Request::command);
-    let Some(stored) = local.for_plain_writes(namespace, commands.clone(), now_ms) else { return none };
+    let Some(stored) = local.for_plain_writes(namespace, commands.clone(), now_ms) else {
+        return nothing_written;
+    };
+
     // The general path persists the current time (once a second), and starts a new epoch when a shard's serial
     // numbers have run out, which takes years.
     if local.time.is_stale(now_ms) || latches.writers().any(|writer| writer.is_exhausted()) {
-        return none;
+        return nothing_written;
     }
 
     let mut batch = SpareBatch::take();
     let mut records = ChangeRecords::default();
-    let count = fill(
+    let count = fill_batch(
         &mut batch,
         &mut records,
         local,
@@ -79,17 +88,23 @@ pub(crate) fn write(
     );
     let stamps = records.add_to(&mut batch, local, &mut latches, now_ms);
 
-    let taken = if count > 0 { local.store.write(&*batch, durability).ok() } else { None };
-    let Some(taken) = taken else {
+    let commit = if count > 0 { local.store.write(&*batch, durability).ok() } else { None };
+    let Some(commit) = commit else {
         // Nothing was written. Fall back to the general path, which determines the cause and whether waiting
         // helps.
-        latches.writers().for_each(|writer| writer.refused());
-        return none;
+        for writer in latches.writers() {
+            writer.refused();
+        }
+        return nothing_written;
     };
-    let sequence = taken.sequence();
-    latches.writers().for_each(|writer| writer.taken(sequence));
+
+    let sequence = commit.sequence();
+    for writer in latches.writers() {
+        writer.taken(sequence);
+    }
     stamps.recorded(local, &mut latches);
     drop(latches);
+
     local.note_plain_writes(stored, commands.take(count), now_ms);
     replies.extend(std::iter::repeat_n(Reply::Ok, count));
     reach!("path/direct-write");
@@ -100,13 +115,13 @@ pub(crate) fn write(
 }
 
 /// Returns the blind write that a request makes at `now_ms`, if the command table defines one.
-fn plain<'r>(request: &Request<'r>, now_ms: u64) -> Option<StringWrite<'r>> {
+fn blind_write<'r>(request: &Request<'r>, now_ms: u64) -> Option<StringWrite<'r>> {
     request.spec.writes_string.and_then(|write| write(request.args, now_ms))
 }
 
 /// Adds writes to the batch, up to the first that needs the general path or does not fit, and returns their
 /// number. Each write comes with the hash slot of its key.
-fn fill<'s, 'r: 's>(
+fn fill_batch<'s, 'r: 's>(
     batch: &mut Batch,
     records: &mut ChangeRecords,
     local: &LocalStore,
@@ -118,14 +133,18 @@ fn fill<'s, 'r: 's>(
     let mut count = 0;
     // A bitmap of the written slots, indexed by their low bits.
     let mut written_slots = [0_u64; 16];
+
     for (request, slot) in writes {
-        let Some(StringWrite { value, expires_at }) = plain(request, now_ms) else { break };
-        let (key, shard) = (request.args.at(1), ShardId::of_slot(request.namespace, *slot));
+        let Some(StringWrite { value, expires_at }) = blind_write(request, now_ms) else { break };
+        let key = request.args.at(1);
+        let shard = ShardId::of_slot(request.namespace, *slot);
+
         let bytes = local.limits.string_bytes(key, value);
         if bytes.is_none_or(|bytes| batch.bytes() as u64 + bytes > local.limits.batch_bytes_max) {
             break;
         }
         let (Some(tree), Some(writer)) = (local.tree(shard), latches.get_mut(shard)) else { break };
+
         let mut may_repeat = false;
         if let Some(word) = written_slots.get_mut(usize::from(slot / 64 % 16)) {
             let bit = 1 << (slot % 64);
@@ -138,14 +157,17 @@ fn fill<'s, 'r: 's>(
             }
             *word |= bit;
         }
+
         writer.prepare(None);
         if !is_mutated!("direct-write-keeps-disk-reads") {
             writer.pending_reads.written(key);
         }
         let version = writer.write();
-        let expires_at = expires_at.filter(|_| !local.mutation.is(ExecutionPath::DirectWrite));
+
+        let expires_at = if local.mutation.is(ExecutionPath::DirectWrite) { None } else { expires_at };
         let attributes = Attributes { expires_at, tag: ValueType::String.tag() };
         with_user_key(key, |key| batch.put(tree, key, version, value, attributes));
+
         if writer.window.is_some() && !is_mutated!("direct-write-without-history") {
             let keys = records.of(shard);
             if !(may_repeat && keys.contains(key)) {

@@ -40,7 +40,9 @@ impl<'t> HashedKeys<'t> {
 /// Prefetches keys, each with its tree.
 pub(crate) fn load_from<'t, 'k>(store: &Store, keys: impl Iterator<Item = (&'t Tree, &'k [u8])>) {
     let mut hashed = HashedKeys::default();
-    keys.take(KEYS_MAX).for_each(|(tree, key)| hashed.add(tree, key));
+    for (tree, key) in keys.take(KEYS_MAX) {
+        hashed.add(tree, key);
+    }
     hashed.prefetch(store);
 }
 

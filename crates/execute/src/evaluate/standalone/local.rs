@@ -30,7 +30,6 @@ use crate::session::Request;
 use kvorum_catalog::keys::{shard_of, with_user_key};
 use kvorum_catalog::{Error, Mode, NamespaceId, ShardId, SpareBatch, full_disk};
 use kvorum_engine::{Attributes, Batch, Durability, Sequence, Tree};
-use kvorum_history::ChangedKeys;
 use kvorum_model::{Effect, Effects, ErrorReply, Reply, SpaceUse, Stop};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -120,13 +119,16 @@ impl<'f> LocalEvaluation<'f, '_> {
     ) -> Self {
         let mut latches = Latches::take(&local.namespaces, &plan.latches);
         let has_history = plan.standalone && latches.writers().any(|writer| writer.window.is_some());
+
         // Read the clock after taking the latches, so that the time is not earlier than that of any visible
         // write.
         let now_ms = local.time.now();
+
         let mut batch = SpareBatch::take();
         if plan.standalone {
             renew_exhausted_epochs(local, &mut latches, &mut batch);
         }
+
         let has_holds = !local.long_commands.holds.is_empty();
         let changes = has_history.then(Box::default);
 
@@ -188,6 +190,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         let BufferView { site, overlay, .. } = &mut self.view;
         site.add_waiting(overlay);
         site.keep_records();
+
         let from = std::mem::replace(&mut site.batch_from, next);
         let dependents = std::mem::take(&mut site.dependents);
         let Err(error) = site.write_batch() else {
@@ -195,24 +198,26 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
             self.view.overlay.forget_elements();
             return Ok(None);
         };
+
         // The batch was refused, so reset the overlay, through which later commands would otherwise see
         // writes that were never stored.
         self.view.overlay.reset();
         if let Some(retry_after) = self.view.may_wait(&error) {
             return Err(Capacity { from, retry_after });
         }
+
         // Discard the prefetched data. The overlay (the in-memory view of this input buffer's writes) was
         // just reset, so it no longer hides prefetched values that earlier, successful batches have
         // overwritten.
         self.view.fetched = Fetched::none();
-        self.view.site.failed.extend(dependents.into_iter().map(|at| (at, error.reply())));
+        self.view.site.failed.extend(dependents.into_iter().map(|index| (index, error.reply())));
         Ok(Some(error.reply()))
     }
 
     /// Replaces the replies that assumed a refused write with errors.
     pub(crate) fn correct(&mut self, replies: &mut [Reply]) {
-        for (at, error) in self.view.site.failed.drain(..) {
-            if let Some(reply) = replies.get_mut(at) {
+        for (index, error) in self.view.site.failed.drain(..) {
+            if let Some(reply) = replies.get_mut(index) {
                 *reply = error;
             }
         }
@@ -226,7 +231,9 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
         needs.into_work(rest, &mut |shard, key| {
             let shard = latches.group(shard).map_or(shard, |group| group.first);
             let writer = latches.get_mut(shard);
-            (None, writer.map(|writer| PendingRead::begin(handle, shard, key, &mut writer.pending_reads)))
+            let pending_read =
+                writer.map(|writer| PendingRead::begin(handle, shard, key, &mut writer.pending_reads));
+            (None, pending_read)
         })
     }
 
@@ -237,14 +244,17 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
 
     /// Adds the effects of a command to the batch, and to the overlay: the in-memory view through which the
     /// following commands see writes that are not stored yet.
-    fn apply(&mut self, last: bool) {
+    fn apply(&mut self, is_last: bool) {
         let BufferView { site, overlay, namespace, .. } = &mut self.view;
-        let (namespace, effects) = (*namespace, self.effects.as_slice());
+        let namespace = *namespace;
+        let effects = self.effects.as_slice();
+
         site.space_use = site.space_use.max(self.effects.space_use());
         if self.effects.clears_all() {
             site.clear(namespace);
             overlay.clear(namespace);
         }
+
         if namespace.mode() == Mode::Strong {
             // A command's writes to one shard share one op id, and a key can be written only once per op id.
             // Start a new one if the current one has written any of these keys.
@@ -254,6 +264,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
                 site.latches.writer(shard).prepare(rewritten_at);
             }
         }
+
         for effect in effects {
             let shard = site.known.shard_of(namespace, effect.key());
             let writer = site.latches.writer(shard);
@@ -262,6 +273,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
                 Mode::Available => stamp(site.local, &site.stamp),
                 Mode::Strong => writer.write(),
             };
+
             let tree = written_tree(site.local, shard);
             site.rank_changes.add(
                 &site.local.ranks,
@@ -271,14 +283,18 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
                 shard.index,
                 self.effects.elements(),
             );
+
             // Hold the write in the overlay instead of adding it to the batch now. A key that is written
             // repeatedly, such as that of a large list, then appears only once in the batch.
             site.waiting_bytes += effect_bytes(effect);
             let change = Change { namespace, version, effect: effect.clone(), waits_for: Some(shard) };
-            if let Some(former) = overlay.set(change).filter(|former| former.waits_for.is_some()) {
+            if let Some(former) = overlay.set(change)
+                && former.waits_for.is_some()
+            {
                 site.waiting_bytes = site.waiting_bytes.saturating_sub(effect_bytes(&former.effect));
             }
         }
+
         let elements = self.effects.elements();
         for (key, change) in elements.iter() {
             let shard = site.known.shard_of(namespace, change.owner.as_slice());
@@ -288,7 +304,7 @@ impl Evaluation<'_, '_, LocalSite<'_>> {
             put_element(&mut site.batch, written_tree(site.local, shard), version, key, change);
             site.record_element(shard, key, change);
         }
-        if !last {
+        if !is_last {
             overlay.extend_elements(namespace, elements);
         }
     }
@@ -300,14 +316,18 @@ impl LocalSite<'_> {
         for shard in ShardId::all_of(namespace) {
             let writer = self.latches.writer(shard);
             writer.pending_reads.all_written();
+
             if let Some(tree) = self.local.tree(shard) {
                 // The clear (a tombstone for the whole tree) gets an op id of its own, ordered after all
                 // earlier writes and before all later ones.
                 writer.close();
                 self.batch.clear(tree, writer.write());
                 writer.close();
+
                 self.cleared.insert(shard);
-                self.changed_keys(shard).into_iter().for_each(ChangedKeys::flush);
+                if let Some(keys) = self.changed_keys(shard) {
+                    keys.flush();
+                }
             }
         }
     }
@@ -324,18 +344,19 @@ impl LocalSite<'_> {
 
     fn put(&mut self, tree: &Tree, version: u64, namespace: NamespaceId, effect: &Effect<'_>) {
         let LocalSite { local, batch, .. } = self;
-        let of = |tag| match namespace.mode() {
+        let stored_tag = |tag| match namespace.mode() {
             Mode::Strong => tag,
             // In an available namespace, an entry's tag holds its number of copies instead of its type.
             Mode::Available => local.default_copies(namespace),
         };
+
         with_user_key(effect.key(), |key| match effect {
             Effect::Put { value, expires_at, value_type, .. } => {
-                let attributes = Attributes { expires_at: *expires_at, tag: of(value_type.tag()) };
+                let attributes = Attributes { expires_at: *expires_at, tag: stored_tag(value_type.tag()) };
                 batch.put(tree, key, version, value.as_slice(), attributes);
             }
             Effect::Delete { .. } => {
-                batch.delete(tree, key, version, Attributes { expires_at: None, tag: of(0) });
+                batch.delete(tree, key, version, Attributes { expires_at: None, tag: stored_tag(0) });
             }
         });
 
@@ -350,24 +371,28 @@ impl LocalSite<'_> {
         if self.cleared.is_empty() {
             return;
         }
+
         let mut keeper = RecordKeeper::new(self.local, self.now_ms, self.batch.bytes() as u64);
         for shard in std::mem::take(&mut self.cleared) {
             let records = keeper.records_of(written_tree(self.local, shard));
-            records.into_iter().for_each(|record| self.remember(shard, record));
+            for record in records {
+                self.remember(shard, record);
+            }
         }
         keeper.finish();
     }
 
     /// Writes the batch, if there is anything in it.
     fn write_batch(&mut self) -> Result<(), Error> {
-        let note_time = self.dependencies.take_on_time()
+        let persists_time = self.dependencies.take_on_time()
             || (!self.batch.is_empty() && self.local.time.is_stale(self.now_ms));
-        if note_time {
+        if persists_time {
             self.local.system.put_time(&mut self.batch, self.time_used_ms);
         }
         if self.batch.is_empty() {
             return Ok(());
         }
+
         let stamps = self
             .changes
             .as_mut()
@@ -376,21 +401,29 @@ impl LocalSite<'_> {
         let space_use = std::mem::take(&mut self.space_use);
         let written = full_disk::write(&self.local.store, &self.batch, self.durability, space_use);
         self.batch.reset();
+
         match written {
             Ok(commit) => {
                 let sequence = commit.sequence();
                 self.rank_changes.taken(&self.local.ranks);
                 self.dependencies.on(sequence);
-                self.latches.writers().for_each(|writer| writer.taken(sequence));
-                stamps.inspect(|stamps| stamps.recorded(self.local, &mut self.latches));
-                if note_time {
+                for writer in self.latches.writers() {
+                    writer.taken(sequence);
+                }
+
+                if let Some(stamps) = stamps {
+                    stamps.recorded(self.local, &mut self.latches);
+                }
+                if persists_time {
                     self.local.time.note(self.time_used_ms, sequence);
                 }
                 Ok(())
             }
             Err(error) => {
                 self.rank_changes.refused();
-                self.latches.writers().for_each(|writer| writer.refused());
+                for writer in self.latches.writers() {
+                    writer.refused();
+                }
                 Err(error)
             }
         }
@@ -398,10 +431,11 @@ impl LocalSite<'_> {
 }
 
 impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
-    fn begin(&mut self, request: &Request<'r>, at: usize) -> u64 {
-        self.known = KnownShard::of(request, self.shards.get(at).copied().flatten());
+    fn begin(&mut self, request: &Request<'r>, index: usize) -> u64 {
+        self.known = KnownShard::of(request, self.shards.get(index).copied().flatten());
         self.stamp.set(None);
         self.is_dependent.set(false);
+
         if request.namespace.mode() == Mode::Strong {
             return self.now_ms;
         }
@@ -426,14 +460,14 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
 
             let LocalSite { batch, waiting_bytes, changes, .. } = &evaluation.view.site;
             let earlier_bytes = batch.bytes() as u64 + waiting_bytes;
-            if earlier_bytes + effects_bytes(&evaluation.effects)
-                > evaluation.view.local.limits.batch_bytes_max
-            {
+            let total_bytes = earlier_bytes + effects_bytes(&evaluation.effects);
+            if total_bytes > evaluation.view.local.limits.batch_bytes_max {
                 if changes.is_some() && earlier_bytes > 0 {
                     // Change records end their versions, and the command has been promised one of those.
                     return Err(Needs::NewRound);
                 }
-                let refused = evaluation.write(ended.at).map_err(Needs::Capacity)?;
+
+                let refused = evaluation.write(ended.index).map_err(Needs::Capacity)?;
                 if let Some(error) = refused
                     && (evaluation.view.site.is_dependent.get()
                         || error.error().is_some_and(ErrorReply::is_temporary))
@@ -443,10 +477,12 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                     return Ok(error);
                 }
             }
-            evaluation.apply(ended.last);
+
+            evaluation.apply(ended.is_last);
         }
+
         if has_effects || evaluation.view.site.is_dependent.get() {
-            evaluation.view.site.dependents.push(ended.at);
+            evaluation.view.site.dependents.push(ended.index);
         }
         Ok(reply)
     }
@@ -459,6 +495,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
             let text = format!("ERR {name} is an available namespace, which cannot be flushed{remedy}");
             return Err(Stop::Error(ErrorReply::new(text)));
         }
+
         site.clear(namespace);
         site.is_dependent.set(true);
         Ok(())
@@ -467,6 +504,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
     fn remember(&mut self, shard: ShardId, record: IdempotencyRecord) {
         let IdempotencyRecord { key, value, expires_at } = record;
         let attributes = Attributes { expires_at: Some(expires_at), tag: 0 };
+
         if let Some(replicated) = &mut self.replicated {
             replicated.writes(shard).put(&key, &value, attributes);
         } else if let Some(tree) = self.local.tree(shard) {
@@ -482,6 +520,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
         record: Option<(ShardId, IdempotencyRecord)>,
     ) -> Result<(), Error> {
         let BufferView { site, overlay, .. } = &mut evaluation.view;
+
         for namespace in overlay.cleared() {
             for (shard, tree) in site.local.trees(*namespace) {
                 let writer = site.latches.writer(shard);
@@ -490,15 +529,20 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                     Some(replicated) => replicated.writes(shard).clear(),
                     None => site.batch.clear(tree, writer.write()),
                 }
+
                 site.cleared.insert(shard);
-                site.changed_keys(shard).into_iter().for_each(ChangedKeys::flush);
+                if let Some(keys) = site.changed_keys(shard) {
+                    keys.flush();
+                }
             }
         }
+
         for change in overlay.changes() {
             let shard = shard_of(change.namespace, change.effect.key());
             let tree = written_tree(site.local, shard);
             let writer = site.latches.writer(shard);
             writer.pending_reads.written(change.effect.key());
+
             match &mut site.replicated {
                 Some(replicated) => add(replicated.writes(shard), &change.effect),
                 None => {
@@ -512,6 +556,7 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                 }
             }
         }
+
         for (namespace, changes) in overlay.all_elements() {
             for (key, change) in changes.iter() {
                 let shard = shard_of(*namespace, change.owner.as_slice());
@@ -524,10 +569,12 @@ impl<'f, 'r> CommitSite<'r> for LocalSite<'f> {
                 site.record_element(shard, key, change);
             }
         }
+
         if let Some((shard, record)) = record {
             site.remember(shard, record);
         }
         site.keep_records();
+
         site.space_use = overlay.space_use;
         match site.replicated {
             Some(_) => site.propose(overlay),

@@ -63,6 +63,7 @@ impl LocalEvaluation<'_, '_> {
         if shards.iter().any(|shard| self.view.site.latches.get(shard).is_none()) {
             return Err(NotSoleReplica);
         }
+
         self.view.site.replicate()?;
         self.view.now_ms = self.view.site.now_ms;
         Ok(())
@@ -77,7 +78,10 @@ impl LocalEvaluation<'_, '_> {
 
 impl LocalSite<'_> {
     fn replicate(&mut self) -> Result<(), NotSoleReplica> {
-        let (mut noted, mut groups) = ((u64::MAX, 0), Vec::new());
+        let mut earliest_time_ms = u64::MAX;
+        let mut durable_at: Sequence = 0;
+        let mut groups = Vec::new();
+
         for writer in self.latches.writers() {
             let replica = writer
                 .replica
@@ -85,17 +89,22 @@ impl LocalSite<'_> {
                 .filter(|replica| replica.is_sole_voter() && !replica.is_sealed())
                 .filter(|replica| replica.transactions().is_some_and(|all| all.locks.is_empty()))
                 .ok_or(NotSoleReplica)?;
+
             let shards = replica.group().shards;
             let is_current =
                 |shard| self.local.tree(shard).map(Tree::id) == replica.tree(shard).map(Tree::id);
             let next = replica.next_op().filter(|_| shards.iter().all(is_current)).ok_or(NotSoleReplica)?;
             groups.push(shards);
+
             self.now_ms = replica.time_ms(self.now_ms);
-            noted = (noted.0.min(replica.item_time_ms(self.now_ms)), noted.1.max(replica.last_write()));
+            earliest_time_ms = earliest_time_ms.min(replica.item_time_ms(self.now_ms));
             let sequence = replica.last_write();
+            durable_at = durable_at.max(sequence);
             writer.follow_replica(next, sequence);
         }
+
         self.time_used_ms = self.now_ms;
+        let noted = (earliest_time_ms, durable_at);
         self.replicated = Some(Replicated { noted, drafts: BTreeMap::new(), groups, done: Vec::new() });
         Ok(())
     }
@@ -114,15 +123,18 @@ impl LocalSite<'_> {
         if drafts.is_empty() {
             return Ok(());
         }
-        let elements: u64 = overlay.all_elements().iter().map(|(_, changes)| changes.batch_bytes()).sum();
-        let bytes =
-            overlay.changes().iter().map(|change| effect_bytes(&change.effect)).sum::<u64>() + elements;
+
+        let element_bytes: u64 =
+            overlay.all_elements().iter().map(|(_, changes)| changes.batch_bytes()).sum();
+        let key_bytes: u64 = overlay.changes().iter().map(|change| effect_bytes(&change.effect)).sum();
+        let bytes = key_bytes + element_bytes;
         if bytes > self.local.limits.batch_bytes_max {
             let limit = self.local.limits.batch_bytes_max;
             return Err(Error::TooLarge(format!(
                 "transaction of {bytes} bytes is over the limit of {limit}"
             )));
         }
+
         if let Some(full) = FullDisk::admission(&self.local.store)? {
             full.check(overlay.space_use)?;
         }
@@ -131,13 +143,16 @@ impl LocalSite<'_> {
                 return Err(Error::Busy { retry_after: CAPACITY_AFTER });
             }
         }
+
         self.store_drafts(drafts)
     }
 
     fn store_drafts(&mut self, drafts: BTreeMap<ShardId, WriteSet>) -> Result<(), Error> {
         let replicated = self.replicated.as_mut().expect("only replicas take proposals");
-        let (mut batch, now) = (Batch::new(), now());
+        let mut batch = Batch::new();
+        let now = now();
         let mut refused = None;
+
         for (shard, writes) in drafts {
             let replica = replica_of(&mut self.latches, shard);
             let mut proposed = Proposed { shard, op: None, out: Outbox::default() };
@@ -152,10 +167,12 @@ impl LocalSite<'_> {
             }
             replicated.done.push(proposed);
         }
+
         let stored = match refused {
             None => self.local.store.write_reserved(&batch, self.durability),
             Some(error) => Err(error),
         };
+
         for proposed in replicated.done.iter_mut().filter(|proposed| proposed.op.is_some()) {
             let replica = replica_of(&mut self.latches, proposed.shard);
             match &stored {
@@ -166,6 +183,7 @@ impl LocalSite<'_> {
                 }
             }
         }
+
         self.dependencies.on(stored?.sequence());
         Ok(())
     }

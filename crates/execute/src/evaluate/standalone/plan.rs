@@ -59,7 +59,7 @@ impl KnownShard {
     pub(crate) fn shard_of(&self, namespace: NamespaceId, key: &[u8]) -> ShardId {
         let is_known = |known| std::ptr::eq(known, key) || self.script_key.as_deref() == Some(key);
         match self.known {
-            Some((of, known, shard)) if of == namespace && is_known(known) => shard,
+            Some((known_namespace, known, shard)) if known_namespace == namespace && is_known(known) => shard,
             _ => shard_of(namespace, key),
         }
     }
@@ -80,42 +80,45 @@ impl Plan {
         }
     }
 
+    /// Plans the leading requests, up to the first that needs preparatory work or other nodes.
     pub(crate) fn of(
         local: &LocalStore,
-        asked: Option<Durability>,
+        session_durability: Option<Durability>,
         requests: &[Request<'_>],
         isolation: Isolation,
         guard: Option<&StandaloneGuard<'_>>,
     ) -> Plan {
         let mut plan = Plan::new(guard);
-        let mut known: Option<&Namespace> = None;
+        let mut previous: Option<&Namespace> = None;
         let mut follows_write = false;
+
         for request in requests {
-            let namespace_entry = match known.filter(|known| known.id() == request.namespace) {
-                Some(known) => known,
-                None => {
-                    let namespace_entry = local.namespaces.get(request.namespace.id());
-                    let Some(namespace_entry) =
-                        namespace_entry.filter(|namespace_entry| !namespace_entry.is_dropped())
-                    else {
+            let namespace = match previous {
+                Some(namespace) if namespace.id() == request.namespace => namespace,
+                _ => {
+                    let found = local.namespaces.get(request.namespace.id());
+                    let Some(namespace) = found.filter(|namespace| !namespace.is_dropped()) else {
                         plan.work = Some(Work::Dropped(request.namespace));
                         break;
                     };
-                    if guard.is_some_and(|guard| !guard.covers(namespace_entry)) {
+                    if guard.is_some_and(|guard| !guard.covers(namespace)) {
                         plan.elsewhere = true;
                         break;
                     }
-                    plan.durability =
-                        plan.durability.max(namespace_entry.durability(asked, local.durability()));
-                    plan.wants_history |= namespace_entry.keeps_history();
-                    namespace_entry
+
+                    let durability = namespace.durability(session_durability, local.durability());
+                    plan.durability = plan.durability.max(durability);
+                    plan.wants_history |= namespace.keeps_history();
+                    namespace
                 }
             };
-            known = Some(namespace_entry);
-            plan.work = plan.work_before(local, namespace_entry, request);
+            previous = Some(namespace);
+
+            plan.work = plan.work_before(local, namespace, request);
             if plan.work.is_some() {
                 break;
             }
+
             plan.ready += 1;
             plan.add_latches(local, request, isolation, follows_write);
             follows_write |= request.spec.is_write();
@@ -125,8 +128,9 @@ impl Plan {
 
     /// Adds the latches of all shards that the requests could touch.
     pub(crate) fn latch_namespaces(&mut self, requests: &[Request<'_>]) {
-        let touched = requests.iter().take(self.ready).map(|request| request.namespace);
-        touched.for_each(|namespace| self.latches.insert_namespace(namespace));
+        for request in requests.iter().take(self.ready) {
+            self.latches.insert_namespace(request.namespace);
+        }
     }
 
     /// Adds the latches of one request. Writes take effect only when the batch is stored, so whatever a request reads
@@ -139,11 +143,14 @@ impl Plan {
         follows_write: bool,
     ) {
         let spec = request.spec;
-        let mut first = None;
+        let mut first_shard = None;
+
         match spec.run {
             Run::Keyspace(Keyspace::FlushDb) => self.latches.insert_namespace(request.namespace),
             Run::Keyspace(Keyspace::FlushAll) => {
-                local.namespaces.databases().all().for_each(|each| self.latches.insert_namespace(each));
+                for database in local.namespaces.databases().all() {
+                    self.latches.insert_namespace(database);
+                }
                 // In a transaction, this shard stores the idempotency record.
                 self.latches.insert(shard_of(request.namespace, b""));
             }
@@ -154,37 +161,42 @@ impl Plan {
                 for key in spec.keys_of(request.args) {
                     let shard = shard_of(request.namespace, key);
                     self.latches.insert(shard);
-                    first.get_or_insert(shard);
+                    first_shard.get_or_insert(shard);
                 }
-                if first.is_none() && (spec.runs_scripts() || spec.is_write()) {
+                if first_shard.is_none() && (spec.runs_scripts() || spec.is_write()) {
                     // The shard of the empty key stores the idempotency record of a request without keys.
                     self.latches.insert(shard_of(request.namespace, b""));
                 }
             }
             _ => {}
         }
-        self.shards.push(first);
+
+        self.shards.push(first_shard);
     }
 
+    /// Returns the work that must be done before a request can write to its namespace.
     fn work_before(&self, local: &LocalStore, namespace: &Namespace, request: &Request<'_>) -> Option<Work> {
         if !matches!(request.spec.run, Run::Data(_)) || !request.spec.is_write() {
             return None;
         }
+
         let is_available = request.namespace.mode() == Mode::Available;
         // Trees are created here only for available namespaces and on a standalone node. In a replicated
         // strong namespace, each replica creates its own.
         if !namespace.has_trees() && (is_available || self.standalone) {
             return Some(Work::Trees(request.namespace));
         }
-        let unbounded = is_available && !local.hybrid.is_bounded(local.time.now());
-        unbounded.then_some(Work::StampBound)
+
+        let lacks_stamp_bound = is_available && !local.hybrid.is_bounded(local.time.now());
+        lacks_stamp_bound.then_some(Work::StampBound)
     }
 }
 
 /// Returns whether a command is evaluated under latches: it writes, or it needs a consistent view of several
 /// keys.
 fn needs_latches(request: &Request<'_>) -> bool {
-    let (spec, args) = (request.spec, request.args);
-    let has_one = spec.first_key == spec.last_key && spec.key_specs.is_empty();
-    spec.is_write() || (!has_one && (spec.keys_of(args).nth(1).is_some() || spec.makes_keys(args)))
+    let Request { spec, args, .. } = *request;
+    let has_one_key = spec.first_key == spec.last_key && spec.key_specs.is_empty();
+    let has_more_keys = || spec.keys_of(args).nth(1).is_some() || spec.makes_keys(args);
+    spec.is_write() || (!has_one_key && has_more_keys())
 }

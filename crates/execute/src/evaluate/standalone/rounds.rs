@@ -54,16 +54,25 @@ pub(super) fn without_trailing_reads<'q, 'r>(requests: &'q [Request<'r>]) -> &'q
 
 /// Returns the leading requests that can form a round in which a script holds only the latches of its own keys.
 fn around_script<'q, 'r>(requests: &'q [Request<'r>]) -> &'q [Request<'r>] {
-    let script = requests.iter().position(|request| request.spec.runs_scripts());
-    let Some(script) = script.filter(|_| requests.len() > 1) else { return requests };
-    let mut own: SmallVec<[ShardId; 4]> = shards_of(&requests[script]).collect();
-    own.sort_unstable();
+    if requests.len() <= 1 {
+        return requests;
+    }
+    let Some(script) = requests.iter().position(|request| request.spec.runs_scripts()) else {
+        return requests;
+    };
+
+    let mut script_shards: SmallVec<[ShardId; 4]> = shards_of(&requests[script]).collect();
+    script_shards.sort_unstable();
     let needs_others =
-        |request: &Request<'_>| shards_of(request).any(|shard| own.binary_search(&shard).is_err());
+        |request: &Request<'_>| shards_of(request).any(|shard| script_shards.binary_search(&shard).is_err());
+
     let end = match requests[..script].iter().rposition(needs_others) {
+        // The round ends before the script, with the last request that needs another latch.
         Some(last) => last + 1,
         None => {
-            script + 1 + requests[script + 1..].iter().take_while(|request| !needs_others(request)).count()
+            let following =
+                requests[script + 1..].iter().take_while(|request| !needs_others(request)).count();
+            script + 1 + following
         }
     };
     &requests[..end]
@@ -80,6 +89,7 @@ pub(super) fn latches_all(session: &mut Session, requests: &[Request<'_>], is_re
     if is_required && requests.first().is_some_and(is_script) {
         session.wide_rounds = WIDE_ROUNDS;
     }
+
     let is_expected = session.wide_rounds > 0 && requests.iter().any(is_script);
     session.wide_rounds -= u16::from(is_expected);
     is_required || is_expected

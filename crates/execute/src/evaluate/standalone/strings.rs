@@ -24,13 +24,13 @@ impl StringSink for Vec<Reply> {
         let Cached::Ready(found) = tree.get_cached(key, &View::newest())? else {
             return Ok(Cached::WouldRead);
         };
-        Ok(Cached::Ready(found.map(|found| {
-            let version = crate::evaluate::disk::fetched::version_of(&found);
-            if found.kind == FoundKind::Value {
-                self.push(Reply::Bulk(found.value));
-            }
-            version
-        })))
+        let Some(found) = found else { return Ok(Cached::Ready(None)) };
+
+        let version = crate::evaluate::disk::fetched::version_of(&found);
+        if found.kind == FoundKind::Value {
+            self.push(Reply::Bulk(found.value));
+        }
+        Ok(Cached::Ready(Some(version)))
     }
 
     fn undo_last(&mut self) {
@@ -74,15 +74,17 @@ pub struct StringsRead {
 pub struct BufferSink<'b> {
     buffer: &'b mut Vec<u8>,
     form: &'b StringEncoding,
-    /// The offset of the last reply, and the length of its value.
-    last: (usize, u64),
+    /// The offset of the last reply in `buffer`.
+    last_offset: usize,
+    /// The length of the last reply's value.
+    last_value_bytes: u64,
     /// The number of keys read so far that exist.
     pub found: usize,
 }
 
 impl<'b> BufferSink<'b> {
     pub fn new(buffer: &'b mut Vec<u8>, form: &'b StringEncoding) -> BufferSink<'b> {
-        BufferSink { buffer, form, last: (0, 0), found: 0 }
+        BufferSink { buffer, form, last_offset: 0, last_value_bytes: 0, found: 0 }
     }
 }
 
@@ -94,26 +96,29 @@ impl StringSink for BufferSink<'_> {
             length.set(bytes as u64);
             (self.form.begin)(buffer, bytes);
         };
+
         let taken = tree.append_cached(key, self.buffer, &begin)?;
         if matches!(taken, Cached::Ready(Some(FoundVersion { kind: FoundKind::Value, .. }))) {
             self.buffer.extend_from_slice(self.form.end);
-            self.last = (start, length.get());
+            self.last_offset = start;
+            self.last_value_bytes = length.get();
             self.found += 1;
         }
         Ok(taken)
     }
 
     fn undo_last(&mut self) {
-        self.buffer.truncate(self.last.0);
+        self.buffer.truncate(self.last_offset);
         self.found -= 1;
     }
 
     fn add_none(&mut self) {
-        self.last = (self.buffer.len(), 0);
+        self.last_offset = self.buffer.len();
+        self.last_value_bytes = 0;
         self.buffer.extend_from_slice(self.form.none);
     }
 
     fn last_bytes(&self) -> u64 {
-        self.last.1
+        self.last_value_bytes
     }
 }

@@ -30,6 +30,7 @@ pub fn transaction(
     if !namespaces.all(|namespace| namespace.is_none_or(|namespace| guard.covers(namespace))) {
         return Step::Elsewhere;
     }
+
     execute(local, session, requests, watched, Some(guard), &mut |_, _| {})
 }
 
@@ -47,6 +48,7 @@ pub fn transaction_as_sole_replica(
     execute(local, session, requests, watched, None, carry_out)
 }
 
+/// Evaluates and stores a transaction. Without a `guard`, its writes go through the replicas of its shards.
 fn execute(
     local: &Arc<LocalStore>,
     session: &mut Session,
@@ -63,6 +65,7 @@ fn execute(
     if requests.iter().any(|request| request.namespace.mode() == Mode::Available) {
         return Step::Done(Transaction { outcome: refused(Error::NeedsStrong), commit: None });
     }
+
     let mut plan = Plan::of(local, session.consistency.durability, requests, Isolation::All, guard);
     if plan.elsewhere {
         return Step::Elsewhere;
@@ -70,39 +73,45 @@ fn execute(
     if let Some(work) = plan.work.take() {
         return Step::Blocked(Prefetch::new(local, work, Fetched::default()));
     }
+
     for (namespace, key, _) in &watched.keys {
         plan.latches.insert(shard_of(*namespace, key));
     }
     if fetched.all_shards {
         plan.latch_namespaces(requests);
     }
-    let key = session.request_id.as_deref().map(idempotency_record_key);
+
+    let record_key = session.request_id.as_deref().map(idempotency_record_key);
     let seeds = Seeds::from(fetched.seed);
     let mut evaluation =
-        LocalEvaluation::local(local, &plan, Isolation::All, &fetched, &seeds, key.as_deref());
+        LocalEvaluation::local(local, &plan, Isolation::All, &fetched, &seeds, record_key.as_deref());
     if guard.is_none() && evaluation.replicate(&plan.latches).is_err() {
         return Step::Elsewhere;
     }
+
     let watched: Vec<_> =
         watched.keys.iter().map(|(namespace, key, watch)| (*namespace, &key[..], *watch)).collect();
     let transacted = match evaluation.transaction(requests, &watched, session.transaction_mode) {
         TransactionResult::Done(replies) => Ok(TransactionOutcome::Done(replies)),
         TransactionResult::Changed => Ok(TransactionOutcome::Changed),
         TransactionResult::Aborted(error) => Ok(TransactionOutcome::Error(error)),
-        TransactionResult::Blocked(at, needs) => {
-            Err(evaluation.work(needs, requests.get(at..).expect_or_default()))
+        TransactionResult::Blocked(index, needs) => {
+            Err(evaluation.work(needs, requests.get(index..).expect_or_default()))
         }
     };
+
     let (sequence, durability) = evaluation.depends_on();
     let proposed = evaluation.take_proposed();
     // Release the shards' latches by dropping `evaluation` first, because dropping the prefetched data in
     // `fetched` acquires them again.
     drop(evaluation);
+
     fetched.seed = seeds.first(0);
     let outcome = transacted.map_err(|work| Prefetch::new(local, work, fetched));
     if outcome.is_ok() {
         session.request_id = None;
     }
+
     for Proposed { shard, op, out } in proposed {
         session.written.note(shard, op.map_or(0, OpId::version));
         carry_out(shard, out);
@@ -110,6 +119,7 @@ fn execute(
     if guard.is_some() {
         session.written.sequence = session.written.sequence.max(sequence);
     }
+
     match outcome {
         Ok(outcome) => {
             Step::Done(Transaction { outcome, commit: paced_commit(local, sequence, durability, requests) })
@@ -135,8 +145,12 @@ pub fn watch(
         return Err(Error::NeedsStrong);
     }
     watched.check_capacity(keys.len())?;
+
     let mut plan = Plan::new(Some(guard));
-    keys.iter().for_each(|key| plan.latches.insert(shard_of(namespace, key)));
+    for key in keys {
+        plan.latches.insert(shard_of(namespace, key));
+    }
+
     let seeds = Seeds::default();
     let mut evaluation = LocalEvaluation::local(local, &plan, Isolation::All, &fetched, &seeds, None);
     let watches = match evaluation.watch(namespace, keys)? {
@@ -147,6 +161,7 @@ pub fn watch(
             return Ok(Some(Prefetch::new(local, work, fetched)));
         }
     };
+
     for (key, watch) in keys.iter().zip(watches) {
         watched.add(namespace, key, watch);
     }

@@ -34,11 +34,15 @@ impl Site for LocalSite<'_> {
             Read::NoEntry => {}
             Read::Own(_) => self.is_dependent.set(true),
             Read::Expired(expires_at) => {
-                let noted = match &self.replicated {
-                    Some(replicated) => (expires_at <= replicated.noted.0).then_some(replicated.noted.1),
+                // The sequence of a write that has persisted a time at which the key had expired, if there is one.
+                let persisted_at = match &self.replicated {
+                    Some(replicated) => {
+                        let (time_ms, sequence) = replicated.noted;
+                        (expires_at <= time_ms).then_some(sequence)
+                    }
                     None => self.local.time.recorded_at_sequence(expires_at),
                 };
-                match noted {
+                match persisted_at {
                     Some(sequence) => self.dependencies.on(sequence),
                     None => self.dependencies.on_time.set(true),
                 }
@@ -50,6 +54,7 @@ impl Site for LocalSite<'_> {
         if namespace.mode() == Mode::Available {
             return stamp(self.local, &self.stamp);
         }
+
         // Only writes and `WATCH` call this, and both hold the latch of the key's shard.
         let writer = self.latches.get(self.known.shard_of(namespace, key));
         writer.map_or(0, |writer| writer.next(rewritten_at))
