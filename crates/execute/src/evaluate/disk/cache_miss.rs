@@ -134,12 +134,12 @@ impl Needs {
             Needs::Format => Work::Format,
             Needs::Trees(namespace) => Work::Trees(namespace),
             Needs::AllRecords(namespaces) => Work::AllRecords(namespaces),
-            Needs::Keyspace(reading) => Work::Keyspace(reading),
+            Needs::Keyspace(command) => Work::Keyspace(command),
             Needs::Capacity(capacity) => Work::Capacity(capacity.retry_after),
             Needs::Space(namespace) => Work::Space(namespace),
             Needs::AllShards => Work::AllShards,
             Needs::Long(unit) => Work::Long(LongJob::new(unit)),
-            Needs::Turn(wait) => Work::Turn(wait),
+            Needs::Turn(waiter) => Work::Turn(waiter),
             Needs::Unlock(keys) => Work::Unlock(keys),
             Needs::NewRound | Needs::ResponseFull => Work::Yield,
         }
@@ -154,8 +154,9 @@ fn with_read_ahead_keys<'k>(
 ) -> BTreeMap<(NamespaceId, &'k [u8]), bool> {
     let mut wanted: BTreeMap<(NamespaceId, &[u8]), bool> =
         keys.iter().map(|(namespace, key)| ((*namespace, key.as_slice()), true)).collect();
-    let Some((blocked, behind)) = rest.split_first() else { return wanted };
-    for request in behind.iter().filter(|request| std::ptr::eq(request.spec, blocked.spec)) {
+    let Some((blocked, later)) = rest.split_first() else { return wanted };
+
+    for request in later.iter().filter(|request| std::ptr::eq(request.spec, blocked.spec)) {
         if wanted.len() >= LOOKAHEAD_KEYS_MAX {
             break;
         }

@@ -51,8 +51,9 @@ impl WantedKey {
 
     /// Returns whether the key's entry can be found without waiting for the disk.
     pub(super) fn is_cached(&self, local: &LocalStore) -> bool {
-        let find = |tree: &Tree| with_user_key(&self.key, |key| tree.version_of_cached(key, &View::newest()));
-        matches!(self.tree.as_ref().or_else(|| local.tree(self.shard)).map(find), Some(Ok(Cached::Ready(_))))
+        let Some(tree) = self.tree.as_ref().or_else(|| local.tree(self.shard)) else { return false };
+        let found = with_user_key(&self.key, |key| tree.version_of_cached(key, &View::newest()));
+        matches!(found, Ok(Cached::Ready(_)))
     }
 }
 
@@ -161,23 +162,24 @@ impl Fetched {
 
     /// Returns whether this holds no data, retry state or error to pass to the next request.
     pub(crate) fn is_empty(&self) -> bool {
-        let has_read = !self.keys.is_empty()
+        let has_data = !self.keys.is_empty()
             || !self.elements.is_empty()
             || self.record.is_some()
             || self.scanned.is_some();
-        let has_more = self.latched
+        let has_retry_state = self.latched
             || self.all_shards
             || !self.long.is_empty()
             || self.seed.is_some()
             || !self.waited.is_zero()
             || !self.awaited_space.is_zero();
-        !has_read && !has_more && self.error.is_none()
+        !has_data && !has_retry_state && self.error.is_none()
     }
 
     /// Bytes of the values that were read.
     pub fn value_bytes(&self) -> u64 {
-        let keys = self.keys.iter().map(FetchedKey::value_bytes).sum::<u64>();
-        keys + self.long.reply_bytes() + self.elements.iter().map(FetchedElements::bytes).sum::<u64>()
+        let key_bytes: u64 = self.keys.iter().map(FetchedKey::value_bytes).sum();
+        let element_bytes: u64 = self.elements.iter().map(FetchedElements::bytes).sum();
+        key_bytes + self.long.reply_bytes() + element_bytes
     }
 
     /// Forgets the attempts of a request if it is among the `answered` ones that a fast path has served.
@@ -222,6 +224,7 @@ impl Fetched {
         self.prefetches = usize::MAX;
     }
 
+    /// Reads the idempotency record whose key is in `pending_read`. Blocks.
     pub(super) fn read_record(
         &mut self,
         local: &LocalStore,
@@ -232,7 +235,9 @@ impl Fetched {
         let (Some(tree), Some(pending_read)) = (tree.or_else(|| local.tree(shard)), pending_read) else {
             return Ok(());
         };
-        self.record = Some((tree.get(&pending_read.key, &View::newest())?, pending_read));
+
+        let record = tree.get(&pending_read.key, &View::newest())?;
+        self.record = Some((record, pending_read));
         Ok(())
     }
 
@@ -243,12 +248,14 @@ impl Fetched {
 
     /// Returns the elements that `wanted` describes, if they were fetched.
     pub(crate) fn elements(&self, wanted: &WantedElements) -> Option<&FetchedElements> {
-        self.elements.get(self.elements.binary_search_by(|found| found.wanted.cmp(wanted)).ok()?)
+        let index = self.elements.binary_search_by(|found| found.wanted.cmp(wanted)).ok()?;
+        self.elements.get(index)
     }
 
+    /// Returns the first elements that were fetched of a collection.
     fn first_of(&self, collection: (NamespaceId, &[u8])) -> Option<&FetchedElements> {
-        let at = self.elements.partition_point(|found| found.wanted.collection() < collection);
-        self.elements.get(at).filter(|found| found.wanted.collection() == collection)
+        let index = self.elements.partition_point(|found| found.wanted.collection() < collection);
+        self.elements.get(index).filter(|found| found.wanted.collection() == collection)
     }
 
     /// Drops the elements of a collection that has been written since they were read.
@@ -258,6 +265,7 @@ impl Fetched {
         }
     }
 
+    /// Reads elements of collections, or sends the request to the slow path if they are too large. Blocks.
     pub(super) fn read_elements(
         &mut self,
         local: &LocalStore,
@@ -266,43 +274,48 @@ impl Fetched {
     ) -> Result<()> {
         self.latched = true;
         for (wanted, (_, pending_read)) in &all {
-            self.forget_outdated(
-                wanted.collection(),
-                pending_read.as_ref().map(|pending_read| pending_read.mark),
-            );
+            let mark = pending_read.as_ref().map(|pending_read| pending_read.mark);
+            self.forget_outdated(wanted.collection(), mark);
         }
 
         let mut bytes = self.value_bytes();
         let bytes_max = local.limits.reply_bytes_max.min(bytes + local.limits.thresholds.prefetch_bytes);
-        let mut is_given_up = false;
+        let mut is_abandoned = false;
         let mut new = Vec::with_capacity(all.len());
+
         for (wanted, (tree, pending_read)) in all {
             let shard = shard_of(wanted.namespace, &wanted.owner);
             let Some(tree) = tree.as_ref().or_else(|| local.tree(shard)) else { continue };
+
             let mut read = |should_continue: ProgressCallback<'_>| {
                 wanted.read(tree, &mut |more| {
                     bytes += more;
-                    is_given_up = !should_continue(bytes);
-                    !is_given_up && bytes <= bytes_max
+                    is_abandoned = !should_continue(bytes);
+                    !is_abandoned && bytes <= bytes_max
                 })
             };
-            let entries = match pending_read.as_ref().filter(|_| wanted.are_many()) {
-                Some(pending_read) => pending_read.read_exclusively(should_continue, read),
-                None => Some(read(should_continue)),
+            let entries = match &pending_read {
+                Some(pending_read) if wanted.are_many() => {
+                    pending_read.read_exclusively(should_continue, read)
+                }
+                _ => Some(read(should_continue)),
             };
             let Some(entries) = entries.transpose()? else {
                 continue;
             };
+
             if bytes > bytes_max {
                 self.give_up();
                 return Ok(());
             }
-            if is_given_up {
+            if is_abandoned {
                 return Err(Error::Storage("the request was abandoned while its elements were read".into()));
             }
+
             let mark = pending_read.as_ref().map(|pending_read| pending_read.mark);
             new.push(FetchedElements { wanted, entries, mark, _pending_read: pending_read });
         }
+
         self.elements.append(&mut new);
         self.elements.sort_by(|one, other| one.wanted.cmp(&other.wanted));
         self.elements.dedup_by(|one, other| one.wanted == other.wanted);
@@ -320,6 +333,7 @@ impl Fetched {
         self.keys.binary_search_by(|found| (found.namespace, found.key.as_slice()).cmp(&(namespace, key)))
     }
 
+    /// Reads the keys of the blocked request, and those of later requests up to a limit. Blocks.
     pub(super) fn read_all(
         &mut self,
         local: &Arc<LocalStore>,
@@ -329,6 +343,7 @@ impl Fetched {
         let mut bytes = self.value_bytes();
         let bytes_max = local.limits.reply_bytes_max;
         self.has_read_ahead |= keys.iter().any(|wanted| !wanted.needed);
+
         for mut wanted in keys {
             if !wanted.needed && bytes >= LOOKAHEAD_BYTES_MAX {
                 continue;
@@ -352,6 +367,7 @@ impl Fetched {
             if !should_continue(bytes) {
                 return Err(Error::Storage("the request was abandoned while its keys were read".into()));
             }
+
             match self.index(fetched.namespace, &fetched.key) {
                 // Replace an older record, or one fetched without its value.
                 Ok(index) => {
@@ -368,23 +384,25 @@ impl Fetched {
 
 fn read(local: &LocalStore, wanted: WantedKey) -> Result<FetchedKey> {
     let WantedKey { namespace, shard, key, with_value, tree, pending_read, .. } = wanted;
-    let (mut record, mut version) = (None, None);
+    let mut record = None;
+    let mut version = None;
     if let Some(tree) = tree.as_ref().or_else(|| local.tree(shard)) {
         let view = View::newest();
         if with_value {
-            record = with_user_key(&key, |tree_key| tree.get(tree_key, &view))?.map(standalone);
+            record = with_user_key(&key, |tree_key| tree.get(tree_key, &view))?.map(detach_value);
             version = record.as_ref().map(version_of);
         } else {
             version = with_user_key(&key, |tree_key| tree.version_of(tree_key, &view))?;
         }
     }
+
     let mark = pending_read.as_ref().map(|pending_read| pending_read.mark);
     Ok(FetchedKey { namespace, key, with_value, record, version, mark, _pending_read: pending_read })
 }
 
 /// Copies a small value so that it does not pin the block it was read from. Otherwise each key could pin a
 /// block.
-fn standalone(mut found: Found) -> Found {
+fn detach_value(mut found: Found) -> Found {
     if found.value.len() <= SHARED_BYTES_MAX {
         found.value = Bytes::copy_from_slice(&found.value);
     }

@@ -58,13 +58,17 @@ pub struct Pages {
 impl Pages {
     /// Starts a paged reply. Returns `None` if the command must be executed normally, which includes commands
     /// that fail. Blocks.
-    pub fn begin(state: State, asked: &LongRequest) -> Option<Pages> {
-        let (namespace, now_ms) = (asked.namespace, state.now_ms);
-        let words: Vec<&[u8]> = asked.words.iter().map(Bytes::as_ref).collect();
+    pub fn begin(state: State, request: &LongRequest) -> Option<Pages> {
+        let namespace = request.namespace;
+        let now_ms = state.now_ms;
+        let words: Vec<&[u8]> = request.words.iter().map(Bytes::as_ref).collect();
+
         let view = state.view(namespace);
-        let reply = LongReply::begin(asked.spec.long_reply?, Args::new(&words), &view, now_ms).ok()??;
-        state.local.accesses.note(now_ms, (namespace, asked.spec, Args::new(&words)), || 0);
-        let (sequence, expired) = (view.sequence(), view.expired());
+        let reply = LongReply::begin(request.spec.long_reply?, Args::new(&words), &view, now_ms).ok()??;
+        state.local.accesses.note(now_ms, (namespace, request.spec, Args::new(&words)), || 0);
+
+        let sequence = view.sequence();
+        let expired = view.expired();
         Some(Pages { state, namespace, reply, sequence, expired })
     }
 
@@ -78,12 +82,12 @@ impl Pages {
         let view = self.state.view(self.namespace);
         kvorum_catalog::reach!("path/paged");
         let page = self.reply.next(&view, self.state.now_ms, self.state.local.limits.thresholds.page_bytes);
-        page.map(|page| self.state.local.mutation.apply(ExecutionPath::Paged, page)).map_err(
-            |stop| match stop {
-                Stop::Error(error) => Error::Storage(error.text().to_owned()),
-                Stop::WouldRead | Stop::TooLong => Error::Storage("a page was not read".into()),
-            },
-        )
+
+        match page {
+            Ok(page) => Ok(self.state.local.mutation.apply(ExecutionPath::Paged, page)),
+            Err(Stop::Error(error)) => Err(Error::Storage(error.text().to_owned())),
+            Err(Stop::WouldRead | Stop::TooLong) => Err(Error::Storage("a page was not read".into())),
+        }
     }
 }
 
@@ -126,17 +130,18 @@ impl OpenReads {
 
     /// Discards the replies that are no longer being fetched.
     pub fn forget(&self, now: Duration) {
-        let mut given_up = Vec::new();
+        let mut discarded = Vec::new();
         self.0.lock().retain(|_, (used, pages)| {
             let is_used = now.saturating_sub(*used) < OPEN_FOR;
             if !is_used {
-                given_up.push(pages.left());
+                discarded.push(pages.left());
             }
             is_used
         });
-        if !given_up.is_empty() {
+
+        if !discarded.is_empty() {
             tracing::debug!(
-                replies = given_up.len(),
+                replies = discarded.len(),
                 "discarded paged replies that were no longer being fetched"
             );
         }

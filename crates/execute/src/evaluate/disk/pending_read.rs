@@ -46,12 +46,18 @@ impl PendingRead {
         let Some(turn) = shard.latch().pending_reads.turn(&self.key) else {
             return Some(read(should_continue));
         };
+
         let held = turn.take(TURN_LOOK_EVERY);
         let is_newest = shard.latch().pending_reads.is_newest(&self.key, self.mark);
-        is_newest.then(|| match held {
+        if !is_newest {
+            return None;
+        }
+
+        let result = match held {
             Some(_) => read(&mut |bytes| turn.asking(|| should_continue(bytes))),
             None => read(should_continue),
-        })
+        };
+        Some(result)
     }
 }
 

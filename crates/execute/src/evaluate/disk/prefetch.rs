@@ -78,21 +78,22 @@ pub enum Work {
 }
 
 impl Prefetch {
-    /// Creates a prefetch. `had` is data fetched earlier that the same request still needs.
-    pub fn new(local: &Arc<LocalStore>, work: Work, mut had: Fetched) -> Prefetch {
+    /// Creates a prefetch. `fetched` is data fetched earlier that the same request still needs.
+    pub fn new(local: &Arc<LocalStore>, work: Work, mut fetched: Fetched) -> Prefetch {
         match &work {
             Work::Keys(_) | Work::Elements(_) | Work::Ranks(_) | Work::Window(_) => {
-                had.prefetches = had.prefetches.saturating_add(1);
-                had.count_attempt(local);
+                fetched.prefetches = fetched.prefetches.saturating_add(1);
+                fetched.count_attempt(local);
             }
             Work::Long(job) => {
-                had.drop_values();
-                job.queue_again(local, &mut had.long);
+                fetched.drop_values();
+                job.queue_again(local, &mut fetched.long);
             }
             Work::Capacity(_) | Work::Space(_) | Work::Turn(_) | Work::Yield => {}
-            _ => had.count_attempt(local),
+            _ => fetched.count_attempt(local),
         }
-        Prefetch { local: Arc::clone(local), job: Box::new((work, had)) }
+
+        Prefetch { local: Arc::clone(local), job: Box::new((work, fetched)) }
     }
 
     /// Waits for eviction or the long commands of other requests, as far as the work depends on them. Call this
@@ -103,7 +104,8 @@ impl Prefetch {
             Work::Long(job) => Box::pin(job.wait_for_turn(&self.local, &mut fetched.long)).await,
             Work::Turn(waiter) => Box::pin(waiter.wait()).await,
             Work::Space(namespace) => {
-                let (begun, left) = (Instant::now(), SPACE_WAIT_MAX.saturating_sub(fetched.awaited_space));
+                let begun = Instant::now();
+                let left = SPACE_WAIT_MAX.saturating_sub(fetched.awaited_space);
                 if let Some(namespace) = self.local.namespaces.get(namespace.id()) {
                     Box::pin(namespace.await_eviction(left)).await;
                 }
@@ -124,7 +126,9 @@ impl Prefetch {
         if keys.len() > STARTED_KEYS_MAX || std::mem::take(&mut fetched.relies_on_caches) {
             return None;
         }
-        let (local, begun) = (&*self.local, self.local.clock.monotonic());
+
+        let local = &*self.local;
+        let begun = local.clock.monotonic();
         // The read of a single key was started by the evaluation that missed it.
         let missing: SmallVec<[&WantedKey; 1]> =
             keys.iter().filter(|key| keys.len() == 1 || !key.is_cached(local)).collect();
@@ -132,6 +136,7 @@ impl Prefetch {
         if !missing.iter().all(|key| key.is_cached(local)) {
             return None;
         }
+
         local.timings.disk_reads.note(local.clock.monotonic().saturating_sub(begun), 1);
         fetched.relies_on_caches = true;
         Some(std::mem::take(fetched))
@@ -149,7 +154,8 @@ impl Prefetch {
     pub fn run_while(self, should_continue: &mut dyn FnMut(u64) -> bool) -> Fetched {
         let Prefetch { local, job } = self;
         let (work, mut fetched) = *job;
-        let done = match work {
+
+        let result = match work {
             Work::Keys(keys) => {
                 let begun = local.clock.monotonic();
                 let read = fetched.read_all(&local, keys, should_continue);
@@ -159,11 +165,13 @@ impl Prefetch {
             }
             Work::Elements(wanted) => fetched.read_elements(&local, wanted, should_continue),
             Work::Ranks(scan) => {
-                (fetched.latched, fetched.rank_scans) = (true, fetched.rank_scans + 1);
+                fetched.latched = true;
+                fetched.rank_scans += 1;
                 scan.run(&local)
             }
             Work::Window(scan) => {
-                (fetched.latched, fetched.window_scans) = (true, fetched.window_scans + 1);
+                fetched.latched = true;
+                fetched.window_scans += 1;
                 scan.run(&local)
             }
             Work::Latches => {
@@ -209,9 +217,10 @@ impl Prefetch {
                 kept_records::load(&local, namespaces.into_iter().flat_map(ShardId::all_of));
                 Ok(())
             }
-            Work::Keyspace(reading) => reading.run_now(&local).map(|scanned| fetched.scanned = Some(scanned)),
+            Work::Keyspace(command) => command.run_now(&local).map(|scanned| fetched.scanned = Some(scanned)),
         };
-        fetched.error = done.and_then(|()| fetched.check_attempts()).err();
+
+        fetched.error = result.and_then(|()| fetched.check_attempts()).err();
         fetched
     }
 
@@ -245,6 +254,7 @@ pub fn dropped(local: &LocalStore, namespace: NamespaceId) -> Error {
             copy.name()
         ));
     }
+
     let name = local.namespaces.get(namespace.id()).map(Namespace::name);
     Error::NoNamespace(name.unwrap_or_default() + " any more: it was dropped")
 }
@@ -256,9 +266,11 @@ pub(crate) fn make_trees(local: &LocalStore, namespace: NamespaceId) -> Result<(
     if guard.is_none() && namespace.mode() == Mode::Strong {
         return Ok(());
     }
-    let _one = local.changing_namespaces.lock();
+
+    let _changing = local.changing_namespaces.lock();
     let namespace_entry = local.namespaces.get(namespace.id()).filter(|namespace| !namespace.is_dropped());
     let namespace_entry = namespace_entry.ok_or_else(|| dropped(local, namespace))?;
+
     let names: Vec<String> = ShardId::all_of(namespace).map(tree_name).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let trees = local.store.trees(&names, tree_settings(namespace))?;

@@ -57,7 +57,7 @@ pub enum FolderEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeyMetadata {
-    /// The type value_type of the key's value.
+    /// The type of the key's value.
     pub value_type: ValueType,
     /// The key's expiry time, in Unix milliseconds.
     pub expires_at: Option<u64>,
@@ -77,16 +77,19 @@ pub struct ShardListing {
 impl FolderQuery {
     /// Returns the listing entry for a key: its folder if the key has the delimiter after the prefix, and
     /// otherwise the key itself.
-    pub fn entry(&self, key: &Bytes, facts: Option<KeyMetadata>) -> FolderEntry {
+    pub fn entry(&self, key: &Bytes, metadata: Option<KeyMetadata>) -> FolderEntry {
         let rest = key.get(self.prefix.len()..).expect_or_default();
         let length = self.delimiter.len();
-        let at = rest.windows(length.max(1)).position(|part| length > 0 && part == &self.delimiter[..]);
-        match at {
-            Some(at) => FolderEntry::Folder(Bytes::copy_from_slice(
-                key.get(..self.prefix.len() + at + length).unwrap_or(key),
-            )),
+        let delimiter_at =
+            rest.windows(length.max(1)).position(|part| length > 0 && part == &self.delimiter[..]);
+
+        match delimiter_at {
+            Some(offset) => {
+                let name_end = self.prefix.len() + offset + length;
+                FolderEntry::Folder(Bytes::copy_from_slice(key.get(..name_end).unwrap_or(key)))
+            }
             // Copy the key so that it does not pin the block it was read from.
-            None => FolderEntry::Key(Bytes::copy_from_slice(key), facts),
+            None => FolderEntry::Key(Bytes::copy_from_slice(key), metadata),
         }
     }
 
@@ -100,39 +103,48 @@ impl FolderQuery {
         let mut part = ShardListing::default();
         let end = end_of_prefix(&user_key(&self.prefix)).unwrap_or_else(|| USER_KEYS_END.to_vec());
         let mut next = Some(self.start());
+
         while let Some(from) = next.take() {
             let first = user_key(&from);
             if first >= end {
                 break;
             }
+
             let bounds = &first[..]..&end[..];
             let view = View::newest().of(snapshot);
             // The end key of the folder (keys with a common prefix) that was listed last, and the number of
             // its keys stepped over.
             let mut folder: Option<(Bytes, u32)> = None;
+
             for entry in tree.range(bounds, &view, Direction::Forward)?.keys_only() {
                 let (key, found) = entry?;
                 let key = key.slice(1..);
-                if let Some((end, steps)) = folder.as_mut().filter(|(end, _)| key < *end) {
+                if let Some((folder_end, steps)) = &mut folder
+                    && key < *folder_end
+                {
                     *steps += 1;
                     if *steps > STEPS_MAX {
-                        next = Some(end.clone());
+                        next = Some(folder_end.clone());
                         break;
                     }
                     continue;
                 }
+
                 part.looked_at += 1;
                 if walk.exists(&key, &found) {
-                    let entry = self.entry(&key, Some(KeyMetadata::of(&found, walk.value_type(&found))));
-                    let (behind, is_folder) = (entry.end(), matches!(entry, FolderEntry::Folder(_)));
+                    let metadata = KeyMetadata::of(&found, walk.value_type(&found));
+                    let entry = self.entry(&key, Some(metadata));
+                    let entry_end = entry.end();
+                    let is_folder = matches!(entry, FolderEntry::Folder(_));
                     part.entries.push(entry);
+
                     if part.entries.len() >= self.entries_max as usize {
-                        part.upto = behind;
+                        part.upto = entry_end;
                         return Ok(part);
                     }
                     if is_folder {
-                        let Some(end) = behind else { return Ok(part) };
-                        folder = Some((end, 0));
+                        let Some(folder_end) = entry_end else { return Ok(part) };
+                        folder = Some((folder_end, 0));
                     }
                 } else if part.looked_at >= LOOKED_AT_MAX {
                     part.upto = Some(behind(&key));
@@ -147,14 +159,17 @@ impl FolderQuery {
     pub fn merge(&self, parts: Vec<ShardListing>) -> FolderPage {
         let upto = parts.iter().filter_map(|part| part.upto.clone()).min();
         let looked_at = parts.iter().map(|part| part.looked_at).sum();
+
         let mut all = BTreeMap::new();
         for entry in parts.into_iter().flat_map(|part| part.entries) {
             if upto.as_ref().is_none_or(|upto| entry.name() < upto) {
                 all.insert(entry.name().clone(), entry);
             }
         }
+
         let is_full = all.len() > self.entries_max as usize;
         let entries: Vec<_> = all.into_values().take(self.entries_max as usize).collect();
+
         let next = match entries.last().map(FolderEntry::end) {
             None => upto,
             Some(end) if is_full => end,
@@ -202,11 +217,11 @@ impl FolderEntry {
         match self {
             FolderEntry::Folder(name) => Reply::Bulk(name),
             FolderEntry::Key(key, None) => Reply::Array(vec![Reply::Bulk(key)]),
-            FolderEntry::Key(key, Some(facts)) => Reply::Array(vec![
+            FolderEntry::Key(key, Some(metadata)) => Reply::Array(vec![
                 Reply::Bulk(key),
-                Reply::Integer(facts.value_type.tag().into()),
-                facts.expires_at.map_or(Reply::Nil, number),
-                number(facts.version),
+                Reply::Integer(metadata.value_type.tag().into()),
+                metadata.expires_at.map_or(Reply::Nil, number),
+                number(metadata.version),
             ]),
         }
     }
@@ -217,6 +232,7 @@ impl FolderEntry {
             Reply::Array(parts) => parts,
             _ => return None,
         };
+
         let number = |reply: &Reply| match reply {
             Reply::Bulk(text) => parse_u64(text),
             _ => None,
@@ -224,12 +240,12 @@ impl FolderEntry {
         match parts.as_slice() {
             [Reply::Bulk(key)] => Some(FolderEntry::Key(key.clone(), None)),
             [Reply::Bulk(key), Reply::Integer(tag), expires_at, version] => {
-                let facts = KeyMetadata {
+                let metadata = KeyMetadata {
                     value_type: ValueType::from_tag(u8::try_from(*tag).ok()?),
                     expires_at: number(expires_at),
                     version: number(version)?,
                 };
-                Some(FolderEntry::Key(key.clone(), Some(facts)))
+                Some(FolderEntry::Key(key.clone(), Some(metadata)))
             }
             _ => None,
         }

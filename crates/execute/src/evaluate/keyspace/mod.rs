@@ -89,8 +89,9 @@ impl KeyspaceCommand {
         request: &Request<'_>,
         now_ms: u64,
     ) -> Result<KeyspaceCommand, ErrorReply> {
-        let (namespace, args) = (request.namespace, request.args);
-        local.namespaces.check_access(namespace, request.spec)?;
+        let Request { namespace, spec, args } = *request;
+        local.namespaces.check_access(namespace, spec)?;
+
         let kind = match kind {
             Keyspace::Keys => Kind::Keys { pattern: args.at(1).to_vec() },
             Keyspace::RandomKey => Kind::RandomKey,
@@ -101,13 +102,15 @@ impl KeyspaceCommand {
             }
             _ => Kind::DbSize,
         };
+
         let visible = VisibleKeys::of(&local.scripts.guards, request)?;
         Ok(KeyspaceCommand { namespace, kind, visible, now_ms, group: None, entries_max: None })
     }
 
     fn options(&self) -> Option<ScanOptions<'_>> {
         let Kind::Scan { cursor, count, pattern, type_name } = &self.kind else { return None };
-        let (pattern, type_name) = (pattern.as_deref(), type_name.as_deref());
+        let pattern = pattern.as_deref();
+        let type_name = type_name.as_deref();
         Some(ScanOptions { cursor: cursor.number(), pattern, count: *count, type_name, no_values: false })
     }
 
@@ -151,8 +154,8 @@ impl KeyspaceCommand {
 
         // Persist the time, so that the keys skipped as expired stay expired.
         if let Some(expires_at) = result.expired {
-            result.depends_on =
-                result.depends_on.max(local.note_expiry(expires_at, now_ms, local.durability())?);
+            let persisted_at = local.note_expiry(expires_at, now_ms, local.durability())?;
+            result.depends_on = result.depends_on.max(persisted_at);
         }
         Ok(result)
     }
@@ -214,33 +217,38 @@ impl KeyspaceCommand {
         Ok(KeyspaceResult { answer, depends_on: snapshot.sequence(), expired: walk.expired() })
     }
 
+    /// Returns the page of a `SCAN` that begins at `cursor`.
     fn page(&self, local: &LocalStore, cursor: Cursor, walk: &mut Walk<'_>) -> Result<Answer> {
         let Some(options) = self.options() else { return Ok(self.empty()) };
-        let mut index = match self.shards().first.index {
-            shard if shard > cursor.shard() => ScanPosition { shard, after: None },
-            _ => self.place(local, cursor, walk)?,
+
+        let first_shard = self.shards().first.index;
+        let mut position = if first_shard > cursor.shard() {
+            ScanPosition { shard: first_shard, after: None }
+        } else {
+            self.resolve_cursor(local, cursor, walk)?
         };
-        if index.shard < self.shards().first.index {
+        if position.shard < first_shard {
             // The scan goes back to a shard of another group.
-            return Ok(Answer::Page(local.cursors.lock().give(self.namespace, &index), Vec::new()));
+            return Ok(Answer::Page(local.cursors.lock().give(self.namespace, &position), Vec::new()));
         }
+
         let mut page = Page::default();
-        while index.shard < self.shards().end() {
-            let after = index.after.take();
-            if let Some(tree) = tree_of(local, walk.past, ShardId::of(self.namespace, index.shard)) {
-                index.after = walk.page(tree, after.as_deref(), &options, &mut page)?;
-                if index.after.is_some() {
-                    let next = local.cursors.lock().give(self.namespace, &index);
+        while position.shard < self.shards().end() {
+            let after = position.after.take();
+            if let Some(tree) = tree_of(local, walk.past, ShardId::of(self.namespace, position.shard)) {
+                position.after = walk.page(tree, after.as_deref(), &options, &mut page)?;
+                if position.after.is_some() {
+                    let next = local.cursors.lock().give(self.namespace, &position);
                     return Ok(Answer::Page(next, page.keys));
                 }
             }
-            index.shard += 1;
+            position.shard += 1;
         }
         Ok(Answer::Page(0, page.keys))
     }
 
     /// Resolves a cursor to the position at which the scan continues.
-    fn place(&self, local: &LocalStore, cursor: Cursor, walk: &Walk<'_>) -> Result<ScanPosition> {
+    fn resolve_cursor(&self, local: &LocalStore, cursor: Cursor, walk: &Walk<'_>) -> Result<ScanPosition> {
         let shard = ShardId { namespace: self.namespace.id(), index: cursor.shard() };
         let mut after = local.cursors.lock().key(self.namespace, cursor);
         if after.is_none()
@@ -255,7 +263,10 @@ impl KeyspaceCommand {
 
 /// Returns a shard's tree from `past` if that is given, and otherwise its current tree.
 fn tree_of<'t>(local: &'t LocalStore, past: Option<&'t PastTrees<'_>>, shard: ShardId) -> Option<&'t Tree> {
-    past.map_or_else(|| local.tree(shard), |past| past.tree(shard))
+    match past {
+        Some(past) => past.tree(shard),
+        None => local.tree(shard),
+    }
 }
 
 /// Returns up to `max` keys of a hash slot from this node's tree. Blocks.
@@ -265,6 +276,7 @@ pub fn keys_in_slot(local: &LocalStore, namespace: NamespaceId, slot: u16, max: 
     let hidden = BTreeSet::new();
     let expiry_ms = local.namespaces.expiry_time(namespace.id(), local.time.now());
     let mut walk = Walk::new(&snapshot, namespace.mode(), expiry_ms, &hidden);
+
     let mut keys = Vec::new();
     for entry in range(tree, b"", None, &snapshot)? {
         let (key, found) = entry?;

@@ -16,9 +16,10 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     pub(crate) fn keyspace(&mut self, kind: Keyspace, request: &Request<'r>) -> Result<Reply, Stop> {
         kvorum_catalog::reach!("path/keyspace");
         let is_leader = self.view.site.led_group().is_some();
-        let is_apart = self.view.isolation == Isolation::Each;
+        let is_in_transaction = self.view.isolation == Isolation::All;
+
         match kind {
-            _ if is_leader && (is_apart || matches!(kind, Keyspace::FlushAll)) => {
+            _ if is_leader && (!is_in_transaction || matches!(kind, Keyspace::FlushAll)) => {
                 return Err(single_shard_error(request.spec.name));
             }
             Keyspace::FlushAll => {
@@ -34,15 +35,16 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
         }
 
         let view = &self.view;
-        let reading = KeyspaceCommand::parse(view.local, kind, request, view.now_ms)?;
-        if !is_apart {
+        let command = KeyspaceCommand::parse(view.local, kind, request, view.now_ms)?;
+        if is_in_transaction {
             return Err(Stop::TooLong);
         }
 
         // The scan runs after the writes of all earlier commands are in the trees. Execution then resumes with this
         // request, so its index is 0.
-        let Some(scanned) = view.fetched.scanned.as_ref().filter(|_| view.index == 0) else {
-            return Err(view.lacks(Needs::Keyspace(Box::new(reading))));
+        let scanned = match &view.fetched.scanned {
+            Some(scanned) if view.index == 0 => scanned,
+            _ => return Err(view.lacks(Needs::Keyspace(Box::new(command)))),
         };
         view.site.depend_on(Read::Snapshot(scanned.depends_on));
         Ok(scanned.answer.clone().into_reply())
@@ -51,17 +53,20 @@ impl<'r, S: CommitSite<'r>> Evaluation<'_, 'r, S> {
     /// Empties namespaces, in constant time.
     fn flush(&mut self, request: &Request<'r>, namespaces: &[NamespaceId]) -> Result<Reply, Stop> {
         check_flush(request.args)?;
-        namespaces
-            .iter()
-            .try_for_each(|namespace| self.view.local.namespaces.check_access(*namespace, request.spec))?;
-        namespaces.iter().try_for_each(|namespace| self.view.check_hold_on_all(*namespace))?;
+        for namespace in namespaces {
+            self.view.local.namespaces.check_access(*namespace, request.spec)?;
+        }
+        for namespace in namespaces {
+            self.view.check_hold_on_all(*namespace)?;
+        }
 
-        let has_any = |namespace: &NamespaceId| {
+        let has_records = |namespace: &NamespaceId| {
             self.view.local.namespaces.get(namespace.id()).is_some_and(has_any_records)
         };
-        if !self.view.fetched.has_loaded_records && namespaces.iter().any(has_any) {
+        if !self.view.fetched.has_loaded_records && namespaces.iter().any(has_records) {
             return Err(self.view.lacks(Needs::AllRecords(namespaces.to_vec())));
         }
+
         for namespace in namespaces {
             if self.view.isolation == Isolation::Each {
                 S::clear(self, *namespace)?;

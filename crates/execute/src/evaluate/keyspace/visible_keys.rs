@@ -41,7 +41,9 @@ impl VisibleKeys {
             }
             _ => None,
         };
-        Ok(VisibleKeys(guards.of(rules, request.namespace)?.map(|guard| (guard, request.spec))))
+
+        let guard = guards.of(rules, request.namespace)?;
+        Ok(VisibleKeys(guard.map(|guard| (guard, request.spec))))
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {

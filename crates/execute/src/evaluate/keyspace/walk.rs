@@ -92,8 +92,10 @@ impl<'w> Walk<'w> {
 
     /// Returns the handle through which `tree` is read.
     pub(super) fn handle<'t>(&self, tree: &'t Tree) -> Cow<'t, Tree> {
-        self.entries_max
-            .map_or(Cow::Borrowed(tree), |entries_max| Cow::Owned(tree.without_waiting(entries_max)))
+        match self.entries_max {
+            Some(entries_max) => Cow::Owned(tree.without_waiting(entries_max)),
+            None => Cow::Borrowed(tree),
+        }
     }
 
     /// Returns whether a scan of `tree` is certain to find nothing. This check is cheaper than starting the scan.
@@ -111,6 +113,7 @@ impl<'w> Walk<'w> {
         self.exists_until(key, found.expires_at)
     }
 
+    /// Like [`Walk::exists`], for a key with this expiry time. Records that time if it has passed.
     fn exists_until(&mut self, key: &[u8], expires_at: Option<u64>) -> bool {
         if let Some(expires_at) = expired_since(expires_at, self.now_ms) {
             self.expired = self.expired.max(Some(expires_at));
@@ -126,26 +129,31 @@ impl<'w> Walk<'w> {
     }
 
     /// Returns the number of keys in `trees`.
-    pub fn count<'t>(&mut self, trees: impl Iterator<Item = &'t Tree>, known: &KeyCounts) -> Result<u64> {
+    pub fn count<'t>(
+        &mut self,
+        trees: impl Iterator<Item = &'t Tree>,
+        key_counts: &KeyCounts,
+    ) -> Result<u64> {
         let mut count = 0;
         if self.past.is_some() || self.hidden.len() > HIDDEN_LOOKUPS_MAX {
-            self.all(trees, b"", |_| count += 1)?;
+            self.visit_keys(trees, b"", |_| count += 1)?;
             return Ok(count);
         }
+
         for tree in trees {
-            let Counted { keys, expired } = match known.recent(tree, self.snapshot, self.now_ms) {
+            let Counted { keys, expired } = match key_counts.recent(tree, self.snapshot, self.now_ms) {
                 Some(counted) => counted,
-                None => known.count(&self.handle(tree), self.snapshot, self.now_ms)?,
+                None => key_counts.count(&self.handle(tree), self.snapshot, self.now_ms)?,
             };
             count += keys;
             self.expired = self.expired.max(expired);
 
             for key in self.hidden.iter().filter(|key| !is_internal_key(key)) {
                 let found = self.handle(tree).version_of(&user_key(key), &self.view(tree))?;
-                let value = found.filter(|found| found.kind == FoundKind::Value);
-                count -= u64::from(
-                    value.is_some_and(|value| expired_since(value.expires_at, self.now_ms).is_none()),
-                );
+                let is_live = found.is_some_and(|found| {
+                    found.kind == FoundKind::Value && expired_since(found.expires_at, self.now_ms).is_none()
+                });
+                count -= u64::from(is_live);
             }
         }
         Ok(count)
@@ -158,8 +166,9 @@ impl<'w> Walk<'w> {
         pattern: &[u8],
         bytes_max: u64,
     ) -> Result<Vec<Bytes>> {
-        let (mut keys, mut bytes) = (Vec::new(), 0);
-        self.all(trees, &literal_prefix(pattern), |key| {
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        self.visit_keys(trees, &literal_prefix(pattern), |key| {
             if pattern_matches(pattern, key) {
                 bytes += (key.len() + KEY_OVERHEAD_BYTES) as u64;
                 if bytes <= bytes_max {
@@ -168,25 +177,27 @@ impl<'w> Walk<'w> {
                 }
             }
         })?;
+
         if bytes > bytes_max { Err(too_many_keys(bytes_max)) } else { Ok(keys) }
     }
 
-    /// Calls `each` with every key that starts with `prefix`.
-    fn all<'t>(
+    /// Calls `visit` with every key that starts with `prefix`.
+    fn visit_keys<'t>(
         &mut self,
         trees: impl Iterator<Item = &'t Tree>,
         prefix: &[u8],
-        mut each: impl FnMut(&[u8]),
+        mut visit: impl FnMut(&[u8]),
     ) -> Result<()> {
         for tree in trees {
             if self.has_no_keys(tree) {
                 continue;
             }
+
             for entry in range_in(&self.handle(tree), prefix, None, &self.view(tree))? {
                 let (key, found) = entry?;
                 let key = key.get(1..).expect_or_default();
                 if self.exists(key, &found) {
-                    each(key);
+                    visit(key);
                 }
             }
         }
@@ -199,6 +210,7 @@ impl<'w> Walk<'w> {
         let weights: Vec<u64> = trees.iter().map(|tree| keys_estimate(tree)).collect();
         let start = weighted_start(&weights, &mut dice);
         let (before, from) = trees.split_at(start);
+
         for tree in from.iter().chain(before) {
             let view = self.view(tree);
             let handle = self.handle(tree);
@@ -231,6 +243,7 @@ impl<'w> Walk<'w> {
             if !self.visible.contains(&key) {
                 continue;
             }
+
             page.looked_at += 1;
             page.bytes += key.len();
             if self.exists(&key, &found) && options.wants(&key, self.value_type(&found)) {

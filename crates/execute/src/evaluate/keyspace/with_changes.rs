@@ -83,7 +83,7 @@ impl<'c> WithChanges<'c> {
     }
 
     /// Returns whether the writes have left a key in the result, or not touched it.
-    fn keeps(&self, key: &[u8]) -> bool {
+    fn is_retained(&self, key: &[u8]) -> bool {
         let last = self.layers.iter().rev().find_map(|layer| layer.get(key));
         last.is_none_or(|effect| self.is_wanted(effect))
     }
@@ -103,7 +103,7 @@ impl<'c> WithChanges<'c> {
     fn page(&self, is_first: bool) -> Result<Answer, Stop> {
         let mut answer = self.read_stored(BTreeSet::new())?;
         let Answer::Page(_, keys) = &mut answer else { return Ok(answer) };
-        keys.retain(|key| self.keeps(key));
+        keys.retain(|key| self.is_retained(key));
 
         if is_first {
             for (key, effect) in self.changes() {
@@ -121,9 +121,9 @@ impl<'c> WithChanges<'c> {
         let stored_keys = self.stored.map_or(0, |stored| self.estimate_keys(stored.local));
 
         for _ in 0..DRAWS_MAX {
-            let place = dice.usize(..=writes.saturating_add(stored_keys));
-            let key = match self.effects().nth(place) {
-                Some(effect) if !self.keeps(effect.key()) || !self.is_new(effect.key())? => continue,
+            let drawn = dice.usize(..=writes.saturating_add(stored_keys));
+            let key = match self.effects().nth(drawn) {
+                Some(effect) if !self.is_retained(effect.key()) || !self.is_new(effect.key())? => continue,
                 Some(effect) => Bytes::copy_from_slice(effect.key()),
                 None => match self.read_stored(BTreeSet::new())? {
                     Answer::Random(Some(key)) => key,
@@ -131,7 +131,7 @@ impl<'c> WithChanges<'c> {
                 },
             };
 
-            if self.keeps(&key) {
+            if self.is_retained(&key) {
                 return Ok(Answer::Random(Some(key)));
             }
         }
@@ -151,6 +151,7 @@ impl<'c> WithChanges<'c> {
 
         let added = Vec::from_iter(changes.into_values().filter(|effect| self.is_wanted(effect)));
         let key_of = |effect: &Effect<'_>| Bytes::copy_from_slice(effect.key());
+
         match &mut answer {
             Answer::Count(count) => *count += added.len() as u64,
             Answer::Random(random) => *random = random.take().or_else(|| dice.choice(added).map(key_of)),
