@@ -39,21 +39,26 @@ pub(crate) async fn execute_list(
 ) -> ForwardReply {
     let left_ms = leader.until.micros_since(now()) / 1000;
     let bytes = || list.iter().flat_map(|(_, args)| args.words()).map(|word| word.len() + 1).sum::<usize>();
-    let Some(id) = id.filter(|_| BATCHED_TIMEOUTS_MS.contains(&left_ms) && bytes() <= COPIED_BYTES_MAX)
-    else {
+    let may_share_batch =
+        id.is_some() && BATCHED_TIMEOUTS_MS.contains(&left_ms) && bytes() <= COPIED_BYTES_MAX;
+    if !may_share_batch {
         return leader.commands(list, id).await;
-    };
+    }
+
     let asks = forward_batch::for_own_group(
         left_ms as u32,
         leader.shard,
         list.iter().copied(),
-        Some(idempotency_record_key(id)),
+        id.map(idempotency_record_key),
         leader.call.copied(),
     );
     let reply = execute(leader.node, leader.cluster.me, asks).await.and_then(|mut replies| {
-        replies.executed_at.into_iter().for_each(|at| leader.note_commit(at, replies.read_micros));
+        if let Some(executed_at) = replies.executed_at {
+            leader.note_commit(executed_at, replies.read_micros);
+        }
         replies.all.pop()
     });
+
     // Without a reply, the node is shutting down.
     reply.unwrap_or_else(|| ForwardReply::CommandOutcome {
         last: 0,
@@ -74,17 +79,24 @@ pub(crate) async fn execute(node: &Node, from: StoreId, asks: ForwardBatch) -> O
     Some(replies)
 }
 
+/// Executes the batches that have been queued on this thread, and sends the replies of each to its caller.
 async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot::Sender<BatchReplies>>) {
     let Some(cluster) = node.inner.cluster.get() else { return };
-    let mut replies: Vec<Replies> =
-        queued.iter().zip(senders).map(|(queued, to)| Replies::new(queued.asks.parts.len(), to)).collect();
+
+    let mut replies: Vec<Replies> = queued
+        .iter()
+        .zip(senders)
+        .map(|(queued, sender)| Replies::new(queued.asks.parts.len(), sender))
+        .collect();
     let words: Vec<Words<'_>> = queued.iter().map(|queued| queued.asks.words()).collect();
     let batches = batches_of(&node, &queued, &words, &mut replies);
+
     let keys = batches.iter().flat_map(|batch| {
         let keys = batch.commands.iter().flat_map(|(spec, args)| spec.keys_of(*args));
         keys.map(|key| (batch.namespace, key))
     });
     early_loads::load(&node.inner, keys);
+
     let mut running = Running::new();
     cluster.with_outbound_data(|| {
         for batch in batches {
@@ -92,16 +104,16 @@ async fn execute_all(node: Node, queued: Vec<QueuedBatch>, senders: Vec<oneshot:
             early_loads::load_while_latched(&node.inner, namespace, shard, &batch.commands);
 
             let leader = LeaderExecutor::new(&node, cluster, namespace, shard, until);
-            begin(
-                LeaderExecutor { confirmation, delays_others: true, ..leader },
-                batch,
-                &mut running,
-                &mut replies,
-            );
+            let leader = LeaderExecutor { confirmation, delays_others: true, ..leader };
+            begin(leader, batch, &mut running, &mut replies);
         }
     });
+
     let executed_at = now();
-    replies.iter_mut().for_each(|replies| replies.executed_at = Some(executed_at));
+    for connection_replies in &mut replies {
+        connection_replies.executed_at = Some(executed_at);
+    }
+
     poll_fn(|context| cluster.with_outbound_data(|| poll_all(context, &mut running, &mut replies))).await;
 }
 
@@ -114,23 +126,24 @@ type Running<'w> = Vec<Option<Boxed<'w, (PartReplies, u64)>>>;
 
 /// Polls all unfinished batches and delivers their replies.
 fn poll_all(context: &mut Context<'_>, running: &mut Running<'_>, replies: &mut [Replies]) -> Poll<()> {
-    let mut done = Poll::Ready(());
+    let mut progress = Poll::Ready(());
     for slot in running {
         let Some(future) = slot else { continue };
         match future.as_mut().poll(context) {
-            Poll::Pending => done = Poll::Pending,
+            Poll::Pending => progress = Poll::Pending,
             Poll::Ready((answered, read_micros)) => {
                 *slot = None;
                 deliver_replies(answered, read_micros, replies);
             }
         }
     }
-    done
+    progress
 }
 
+/// Stores each reply with those of its connection, which are sent as soon as they are complete.
 fn deliver_replies(answered: PartReplies, read_micros: u64, replies: &mut [Replies]) {
-    for (asks, part, answer) in answered {
-        if let Some(replies) = replies.get_mut(asks) {
+    for (connection, part, answer) in answered {
+        if let Some(replies) = replies.get_mut(connection) {
             replies.read_micros = replies.read_micros.max(read_micros);
             replies.set(part, answer);
         }
@@ -146,30 +159,39 @@ fn begin<'w>(
     replies: &mut [Replies],
 ) {
     while !batch.parts.is_empty() {
-        let mut begun = match leader.begin(&batch.commands, &batch.marks, &|at| batch.end_of(at)) {
-            Ok(begun) => begun,
-            Err(not) => {
-                return deliver_replies(batch.split_reply(not.answer(batch.commands.len())), 0, replies);
+        let mut progress = match leader.begin(&batch.commands, &batch.marks, &|index| batch.end_of(index)) {
+            Ok(progress) => progress,
+            Err(not_executed) => {
+                let answer = not_executed.answer(batch.commands.len());
+                deliver_replies(batch.split_reply(answer), 0, replies);
+                return;
             }
         };
-        let Some(at) = begun.waits_at() else {
-            return running.push(Some(Box::pin(settle(leader, batch, begun.split()))));
+
+        let Some(blocked_index) = progress.waits_at() else {
+            running.push(Some(Box::pin(settle(leader, batch, progress.split()))));
+            return;
         };
         if batch.parts.len() == 1 {
-            return running.push(Some(Box::pin(finish(leader, batch, begun))));
+            running.push(Some(Box::pin(finish(leader, batch, progress))));
+            return;
         }
-        let SplitBatch { before, stuck, first, behind } = batch.cut(at);
-        let rounds = begun.split();
-        let (tell, told) = oneshot::channel();
+
+        // One future waits for the commands that were executed, and passes the blocked connection its outcomes.
+        let SplitBatch { before, blocked, first, after } = batch.cut(blocked_index);
+        let rounds = progress.split();
+        let (sender, earlier_outcomes) = oneshot::channel();
         running.push(Some(Box::pin(async move {
             let (last, mut outcomes) = leader.settled(rounds).await;
-            let of_stuck = outcomes.split_off(before.commands.len().min(outcomes.len()));
+            let of_blocked = outcomes.split_off(before.commands.len().min(outcomes.len()));
             // The receiver is gone only if the node is shutting down.
-            let _ = tell.send((last, of_stuck));
+            let _ = sender.send((last, of_blocked));
             (before.split_reply(ForwardReply::CommandOutcome { last, all: outcomes }), 0)
         })));
-        running.push(Some(Box::pin(resume_blocked(leader, stuck, first, begun, told))));
-        batch = behind;
+
+        // Another one resumes the blocked connection, while the loop goes on with the connections after it.
+        running.push(Some(Box::pin(resume_blocked(leader, blocked, first, progress, earlier_outcomes))));
+        batch = after;
     }
 }
 
@@ -184,45 +206,54 @@ async fn settle<'w>(
     (batch.split_reply(ForwardReply::CommandOutcome { last, all }), 0)
 }
 
+/// Executes the remaining commands of a batch that belongs to one connection.
 async fn finish<'w>(
     leader: LeaderExecutor<'w>,
     batch: CommandBatch<'w>,
-    begun: BatchProgress,
+    progress: BatchProgress,
 ) -> (PartReplies, u64) {
-    let (answer, read_micros) = match leader.finish(&batch.commands, &batch.marks, begun).await {
+    let (answer, read_micros) = match leader.finish(&batch.commands, &batch.marks, progress).await {
         Ok(BatchResult { last, all, read_micros }) => {
             (ForwardReply::CommandOutcome { last, all }, read_micros)
         }
-        Err(not) => (not.answer(batch.commands.len()), 0),
+        Err(not_executed) => (not_executed.answer(batch.commands.len()), 0),
     };
     (batch.split_reply(answer), read_micros)
 }
 
 /// Executes one connection's commands from index `first`, which waits for the disk. The outcomes of the
-/// earlier commands arrive through `told`.
+/// earlier commands arrive through `earlier_outcomes`.
 async fn resume_blocked<'w>(
     leader: LeaderExecutor<'w>,
-    stuck: CommandBatch<'w>,
+    blocked: CommandBatch<'w>,
     first: usize,
-    begun: BatchProgress,
-    told: oneshot::Receiver<(u64, Vec<CommandOutcome>)>,
+    progress: BatchProgress,
+    earlier_outcomes: oneshot::Receiver<(u64, Vec<CommandOutcome>)>,
 ) -> (PartReplies, u64) {
-    let list = stuck.commands.get(first..).expect_or_default();
-    let done = leader.finish(list, stuck.marks.get(first..).unwrap_or_default(), begun).await;
-    let (mut last, mut all) = told.await.unwrap_or_default();
-    let mut read = 0;
+    let list = blocked.commands.get(first..).expect_or_default();
+    let marks = blocked.marks.get(first..).unwrap_or_default();
+    let finished = leader.finish(list, marks, progress).await;
+
+    let (mut last, mut all) = earlier_outcomes.await.unwrap_or_default();
     // If the earlier outcomes never arrived, they are unknown.
     all.resize(first, CommandOutcome::Unknown);
-    match done {
-        Err(not) if first == 0 => return (stuck.split_reply(not.answer(stuck.commands.len())), 0),
+
+    let mut read_micros = 0;
+    match finished {
+        Err(not_executed) if first == 0 => {
+            let answer = not_executed.answer(blocked.commands.len());
+            return (blocked.split_reply(answer), 0);
+        }
         Err(_) => {}
-        Ok(BatchResult { last: higher, all: outcomes, read_micros }) => {
-            all.extend(outcomes);
-            (last, read) = (last.max(higher), read_micros);
+        Ok(result) => {
+            all.extend(result.all);
+            last = last.max(result.last);
+            read_micros = result.read_micros;
         }
     }
-    all.resize(stuck.commands.len(), CommandOutcome::Again);
-    (stuck.split_reply(ForwardReply::CommandOutcome { last, all }), read)
+
+    all.resize(blocked.commands.len(), CommandOutcome::Again);
+    (blocked.split_reply(ForwardReply::CommandOutcome { last, all }), read_micros)
 }
 
 /// Commands for one replica group that are executed together. They may come from different connections and nodes.
@@ -243,7 +274,7 @@ struct CommandBatch<'w> {
 /// The commands that one connection contributes to a batch of commands for the same group.
 struct BatchPart {
     /// The index of the connection's batch; `part` is the index of this group's commands within that batch.
-    asks: usize,
+    connection: usize,
     part: usize,
     commands: usize,
 }
@@ -252,33 +283,35 @@ struct BatchPart {
 struct Replies {
     answers: Vec<Option<ForwardReply>>,
     missing: usize,
-    to: Option<oneshot::Sender<BatchReplies>>,
+    sender: Option<oneshot::Sender<BatchReplies>>,
     executed_at: Option<Moment>,
     read_micros: u64,
     pause: Duration,
 }
 
 impl Replies {
-    fn new(parts: usize, to: oneshot::Sender<BatchReplies>) -> Replies {
+    fn new(parts: usize, sender: oneshot::Sender<BatchReplies>) -> Replies {
         Replies {
             answers: vec![None; parts],
             missing: parts,
-            to: Some(to),
+            sender: Some(sender),
             executed_at: None,
             read_micros: 0,
             pause: Duration::ZERO,
         }
     }
 
+    /// Stores the reply for one part, unless it has one. The last missing reply sends them all.
     fn set(&mut self, part: usize, answer: ForwardReply) {
         let Some(slot @ None) = self.answers.get_mut(part) else { return };
         *slot = Some(answer);
         self.missing -= 1;
+
         if self.missing == 0
-            && let Some(to) = self.to.take()
+            && let Some(sender) = self.sender.take()
         {
             let all = self.answers.drain(..).flatten().collect();
-            let _ = to.send(BatchReplies {
+            let _ = sender.send(BatchReplies {
                 all,
                 executed_at: self.executed_at,
                 read_micros: self.read_micros,
@@ -291,66 +324,75 @@ impl Replies {
 /// A batch of commands for one group, split around the connection whose command waits for the disk.
 struct SplitBatch<'w> {
     before: CommandBatch<'w>,
-    stuck: CommandBatch<'w>,
+    blocked: CommandBatch<'w>,
     /// The index of the command that waits for the disk, among the commands of its connection in this batch.
     first: usize,
-    behind: CommandBatch<'w>,
+    after: CommandBatch<'w>,
 }
 
 impl<'w> CommandBatch<'w> {
-    /// Returns the exclusive end index of the commands that come from the same connection as command `at`.
-    fn end_of(&self, at: usize) -> usize {
+    /// Returns the exclusive end index of the commands that come from the same connection as command `index`.
+    fn end_of(&self, index: usize) -> usize {
         let mut end = 0;
-        let ends = self.parts.iter().map(|part| {
+        for part in &self.parts {
             end += part.commands;
-            end
-        });
-        ends.into_iter().find(|end| *end > at).unwrap_or(self.commands.len())
+            if end > index {
+                return end;
+            }
+        }
+        self.commands.len()
     }
 
-    /// Splits the batch around the commands that come from the same connection as command `at`.
-    fn cut(mut self, at: usize) -> SplitBatch<'w> {
-        let end = self.end_of(at);
-        let behind = self.split_off(end);
+    /// Splits the batch around the commands that come from the same connection as command `index`.
+    fn cut(mut self, index: usize) -> SplitBatch<'w> {
+        let end = self.end_of(index);
+        let after = self.split_off(end);
+
         let start = end - self.parts.last().map_or(0, |part| part.commands);
-        let stuck = self.split_off(start);
-        SplitBatch { before: self, first: at - start, stuck, behind }
+        let blocked = self.split_off(start);
+        SplitBatch { before: self, first: index - start, blocked, after }
     }
 
     /// Splits off the commands from index `from` on into a new batch.
     fn split_off(&mut self, from: usize) -> CommandBatch<'w> {
         let CommandBatch { shard, namespace, writes, confirmation, until, call_epoch, .. } = *self;
-        let mut start = 0;
-        let kept = self.parts.iter().take_while(|part| {
-            start += part.commands;
-            start <= from
-        });
-        let kept = kept.count();
-        let (commands, parts) = (self.commands.split_off(from), self.parts.split_off(kept));
+
+        let mut end = 0;
+        let mut parts_before = 0;
+        for part in &self.parts {
+            end += part.commands;
+            if end > from {
+                break;
+            }
+            parts_before += 1;
+        }
+
+        let commands = self.commands.split_off(from);
+        let parts = self.parts.split_off(parts_before);
         let marks = self.marks.split_off(from.min(self.marks.len()));
         CommandBatch { shard, namespace, writes, confirmation, until, commands, marks, call_epoch, parts }
     }
 
     /// Splits the reply for the whole batch into a reply per connection.
     fn split_reply(&self, answer: ForwardReply) -> PartReplies {
-        let (last, mut all) = match answer {
+        let parts = self.parts.iter();
+        match answer {
             ForwardReply::CommandOutcome { last, all } => {
-                (if self.writes { last } else { 0 }, all.into_iter())
+                let last = if self.writes { last } else { 0 };
+                let mut outcomes = all.into_iter();
+                let reply_for = |part: &BatchPart| {
+                    let all = outcomes.by_ref().take(part.commands).collect();
+                    (part.connection, part.part, ForwardReply::CommandOutcome { last, all })
+                };
+                parts.map(reply_for).collect()
             }
             ForwardReply::Retry { hindrance, .. } => {
                 let retry =
                     |part: &BatchPart| ForwardReply::Retry { hindrance, commands: part.commands as u32 };
-                return self.parts.iter().map(|part| (part.asks, part.part, retry(part))).collect();
+                parts.map(|part| (part.connection, part.part, retry(part))).collect()
             }
-            other => {
-                return self.parts.iter().map(|part| (part.asks, part.part, other.clone())).collect();
-            }
-        };
-        let told = |part: &BatchPart| {
-            let all = all.by_ref().take(part.commands).collect();
-            (part.asks, part.part, ForwardReply::CommandOutcome { last, all })
-        };
-        self.parts.iter().map(told).collect()
+            other => parts.map(|part| (part.connection, part.part, other.clone())).collect(),
+        }
     }
 }
 
@@ -364,75 +406,73 @@ fn batches_of<'w>(
     replies: &mut [Replies],
 ) -> Vec<CommandBatch<'w>> {
     let mut batches: Vec<CommandBatch<'w>> = Vec::new();
-    for (at, ((QueuedBatch { from, asks, until }, words), replies)) in
+    for (connection, ((QueuedBatch { from, asks, until }, words), replies)) in
         queued.iter().zip(words).zip(replies).enumerate()
     {
-        for (number, part) in asks.parts.iter().enumerate() {
-            let commands = asks.resolved(part, words);
-            let commands = commands.map_err(ForwardReply::Refused);
-            let (namespace, commands) = match home(node, part.shard).and_then(|home| Ok((home, commands?))) {
+        for (part_index, part) in asks.parts.iter().enumerate() {
+            let commands = asks.resolved(part, words).map_err(ForwardReply::Refused);
+            let resolved = home(node, part.shard).and_then(|namespace| Ok((namespace, commands?)));
+            let (namespace, commands) = match resolved {
                 Ok(found) => found,
                 Err(answer) => {
-                    replies.set(number, answer);
+                    replies.set(part_index, answer);
                     continue;
                 }
             };
             replies.pause = replies.pause.max(node.inner.pause_after(commands.iter().copied()));
 
             let writes = commands.iter().any(|(spec, _)| spec.is_write());
-            let part_of = BatchPart { asks: at, part: number, commands: commands.len() };
             let confirmation = part.epoch.map(|epoch| Confirmation { by: *from, epoch });
             let call_epoch = part.call.map(|call| call.epoch);
-            let goes = |batch: &CommandBatch<'_>| {
-                let is_alike = writes || batch.confirmation == confirmation;
+            let may_join = |batch: &CommandBatch<'_>| {
+                let may_share_confirmation = writes || batch.confirmation == confirmation;
                 batch.shard == part.shard
                     && batch.writes == writes
                     && batch.call_epoch == call_epoch
-                    && is_alike
+                    && may_share_confirmation
             };
-            let index = batches.iter().position(goes).unwrap_or_else(|| {
-                let (shard, until) = (part.shard, *until);
-                let (commands, marks, parts) = Default::default();
+
+            let index = batches.iter().position(may_join).unwrap_or_else(|| {
                 batches.push(CommandBatch {
-                    shard,
+                    shard: part.shard,
                     namespace,
                     writes,
                     confirmation,
-                    until,
-                    commands,
-                    marks,
+                    until: *until,
+                    commands: Vec::new(),
+                    marks: Vec::new(),
                     call_epoch,
-                    parts,
+                    parts: Vec::new(),
                 });
                 batches.len() - 1
             });
+
             let batch = batches.get_mut(index).expect("the batch was just found or added");
             batch.until = batch.until.min(*until);
-            batch.confirmation = batch.confirmation.filter(|word| Some(*word) == confirmation);
+            if batch.confirmation != confirmation {
+                batch.confirmation = None;
+            }
+
             let start = batch.commands.len();
             let record_key = part.record_key.as_deref();
-            add_marks(
-                &mut batch.marks,
-                start,
-                &commands,
-                record_key,
-                part.call.as_ref(),
-                asks.local_records.as_ref(),
-            );
+            let local_records = asks.local_records.as_ref();
+            add_marks(&mut batch.marks, start, &commands, record_key, part.call.as_ref(), local_records);
             batch.commands.extend_from_slice(&commands);
-            batch.parts.push(part_of);
+            batch.parts.push(BatchPart { connection, part: part_index, commands: commands.len() });
         }
     }
+
     batches.sort_by_key(|batch| (batch.writes, batch.shard));
     batches
 }
 
 /// Returns the strong namespace of a shard, or the reply for a shard that is unknown or not strong.
 pub(crate) fn home(node: &Node, shard: ShardId) -> Result<NamespaceId, ForwardReply> {
-    let kept = node.inner.namespaces.get(shard.namespace).filter(|kept| !kept.is_dropped());
-    let kept = kept.ok_or(ForwardReply::NotHere(None))?;
-    if kept.id().mode() == Mode::Available || shard.index >= kept.id().shards() {
+    let namespace = node.inner.namespaces.get(shard.namespace).filter(|namespace| !namespace.is_dropped());
+    let namespace = namespace.ok_or(ForwardReply::NotHere(None))?;
+
+    if namespace.id().mode() == Mode::Available || shard.index >= namespace.id().shards() {
         return Err(ForwardReply::Refused(ErrorReply::new("ERR needs a strong namespace")));
     }
-    Ok(kept.id())
+    Ok(namespace.id())
 }

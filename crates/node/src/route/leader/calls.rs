@@ -28,8 +28,14 @@ impl LeaderExecutor<'_> {
     /// Checks that this leader may execute the calls of all `marks`.
     pub(super) fn admit_calls(&self, replica: &ShardReplica, marks: &[Mark<'_>]) -> Result<(), NotExecuted> {
         let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
-        let positions = marks.iter().enumerate().filter_map(|(at, mark)| Some((at, mark.position?)));
-        for (_, position) in positions.filter(|(at, position)| *at == 0 || position.index == 0) {
+
+        for (index, mark) in marks.iter().enumerate() {
+            let Some(position) = mark.position else { continue };
+            // Each call is checked once, at its first command in `marks`.
+            if index > 0 && position.index > 0 {
+                continue;
+            }
+
             match self.node.inner.batcher.closed.check(self.shard, epoch, position.call) {
                 Ok(()) => {}
                 Err(CallRefusal::LaterEpoch) => return Err(NotExecuted::LaterEpoch(epoch)),
@@ -53,6 +59,7 @@ impl LeaderExecutor<'_> {
         if marks.is_empty() {
             return;
         }
+
         let inner = &*self.node.inner;
         let left_ms = self.until.micros_since(now()) / 1000;
         let settings = RecordSettings {
@@ -61,46 +68,46 @@ impl LeaderExecutor<'_> {
             batch_bytes_max: inner.limits.batch_bytes_max,
             error_format: inner.error_format(),
         };
-        let is_read = |at: usize| commands.get(at).is_some_and(|(spec, _)| !spec.is_write());
-        recorder.record(settings, is_read, |at| marks.get(at)?.position, done, items);
+
+        let is_read = |index: usize| commands.get(index).is_some_and(|(spec, _)| !spec.is_write());
+        recorder.record(settings, is_read, |index| marks.get(index)?.position, done, items);
     }
 
     /// Like [`LeaderExecutor::record_calls`], for a request with one reply and at most one item. Returns the reply.
     pub(super) fn record_whole(&self, replica: &ShardReplica, reply: Reply, items: &mut [Item<'_>]) -> Reply {
-        let (done, marks) =
-            ([Evaluated { reply, item: items.first().map(|_| 0) }], [Mark::of_whole(self.call)]);
+        let done = [Evaluated { reply, item: items.first().map(|_| 0) }];
+        let marks = [Mark::of_whole(self.call)];
         self.record_calls(replica, &mut CallRecorder::default(), &[], &marks, &done, items);
+
         let [Evaluated { reply, .. }] = done;
         reply
     }
 
     /// Keeps the rest of a call from running, and returns what it has executed.
     pub(super) async fn close_call(&self, call: Call) -> ForwardReply {
-        let closed = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+        let closed = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
             let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
             let tree = replica.tree(self.shard).cloned().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
             if !self.node.inner.batcher.closed.close(replica.group().shards, self.shard, epoch, &call) {
                 return Err(NotExecuted::Retry(Hindrance::Overloaded));
             }
+
             let ops = pending(replica)?;
             let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
-            let (snapshot, now_ms) = (
-                self.node.inner.store.snapshot(),
-                replica.item_time_ms(replica.time_ms(self.node.inner.time.now())),
-            );
-            Ok((
-                tree,
-                (snapshot, now_ms),
-                self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
-            ))
+            let snapshot = self.node.inner.store.snapshot();
+            let now_ms = replica.item_time_ms(replica.time_ms(self.node.inner.time.now()));
+            let in_flight = self.submit_reads(replica, pending_reads, dependencies, batch_context, out);
+            Ok((tree, snapshot, now_ms, in_flight))
         });
-        let (tree, (snapshot, now_ms), in_flight) = match closed {
+        let (tree, snapshot, now_ms, in_flight) = match closed {
             Ok(closed) => closed,
-            Err(not) => return not.answer(1),
+            Err(not_executed) => return not_executed.answer(1),
         };
+
         if !self.settle(in_flight).await.are_reads_confirmed() {
             return NotExecuted::Retry(Hindrance::Unconfirmed).answer(1);
         }
+
         match tokio::task::spawn_blocking(move || read_records(&tree, &snapshot, &call, now_ms)).await {
             Ok(Ok(recorded)) => recorded,
             // Another replica may be about to take over from a damaged one.
@@ -118,18 +125,25 @@ fn read_records(
     call: &Call,
     now_ms: u64,
 ) -> Result<ForwardReply, Unreadable> {
-    let (view, mut last) = (View::newest().of(snapshot), 0);
+    let view = View::newest().of(snapshot);
     let get = |key: &[u8]| match tree.get(key, &view) {
         Ok(found) => Ok(found.filter(Found::is_value)),
         Err(error) => Err(Unreadable(error.into())),
     };
+
+    let mut last = 0;
     let mut all = recorded_outcomes(call, |key| {
         let found = get(key)?;
         // A record of an earlier call may raise this, which only makes `WAIT` cover more.
-        last = found.as_ref().map_or(last, |found| found.version.max(last));
+        if let Some(found) = &found {
+            last = found.version.max(last);
+        }
         Ok::<_, Unreadable>(found.map(|found| found.value))
     })?;
-    if get(&incomplete_key())?.is_some_and(|found| expired_since(found.expires_at, now_ms).is_none()) {
+
+    let is_incomplete =
+        get(&incomplete_key())?.is_some_and(|found| expired_since(found.expires_at, now_ms).is_none());
+    if is_incomplete {
         all.push(CommandOutcome::Unknown);
     }
     Ok(ForwardReply::Recorded { last, all })

@@ -13,14 +13,14 @@ pub(crate) struct Cancellations(Mutex<BTreeMap<Vec<u8>, usize>>);
 
 /// A cancellation, which ends when this is dropped.
 pub(super) struct Cancelling<'c> {
-    all: &'c Cancellations,
+    cancellations: &'c Cancellations,
     record_key: &'c [u8],
 }
 
 impl Cancellations {
     pub(super) fn begin<'c>(&'c self, record_key: &'c [u8]) -> Cancelling<'c> {
         *self.0.lock().entry(record_key.to_vec()).or_default() += 1;
-        Cancelling { all: self, record_key }
+        Cancelling { cancellations: self, record_key }
     }
 
     pub(super) fn contains(&self, record_key: &[u8]) -> bool {
@@ -30,10 +30,10 @@ impl Cancellations {
 
 impl Drop for Cancelling<'_> {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock();
-        match all.get_mut(self.record_key) {
+        let mut counts = self.cancellations.0.lock();
+        match counts.get_mut(self.record_key) {
             Some(count @ 2..) => *count -= 1,
-            _ => _ = all.remove(self.record_key),
+            _ => _ = counts.remove(self.record_key),
         }
     }
 }

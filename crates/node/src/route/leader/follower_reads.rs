@@ -16,7 +16,7 @@ use kvorum_model::{
     Args, CommandSpec, Effects, ElementKey, ElementRange, Flags, Hints, Label, Meta, Record, Reply, Run,
     ScriptCall, Stop, ValueType, View, ViewSettings, Visit, earliest_field_expiry, expired_since, no_scripts,
 };
-use kvorum_replica::{Group, ShardReplica, Trees, key_hash};
+use kvorum_replica::{ShardReplica, Trees, key_hash};
 use kvorum_sync::{KeyState, OpId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -59,14 +59,18 @@ impl LeaderExecutor<'_> {
         if self.node.inner.namespaces.holds_expiry(self.namespace.id()) {
             return None;
         }
+
         let labelled = list.iter().all(|(spec, _)| spec.flags.has(Flags::LABELLED));
         let snapshot =
             if stale { self.stale_snapshot()? } else { self.linearizable_snapshot(list, labelled).await? };
-        let (mut all, mut bytes) = (Vec::with_capacity(list.len()), 0);
+
+        let mut all = Vec::with_capacity(list.len());
+        let mut reply_bytes = 0;
         for (index, (spec, args)) in list.iter().enumerate() {
-            if bytes >= REPLIES_BYTES {
+            if reply_bytes >= REPLIES_BYTES {
                 break;
             }
+
             let seed = seed_of(snapshot.first_seed, index);
             let mut reply = match snapshot.evaluate(spec, *args, seed, false) {
                 Ok(Ok(reply)) => reply,
@@ -79,10 +83,12 @@ impl LeaderExecutor<'_> {
             if snapshot.local.mutation.is(ExecutionPath::FollowerRead) {
                 reply.take_messages(&mut Vec::new());
             }
+
             kvorum_catalog::reach!("path/follower-read");
-            bytes += reply.value_bytes();
+            reply_bytes += reply.value_bytes();
             all.push(CommandOutcome::Reply(reply));
         }
+
         // If the loop stopped early because the replies are large, the remaining commands are retried.
         all.resize(list.len(), CommandOutcome::Again);
         age_ms.fetch_max(snapshot.stale.unwrap_or(0), Relaxed);
@@ -95,21 +101,20 @@ impl LeaderExecutor<'_> {
         replica.applied().time.min(self.node.inner.time.now())
     }
 
+    /// Returns `None` unless the replica is known to be at most [`STALE_AGE_MAX_MS`] old.
     fn stale_snapshot(&self) -> Option<FollowerSnapshot> {
         let now = now();
-        let seen = self.cluster.with_replica(self.shard, |replica, _, out| {
+        let state = self.cluster.with_replica(self.shard, |replica, _, out| {
             replica.refresh_age(now, out);
-            let (checkpoint, age) = replica.stale_view(now)?;
-            let age = age.filter(|age| *age <= STALE_AGE_MAX_MS * 1000)?;
-            Some((
-                replica.group().shards,
-                replica.trees().clone(),
-                checkpoint,
-                self.time_of(replica),
-                age.div_ceil(1000),
-            ))
+            let (checkpoint, age_micros) = replica.stale_view(now)?;
+            let age_micros = age_micros.filter(|age| *age <= STALE_AGE_MAX_MS * 1000)?;
+
+            let shards = replica.group().shards;
+            let trees = replica.trees().clone();
+            Some((shards, trees, checkpoint, self.time_of(replica), age_micros.div_ceil(1000)))
         });
-        let (shards, trees, checkpoint, time_ms, age_ms) = seen??;
+        let (shards, trees, checkpoint, time_ms, age_ms) = state??;
+
         Some(FollowerSnapshot {
             namespace: self.namespace,
             shards,
@@ -120,38 +125,46 @@ impl LeaderExecutor<'_> {
             stale: Some(age_ms),
             labelled: false,
             local: Arc::clone(&self.node.inner.local),
-            first_seed: self.draw(),
+            first_seed: self.draw_seed(),
         })
     }
 
+    /// Asks the leader about the keys of `list`. Returns `None` if the leader must serve the reads.
     async fn linearizable_snapshot(&self, list: &[Command<'_>], labelled: bool) -> Option<FollowerSnapshot> {
         let keys = || list.iter().flat_map(|(spec, args)| spec.keys_of(*args));
         let states = self.key_states(keys().map(|key| with_user_key(key, key_hash)).collect()).await?;
-        let (asked, checkpoint, states) = (states.group, states.applied, Some(states));
+        let checkpoint = states.applied;
+
         let read = |replica: &ShardReplica| (replica.group(), replica.trees().clone(), self.time_of(replica));
-        let seen = self.node.inner.namespaces.read_replica(self.shard, read);
-        let (Group { shards, .. }, trees, time_ms) = seen.filter(|(group, ..)| *group == asked)?;
+        let (group, trees, time_ms) = self.node.inner.namespaces.read_replica(self.shard, read)?;
+        if group != states.group {
+            return None;
+        }
+        let shards = group.shards;
+
         // A transaction across groups may have been prepared since the leader answered. One key could then have a
         // later write while another still lacks that of the transaction.
         let has_prepares = |tree| may_have_prepares(tree, &kvorum_engine::View::at(checkpoint.version()));
-        if keys().nth(1).is_some() && trees.as_slice().iter().any(has_prepares) {
+        let has_several_keys = keys().nth(1).is_some();
+        if has_several_keys && trees.as_slice().iter().any(has_prepares) {
             return None;
         }
+
         Some(FollowerSnapshot {
             namespace: self.namespace,
             shards,
             trees,
             checkpoint,
             time_ms,
-            states,
+            states: Some(states),
             stale: None,
             labelled,
             local: Arc::clone(&self.node.inner.local),
-            first_seed: self.draw(),
+            first_seed: self.draw_seed(),
         })
     }
 
-    fn draw(&self) -> u64 {
+    fn draw_seed(&self) -> u64 {
         self.node.inner.cursors.lock().draw()
     }
 }
@@ -165,16 +178,25 @@ impl FollowerSnapshot {
         may_block: bool,
     ) -> Result<Result<Reply, Stop>, AtLeader> {
         let Run::Data(run) = spec.run else { return Err(AtLeader) };
+
         let label = self.stale.map_or(Label::Stable, Label::Stale);
         // The group's time advances only with writes, so it is far behind in an idle group.
         let now_ms = self.time_ms.max(self.local.time.now().saturating_sub(self.stale.unwrap_or(0)));
-        let view =
-            FollowerView { snapshot: self, now_ms, may_block, seed, lost: false.into(), label: label.into() };
+        let view = FollowerView {
+            snapshot: self,
+            now_ms,
+            may_block,
+            seed,
+            needs_leader: false.into(),
+            label: label.into(),
+        };
+
         let request = Request { namespace: self.namespace, spec, args };
         let reply = self.local.evaluate(run, &request, &view, now_ms, None, &mut Effects::new());
+
         // The replica may have been removed or rebuilt since the snapshot.
         let is_dropped = self.trees.as_slice().iter().any(|tree| tree.check_not_dropped().is_err());
-        if view.lost.get() || is_dropped { Err(AtLeader) } else { Ok(reply) }
+        if view.needs_leader.get() || is_dropped { Err(AtLeader) } else { Ok(reply) }
     }
 
     /// Evaluates a command on a thread that may block. Returns `None` if the leader must serve it.
@@ -190,6 +212,7 @@ impl FollowerSnapshot {
             let words: Vec<&[u8]> = words.iter().map(Bytes::as_ref).collect();
             snapshot.evaluate(spec, Args::new(&words), seed, true).map_err(|AtLeader| ())
         };
+
         match tokio::task::spawn_blocking(read).await.ok()?.ok()? {
             Ok(reply) => Some(reply),
             Err(Stop::Error(error)) => Some(Reply::Error(error)),
@@ -210,23 +233,24 @@ struct FollowerView<'s> {
     may_block: bool,
     seed: u64,
     /// Set when the follower finds that it cannot serve the read, which must then go to the leader.
-    lost: std::cell::Cell<bool>,
+    needs_leader: std::cell::Cell<bool>,
     label: std::cell::Cell<Label>,
 }
 
 impl FollowerView<'_> {
-    fn lose(&self) -> Stop {
-        self.lost.set(true);
+    fn defer_to_leader(&self) -> Stop {
+        self.needs_leader.set(true);
         Stop::WouldRead
     }
 
-    fn find(&self, key: &[u8], at: OpId) -> Result<Option<Found>, Stop> {
-        let view = kvorum_engine::View::at(at.version());
+    fn find(&self, key: &[u8], as_of: OpId) -> Result<Option<Found>, Stop> {
+        let view = kvorum_engine::View::at(as_of.version());
         let FollowerSnapshot { namespace, shards, trees, .. } = self.snapshot;
         // The key is outside the group if the read was routed by a cluster map from before a split.
         let tree = shards.offset(shard_of(*namespace, key)).and_then(|offset| trees.get(offset));
-        let tree = tree.ok_or_else(|| self.lose())?;
-        let failed = |_| self.lose();
+        let tree = tree.ok_or_else(|| self.defer_to_leader())?;
+
+        let failed = |_| self.defer_to_leader();
         if self.may_block {
             return with_user_key(key, |key| tree.get(key, &view)).map_err(failed);
         }
@@ -244,23 +268,26 @@ impl View for FollowerView<'_> {
 
     fn get(&self, key: &[u8]) -> Result<Option<Record>, Stop> {
         let snapshot = self.snapshot;
-        let mut at = snapshot.checkpoint;
+        let mut as_of = snapshot.checkpoint;
         if snapshot.stale.is_none() {
-            let state = snapshot.state(key).ok_or_else(|| self.lose())?;
+            let state = snapshot.state(key).ok_or_else(|| self.defer_to_leader())?;
             if snapshot.labelled && state.pending != OpId::ZERO {
                 self.label.set(Label::Old);
             }
             if state.committed != OpId::ZERO && !is_mutated!("follower-reads-old-version") {
-                at = state.committed;
+                as_of = state.committed;
             }
         }
-        let found = self.find(key, at)?;
-        if at != snapshot.checkpoint && found.as_ref().is_none_or(|found| found.version != at.version()) {
+
+        let found = self.find(key, as_of)?;
+        let is_reported_version = || found.as_ref().is_some_and(|found| found.version == as_of.version());
+        if as_of != snapshot.checkpoint && !is_reported_version() {
             // The leader's state for this key belongs to another key with the same hash, so the leader must
             // serve the read.
-            return Err(self.lose());
+            return Err(self.defer_to_leader());
         }
         let Some(found) = found.filter(|found| found.kind == FoundKind::Value) else { return Ok(None) };
+
         let field_expiry = if ValueType::from_tag(found.tag) == ValueType::Hash {
             earliest_field_expiry(&found.value)
         } else {
@@ -273,20 +300,25 @@ impl View for FollowerView<'_> {
         if found.expires_at.into_iter().chain(field_expiry).any(is_undecided) {
             // Only the leader knows its clock, and whether a transaction across groups is about to extend the
             // life of the key or of a hash field.
-            return Err(self.lose());
+            return Err(self.defer_to_leader());
         }
-        let (version, value, expires_at, tag) = (found.version, found.value, found.expires_at, found.tag);
-        Ok(Some(Record { version, value, expires_at, value_type: ValueType::from_tag(tag) }))
+
+        Ok(Some(Record {
+            version: found.version,
+            value: found.value,
+            expires_at: found.expires_at,
+            value_type: ValueType::from_tag(found.tag),
+        }))
     }
 
     /// Leaves reads of a large collection's elements to the leader. Only the leader knows which of the writes
     /// below the version of the collection's key are committed.
     fn element(&self, _key: &ElementKey<'_>) -> Result<Option<Bytes>, Stop> {
-        Err(self.lose())
+        Err(self.defer_to_leader())
     }
 
     fn elements(&self, _range: &ElementRange<'_>, _each: Visit<'_>) -> Result<(), Stop> {
-        Err(self.lose())
+        Err(self.defer_to_leader())
     }
 
     fn next_version(&self, _key: &[u8]) -> u64 {
@@ -302,13 +334,13 @@ impl View for FollowerView<'_> {
     }
 
     fn idle_ms(&self, _key: &[u8]) -> Result<u64, Stop> {
-        Err(self.lose())
+        Err(self.defer_to_leader())
     }
 
     fn accesses(&self, _key: &[u8]) -> Result<u64, Stop> {
         // Leave the command to the leader: it executes most accesses to a key, so only its access count is
         // meaningful.
-        Err(self.lose())
+        Err(self.defer_to_leader())
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<Meta>, Stop> {
@@ -319,7 +351,7 @@ impl View for FollowerView<'_> {
 
     /// Leaves the command to the leader, which can reach the keys of other groups.
     fn has_all_slots(&self) -> Result<bool, Stop> {
-        Err(self.lose())
+        Err(self.defer_to_leader())
     }
 
     fn expired(&self, _key: &[u8]) -> Result<Option<Record>, Stop> {

@@ -31,18 +31,25 @@ struct Closed {
 impl LeaderExecutor<'_> {
     /// Answers a request about the history.
     pub(crate) async fn history(&self, request: &HistoryRequest) -> ForwardReply {
-        let reply = self.with_outbound_batching(self.answer_history(request)).await;
-        reply.map_or_else(|not| not.answer(1), |reply| ForwardReply::History(Box::new(reply)))
+        match self.with_outbound_batching(self.answer_history(request)).await {
+            Ok(reply) => ForwardReply::History(Box::new(reply)),
+            Err(not_executed) => not_executed.answer(1),
+        }
     }
 
     async fn answer_history(&self, request: &HistoryRequest) -> Result<HistoryReply, NotExecuted> {
         match request.work {
             HistoryWork::Await => {
-                return self.await_commit_after(request.stamp).await.map(|()| HistoryReply::Done);
+                self.await_commit_after(request.stamp).await?;
+                return Ok(HistoryReply::Done);
             }
-            HistoryWork::Stop => return self.stop_history(request.shards).await.map(|()| HistoryReply::Done),
+            HistoryWork::Stop => {
+                self.stop_history(request.shards).await?;
+                return Ok(HistoryReply::Done);
+            }
             HistoryWork::StoreRequests { ref records } => {
-                return self.store_requests(request.shards, records).await.map(|()| HistoryReply::Done);
+                self.store_requests(request.shards, records).await?;
+                return Ok(HistoryReply::Done);
             }
             HistoryWork::Fence { revision } => self.check_writes_stopped(self.shard.namespace, revision)?,
             HistoryWork::FenceByCluster { holder, revision } => {
@@ -50,6 +57,7 @@ impl LeaderExecutor<'_> {
             }
             _ => {}
         }
+
         let until = now().after_micros(LOCKS_WAIT_MICROS);
         let shards = loop {
             let unlocked = self.cluster.signals.unlocked.notified();
@@ -57,6 +65,7 @@ impl LeaderExecutor<'_> {
                 Err(refusal @ NotExecuted::Refused(_)) => return Err(self.confirm_refusal(refusal).await),
                 closed => closed?,
             };
+
             match request.work {
                 HistoryWork::Start => return Ok(HistoryReply::Done),
                 HistoryWork::Activity => return Ok(HistoryReply::Activity { extent, has_locks }),
@@ -67,8 +76,10 @@ impl LeaderExecutor<'_> {
                 _ => return Err(NotExecuted::Retry(Hindrance::Locked)),
             }
         };
-        let (local, request) = (Arc::clone(&self.node.inner.local), request.clone());
-        let reply = shards.answer(local, request).await;
+
+        let local = Arc::clone(&self.node.inner.local);
+        let reply = shards.answer(local, request.clone()).await;
+
         // After damage was found, another replica takes over and can answer.
         let is_damaged = || self.is_damaged() && self.cluster.control.has_successor(self.shard);
         reply.map_err(|error| {
@@ -97,28 +108,31 @@ impl LeaderExecutor<'_> {
             .filter(|link| link.revision == revision)
             .ok_or(NotExecuted::Retry(Hindrance::OutdatedMap))?;
         self.node.inner.namespaces.set_access(holder, link);
+
         self.at_leader_to(false, |replica, _, _, _| {
             // Any successor is then nominated by a later map, and so knows the role before it leads.
-            let nominated = map.groups.get(&replica.shard()).and_then(|row| row.nomination.as_ref());
+            let nomination = map.groups.get(&replica.shard()).and_then(|row| row.nomination.as_ref());
             let is_latest =
-                nominated.zip(replica.next_op()).is_some_and(|(last, op)| last.epoch == op.epoch());
-            let is_settled = replica.transactions().is_some_and(|all| all.prepared().is_empty());
+                nomination.zip(replica.next_op()).is_some_and(|(latest, op)| latest.epoch == op.epoch());
+            let is_settled =
+                replica.transactions().is_some_and(|transactions| transactions.prepared().is_empty());
             if is_latest && is_settled { Ok(()) } else { Err(NotExecuted::Retry(Hindrance::Unconfirmed)) }
         })
     }
 
     async fn stop_history(&self, shards: ShardRange) -> Result<(), NotExecuted> {
-        let in_flight = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+        let in_flight = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
             check_shards(replica, shards)?;
             if self.node.inner.wanted_history_ms(self.shard.namespace) > 0 {
                 // The setting has not reached this node yet.
                 return Err(NotExecuted::Retry(Hindrance::OutdatedMap));
             }
+
             let item =
                 replica.has_history().then(|| Item { window: Some(WindowChange::Stop), ..Item::default() });
-            self.submit_and_confirm(item, replica, pending_reads, turn, out)
+            self.submit_and_confirm(item, replica, pending_reads, batch_context, out)
         })?;
-        self.confirmed(in_flight).await
+        self.await_confirmation(in_flight).await
     }
 
     async fn store_requests(&self, shards: ShardRange, records: &[RequestRecord]) -> Result<(), NotExecuted> {
@@ -130,24 +144,25 @@ impl LeaderExecutor<'_> {
             item.records.push((shards.first, record));
         }
 
-        let in_flight = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+        let in_flight = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
             check_shards(replica, shards)?;
-            self.submit_and_confirm(Some(item), replica, pending_reads, turn, out)
+            self.submit_and_confirm(Some(item), replica, pending_reads, batch_context, out)
         })?;
-        self.confirmed(in_flight).await
+        self.await_confirmation(in_flight).await
     }
 
+    /// Waits until the history's clock has passed `stamp`, but at most for `AWAIT_MAX`.
     async fn await_commit_after(&self, stamp: Stamp) -> Result<(), NotExecuted> {
         let namespaces = &self.node.inner.namespaces;
-        let changed =
+        let namespace =
             namespaces.get(self.shard.namespace).ok_or(NotExecuted::Retry(Hindrance::OutdatedMap))?;
-        let (changed, until) = (&changed.changed, tokio::time::Instant::now() + AWAIT_MAX);
+        let until = tokio::time::Instant::now() + AWAIT_MAX;
+
         loop {
-            let woken = changed.notified();
+            let changed = namespace.changed.notified();
             let clock = namespaces.read_replica(self.shard, |replica| replica.history().map(Recorder::clock));
-            if clock.flatten().ok_or(NotExecuted::NotLeader(None))? > stamp
-                || tokio::time::timeout_at(until, woken).await.is_err()
-            {
+            let clock = clock.flatten().ok_or(NotExecuted::NotLeader(None))?;
+            if clock > stamp || tokio::time::timeout_at(until, changed).await.is_err() {
                 return Ok(());
             }
         }
@@ -156,31 +171,38 @@ impl LeaderExecutor<'_> {
     /// Closes the stamps up to that of the request, as far as the locks allow. Returns the shards in that state, once
     /// it is committed.
     async fn close(&self, request: &HistoryRequest) -> Result<Closed, NotExecuted> {
-        let (closed, in_flight, epoch) = self.at_leader_to(false, |replica, pending_reads, turn, out| {
-            check_shards(replica, request.shards)?;
-            let confirmed = replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.confirmed();
-            let reads_past = request.work != HistoryWork::Start && !request.work.asks_for_extent();
-            let is_closed = reads_past && request.stamp <= confirmed;
+        let (closed, in_flight, epoch) =
+            self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
+                check_shards(replica, request.shards)?;
+                let confirmed =
+                    replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.confirmed();
+                let reads_past = request.work != HistoryWork::Start && !request.work.asks_for_extent();
+                let is_closed = reads_past && request.stamp <= confirmed;
 
-            let close = || self.propose_closing(request, replica, pending_reads, turn, out);
-            let in_flight = (!is_closed).then(close).transpose()?;
-            let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
-            let (closed, history) =
-                closed.zip(replica.history()).ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
+                let in_flight = if is_closed {
+                    None
+                } else {
+                    Some(self.propose_closing(request, replica, pending_reads, batch_context, out)?)
+                };
+                let closed = if is_closed { Some(confirmed) } else { replica.closed_stamp() };
+                let closed = closed.ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
+                let history = replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
 
-            let horizon = history.windows().iter().flatten().map(|window| window.horizon).max();
-            let extent = Extent { horizon: horizon.unwrap_or_default(), clock: history.clock() };
-            let has_locks = replica.transactions().is_none_or(|all| all.locks.ids().next().is_some());
-            let trees = request.shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect();
-            let snapshot = self.node.inner.store.snapshot();
-            let shards = ClosedShards { namespace: self.namespace, trees, snapshot, closed };
+                let horizon = history.windows().iter().flatten().map(|window| window.horizon).max();
+                let extent = Extent { horizon: horizon.unwrap_or_default(), clock: history.clock() };
+                let has_locks = replica
+                    .transactions()
+                    .is_none_or(|transactions| transactions.locks.ids().next().is_some());
+                let trees = request.shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect();
+                let snapshot = self.node.inner.store.snapshot();
+                let shards = ClosedShards { namespace: self.namespace, trees, snapshot, closed };
 
-            let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
-            Ok((Closed { shards, extent, has_locks }, in_flight, epoch))
-        })?;
+                let epoch = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.epoch();
+                Ok((Closed { shards, extent, has_locks }, in_flight, epoch))
+            })?;
 
         if let Some(in_flight) = in_flight {
-            self.confirmed(in_flight).await?;
+            self.await_confirmation(in_flight).await?;
             let stamp = closed.shards.closed;
             self.cluster.with_replica(self.shard, |replica, _, _| replica.confirm_closed(epoch, stamp));
         }
@@ -193,28 +215,33 @@ impl LeaderExecutor<'_> {
         request: &HistoryRequest,
         replica: &mut ShardReplica,
         pending_reads: &mut PendingReads,
-        turn: BatchContext<'_>,
+        batch_context: BatchContext<'_>,
         out: &mut Outbox,
     ) -> Result<InFlight, NotExecuted> {
         let history = replica.history().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
         let window = history.windows().contains(&None).then_some(WindowChange::Start);
         if window.is_some() && self.node.inner.wanted_history_ms(self.shard.namespace) == 0 {
-            let known = self.node.inner.namespaces.get(self.shard.namespace);
             // `Start` follows a change of the setting, so it is retried until that change has reached this node.
-            let refusal =
-                known.filter(|_| request.work != HistoryWork::Start).map(|known| no_history(&known.name()));
-            return Err(refusal.map_or(NotExecuted::Retry(Hindrance::OutdatedMap), NotExecuted::Refused));
+            return Err(match self.node.inner.namespaces.get(self.shard.namespace) {
+                Some(namespace) if request.work != HistoryWork::Start => {
+                    NotExecuted::Refused(no_history(&namespace.name()))
+                }
+                _ => NotExecuted::Retry(Hindrance::OutdatedMap),
+            });
         }
-        let (mut stamp, now_ms) = (request.stamp, self.node.inner.time.now());
+
+        let mut stamp = request.stamp;
+        let now_ms = self.node.inner.time.now();
         if let HistoryWork::Extent { max_age_ms } = request.work
             && history.clock().is_older_than(max_age_ms, now_ms)
             && self.node.inner.store.admission().is_ok()
         {
             stamp = stamp.max(Stamp::first_of(now_ms));
         }
+
         let is_needed = window.is_some() || history.clock() < stamp;
         let item = is_needed.then(|| Item { stamp: Some(stamp), window, ..Item::default() });
-        self.submit_and_confirm(item, replica, pending_reads, turn, out)
+        self.submit_and_confirm(item, replica, pending_reads, batch_context, out)
     }
 
     /// Proposes `item`, if there is one, and asks for the commit of all pending items.
@@ -223,16 +250,16 @@ impl LeaderExecutor<'_> {
         item: Option<Item<'_>>,
         replica: &mut ShardReplica,
         pending_reads: &mut PendingReads,
-        turn: BatchContext<'_>,
+        batch_context: BatchContext<'_>,
         out: &mut Outbox,
     ) -> Result<InFlight, NotExecuted> {
         let reads =
             ReadDependencies { wanted: true, ops: pending(replica)?, on_time: item.is_some(), met: None };
-        Ok(self.submit(replica, pending_reads, item.into_iter().collect(), reads, None, turn, out))
+        Ok(self.submit(replica, pending_reads, item.into_iter().collect(), reads, None, batch_context, out))
     }
 
-    async fn confirmed(&self, in_flight: InFlight) -> Result<(), NotExecuted> {
-        let is_confirmed = in_flight.whole && self.settle(in_flight).await.are_reads_confirmed();
+    async fn await_confirmation(&self, in_flight: InFlight) -> Result<(), NotExecuted> {
+        let is_confirmed = in_flight.all_accepted && self.settle(in_flight).await.are_reads_confirmed();
         if is_confirmed { Ok(()) } else { Err(NotExecuted::Retry(Hindrance::Unconfirmed)) }
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct InFlight {
     /// The log entry in which a retried request with an idempotency key was already executed.
     met: Option<OpId>,
     /// Whether the replica accepted all proposed log entries.
-    pub(crate) whole: bool,
+    pub(crate) all_accepted: bool,
 }
 
 /// The outcomes of a batch's proposed log entries and of its reads.
@@ -39,7 +39,7 @@ pub(crate) struct ItemOutcomes {
     /// The number of proposed log entries that the replica has accepted.
     accepted: usize,
     /// The highest committed log entry that a client wrote, or zero.
-    pub(crate) kept: OpId,
+    pub(crate) last_committed: OpId,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,43 +72,44 @@ impl LeaderExecutor<'_> {
         mut items: Vec<Item<'_>>,
         dependencies: ReadDependencies,
         after: Option<OpId>,
-        turn: BatchContext<'_>,
+        batch_context: BatchContext<'_>,
         out: &mut Outbox,
     ) -> InFlight {
         // The evaluation may have taken seconds, if it ran a long script.
-        let now = turn.now.max(crate::runtime::now());
+        let now = batch_context.now.max(crate::runtime::now());
         let mut wait = self.cluster.completions.begin();
-        let asked = items.len();
+        let item_count = items.len();
+
         if dependencies.on_time && items.is_empty() {
             // Propose an empty log entry, which only records the current time.
             items.push(Item::default());
         }
         if let Some(first) = items.first_mut() {
-            // The commit of the items then confirms the reads too; see `settle`.
-            let earlier = dependencies.ops.iter().filter(|op| Some(**op) < replica.next_op());
-            first.reads.extend(earlier.filter(|op| !first.reads.contains(op)).copied().collect::<Ops>());
+            depend_on_reads(replica, first, &dependencies);
         }
         self.keep_records(replica, &mut items);
+
         let wall_ms = self.node.inner.time.now();
-        let (mut batch, mut ops, mut rank_changes) = (SpareBatch::take(), Ops::new(), RankChanges::default());
-        let (ranks, shards) = (&self.node.inner.ranks, replica.group().shards);
+        let mut batch = SpareBatch::take();
+        let mut ops = Ops::new();
+        let mut rank_changes = RankChanges::default();
+        let ranks = &self.node.inner.ranks;
+        let shards = replica.group().shards;
         for item in &mut items {
             let Some(token) = wait.token() else { break };
-            let mut reads = item.reads.clone();
-            // Chain the items, so that cancelling one cancels those after it and they are re-executed in
-            // order.
-            reads.extend(ops.last().copied().or(after).filter(|before| !item.reads.contains(before)));
+
+            let reads = chained_reads(item, ops.last().copied().or(after));
+
             keep_decisions(replica, item);
-            let encoded = item.encoded.take().filter(|_| shards.count == self.namespace.shards());
-            let encoded = encoded.map(|writes| with_records(writes, item, shards));
             let draft = Draft {
                 token: Some(token),
                 wall_ms: wall_ms.max(item.time_ms),
-                writes: encoded.unwrap_or_else(|| self.writes(item, shards)),
+                writes: self.take_or_encode_writes(item, shards),
                 reads: ShortList::of(&reads),
                 stamp: item.stamp,
                 window: item.window,
             };
+
             match replica.propose(now, draft, &mut batch, out) {
                 Ok(op) => {
                     ops.push(op);
@@ -121,6 +122,7 @@ impl LeaderExecutor<'_> {
             }
             outdate_reads(pending_reads, item);
         }
+
         if !ops.is_empty() {
             rank_changes.begin(ranks);
             // Admission was checked earlier: there is capacity, or the batch only deletes.
@@ -133,17 +135,47 @@ impl LeaderExecutor<'_> {
                 Err(error) => replica.lost(error, out),
             }
         }
-        let (whole, met) = (ops.len() == items.len(), dependencies.met);
+
+        let all_accepted = ops.len() == items.len();
+        let met = dependencies.met;
         let last = ops.last().copied();
         // Read-only replies need not wait if a follower's confirmation of the epoch already covers what they
         // read.
         let is_ready = dependencies.wanted
             && items.is_empty()
             && met.is_none()
-            && self.confirmation.is_some_and(|word| replica.is_confirmed(word, &dependencies.ops));
-        let reads = (dependencies.wanted && !is_ready)
-            .then(|| ask_for_reads(replica, &mut wait, dependencies, last, whole, now, out));
-        InFlight { wait, items: asked, reads, ops, met, whole }
+            && self
+                .confirmation
+                .is_some_and(|confirmation| replica.is_confirmed(confirmation, &dependencies.ops));
+        let reads = if dependencies.wanted && !is_ready {
+            Some(ask_for_reads(replica, &mut wait, dependencies, last, all_accepted, now, out))
+        } else {
+            None
+        };
+
+        InFlight { wait, items: item_count, reads, ops, met, all_accepted }
+    }
+
+    /// Like [`LeaderExecutor::submit`], for a request that writes nothing.
+    pub(super) fn submit_reads(
+        &self,
+        replica: &mut ShardReplica,
+        pending_reads: &mut PendingReads,
+        dependencies: ReadDependencies,
+        batch_context: BatchContext<'_>,
+        out: &mut Outbox,
+    ) -> InFlight {
+        self.submit(replica, pending_reads, Vec::new(), dependencies, None, batch_context, out)
+    }
+
+    /// Returns the writes of an item. Writes that were encoded without the latch are valid only in a group that has all
+    /// shards of its namespace.
+    fn take_or_encode_writes(&self, item: &mut Item<'_>, shards: ShardRange) -> WriteSet {
+        let has_all_shards = shards.count == self.namespace.shards();
+        match item.encoded.take() {
+            Some(writes) if has_all_shards => with_records(writes, item, shards),
+            _ => self.writes(item, shards),
+        }
     }
 
     /// Wakes the consumers that wait for the next change in the history.
@@ -180,7 +212,11 @@ impl LeaderExecutor<'_> {
         let offset = |shard: ShardId| shards.offset(shard).unwrap_or(u16::MAX);
         let offset_of =
             |key: &[u8]| if shards.count == 1 { 0 } else { offset(shard_of(self.namespace, key)) };
-        item.clears.iter().copied().for_each(|shard| writes.in_shard(offset(shard)).clear());
+
+        for shard in item.clears.iter().copied() {
+            writes.in_shard(offset(shard)).clear();
+        }
+
         // Each replica finds a tree and its memtable once for consecutive writes to it.
         let mut effects: SmallVec<[_; 32]> =
             item.effects.iter().map(|effect| (offset_of(effect.key()), effect)).collect();
@@ -191,61 +227,76 @@ impl LeaderExecutor<'_> {
         for (offset, effect) in effects {
             add_effect(writes.in_shard(offset), effect);
         }
+
         for (key, change) in item.elements.iter() {
             add_element(writes.in_shard(offset_of(change.owner.as_slice())), key, change);
         }
+
         for (shard, key, content) in &item.commit_records {
             match content {
                 Some(content) => writes.in_shard(offset(*shard)).put(key, content, Attributes::default()),
                 None => writes.in_shard(offset(*shard)).delete(key, Attributes::default()),
             }
         }
+
         with_records(writes, item, shards)
     }
 
     /// Waits until the outcome is known, or no caller waits for it any more.
     pub(crate) async fn settle(&self, in_flight: InFlight) -> ItemOutcomes {
-        let InFlight { wait, items, reads, ops, met, whole } = in_flight;
-        let none = if reads.is_some() { ItemOutcome::Again } else { ItemOutcome::Confirmed };
-        let all = |fate: ItemOutcome| ItemOutcomes {
-            items: vec![fate; items],
-            reads: none,
+        let InFlight { wait, items, reads, ops, met, all_accepted } = in_flight;
+        let unanswered_reads = if reads.is_some() { ItemOutcome::Again } else { ItemOutcome::Confirmed };
+        let same_for_all_items = |outcome: ItemOutcome| ItemOutcomes {
+            items: vec![outcome; items],
+            reads: unanswered_reads,
             accepted: ops.len(),
-            kept: OpId::ZERO,
+            last_committed: OpId::ZERO,
         };
         if wait.is_empty() {
             // There is nothing to wait for: no log entry was accepted, or the reads are already confirmed.
-            return all(ItemOutcome::Again);
+            return same_for_all_items(ItemOutcome::Again);
         }
-        let begun = now();
-        let left =
-            Duration::from_micros(self.until.micros_since(begun)).min(Duration::from_millis(TIMEOUT_MS));
-        let settled = tokio::time::timeout(left, wait).await;
+
+        let began_at = now();
+        let timeout =
+            Duration::from_micros(self.until.micros_since(began_at)).min(Duration::from_millis(TIMEOUT_MS));
+        let settled = tokio::time::timeout(timeout, wait).await;
         if items > 0 {
-            let took = Duration::from_micros(now().micros_since(begun));
-            self.node.inner.timings.commits.note(took, 1);
+            let elapsed = Duration::from_micros(now().micros_since(began_at));
+            self.node.inner.timings.commits.note(elapsed, 1);
         }
         let Ok(answers) = settled else {
-            return all(ItemOutcome::Unknown);
+            return same_for_all_items(ItemOutcome::Unknown);
         };
-        let mut fates: Vec<ItemOutcome> =
+
+        let mut outcomes: Vec<ItemOutcome> =
             answers.into_iter().map(|(_, done)| ItemOutcome::of(&done)).collect();
-        let asked = if reads == Some(true) { fates.pop() } else { None };
+        // The confirmation of the reads was requested last.
+        let answered_reads = if reads == Some(true) { outcomes.pop() } else { None };
+
         // A deposed leader drops its waiting reads, but the next epoch may keep its items. That epoch then began after
         // the reads, and has kept what they saw. Retrying them would fail, because later writes have overtaken them.
-        let is_kept = whole && !fates.is_empty() && fates.iter().all(|fate| *fate == ItemOutcome::Confirmed);
-        let reads = if is_kept && !is_mutated!("read-dropped-by-epoch") {
+        let all_committed = all_accepted
+            && !outcomes.is_empty()
+            && outcomes.iter().all(|outcome| *outcome == ItemOutcome::Confirmed);
+        let reads = if all_committed && !is_mutated!("read-dropped-by-epoch") {
             ItemOutcome::Confirmed
         } else {
-            asked.unwrap_or(none)
+            answered_reads.unwrap_or(unanswered_reads)
         };
+
         // Skip a log entry that only records the time, because no client wrote it.
-        let kept = fates.iter().zip(&ops).take(items).filter(|(fate, _)| **fate == ItemOutcome::Confirmed);
-        let kept = kept.map(|(_, op)| *op).max();
-        let met = met.filter(|_| reads == ItemOutcome::Confirmed);
+        let of_clients = outcomes.iter().zip(&ops).take(items);
+        let committed = of_clients.filter(|(outcome, _)| **outcome == ItemOutcome::Confirmed);
+        let mut last_committed = committed.map(|(_, op)| *op).max();
+        if reads == ItemOutcome::Confirmed {
+            last_committed = last_committed.max(met);
+        }
+        let last_committed = last_committed.unwrap_or(OpId::ZERO);
+
         // Log entries that were never proposed are retried.
-        fates.resize(items.max(fates.len()), ItemOutcome::Again);
-        ItemOutcomes { items: fates, reads, accepted: ops.len(), kept: kept.max(met).unwrap_or(OpId::ZERO) }
+        outcomes.resize(items.max(outcomes.len()), ItemOutcome::Again);
+        ItemOutcomes { items: outcomes, reads, accepted: ops.len(), last_committed }
     }
 }
 
@@ -265,12 +316,14 @@ impl ItemOutcome {
 }
 
 impl ItemOutcomes {
+    /// Returns the outcome of a command: that of its item, or that of the reads if it wrote nothing.
     pub(crate) fn of(&self, done: Evaluated) -> CommandOutcome {
-        let fate = match done.item {
+        let outcome = match done.item {
             Some(item) => self.items.get(item).copied().unwrap_or(ItemOutcome::Again),
             None => self.reads,
         };
-        match fate {
+
+        match outcome {
             ItemOutcome::Confirmed => CommandOutcome::Reply(done.reply),
             ItemOutcome::Again => CommandOutcome::Again,
             ItemOutcome::Unknown => CommandOutcome::Unknown,
@@ -280,11 +333,12 @@ impl ItemOutcomes {
     /// Returns the outcomes of a round's commands, in order. The first write that the replica did not accept
     /// is executed again, and so are all later commands, because they may have read it.
     pub(crate) fn of_all(&self, round: Vec<Evaluated>) -> impl Iterator<Item = CommandOutcome> {
-        let valid = round.iter().take_while(|done| done.item.is_none_or(|item| item < self.accepted)).count();
+        let valid_count =
+            round.iter().take_while(|done| done.item.is_none_or(|item| item < self.accepted)).count();
         round
             .into_iter()
             .enumerate()
-            .map(move |(at, done)| if at < valid { self.of(done) } else { CommandOutcome::Again })
+            .map(move |(index, done)| if index < valid_count { self.of(done) } else { CommandOutcome::Again })
     }
 
     /// Returns the outcome of the first item.
@@ -299,14 +353,14 @@ impl ItemOutcomes {
 
 /// Requests confirmation that the log items that a batch has read are committed, and returns whether there
 /// was capacity for the request. `last` is the batch's last accepted item; it records the current time, so
-/// replies that depend on an expiry wait for it too. `whole` says whether all items were accepted; if not,
+/// replies that depend on an expiry wait for it too. `all_accepted` says whether all items were accepted; if not,
 /// only the reads before the first refused item are confirmed.
 fn ask_for_reads(
     replica: &mut ShardReplica,
     wait: &mut Completion<Done>,
     dependencies: ReadDependencies,
     last: Option<OpId>,
-    whole: bool,
+    all_accepted: bool,
     now: Moment,
     out: &mut Outbox,
 ) -> bool {
@@ -315,9 +369,10 @@ fn ask_for_reads(
     if on_time {
         ops.extend(last.filter(|last| !ops.contains(last)));
     }
+
     let Some(token) = wait.token() else { return false };
-    if whole || last.is_some() {
-        ops.retain(|op| whole || Some(*op) <= last);
+    if all_accepted || last.is_some() {
+        ops.retain(|op| all_accepted || Some(*op) <= last);
         // The batch's items are stored by now, so a panic must leave their outcome to their tokens.
         if replica.contain(out, |replica, out| replica.read(now, token, &ops, out)).is_err() {
             out.done.push((token, Done::Again));
@@ -326,6 +381,22 @@ fn ask_for_reads(
         out.done.push((token, Done::Again));
     }
     true
+}
+
+/// Makes the first item of a batch depend on the earlier log entries that the batch has read. The commit of the items
+/// then confirms the reads too; see [`LeaderExecutor::settle`].
+fn depend_on_reads(replica: &ShardReplica, first: &mut Item<'_>, dependencies: &ReadDependencies) {
+    let earlier = dependencies.ops.iter().filter(|op| Some(**op) < replica.next_op());
+    let missing: Ops = earlier.filter(|op| !first.reads.contains(op)).copied().collect();
+    first.reads.extend(missing);
+}
+
+/// Returns the log entries on which an item depends, including the `previous` item. That chains the items, so that
+/// cancelling one cancels those after it and they are re-executed in order.
+fn chained_reads(item: &Item<'_>, previous: Option<OpId>) -> Ops {
+    let mut reads = item.reads.clone();
+    reads.extend(previous.filter(|op| !item.reads.contains(op)));
+    reads
 }
 
 /// Adds the idempotency records of an item to its writes.
@@ -339,13 +410,16 @@ fn with_records(mut writes: WriteSet, item: &Item<'_>, shards: ShardRange) -> Wr
 
 /// Makes an item write the decision records of the shards that it clears again. Other groups may still need them.
 fn keep_decisions(replica: &ShardReplica, item: &mut Item<'_>) {
-    let Some(all) = replica.transactions().filter(|_| !item.clears.is_empty()) else { return };
-    for decision in all.decisions().iter().filter(|decision| item.clears.contains(&decision.batch.home)) {
-        item.commit_records.push((
-            decision.batch.home,
-            decision_key(decision.slot),
-            Some(decision.content.clone()),
-        ));
+    if item.clears.is_empty() {
+        return;
+    }
+    let Some(transactions) = replica.transactions() else { return };
+
+    for decision in
+        transactions.decisions().iter().filter(|decision| item.clears.contains(&decision.batch.home))
+    {
+        let key = decision_key(decision.slot);
+        item.commit_records.push((decision.batch.home, key, Some(decision.content.clone())));
     }
 }
 
@@ -354,6 +428,10 @@ fn outdate_reads(pending_reads: &mut PendingReads, item: &Item<'_>) {
     if !item.clears.is_empty() {
         pending_reads.all_written();
     }
-    item.effects.iter().for_each(|effect| pending_reads.written(effect.key()));
-    item.records.iter().for_each(|(_, record)| pending_reads.written(&record.key));
+    for effect in &item.effects {
+        pending_reads.written(effect.key());
+    }
+    for (_, record) in &item.records {
+        pending_reads.written(&record.key);
+    }
 }

@@ -33,28 +33,33 @@ pub(crate) async fn answer(node: &Node, from: StoreId, body: Bytes) -> Result<By
         if node.inner.cluster.get().is_none() {
             return Err("the node is starting".to_owned());
         }
-        let mut asked = forward_batch::decode(body.clone()).map_err(lacks)?;
+
+        let mut batch = forward_batch::decode(body.clone()).map_err(describe_decode_error)?;
         let find = |digest: &[u8]| find_script(&node.inner.scripts.scripts, ScriptName::Digest(digest)).ok();
-        if !asked.resolve_scripts(|digest| find(digest).map(|script| script.text().clone())) {
+        if !batch.resolve_scripts(|digest| find(digest).map(|script| script.text().clone())) {
             // The gateway node's next attempt includes the text.
             return Err("a script is unknown".to_owned());
         }
 
-        let Some(BatchReplies { all: mut answers, .. }) = batcher::execute(node, from, asked).await else {
+        let Some(BatchReplies { all: mut answers, .. }) = batcher::execute(node, from, batch).await else {
             // The node is shutting down, so the outcome is unknown.
-            let lost = forward_batch::decode(body).map_err(lacks)?.lost();
+            let lost = forward_batch::decode(body).map_err(describe_decode_error)?.lost();
             return Ok(forward_batch::encode_replies(&lost, node.inner.error_format()));
         };
+
         publish_for(node, from, &mut answers);
-        if answers.iter().map(ForwardReply::outcomes_bytes).sum::<usize>() > FRAME_BYTES_MAX - ERRORS_BYTES {
-            fit(&mut answers, &forward_batch::decode(body).map_err(lacks)?.writes());
+        let reply_bytes: usize = answers.iter().map(ForwardReply::outcomes_bytes).sum();
+        if reply_bytes > FRAME_BYTES_MAX - ERRORS_BYTES {
+            let writes = forward_batch::decode(body).map_err(describe_decode_error)?.writes();
+            fit(&mut answers, &writes);
         }
         return Ok(forward_batch::encode_replies(&answers, node.inner.error_format()));
     }
+
     Box::pin(offload::allow(answer_request(node.clone(), from, body))).await
 }
 
-fn lacks(expected: DecodeError) -> String {
+fn describe_decode_error(expected: DecodeError) -> String {
     format!("forwarded commands lack {}", expected.0)
 }
 
@@ -63,12 +68,14 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
     if body.len() >= OFFLOADED_BYTES_MIN {
         offload::begin().await;
     }
-    let (ask, commands) = match decode_commands(&body).map_err(lacks)? {
-        Some((ask, commands)) => (ask, Some(commands)),
-        None => (decode_request(body.clone()).map_err(lacks)?, None),
+    let (request, commands) = match decode_commands(&body).map_err(describe_decode_error)? {
+        Some((request, commands)) => (request, Some(commands)),
+        None => (decode_request(body.clone()).map_err(describe_decode_error)?, None),
     };
-    let mut answer = answered(&node, from, &ask, commands).await;
+
+    let mut answer = execute_request(&node, from, &request, commands).await;
     publish_for(&node, from, std::slice::from_mut(&mut answer));
+
     let answer = answer.encode(node.inner.error_format());
     if answer.len() > FRAME_BYTES_MAX {
         // Only the reply to `KEYS` can exceed the size of a message, because the replies to other commands and
@@ -77,9 +84,8 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
             "the keys of a shard take {} bytes, over the limit of {FRAME_BYTES_MAX} for a message between nodes: use SCAN",
             answer.len()
         );
-        return Ok(
-            ForwardReply::Refused(Error::TooLarge(text).error_reply()).encode(node.inner.error_format())
-        );
+        let refusal = ForwardReply::Refused(Error::TooLarge(text).error_reply());
+        return Ok(refusal.encode(node.inner.error_format()));
     }
     Ok(answer)
 }
@@ -87,17 +93,18 @@ async fn answer_request(node: Node, from: StoreId, body: Bytes) -> Result<Bytes,
 /// Handles the messages that scripts have published. The gateway node publishes them itself, in its client's
 /// order, unless it runs an earlier release.
 fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
-    let outcome = answers.iter_mut().flat_map(|answer| match answer {
+    let outcomes = answers.iter_mut().flat_map(|answer| match answer {
         ForwardReply::CommandOutcome { all, .. } => all.as_mut_slice(),
         _ => &mut [],
     });
-    let replies = outcome.flat_map(|outcome| match outcome {
+    let replies = outcomes.flat_map(|outcome| match outcome {
         // The messages of a transaction stay with its commands, so that a queued `PUBLISH` keeps its place among them.
         CommandOutcome::Reply(Reply::Array(replies)) => replies.as_mut_slice(),
         CommandOutcome::Reply(reply) => std::slice::from_mut(reply),
         _ => &mut [],
     });
     let publishing = replies.filter(|reply| reply.is_publishing());
+
     let is_understood = node.pubsub().is_understood_by(from);
     for reply in publishing {
         let mut messages = Vec::new();
@@ -105,10 +112,13 @@ fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
         // Clients that cached keys read from this node get their invalidations from here, even if the gateway
         // node fails.
         messages = messages.into_iter().map(|message| node.send_invalidation(from, message)).collect();
+
         if is_understood {
             *reply = std::mem::replace(reply, Reply::Nil).publishing(messages);
         } else {
-            messages.into_iter().for_each(|message| node.publish(message));
+            for message in messages {
+                node.publish(message);
+            }
         }
     }
 }
@@ -117,15 +127,20 @@ fn publish_for(node: &Node, from: StoreId, answers: &mut [ForwardReply]) {
 /// Writes have priority, because they have taken effect; one that still does not fit gets an error.
 fn fit(answers: &mut [ForwardReply], writes: &[bool]) {
     let parts = || writes.iter().copied().enumerate();
+    let writing_parts = parts().filter(|(_, is_write)| *is_write);
+    let reading_parts = parts().filter(|(_, is_write)| !*is_write);
+
     let mut capacity = REPLIES_BYTES_MAX;
-    for (part, is_write) in parts().filter(|part| part.1).chain(parts().filter(|part| !part.1)) {
+    for (part, is_write) in writing_parts.chain(reading_parts) {
         let Some(answer) = answers.get_mut(part) else { continue };
         let bytes = answer.outcomes_bytes() as u64;
         if bytes <= capacity {
             capacity -= bytes;
         } else if let ForwardReply::CommandOutcome { all, .. } = answer {
             if is_write {
-                all.iter_mut().for_each(drop_long_reply);
+                for outcome in all {
+                    drop_long_reply(outcome);
+                }
             } else {
                 all.fill(CommandOutcome::Again);
             }
@@ -142,27 +157,30 @@ fn drop_long_reply(outcome: &mut CommandOutcome) {
     }
 }
 
-async fn answered(
+/// Executes a request for one group. `commands` is set if its commands were decoded without copying them.
+async fn execute_request(
     node: &Node,
     from: StoreId,
-    ask: &ForwardRequest,
+    request: &ForwardRequest,
     commands: Option<BorrowedCommands<'_>>,
 ) -> ForwardReply {
     let Some(cluster) = node.inner.cluster.get() else { return ForwardReply::NotHere(None) };
-    let namespace = match home(node, ask.shard) {
+    let namespace = match home(node, request.shard) {
         Ok(namespace) => namespace,
         Err(answer) => return answer,
     };
-    let until = now().after_micros(u64::from(ask.timeout_ms).saturating_mul(1000));
-    let mut leader = LeaderExecutor::new(node, cluster, namespace, ask.shard, until);
-    match &ask.sender {
+
+    let until = now().after_micros(u64::from(request.timeout_ms).saturating_mul(1000));
+    let mut leader = LeaderExecutor::new(node, cluster, namespace, request.shard, until);
+    match &request.sender {
         Sender::Plain => {}
         Sender::Calls(call) => leader.call = Some(call),
         Sender::Follows(epoch) => leader.confirmation = Some(Confirmation { by: from, epoch: *epoch }),
     }
+
     match commands {
-        Some(commands) => execute_words(&leader, &commands, ask.request_id.as_deref()).await,
-        None => execute(&leader, &ask.work, ask.request_id.as_deref()).await,
+        Some(commands) => execute_words(&leader, &commands, request.request_id.as_deref()).await,
+        None => execute(&leader, &request.work, request.request_id.as_deref()).await,
     }
 }
 

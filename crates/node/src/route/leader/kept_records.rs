@@ -23,31 +23,35 @@ impl LeaderExecutor<'_> {
     /// Makes each of `items` keep the records that it would clear: those in the trees, and those of the items
     /// before it.
     pub(super) fn keep_records(&self, replica: &ShardReplica, items: &mut [Item<'_>]) {
-        for at in 0..items.len() {
-            let (earlier, rest) = items.split_at_mut(at);
+        for index in 0..items.len() {
+            let (earlier, rest) = items.split_at_mut(index);
             let Some(item) = rest.first_mut().filter(|item| !item.clears.is_empty()) else { continue };
-            let (inner, own) = (&self.node.inner, item.records.len());
+            let own_count = item.records.len();
+
+            let inner = &self.node.inner;
             let mut keeper = RecordKeeper::new(inner, replica.time_ms(inner.time.now()), item.bytes as u64);
             for shard in &item.clears {
                 let records = replica.tree(*shard).map(|tree| keeper.records_of(tree)).unwrap_or_default();
                 item.records.extend(records.into_iter().map(|record| (*shard, record)));
             }
             keeper.finish();
+
             let unstored = earlier.iter().flat_map(|earlier| &earlier.records);
             item.records.extend(unstored.filter(|(shard, _)| item.clears.contains(shard)).cloned());
-            if item.records.len() == own {
+            if item.records.len() == own_count {
                 continue;
             }
+
             // An item writes each key once. The sort is stable, so the item's own records prevail.
             item.records.sort_by(|(shard, one), (other_shard, other)| {
                 (shard, &one.key).cmp(&(other_shard, &other.key))
             });
             item.records
                 .dedup_by(|(shard, one), (other_shard, other)| shard == other_shard && one.key == other.key);
+
             // The record of a request must not survive if the request's own item is cancelled.
-            let unread =
-                pending(replica).unwrap_or_default().into_iter().filter(|op| !item.reads.contains(op));
-            let unread: Vec<_> = unread.collect();
+            let uncommitted = pending(replica).unwrap_or_default();
+            let unread: Vec<_> = uncommitted.into_iter().filter(|op| !item.reads.contains(op)).collect();
             item.reads.extend(unread);
         }
     }

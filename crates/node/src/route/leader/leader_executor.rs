@@ -133,7 +133,9 @@ impl<'n> LeaderExecutor<'n> {
     /// Records the commit wait of commands executed at `executed_at`, of which `read_micros` went to disk
     /// reads.
     pub(crate) fn note_commit(&self, executed_at: Moment, read_micros: u64) {
-        self.waits.into_iter().for_each(|waits| waits.committed(executed_at, read_micros));
+        if let Some(waits) = self.waits {
+            waits.committed(executed_at, read_micros);
+        }
     }
 
     /// Executes commands atomically.
@@ -154,19 +156,24 @@ impl<'n> LeaderExecutor<'n> {
         id: Option<&[u8]>,
         mode: TransactionMode,
     ) -> ForwardReply {
-        let key = id.map(idempotency_record_key);
-        let cancelled = key.as_deref().filter(|_| mode == TransactionMode::Cancel);
-        let _cancelling = cancelled.map(|key| self.node.inner.batcher.cancellations.begin(key));
+        let record_key = id.map(idempotency_record_key);
+        let _cancelling = match record_key.as_deref() {
+            Some(key) if mode == TransactionMode::Cancel => {
+                Some(self.node.inner.batcher.cancellations.begin(key))
+            }
+            _ => None,
+        };
+
         let mut prefetched = Prefetched::default();
         let (transacted, in_flight) = loop {
-            match self.try_transaction(list, watched, key.as_deref(), mode, &prefetched) {
-                Err(not) => return not.answer(1),
-                Ok(Ok(done)) => break done,
+            match self.try_transaction(list, watched, record_key.as_deref(), mode, &prefetched) {
+                Err(not_executed) => return not_executed.answer(1),
+                Ok(Ok(executed)) => break executed,
                 Ok(Err(cache_miss)) => {
-                    let begun = now();
+                    let read_began_at = now();
                     let unblocked = self.unblock(cache_miss, prefetched, false).await;
                     if let Some(waits) = self.waits {
-                        waits.read(begun);
+                        waits.read(read_began_at);
                     }
 
                     match unblocked {
@@ -177,47 +184,55 @@ impl<'n> LeaderExecutor<'n> {
             }
         };
         drop(prefetched);
+
         let item = (in_flight.items() > 0).then_some(0);
         let executed_at = now();
-        let fates = self.settle(in_flight).await;
+        let outcomes = self.settle(in_flight).await;
         delay_reply(self.node.inner.pause_after(list.iter().copied()), self.until).await;
         self.note_commit(executed_at, 0);
+
         let reply = match transacted {
             TransactionResult::Done(replies) => Reply::Array(replies),
             TransactionResult::Aborted(error) => Reply::Error(error),
-            TransactionResult::Changed if fates.are_reads_confirmed() => return ForwardReply::Changed,
+            TransactionResult::Changed if outcomes.are_reads_confirmed() => return ForwardReply::Changed,
             TransactionResult::Changed | TransactionResult::Blocked(..) => {
-                return ForwardReply::one(fates.kept.version(), CommandOutcome::Again);
+                return ForwardReply::one(outcomes.last_committed.version(), CommandOutcome::Again);
             }
         };
-        ForwardReply::one(fates.kept.version(), fates.of(Evaluated { reply, item }))
+        ForwardReply::one(outcomes.last_committed.version(), outcomes.of(Evaluated { reply, item }))
     }
 
     /// Watches keys and returns the wire form of each watch.
     pub(crate) async fn watch(&self, keys: &[&[u8]]) -> ForwardReply {
         let mut prefetched = Prefetched::default();
         loop {
-            let tried = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+            let tried = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
                 self.check_keys(replica, &[], keys.iter().copied())?;
-                let context = self.context(replica, pending_reads, &prefetched, turn)?;
+                let context = self.context(replica, pending_reads, &prefetched, batch_context)?;
                 let epoch = context.next.epoch();
+
                 match contain_evaluation(|| leader::watch(&context, keys))? {
-                    Ok(Ok((found, dependencies))) => Ok(Ok((
-                        found,
-                        self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
-                    ))),
-                    Ok(Err(needs)) => Ok(Err((epoch, self.work(replica, pending_reads, needs, &[])))),
+                    Ok(Ok((watches, dependencies))) => {
+                        let in_flight =
+                            self.submit_reads(replica, pending_reads, dependencies, batch_context, out);
+                        Ok(Ok((watches, in_flight)))
+                    }
+                    Ok(Err(needs)) => {
+                        let work = self.work(replica, pending_reads, needs, &[]);
+                        Ok(Err((epoch, work)))
+                    }
                     Err(_) if !self.node.has(self.namespace) => Err(NotExecuted::NotLeader(None)),
                     Err(error) => Err(NotExecuted::Refused(error.error_reply())),
                 }
             });
+
             match tried {
-                Err(not) => return not.answer(1),
-                Ok(Ok((found, in_flight))) => {
-                    return match self.settle(in_flight).await.are_reads_confirmed() {
-                        true => ForwardReply::Versions(found.into_iter().flat_map(Watch::numbers).collect()),
-                        false => ForwardReply::one(0, CommandOutcome::Again),
-                    };
+                Err(not_executed) => return not_executed.answer(1),
+                Ok(Ok((watches, in_flight))) => {
+                    if !self.settle(in_flight).await.are_reads_confirmed() {
+                        return ForwardReply::one(0, CommandOutcome::Again);
+                    }
+                    return ForwardReply::Versions(watches.into_iter().flat_map(Watch::numbers).collect());
                 }
                 Ok(Err(cache_miss)) => match self.unblock(cache_miss, prefetched, false).await {
                     Ok(more) => prefetched = more,
@@ -233,14 +248,15 @@ impl<'n> LeaderExecutor<'n> {
     /// Empties shards of the group, atomically.
     pub(crate) async fn clear(&self, shards: ShardRange) -> ForwardReply {
         self.load_records(shards.iter()).await;
+
         let lock_turn = self.node.inner.long_commands.holds.queue_lock(shards, &Scope::All);
         match self.await_turn(lock_turn.as_ref()).await {
             Ok(true) => {}
             Ok(false) => return NotExecuted::Retry(Hindrance::Locked).answer(1),
-            Err(not) => return not.answer(1),
+            Err(not_executed) => return not_executed.answer(1),
         }
 
-        let tried = self.when_unlocked(Scope::All, |replica, pending_reads, turn, out| {
+        let tried = self.when_unlocked(Scope::All, |replica, pending_reads, batch_context, out| {
             check_shards(replica, shards)?;
             if replica.has_history() && shards.count < self.namespace.shards() {
                 // The feed can only report a flush of all shards. The gateway node sends such a flush as a transaction
@@ -251,16 +267,19 @@ impl<'n> LeaderExecutor<'n> {
             }
             self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
             self.check_writable()?;
+
             let mut items = vec![Item::clear(shards)];
             self.record_whole(replica, Reply::Ok, &mut items);
-            Ok(self.submit(replica, pending_reads, items, ReadDependencies::default(), None, turn, out))
+            let dependencies = ReadDependencies::default();
+            Ok(self.submit(replica, pending_reads, items, dependencies, None, batch_context, out))
         });
+
         match tried.await {
             Err(reply) => reply,
             Ok(in_flight) => {
-                let fates = self.settle(in_flight).await;
-                let outcome = fates.of(Evaluated { reply: Reply::Ok, item: Some(0) });
-                ForwardReply::one(fates.kept.version(), outcome)
+                let outcomes = self.settle(in_flight).await;
+                let outcome = outcomes.of(Evaluated { reply: Reply::Ok, item: Some(0) });
+                ForwardReply::one(outcomes.last_committed.version(), outcome)
             }
         }
     }
@@ -269,13 +288,15 @@ impl<'n> LeaderExecutor<'n> {
     pub(crate) async fn held(&self, op: OpId, wanted: Holders) -> ForwardReply {
         let mut wait = self.cluster.completions.begin();
         let Some(token) = wait.token() else { return NotExecuted::Retry(Hindrance::Overloaded).answer(1) };
-        let asked = self.at_leader_to(false, |replica, _, turn, out| {
-            replica.watch(turn.now, token, op, wanted, self.until, out);
+
+        let watching = self.at_leader_to(false, |replica, _, batch_context, out| {
+            replica.watch(batch_context.now, token, op, wanted, self.until, out);
             Ok(())
         });
-        if let Err(not) = asked {
-            return not.answer(1);
+        if let Err(not_executed) = watching {
+            return not_executed.answer(1);
         }
+
         match wait.await.into_iter().next() {
             Some((_, Done::Held(held))) => ForwardReply::Held(held),
             _ => ForwardReply::NotHere(None),
@@ -325,6 +346,7 @@ impl<'n> LeaderExecutor<'n> {
     ) -> Result<T, NotExecuted> {
         let (first, shard) =
             self.node.inner.namespaces.first_of_group(self.shard).ok_or(NotExecuted::NotLeader(None))?;
+
         let full = match FullDisk::admission(&self.node.inner.store) {
             Ok(None) => None,
             Ok(Some(full)) if !self.cluster.has_writable_successor(first) => Some(full),
@@ -335,10 +357,13 @@ impl<'n> LeaderExecutor<'n> {
             // The store refuses writes, so another replica will soon take over as leader.
             Ok(Some(_)) | Err(_) => return Err(NotExecuted::NotLeader(None)),
         };
-        let (mut out, mut is_idle) = (Outbox::default(), false);
+
+        let mut out = Outbox::default();
+        let mut is_idle = false;
         let answer = {
             let mut writer = shard.latch();
             let Writer { replica, pending_reads, .. } = &mut *writer;
+
             match replica.as_deref_mut().filter(|replica| replica.group().shards.contains(self.shard)) {
                 None => Err(NotExecuted::NotLeader(None)),
                 Some(replica) if !replica.leads() => Err(NotExecuted::NotLeader(leader_of(replica))),
@@ -351,17 +376,20 @@ impl<'n> LeaderExecutor<'n> {
                 }
                 Some(replica) => {
                     let full = full.or_else(|| replica.is_group_full().then(FullDisk::of_followers));
-                    let turn = BatchContext { now: now(), full: full.as_ref() };
-                    let _timer = self.node.inner.traffic.time_latch(first, turn.now);
+                    let batch_context = BatchContext { now: now(), full: full.as_ref() };
+                    let _timer = self.node.inner.traffic.time_latch(first, batch_context.now);
+
                     let answer = contain_change(replica, &mut out, |replica, out| {
-                        work(replica, pending_reads, turn, out)
+                        work(replica, pending_reads, batch_context, out)
                     });
+
                     // A read that is answered at once leaves an idle group idle: it needs no ticks.
                     is_idle = out.is_empty() && !out.capacity && out.visible.is_none() && replica.is_idle();
                     answer
                 }
             }
         };
+
         if !is_idle {
             self.cluster.execute_effects(first, out);
         }
@@ -389,12 +417,14 @@ impl<'n> LeaderExecutor<'n> {
         if replica.group().shards.count == self.namespace.shards() {
             return Ok(());
         }
+
         // A script without declared keys may run in any group, and is checked as it reaches for keys.
         let has_keys =
             |(spec, args): &&Command<'_>| !spec.runs_scripts() || spec.keys_of(*args).next().is_some();
         let of_commands =
             list.iter().filter(has_keys).filter_map(|(spec, args)| shards_used(self.namespace, spec, *args));
         let of_keys = keys.map(|key| shard_of(self.namespace, key).into());
+
         of_commands.chain(of_keys).try_for_each(|shards| check_shards(replica, shards))
     }
 
@@ -415,13 +445,15 @@ impl<'n> LeaderExecutor<'n> {
         replica: &'g ShardReplica,
         pending_reads: &'g PendingReads,
         prefetched: &'g Prefetched,
-        turn: BatchContext<'g>,
+        batch_context: BatchContext<'g>,
     ) -> Result<EvalContext<'g>, NotExecuted> {
         let inner = &*self.node.inner;
         let next = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
+
         // Use the prefetched data only if it was read in the current epoch (leader term). Otherwise another
         // leader may have overwritten it without this node's knowledge.
         let fetched = if prefetched.epoch == next.epoch() { &prefetched.fetched } else { Fetched::none() };
+
         Ok(EvalContext {
             cpu_micros_max: leader::HOLD_CPU_MICROS_MAX,
             leader: replica,
@@ -435,7 +467,7 @@ impl<'n> LeaderExecutor<'n> {
             fetched,
             seeds: &prefetched.seeds,
             local: inner,
-            full: turn.full,
+            full: batch_context.full,
             replied_bytes: 0,
         })
     }
@@ -445,38 +477,43 @@ impl<'n> LeaderExecutor<'n> {
     /// its connection's commands.
     pub(crate) fn round(
         &self,
-        rest: &[Command<'_>],
+        remaining: &[Command<'_>],
         marks: &[Mark<'_>],
         progress: &mut BatchProgress,
         end_of: &dyn Fn(usize) -> usize,
     ) -> Result<Round, NotExecuted> {
         let BatchProgress { after, reply_bytes: replied_bytes, ref mut recorder, ref prefetched, .. } =
             *progress;
-        let may_write = rest.iter().any(|(spec, _)| spec.is_write());
+        let may_write = remaining.iter().any(|(spec, _)| spec.is_write());
         let has_id =
             marks.iter().any(|mark| mark.record_key.is_some()) && !is_mutated!("blind-write-forgets-id");
-        let blind = if has_id { None } else { self.blind_writes(rest) };
-        let must_wait = || may_write && !self.node.inner.admits(rest.iter().copied());
+        let blind = if has_id { None } else { self.blind_writes(remaining) };
+        let must_wait = || may_write && !self.node.inner.admits(remaining.iter().copied());
 
-        self.at_leader_unless(must_wait, |replica, pending_reads, turn, out| {
-            self.check_keys(replica, rest, std::iter::empty())?;
+        self.at_leader_unless(must_wait, |replica, pending_reads, batch_context, out| {
+            self.check_keys(replica, remaining, std::iter::empty())?;
             self.admit_calls(replica, marks)?;
             if may_write {
-                self.check_capacity(replica, rest)?;
+                self.check_capacity(replica, remaining)?;
             }
-            let context =
-                EvalContext { replied_bytes, ..self.context(replica, pending_reads, prefetched, turn)? };
+
+            let context = EvalContext {
+                replied_bytes,
+                ..self.context(replica, pending_reads, prefetched, batch_context)?
+            };
             let epoch = context.next.epoch();
             let record_keys = marks.iter().map(|mark| mark.record_key).chain(std::iter::repeat(None));
-            let evaluate = || leader::commands(&context, rest.iter().copied().zip(record_keys));
+            let evaluate = || leader::commands(&context, remaining.iter().copied().zip(record_keys));
             let mut evaluated_batch = contain_evaluation(|| {
                 blind.and_then(|blind| blind.accept(&context)).unwrap_or_else(evaluate)
             })?;
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Retry(Hindrance::Damaged));
             }
-            let (done, reply_bytes) = (evaluated_batch.done, evaluated_batch.reply_bytes);
-            self.record_calls(replica, recorder, rest, marks, &done, &mut evaluated_batch.items);
+
+            let done = evaluated_batch.done;
+            let reply_bytes = evaluated_batch.reply_bytes;
+            self.record_calls(replica, recorder, remaining, marks, &done, &mut evaluated_batch.items);
             let is_answer_full = matches!(evaluated_batch.stopped, Some(Needs::ResponseFull));
             let in_flight = self.submit(
                 replica,
@@ -484,16 +521,17 @@ impl<'n> LeaderExecutor<'n> {
                 evaluated_batch.items,
                 evaluated_batch.dependencies,
                 after,
-                turn,
+                batch_context,
                 out,
             );
-            let needs = evaluated_batch
-                .stopped
-                .filter(|needs| !matches!(needs, Needs::NewRound | Needs::ResponseFull));
-            let cache_miss = needs.map(|needs| {
-                let blocked = rest.get(done.len()..end_of(done.len())).expect_or_default();
-                (epoch, self.work(replica, pending_reads, needs, blocked))
-            });
+
+            let cache_miss = match evaluated_batch.stopped {
+                None | Some(Needs::NewRound | Needs::ResponseFull) => None,
+                Some(needs) => {
+                    let blocked = remaining.get(done.len()..end_of(done.len())).expect_or_default();
+                    Some((epoch, self.work(replica, pending_reads, needs, blocked)))
+                }
+            };
             Ok(Round { done, in_flight, cache_miss, reply_bytes, is_answer_full })
         })
     }
@@ -503,36 +541,43 @@ impl<'n> LeaderExecutor<'n> {
         &self,
         list: &[Command<'_>],
         watched: &[(&[u8], Watch)],
-        key: Option<&[u8]>,
+        record_key: Option<&[u8]>,
         mode: TransactionMode,
         prefetched: &Prefetched,
     ) -> Result<Result<(TransactionResult, InFlight), CacheMiss>, NotExecuted> {
         let must_wait = || !self.node.inner.admits(list.iter().copied());
-        self.at_leader_unless(must_wait, |replica, pending_reads, turn, out| {
+        self.at_leader_unless(must_wait, |replica, pending_reads, batch_context, out| {
             self.check_keys(replica, list, watched.iter().map(|(key, _)| *key))?;
             self.admit_calls(replica, &[Mark::of_whole(self.call)])?;
             if list.iter().any(|(spec, _)| spec.is_write()) {
                 self.check_capacity(replica, list)?;
             }
-            let context = self.context(replica, pending_reads, prefetched, turn)?;
+
+            let context = self.context(replica, pending_reads, prefetched, batch_context)?;
             let epoch = context.next.epoch();
             let (mut transacted, item, dependencies) =
-                contain_evaluation(|| leader::transaction(&context, list, watched, key, mode))?;
+                contain_evaluation(|| leader::transaction(&context, list, watched, record_key, mode))?;
             if self.awaits_successor(replica) {
                 return Err(NotExecuted::Retry(Hindrance::Damaged));
             }
-            if let TransactionResult::Blocked(at, needs) = transacted {
-                let blocked = list.get(at..).expect_or_default();
+
+            if let TransactionResult::Blocked(index, needs) = transacted {
+                let blocked = list.get(index..).expect_or_default();
                 return Ok(Err((epoch, self.work(replica, pending_reads, needs, blocked))));
             }
+
             let mut items: Vec<_> = item.into_iter().collect();
-            if let TransactionResult::Done(replies) = &mut transacted
-                && let Reply::Array(same) =
-                    self.record_whole(replica, Reply::Array(std::mem::take(replies)), &mut items)
-            {
-                *replies = same;
+            if let TransactionResult::Done(replies) = &mut transacted {
+                // The call's record needs the replies as one array. They are moved there and back, not copied.
+                let reply = Reply::Array(std::mem::take(replies));
+                if let Reply::Array(recorded) = self.record_whole(replica, reply, &mut items) {
+                    *replies = recorded;
+                }
             }
-            Ok(Ok((transacted, self.submit(replica, pending_reads, items, dependencies, None, turn, out))))
+
+            let in_flight =
+                self.submit(replica, pending_reads, items, dependencies, None, batch_context, out);
+            Ok(Ok((transacted, in_flight)))
         })
     }
 
@@ -548,6 +593,7 @@ impl<'n> LeaderExecutor<'n> {
         let namespace = self.namespace;
         let requests: Vec<_> =
             list.iter().map(|(spec, args)| Request { namespace, spec, args: *args }).collect();
+
         needs.into_work(&requests, &mut |shard, key| {
             let pending_read =
                 PendingRead::begin(&self.node.inner.local, replica.shard(), key, pending_reads);

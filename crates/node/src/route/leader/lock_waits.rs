@@ -19,6 +19,7 @@ const WAIT_MICROS_MAX: u64 = 1_000_000;
 
 /// The same for a request that delays others. Its repetition waits alone.
 const SHARED_WAIT_MICROS_MAX: u64 = 10_000;
+
 /// How often a waiting request checks for events that do not wake it, such as the end of a long command.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
@@ -28,18 +29,22 @@ impl LeaderExecutor<'_> {
         &self,
         work: impl FnOnce(&mut Transactions) -> T,
     ) -> Result<T, NotExecuted> {
-        let (_, first) =
+        let (_, first_shard) =
             self.node.inner.namespaces.first_of_group(self.shard).ok_or(NotExecuted::NotLeader(None))?;
-        let mut writer = first.latch();
+
+        let mut writer = first_shard.latch();
         let replica =
             writer.replica.as_deref_mut().filter(|replica| replica.group().shards.contains(self.shard));
-        replica.and_then(ShardReplica::transactions_mut).map(work).ok_or(NotExecuted::NotLeader(None))
+        let transactions =
+            replica.and_then(ShardReplica::transactions_mut).ok_or(NotExecuted::NotLeader(None))?;
+        Ok(work(transactions))
     }
 
     /// Releases a lock, unless an item was proposed under it.
     pub(super) fn release(&self, grant: GrantId) -> Result<(), NotExecuted> {
-        self.with_transactions(|all| all.locks.release(grant))
-            .inspect(|()| self.cluster.signals.unlocked.notify_waiters())
+        self.with_transactions(|transactions| transactions.locks.release(grant))?;
+        self.cluster.signals.unlocked.notify_waiters();
+        Ok(())
     }
 
     /// Waits a limited time until `is_ready` accepts the lock table, and returns whether it has.
@@ -58,7 +63,7 @@ impl LeaderExecutor<'_> {
         let until = now().after_micros(micros_max.min(self.until.micros_since(now()) / 2));
         loop {
             let unlocked = self.cluster.signals.unlocked.notified();
-            let is_ready = self.with_transactions(|all| is_ready(&mut all.locks))?;
+            let is_ready = self.with_transactions(|transactions| is_ready(&mut transactions.locks))?;
             if is_ready || now() >= until {
                 return Ok(is_ready);
             }
@@ -67,44 +72,56 @@ impl LeaderExecutor<'_> {
     }
 
     fn holders(&self, keys: &Scope) -> Result<Vec<GrantId>, NotExecuted> {
-        self.with_transactions(|all| all.locks.holders(keys).collect())
+        self.with_transactions(|transactions| transactions.locks.holders(keys).collect())
     }
 
     /// Returns whether the locks on `keys` all belong to batches that are still being evaluated. Their coordinators
     /// are alive, so waiting longer is worthwhile.
     fn is_occupied(&self, keys: &Scope) -> bool {
-        let is_running =
-            |locks: &Locks| locks.holders(keys).map(|id| locks.is_granted(id)).reduce(|all, one| all && one);
-        matches!(self.with_transactions(|all| is_running(&all.locks)), Ok(Some(true)))
+        let are_running = |transactions: &mut Transactions| {
+            let mut holders = transactions.locks.holders(keys).peekable();
+            holders.peek().is_some() && holders.all(|id| transactions.locks.is_granted(id))
+        };
+        matches!(self.with_transactions(are_running), Ok(true))
     }
 
     fn reserve(&self, keys: &Scope) -> Result<Reservation, CommandOutcome> {
-        let id = self
-            .with_transactions(|all| all.locks.reserve(keys.clone()))
-            .ok()
-            .flatten()
-            .ok_or(CommandOutcome::Again)?;
+        let Ok(Some(id)) = self.with_transactions(|transactions| transactions.locks.reserve(keys.clone()))
+        else {
+            return Err(CommandOutcome::Again);
+        };
         Ok(Reservation { cluster: Arc::clone(self.cluster), shard: self.shard, id })
     }
 
     /// Waits until the locks on `keys` that are held now have ended. For [`Contact::Written`], only the logged ones count.
     async fn await_holders(&self, keys: &Scope, contact: Contact) -> Result<(), CommandOutcome> {
-        let awaited = |all: &mut Transactions| {
-            let counts = |id: &GrantId| contact != Contact::Written || !all.locks.is_granted(*id);
-            all.locks.holders(keys).filter(counts).collect::<Vec<_>>()
+        let awaited = |transactions: &mut Transactions| {
+            let counts = |id: &GrantId| contact != Contact::Written || !transactions.locks.is_granted(*id);
+            transactions.locks.holders(keys).filter(counts).collect::<Vec<_>>()
         };
         let holders = self.with_transactions(awaited).map_err(|_| CommandOutcome::Again)?;
-        let are_running = |all: &mut Transactions| {
-            all.locks.ids().filter(|id| holders.contains(id)).all(|id| all.locks.is_granted(id))
+
+        let are_running = |transactions: &mut Transactions| {
+            transactions
+                .locks
+                .ids()
+                .filter(|id| holders.contains(id))
+                .all(|id| transactions.locks.is_granted(id))
         };
         loop {
-            match self.await_locks(|locks| !locks.holders(keys).any(|id| holders.contains(&id))).await {
-                Ok(true) => return Ok(()),
-                _ if self.delays_others || !matches!(self.with_transactions(are_running), Ok(true)) => {
-                    return Err(CommandOutcome::Again);
-                }
-                _ if !self.may_take_long() => return Err(CommandOutcome::NeedsTime),
-                _ => {}
+            let have_ended =
+                self.await_locks(|locks| !locks.holders(keys).any(|id| holders.contains(&id))).await;
+            if matches!(have_ended, Ok(true)) {
+                return Ok(());
+            }
+
+            let may_wait_longer =
+                !self.delays_others && matches!(self.with_transactions(are_running), Ok(true));
+            if !may_wait_longer {
+                return Err(CommandOutcome::Again);
+            }
+            if !self.may_take_long() {
+                return Err(CommandOutcome::NeedsTime);
             }
         }
     }
@@ -112,7 +129,8 @@ impl LeaderExecutor<'_> {
     /// Waits until none of `keys` is locked. They stay free while the result exists.
     pub(super) async fn await_unlock(&self, keys: &Scope) -> Result<Reservation, CommandOutcome> {
         let reservation = self.reserve(keys)?;
-        self.await_holders(keys, Contact::Locked).await.map(|()| reservation)
+        self.await_holders(keys, Contact::Locked).await?;
+        Ok(reservation)
     }
 
     /// Like [`LeaderExecutor::await_unlock`] for a read of all keys, which must not make other transactions wait for a
@@ -141,20 +159,21 @@ impl LeaderExecutor<'_> {
             &mut Outbox,
         ) -> Result<T, NotExecuted>,
     ) -> Result<T, ForwardReply> {
-        let is_locked = |all: &Transactions| all.locks.holders(&keys).next().is_some();
-        let _reservation = match self.with_transactions(|all| is_locked(all)) {
+        let is_locked = |transactions: &Transactions| transactions.locks.holders(&keys).next().is_some();
+        let _reservation = match self.with_transactions(|transactions| is_locked(transactions)) {
             Ok(true) => {
                 Some(self.await_unlock(&keys).await.map_err(|outcome| ForwardReply::one(0, outcome))?)
             }
             _ => None,
         };
-        let done = self.at_leader(|replica, pending_reads, turn, out| {
-            match replica.transactions().is_some_and(is_locked) {
-                true => Err(NotExecuted::Retry(Hindrance::Locked)),
-                false => work(replica, pending_reads, turn, out),
+
+        let result = self.at_leader(|replica, pending_reads, batch_context, out| {
+            if replica.transactions().is_some_and(is_locked) {
+                return Err(NotExecuted::Retry(Hindrance::Locked));
             }
+            work(replica, pending_reads, batch_context, out)
         });
-        done.map_err(|not| not.answer(1))
+        result.map_err(|not_executed| not_executed.answer(1))
     }
 
     /// Waits a limited time for the long units before `turn`, and returns whether they have ended.
@@ -170,39 +189,43 @@ impl LeaderExecutor<'_> {
         let LockRequest { shards, scope, may_wait, .. } = request;
         let holds = &self.node.inner.long_commands.holds;
         let lock_turn = holds.queue_lock(*shards, scope);
-        if lock_turn.is_some() && !(*may_wait && self.await_turn(lock_turn.as_ref()).await?) {
+        let is_first_in_line =
+            lock_turn.is_none() || (*may_wait && self.await_turn(lock_turn.as_ref()).await?);
+        if !is_first_in_line {
             return Ok(CommitReply::Occupied);
         }
 
-        let (grant, is_granted) = self.at_leader_to(false, |replica, _, turn, _| {
+        let (grant, is_granted) = self.at_leader_to(false, |replica, _, batch_context, _| {
             if replica.group().shards != *shards || self.cluster.is_draining_transactions() {
                 return Err(NotExecuted::NotLeader(None));
             }
             holds.expose(*shards, scope);
 
-            let locks =
-                &mut replica.transactions_mut().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.locks;
-            locks
-                .request(scope.clone(), turn.now)
-                .map(|grant| (grant, locks.is_granted(grant)))
-                .ok_or(NotExecuted::Retry(Hindrance::Overloaded))
+            let transactions =
+                replica.transactions_mut().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
+            let locks = &mut transactions.locks;
+            let grant = locks
+                .request(scope.clone(), batch_context.now)
+                .ok_or(NotExecuted::Retry(Hindrance::Overloaded))?;
+            Ok((grant, locks.is_granted(grant)))
         })?;
         drop(lock_turn);
 
         let holders = if is_granted { Vec::new() } else { self.holders(scope)? };
-        if is_granted
-            || *may_wait
-                && self.await_locks(|locks| !locks.renew(grant, now()) || locks.is_granted(grant)).await?
-        {
-            return self.describe_grant(grant, &request.reads).inspect_err(|_| drop(self.release(grant)));
+        let is_lost_or_granted = |locks: &mut Locks| !locks.renew(grant, now()) || locks.is_granted(grant);
+        if is_granted || (*may_wait && self.await_locks(is_lost_or_granted).await?) {
+            let granted = self.describe_grant(grant, &request.reads);
+            if granted.is_err() {
+                _ = self.release(grant);
+            }
+            return granted;
         }
         self.release(grant)?;
+
         // Locks that change hands show contention, which is no reason to give up as for an unavailable group.
-        let is_moving = || self.holders(scope).is_ok_and(|now| !now.iter().any(|id| holders.contains(id)));
-        Ok(if *may_wait && (self.is_occupied(scope) || is_moving()) {
-            CommitReply::Occupied
-        } else {
-            CommitReply::No
-        })
+        let have_holders_changed =
+            || self.holders(scope).is_ok_and(|current| !current.iter().any(|id| holders.contains(id)));
+        let is_contended = *may_wait && (self.is_occupied(scope) || have_holders_changed());
+        Ok(if is_contended { CommitReply::Occupied } else { CommitReply::No })
     }
 }

@@ -56,16 +56,16 @@ impl LeaderExecutor<'_> {
             time_ms: replica.time_ms(self.node.inner.time.now()),
         };
         if grant == GrantId::ZERO {
-            return self
-                .node
-                .inner
-                .namespaces
-                .read_replica(self.shard, state)
-                .ok_or(NotExecuted::NotLeader(None));
+            let namespaces = &self.node.inner.namespaces;
+            return namespaces.read_replica(self.shard, state).ok_or(NotExecuted::NotLeader(None));
         }
-        self.at_leader_to(false, |replica, _, turn, _| {
-            let all = replica.transactions_mut().filter(|all| all.locks.is_granted(grant));
-            all.ok_or(NotExecuted::NotLeader(None))?.locks.renew(grant, turn.now);
+
+        self.at_leader_to(false, |replica, _, batch_context, _| {
+            let transactions = replica.transactions_mut().ok_or(NotExecuted::NotLeader(None))?;
+            if !transactions.locks.is_granted(grant) {
+                return Err(NotExecuted::NotLeader(None));
+            }
+            transactions.locks.renew(grant, batch_context.now);
             Ok(state(replica))
         })
     }
@@ -79,14 +79,17 @@ impl LeaderExecutor<'_> {
         let stamp = self.at_leader_to(false, |replica, _, _, _| {
             Ok(replica.stamp_for_lock(grant, replica.time_ms(self.node.inner.time.now())))
         })?;
-        let (state, mut room) = (self.locked_state(grant)?, GRANTED_BYTES_MAX);
+        let state = self.locked_state(grant)?;
         self.note_uses(reads.iter().map(|(_, key)| key), state.time_ms);
+
+        let mut bytes_left = GRANTED_BYTES_MAX;
         let entry = |(shard, key): &(ShardId, Bytes)| {
             let mut entry = state.tree(*shard)?.cached_entry(key)?;
-            entry.value.take_if(|value| value.len() > room.min(GRANTED_VALUE_BYTES_MAX));
-            room -= entry.value.as_ref().map_or(0, Bytes::len);
+            entry.value.take_if(|value| value.len() > bytes_left.min(GRANTED_VALUE_BYTES_MAX));
+            bytes_left -= entry.value.as_ref().map_or(0, Bytes::len);
             Some(entry)
         };
+
         reach!("commit/lock-granted");
         Ok(CommitReply::Granted {
             grant,
@@ -113,7 +116,11 @@ impl LeaderExecutor<'_> {
             entry.value.take_if(|value| !with_value && value.len() > GRANTED_VALUE_BYTES_MAX);
             return Ok(QueryResult::Entry { entry });
         }
-        let (node, namespace, shard, query) = (self.node.clone(), self.namespace, self.shard, query.clone());
+
+        let node = self.node.clone();
+        let namespace = self.namespace;
+        let shard = self.shard;
+        let query = query.clone();
         let answer = tokio::task::spawn_blocking(move || {
             LeaderExecutor::shared(&node, namespace, shard, TIMEOUT_MS)
                 .ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?
@@ -129,19 +136,21 @@ impl LeaderExecutor<'_> {
         if let Query::Entry { key, .. } | Query::Entries { key, .. } = query {
             self.note_uses(std::iter::once(key), state.time_ms);
         }
+
         let result = match query {
             Query::Keyspace { words, hidden, now_ms } => {
                 scan_group(&self.node.inner, self.namespace, state.shards, words, hidden, *now_ms, None)
             }
             Query::Stage { owner, elements } => {
-                Ok(QueryResult::Number { number: self.stage(grant, owner, elements)? })
+                let version = self.stage(grant, owner, elements)?;
+                Ok(QueryResult::Number { number: version })
             }
-            query => self
-                .read_indexed(query)
-                .map(Ok)
-                .or_else(|| tree.answer(query))
-                .ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?,
+            query => match self.read_indexed(query) {
+                Some(result) => Ok(result),
+                None => tree.answer(query).ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?,
+            },
         };
+
         // If the read has found damage, this fails, and the batch runs again under the next leader.
         self.locked_state(grant)?;
         result.map_err(|error| NotExecuted::Refused(error.error_reply()))
@@ -150,24 +159,29 @@ impl LeaderExecutor<'_> {
     /// Answers [`Query::Members`]. After any failure, a read of the tree finds the result or the error. Blocks.
     fn read_indexed(&self, query: &Query) -> Option<QueryResult> {
         let Query::Members { owner, low, high, read } = query else { return None };
+
         let mut prefetched = Prefetched::default();
         for _ in 0..LOADS_MAX {
-            let tried = self.at_leader_to(false, |replica, pending_reads, turn, _| {
-                let context = self.context(replica, pending_reads, &prefetched, turn)?;
-                let (epoch, read) =
-                    (context.next.epoch(), read_members(&context, owner, low, high, *read).ok());
-                Ok(read
-                    .map(|read| read.map_err(|needs| (epoch, self.work(replica, pending_reads, needs, &[])))))
+            let tried = self.at_leader_to(false, |replica, pending_reads, batch_context, _| {
+                let context = self.context(replica, pending_reads, &prefetched, batch_context)?;
+                let epoch = context.next.epoch();
+                let members = read_members(&context, owner, low, high, *read).ok();
+                let to_cache_miss = |needs| (epoch, self.work(replica, pending_reads, needs, &[]));
+                Ok(members.map(|members| members.map_err(to_cache_miss)))
             });
             let (epoch, work) = match tried.ok()?? {
                 Ok(result) => return Some(result),
                 Err(miss) => miss,
             };
+
             // Another epoch has ended the lock, so the caller discards a result from older data.
-            let fetched =
-                Prefetch::new(&self.node.inner.local, work, std::mem::take(&mut prefetched.fetched)).run();
-            (prefetched.epoch, prefetched.fetched) =
-                (epoch, Some(fetched).filter(|fetched| fetched.error.is_none())?);
+            let fetched_so_far = std::mem::take(&mut prefetched.fetched);
+            let fetched = Prefetch::new(&self.node.inner.local, work, fetched_so_far).run();
+            if fetched.error.is_some() {
+                return None;
+            }
+            prefetched.epoch = epoch;
+            prefetched.fetched = fetched;
         }
         None
     }
@@ -175,14 +189,17 @@ impl LeaderExecutor<'_> {
     /// Replicates a piece of a new collection, and returns its version. The lock keeps the orphan sweep away.
     fn stage(&self, grant: GrantId, owner: &Bytes, elements: &[ElementWrite]) -> Result<u64, NotExecuted> {
         let refused = |error: Error| NotExecuted::Refused(error.error_reply());
-        let (mut changes, mut writer) =
-            (ElementChanges::default(), ReplicatedWriter::new(self, grant.epoch()));
+        let mut writer = ReplicatedWriter::new(self, grant.epoch());
+
+        let mut changes = ElementChanges::default();
         add_elements(&mut changes, self.shard.index, owner, elements);
         let piece = if elements.is_empty() { Piece::Owner(owner) } else { Piece::Elements(&changes) };
         self.node.inner.long_commands.has_staged.store(true, Relaxed);
 
         loop {
-            match writer.write(self.shard, piece).and_then(|version| writer.finish().map(|()| version)) {
+            let committed =
+                writer.write(self.shard, piece).and_then(|version| writer.finish().map(|()| version));
+            match committed {
                 Ok(version) => return Ok(version),
                 Err(PieceError::Busy(pause)) if crate::runtime::now() < self.until => {
                     self.node.inner.pause_for_capacity(pause).map_err(refused)?;

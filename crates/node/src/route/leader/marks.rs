@@ -33,10 +33,11 @@ pub(super) fn add_marks<'k>(
     if record_key.is_none() && call.is_none() {
         return;
     }
+
     let first_write = list.iter().position(|(spec, _)| spec.is_write());
     marks.resize(start, Mark::default());
-    marks.extend((0..list.len()).map(|at| Mark {
-        record_key: record_key.filter(|_| first_write == Some(at)),
-        position: call.map(|call| CallPosition { call, index: at as u32, local }),
+    marks.extend((0..list.len()).map(|index| Mark {
+        record_key: if first_write == Some(index) { record_key } else { None },
+        position: call.map(|call| CallPosition { call, index: index as u32, local }),
     }));
 }

@@ -28,10 +28,10 @@ type Answer = Result<CommitReply, NotExecuted>;
 
 /// A leader's replica while its latch is held.
 struct Latched<'l> {
-    here: &'l LeaderExecutor<'l>,
+    executor: &'l LeaderExecutor<'l>,
     replica: &'l mut ShardReplica,
     pending_reads: &'l mut PendingReads,
-    turn: BatchContext<'l>,
+    batch_context: BatchContext<'l>,
     out: &'l mut Outbox,
 }
 
@@ -45,52 +45,68 @@ impl Latched<'_> {
 
     /// Proposes an item that depends on all uncommitted ones, because the batch may have read any of them.
     fn propose(&mut self, mut item: Item<'_>) -> Result<(OpId, InFlight), NotExecuted> {
-        self.here.node.inner.pubsub.track_expiries(self.here.namespace, &item.effects);
+        self.executor.node.inner.pubsub.track_expiries(self.executor.namespace, &item.effects);
         item.reads = pending(self.replica)?;
-        let none = ReadDependencies::default();
-        let in_flight =
-            self.here.submit(self.replica, self.pending_reads, vec![item], none, None, self.turn, self.out);
+        let dependencies = ReadDependencies::default();
+        let in_flight = self.executor.submit(
+            self.replica,
+            self.pending_reads,
+            vec![item],
+            dependencies,
+            None,
+            self.batch_context,
+            self.out,
+        );
         self.out.unlocked = true;
-        Ok((in_flight.last().ok_or(NotExecuted::Retry(Hindrance::Overloaded))?, in_flight))
+
+        let op = in_flight.last().ok_or(NotExecuted::Retry(Hindrance::Overloaded))?;
+        Ok((op, in_flight))
     }
 
     /// Checks that the group can take the writes of a batch. Once they are prepared, it cannot refuse them.
     fn admit(&mut self, writes: &GroupWrites) -> Result<(), NotExecuted> {
-        let inner = &self.here.node.inner;
+        let inner = &self.executor.node.inner;
         let refused = |error: &kvorum_catalog::Error| NotExecuted::Refused(error.error_reply());
-        writes
-            .shards
-            .iter()
-            .try_for_each(|changes| check_shards(self.replica, self.here.shard_of(changes).into()))?;
+        for changes in &writes.shards {
+            check_shards(self.replica, self.executor.shard_of(changes).into())?;
+        }
+
         // The gateway may have evaluated the writes with an older map. A standby's own have an internal key in each shard.
         let is_from_client = |changes: &ShardChanges| {
             (changes.clears || !changes.keys.is_empty())
                 && !changes.keys.iter().any(|change| change.key.starts_with(INTERNAL_PREFIX))
         };
         if writes.shards.iter().any(is_from_client) {
-            self.here.check_writable()?;
+            self.executor.check_writable()?;
         }
+
         let adds =
             writes.shards.iter().flat_map(|changes| &changes.keys).any(|change| change.value.is_some());
-        if let Some(full) = self.turn.full {
+        if let Some(full) = self.batch_context.full {
             full.check(writes.space.space_use(adds)).map_err(|error| refused(&error))?;
         }
-        if self.here.cluster.is_draining_transactions() {
+
+        if self.executor.cluster.is_draining_transactions() {
             return Err(NotExecuted::NotLeader(None));
         }
         self.replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
+
         let records = self.transactions()?.prepared().values().flat_map(|prepared| &prepared.records);
-        if records.map(|record| record.content.len() as u64).sum::<u64>() > inner.limits.batch_bytes_max {
+        let prepared_bytes: u64 = records.map(|record| record.content.len() as u64).sum();
+        if prepared_bytes > inner.limits.batch_bytes_max {
             return Err(NotExecuted::Retry(Hindrance::Overloaded));
         }
-        let charged = inner
-            .namespaces
-            .get(self.here.namespace.id())
-            .filter(|_| writes.space == SpaceClaim::Charged && adds);
-        let bytes = || writes.shards.iter().map(|changes| changes.bytes() as u64).sum();
-        charged.map_or(Ok(()), |namespace| namespace.take_space(bytes()).map_err(|full| refused(&full)))?;
+
+        if writes.space == SpaceClaim::Charged
+            && adds
+            && let Some(namespace) = inner.namespaces.get(self.executor.namespace.id())
+        {
+            let bytes = writes.shards.iter().map(|changes| changes.bytes() as u64).sum();
+            namespace.take_space(bytes).map_err(|full| refused(&full))?;
+        }
+
         let puts = writes.shards.iter().flat_map(ShardChanges::puts);
-        inner.namespaces.note_writes(self.here.namespace, puts, writes.time_ms);
+        inner.namespaces.note_writes(self.executor.namespace, puts, writes.time_ms);
         Ok(())
     }
 }
@@ -107,15 +123,17 @@ impl LeaderExecutor<'_> {
                 .collect();
             self.load_records(cleared.into_iter()).await;
         }
+
         let answer = match request {
             CommitRequest::Lock { request } => self.lock(request).await,
-            CommitRequest::Renew { grant } => {
-                self.with_transactions(|all| all.locks.renew(*grant, now())).map(|_| CommitReply::DONE)
-            }
+            CommitRequest::Renew { grant } => self
+                .with_transactions(|transactions| transactions.locks.renew(*grant, now()))
+                .map(|_| CommitReply::DONE),
             CommitRequest::RenewAbove { grant, stamp } => {
                 self.cluster
                     .with_replica(self.shard, |replica, _, _| replica.raise_stamp_of_lock(*grant, *stamp));
-                self.with_transactions(|all| all.locks.renew(*grant, now())).map(|_| CommitReply::DONE)
+                self.with_transactions(|transactions| transactions.locks.renew(*grant, now()))
+                    .map(|_| CommitReply::DONE)
             }
             CommitRequest::Release { grant } => self.release(*grant).map(|()| CommitReply::DONE),
             CommitRequest::Query { grant, query } => {
@@ -131,10 +149,14 @@ impl LeaderExecutor<'_> {
                 self.resolve(*grant, *batch, *shards, *is_committed).await
             }
             CommitRequest::Forget { batch } => {
-                self.with_transactions(|all| all.forget(*batch)).map(|()| CommitReply::DONE)
+                self.with_transactions(|transactions| transactions.forget(*batch)).map(|()| CommitReply::DONE)
             }
         };
-        answer.map_or_else(|not| not.answer(1), |reply| ForwardReply::Commit(Box::new(reply)))
+
+        match answer {
+            Ok(reply) => ForwardReply::Commit(Box::new(reply)),
+            Err(not_executed) => not_executed.answer(1),
+        }
     }
 
     fn shard_of(&self, changes: &ShardChanges) -> ShardId {
@@ -147,99 +169,114 @@ impl LeaderExecutor<'_> {
         let until = now().after_micros(CAPACITY_MICROS_MAX);
         let in_flight = loop {
             let proposed = self.cluster.with_outbound_data(|| {
-                self.at_leader(|replica, pending_reads, turn, out| {
-                    step(&mut Latched { here: self, replica, pending_reads, turn, out })
+                self.at_leader(|replica, pending_reads, batch_context, out| {
+                    step(&mut Latched { executor: self, replica, pending_reads, batch_context, out })
                 })
             });
             match proposed {
                 Ok(Ok(in_flight)) => break in_flight,
                 Ok(Err(reply)) => return Ok(reply),
                 Err(NotExecuted::Retry(_)) if now() < until => {}
-                Err(not) => return Err(not),
+                Err(not_executed) => return Err(not_executed),
             }
             tokio::time::sleep(CAPACITY_CHECK_EVERY).await;
         };
+
         marks[0]();
         let outcomes = self.settle(in_flight).await;
         marks[1]();
+
         Ok(match outcomes.first() {
-            ItemOutcome::Confirmed => CommitReply::Yes { op: outcomes.kept },
+            ItemOutcome::Confirmed => CommitReply::Yes { op: outcomes.last_committed },
             ItemOutcome::Again => CommitReply::No,
             ItemOutcome::Unknown => CommitReply::Unknown,
         })
     }
 
+    /// Releases the lock of a batch that has only read in this group, and confirms that its reads are valid.
     async fn confirm(&self, grant: GrantId, expired_ms: u64) -> Answer {
         let submit = |replica: &mut ShardReplica,
                       pending_reads: &mut PendingReads,
-                      turn: BatchContext<'_>,
+                      batch_context: BatchContext<'_>,
                       out: &mut Outbox| {
-            let all = replica.transactions_mut().filter(|all| all.locks.is_granted(grant));
-            all.ok_or(NotExecuted::NotLeader(None))?.locks.release(grant);
+            let transactions = replica.transactions_mut().ok_or(NotExecuted::NotLeader(None))?;
+            if !transactions.locks.is_granted(grant) {
+                return Err(NotExecuted::NotLeader(None));
+            }
+            transactions.locks.release(grant);
             out.unlocked = true;
+
             // What the batch has seen expired must stay so, even if this group's clock is behind.
             let on_time = expired_ms > replica.item_time_ms(replica.time_ms(self.node.inner.time.now()));
             let items =
-                on_time.then(|| Item { time_ms: expired_ms, ..Item::default() }).into_iter().collect();
+                if on_time { vec![Item { time_ms: expired_ms, ..Item::default() }] } else { Vec::new() };
             let reads = ReadDependencies { wanted: true, ops: pending(replica)?, on_time, met: None };
-            Ok(self.submit(replica, pending_reads, items, reads, None, turn, out))
+            Ok(self.submit(replica, pending_reads, items, reads, None, batch_context, out))
         };
+
         let in_flight = self.cluster.with_outbound_data(|| self.at_leader_to(false, submit))?;
-        Ok(if self.settle(in_flight).await.are_reads_confirmed() {
-            CommitReply::DONE
-        } else {
-            CommitReply::No
-        })
+        let is_confirmed = self.settle(in_flight).await.are_reads_confirmed();
+        Ok(if is_confirmed { CommitReply::DONE } else { CommitReply::No })
     }
 
+    /// Logs a prepare record for each shard that a batch writes. The writes are stored when the batch is resolved.
     async fn prepare(&self, grant: GrantId, batch: BatchId<ShardId>, writes: &GroupWrites) -> Answer {
         let record =
             |changes: &ShardChanges| changes.record(self.shard_of(changes), 0, content(batch, changes));
         let records: Vec<_> = writes.shards.iter().map(record).collect();
+
         let step = |leader: &mut Latched<'_>| {
             if !leader.transactions()?.may_prepare(grant) {
                 return Ok(Err(CommitReply::No));
             }
             leader.admit(writes)?;
-            let (mut item, mut records) =
-                (Item { time_ms: writes.time_ms, ..Item::default() }, records.clone());
+
+            let mut item = Item { time_ms: writes.time_ms, ..Item::default() };
+            let mut records = records.clone();
             for record in &mut records {
                 record.slot = leader.transactions()?.prepare_slot(record.shard);
                 item.bytes += record.content.len();
-                item.commit_records.push((
-                    record.shard,
-                    prepare_key(record.slot),
-                    Some(record.content.clone()),
-                ));
+                let key = prepare_key(record.slot);
+                item.commit_records.push((record.shard, key, Some(record.content.clone())));
             }
+
             let (_, in_flight) = leader.propose(item)?;
             // Here and below, a replica that has just halted has no state to update, but its item may survive.
-            _ = leader.transactions().map(|all| all.prepare(grant, batch, records, now()));
+            if let Ok(transactions) = leader.transactions() {
+                transactions.prepare(grant, batch, records, now());
+            }
             Ok(Ok(in_flight))
         };
+
         self.commit_step([|| reach!("commit/prepare-proposed"), || reach!("commit/prepare-committed")], step)
             .await
     }
 
+    /// Commits a batch in its home: logs the writes of this group together with the decision record `content`.
     async fn decide(&self, batch: BatchId<ShardId>, writes: &GroupWrites, content: Bytes) -> Answer {
         let step = |leader: &mut Latched<'_>| {
             let Some(slot) = leader.transactions()?.decision_slot(batch) else {
                 return Ok(Err(CommitReply::No));
             };
             leader.admit(writes)?;
-            let (mut item, mut used) =
-                (Item { time_ms: writes.time_ms, ..Item::default() }, Scope::default());
+
+            let mut item = Item { time_ms: writes.time_ms, ..Item::default() };
+            let mut used = Scope::default();
             for changes in &writes.shards {
                 item.add_changes(self.namespace, changes);
                 used.extend(&changes.used);
             }
             item.commit_records.push((batch.home, decision_key(slot), Some(content.clone())));
+
             let (op, in_flight) = leader.propose(item)?;
             let decision =
                 Decision { slot, batch, content: content.clone(), pending: Some(op), since: now() };
-            _ = leader.transactions().map(|all| all.decide(decision, used));
+            if let Ok(transactions) = leader.transactions() {
+                transactions.decide(decision, used);
+            }
             Ok(Ok(in_flight))
         };
+
         self.commit_step(
             [|| reach!("commit/decision-proposed"), || reach!("commit/decision-committed")],
             step,
@@ -251,13 +288,15 @@ impl LeaderExecutor<'_> {
         if gives_up {
             self.release(batch.grant)?;
         }
-        Ok(match self.with_transactions(|all| all.outcome(batch))? {
+
+        Ok(match self.with_transactions(|transactions| transactions.outcome(batch))? {
             Outcome::Committed => CommitReply::DONE,
             Outcome::Aborted => CommitReply::No,
             Outcome::Unknown => CommitReply::Unknown,
         })
     }
 
+    /// Deletes the prepare records of a batch, and stores their writes if it is committed.
     async fn resolve(
         &self,
         grant: GrantId,
@@ -268,6 +307,7 @@ impl LeaderExecutor<'_> {
         if !is_committed {
             self.release(grant)?;
         }
+
         let step = |leader: &mut Latched<'_>| {
             check_shards(leader.replica, shards)?;
             let records = match leader.transactions()?.resolution(batch, grant.epoch()) {
@@ -275,6 +315,7 @@ impl LeaderExecutor<'_> {
                 Resolution::Later => return Ok(Err(CommitReply::Unknown)),
                 Resolution::Propose(records) => records,
             };
+
             let mut item = Item::default();
             for record in records {
                 item.commit_records.push((record.shard, prepare_key(record.slot), None));
@@ -285,20 +326,25 @@ impl LeaderExecutor<'_> {
                     item.add_changes(self.namespace, &changes);
                 }
             }
+
             let (op, in_flight) = leader.propose(item)?;
-            _ = leader.transactions().map(|all| all.resolve(batch, op));
+            if let Ok(transactions) = leader.transactions() {
+                transactions.resolve(batch, op);
+            }
             Ok(Ok(in_flight))
         };
+
         self.commit_step([|| reach!("commit/resolve-proposed"), || reach!("commit/resolve-committed")], step)
             .await
     }
 
     /// Proposes an item that deletes the forgotten decision records. If it is lost, the next leader finds them.
     pub(crate) fn delete_forgotten(&self) -> Result<(), NotExecuted> {
-        self.at_leader(|replica, pending_reads, turn, out| {
-            let mut leader = Latched { here: self, replica, pending_reads, turn, out };
+        self.at_leader(|replica, pending_reads, batch_context, out| {
+            let mut leader = Latched { executor: self, replica, pending_reads, batch_context, out };
             let slots = leader.transactions()?.forgotten().iter();
             let commit_records = slots.map(|(shard, slot)| (*shard, decision_key(*slot), None)).collect();
+
             leader.propose(Item { commit_records, ..Item::default() })?;
             leader.transactions().map(Transactions::delete_forgotten)
         })
@@ -307,8 +353,8 @@ impl LeaderExecutor<'_> {
 
 /// Encodes a record of a batch.
 fn content(batch: BatchId<ShardId>, rest: &impl Field) -> Bytes {
-    let mut to = BytesMut::new();
-    batch.put(&mut to);
-    rest.put(&mut to);
-    to.freeze()
+    let mut encoded = BytesMut::new();
+    batch.put(&mut encoded);
+    rest.put(&mut encoded);
+    encoded.freeze()
 }

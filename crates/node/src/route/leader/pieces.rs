@@ -34,15 +34,17 @@ pub(super) struct ReplicatedWriter {
 
 impl ReplicatedWriter {
     pub(super) fn new(leader: &LeaderExecutor<'_>, epoch: Epoch) -> ReplicatedWriter {
-        let (node, cluster) = (leader.node.clone(), Arc::clone(leader.cluster));
+        let node = leader.node.clone();
+        let cluster = Arc::clone(leader.cluster);
         ReplicatedWriter { node, cluster, namespace: leader.namespace, epoch, uncommitted: VecDeque::new() }
     }
 
-    /// Waits until at most `left` pieces are uncommitted.
-    fn await_commits(&mut self, left: usize) -> Result<(), PieceError> {
-        while self.uncommitted.len() > left {
+    /// Waits until at most `uncommitted_max` pieces are uncommitted.
+    fn await_commits(&mut self, uncommitted_max: usize) -> Result<(), PieceError> {
+        while self.uncommitted.len() > uncommitted_max {
             let answers = self.uncommitted.pop_front().and_then(|wait| wait.wait_blocking(COMMIT_WITHIN));
-            if !answers.is_some_and(|answers| matches!(answers[..], [(_, Done::Committed)])) {
+            let is_committed = answers.is_some_and(|answers| matches!(answers[..], [(_, Done::Committed)]));
+            if !is_committed {
                 return Err(PieceError::Interrupted);
             }
         }
@@ -53,36 +55,50 @@ impl ReplicatedWriter {
 impl PieceWriter for ReplicatedWriter {
     fn write(&mut self, shard: ShardId, piece: Piece<'_>) -> Result<u64, PieceError> {
         self.await_commits(UNCOMMITTED_MAX - 1)?;
+
         let ReplicatedWriter { node, cluster, namespace, .. } = &*self;
         let leader = LeaderExecutor::new(node, cluster, *namespace, shard, now());
         let mut wait = cluster.completions.begin();
-        let proposed = leader.at_leader(|replica, _, turn, out| {
-            if let Some(Err(refusal)) = turn.full.map(|full| full.check(kvorum_model::SpaceUse::Adds)) {
+        let proposed = leader.at_leader(|replica, _, batch_context, out| {
+            if let Some(full) = batch_context.full
+                && let Err(refusal) = full.check(kvorum_model::SpaceUse::Adds)
+            {
                 return Ok(Err(PieceError::Failed(refusal)));
             }
             replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
             let op = replica.next_op().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
-            let offset = replica.group().shards.offset(shard).filter(|_| op.epoch() == self.epoch);
-            let (offset, mut writes) = (offset.ok_or(NotExecuted::NotLeader(None))?, WriteSet::new());
+            if op.epoch() != self.epoch {
+                return Err(NotExecuted::NotLeader(None));
+            }
+            let offset = replica.group().shards.offset(shard).ok_or(NotExecuted::NotLeader(None))?;
+
+            let mut writes = WriteSet::new();
             writes.in_shard(offset);
             piece.entries(op.version(), |key, value, attributes| match value {
                 Some(value) => writes.put(key, value, attributes),
                 None => writes.delete(key, attributes),
             });
+
             let token = Some(wait.token().ok_or(NotExecuted::Retry(Hindrance::Overloaded))?);
-            let (draft, mut batch) =
-                (Draft { token, wall_ms: node.inner.time.now(), writes, ..Draft::default() }, Batch::new());
+            let draft = Draft { token, wall_ms: node.inner.time.now(), writes, ..Draft::default() };
+            let mut batch = Batch::new();
             replica
-                .propose(turn.now, draft, &mut batch, out)
+                .propose(batch_context.now, draft, &mut batch, out)
                 .map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))?;
+
             match node.inner.store.write_reserved(&batch, Durability::Synced) {
                 Ok(commit) => replica.stored(commit.sequence(), out),
                 Err(error) => replica.lost(error, out),
             }
             Ok(Ok(op.version()))
         });
+
         match proposed {
-            Ok(version) => version.inspect(|_| self.uncommitted.push_back(wait)),
+            Ok(Ok(version)) => {
+                self.uncommitted.push_back(wait);
+                Ok(version)
+            }
+            Ok(Err(error)) => Err(error),
             Err(NotExecuted::Retry(_)) => Err(PieceError::Busy(RETRY_AFTER)),
             Err(_) => Err(PieceError::Interrupted),
         }

@@ -56,20 +56,23 @@ impl BatchProgress {
 impl LeaderExecutor<'_> {
     /// Executes commands individually. `id` is the idempotency key of the first write.
     pub(crate) async fn commands(&self, list: &[Command<'_>], id: Option<&[u8]>) -> ForwardReply {
-        let key = id.map(idempotency_record_key);
+        let record_key = id.map(idempotency_record_key);
         let mut marks = Vec::new();
-        add_marks(&mut marks, 0, list, key.as_deref(), self.call, None);
-        let done = self.with_outbound_batching(async {
-            let begun = self.begin(list, &marks, &|_| list.len())?;
+        add_marks(&mut marks, 0, list, record_key.as_deref(), self.call, None);
+
+        let executing = self.with_outbound_batching(async {
+            let progress = self.begin(list, &marks, &|_| list.len())?;
             let executed_at = now();
-            let finished = self.finish(list, &marks, begun).await?;
+            let finished = self.finish(list, &marks, progress).await?;
+
             delay_reply(self.node.inner.pause_after(list.iter().copied()), self.until).await;
             self.note_commit(executed_at, finished.read_micros);
             Ok::<_, NotExecuted>(finished)
         });
-        match done.await {
+
+        match executing.await {
             Ok(BatchResult { last, all, .. }) => ForwardReply::CommandOutcome { last, all },
-            Err(not) => not.answer(list.len()),
+            Err(not_executed) => not_executed.answer(list.len()),
         }
     }
 
@@ -83,9 +86,9 @@ impl LeaderExecutor<'_> {
         marks: &[Mark<'_>],
         end_of: &dyn Fn(usize) -> usize,
     ) -> Result<BatchProgress, NotExecuted> {
-        let mut begun = BatchProgress::default();
-        self.advance(list, marks, end_of, &mut begun)?;
-        Ok(begun)
+        let mut progress = BatchProgress::default();
+        self.advance(list, marks, end_of, &mut progress)?;
+        Ok(progress)
     }
 
     /// Executes the remaining commands.
@@ -95,29 +98,31 @@ impl LeaderExecutor<'_> {
         &self,
         list: &[Command<'_>],
         marks: &[Mark<'_>],
-        mut begun: BatchProgress,
+        mut progress: BatchProgress,
     ) -> Result<BatchResult, NotExecuted> {
-        let begun_at = begun.waits_at().map(|_| now());
+        let blocked_since = progress.waits_at().map(|_| now());
         let mut unfinished = None;
-        while let Some((cache_miss, advanced)) = begun.cache_miss.take() {
-            let prefetched = std::mem::take(&mut begun.prefetched);
+        while let Some((cache_miss, advanced)) = progress.cache_miss.take() {
+            let prefetched = std::mem::take(&mut progress.prefetched);
             match self.unblock(cache_miss, prefetched, advanced).await {
-                Ok(prefetched) => begun.prefetched = prefetched,
+                Ok(prefetched) => progress.prefetched = prefetched,
                 Err(outcome) => {
                     unfinished = Some(outcome);
                     break;
                 }
             }
-            let record_key = marks.get(begun.done).and_then(|mark| mark.record_key);
+
+            let record_key = marks.get(progress.done).and_then(|mark| mark.record_key);
             if record_key.is_some_and(|key| self.node.inner.batcher.cancellations.contains(key)) {
                 break;
             }
-            self.advance(list, marks, &|_| list.len(), &mut begun)?;
+            self.advance(list, marks, &|_| list.len(), &mut progress)?;
         }
-        let read_micros = begun_at.map_or(0, |begun_at| now().micros_since(begun_at));
+        let read_micros = blocked_since.map_or(0, |blocked_since| now().micros_since(blocked_since));
+
         // Release the keys of long commands before waiting for the commits.
-        drop(begun.prefetched);
-        let (last, mut all) = self.settled(begun.rounds).await;
+        drop(progress.prefetched);
+        let (last, mut all) = self.settled(progress.rounds).await;
         all.extend(unfinished);
         all.resize(list.len(), CommandOutcome::Again);
         Ok(BatchResult { last, all, read_micros })
@@ -125,13 +130,14 @@ impl LeaderExecutor<'_> {
 
     /// Waits for the outcomes of executed commands, and returns them with the highest version written.
     pub(crate) async fn settled(&self, rounds: Rounds) -> (u64, Vec<CommandOutcome>) {
-        let (mut all, mut kept) = (Vec::new(), OpId::ZERO);
+        let mut all = Vec::new();
+        let mut last_committed = OpId::ZERO;
         for (evaluated, in_flight) in rounds {
-            let fates = self.settle(in_flight).await;
-            kept = kept.max(fates.kept);
-            all.extend(fates.of_all(evaluated));
+            let outcomes = self.settle(in_flight).await;
+            last_committed = last_committed.max(outcomes.last_committed);
+            all.extend(outcomes.of_all(evaluated));
         }
-        (kept.version(), all)
+        (last_committed.version(), all)
     }
 
     /// Executes commands until one needs the disk. Stops early if there is no capacity; the remaining
@@ -141,33 +147,37 @@ impl LeaderExecutor<'_> {
         list: &[Command<'_>],
         marks: &[Mark<'_>],
         end_of: &dyn Fn(usize) -> usize,
-        begun: &mut BatchProgress,
+        progress: &mut BatchProgress,
     ) -> Result<(), NotExecuted> {
-        while let Some(rest) = list.get(begun.done..).filter(|rest| !rest.is_empty()) {
-            let from = begun.done;
+        while let Some(remaining) = list.get(progress.done..).filter(|remaining| !remaining.is_empty()) {
+            let from = progress.done;
             let marks = marks.get(from..).unwrap_or_default();
-            let end_of = |at: usize| end_of(from + at) - from;
-            let round = match self.round(rest, marks, begun, &end_of) {
+            let end_of = |index: usize| end_of(from + index) - from;
+            let round = match self.round(remaining, marks, progress, &end_of) {
                 Err(_) if from > 0 => return Ok(()),
                 round => round?,
             };
-            begun.done += round.done.len();
-            begun.prefetched.pass(round.done.len());
-            begun.reply_bytes += round.reply_bytes;
-            begun.after = round.in_flight.last().or(begun.after);
-            let (whole, advanced) = (round.in_flight.whole, !round.done.is_empty());
+
+            progress.done += round.done.len();
+            progress.prefetched.pass(round.done.len());
+            progress.reply_bytes += round.reply_bytes;
+            progress.after = round.in_flight.last().or(progress.after);
+
+            let all_accepted = round.in_flight.all_accepted;
+            let advanced = !round.done.is_empty();
             if advanced {
                 // The next command must not inherit the attempts or the hold of this one.
-                begun.prefetched.fetched = Fetched::default();
+                progress.prefetched.fetched = Fetched::default();
             }
-            begun.rounds.push((round.done, round.in_flight));
+            progress.rounds.push((round.done, round.in_flight));
+
             // Stop if the replica did not accept all proposed log entries, or if the response is full, since
             // all replies must fit in one response. The remaining commands are retried.
-            if !whole || round.is_answer_full {
+            if !all_accepted || round.is_answer_full {
                 return Ok(());
             }
             if let Some(cache_miss) = round.cache_miss {
-                begun.cache_miss = Some((cache_miss, advanced));
+                progress.cache_miss = Some((cache_miss, advanced));
                 return Ok(());
             }
         }

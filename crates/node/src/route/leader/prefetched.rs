@@ -40,9 +40,9 @@ pub(crate) struct Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.cluster.with_replica(self.shard, |replica, _, out| {
-            if let Some(all) = replica.transactions_mut() {
-                all.locks.release(self.id);
-                out.unlocked = !all.locks.is_empty();
+            if let Some(transactions) = replica.transactions_mut() {
+                transactions.locks.release(self.id);
+                out.unlocked = !transactions.locks.is_empty();
             }
         });
     }

@@ -22,25 +22,25 @@ impl LeaderExecutor<'_> {
         if keys.len() > JOINED_KEYS_MAX {
             return self.ask_about(keys).await;
         }
-        let answer = self.node.inner.batcher.inquiries.join(
-            self.node,
-            (self.namespace, self.shard),
-            keys,
-            ask_for_all,
-        );
+
+        let inquiries = &self.node.inner.batcher.inquiries;
+        let answer = inquiries.join(self.node, (self.namespace, self.shard), keys, ask_for_all);
         tokio::time::timeout(self.time_left(), answer).await.ok()?.ok()
     }
 
     async fn ask_about(&self, mut keys: Vec<KeyHash>) -> Option<Arc<KeyStates>> {
         keys.sort_unstable();
         keys.dedup();
+
         let mut wait = self.cluster.completions.begin();
-        let (token, what) = (wait.token()?, ReadScope::Keys(ShortList::of(&keys)));
+        let token = wait.token()?;
+        let what = ReadScope::Keys(ShortList::of(&keys));
         let group = self.cluster.with_replica(self.shard, |replica, now, out| {
             // Reads that need no label ignore the pending writes in the answer.
             replica.step(now, ReplicaInput::FollowerRead { token, what, labelled: true }, out);
             replica.group()
         })?;
+
         let answers = tokio::time::timeout(self.time_left(), wait).await.ok()?;
         let (_, Done::ReadHere { applied, keys: states }) = answers.into_iter().next()? else { return None };
         Some(Arc::new(KeyStates { group, applied, keys, states }))
@@ -51,11 +51,15 @@ impl LeaderExecutor<'_> {
     }
 }
 
+/// Asks one question about the keys of all reads. Returns its answer once for each read, or nothing if it has none.
 async fn ask_for_all(
     node: Node,
     (namespace, shard): (NamespaceId, ShardId),
     keys: Vec<Vec<KeyHash>>,
 ) -> Vec<Arc<KeyStates>> {
     let Some(leader) = LeaderExecutor::shared(&node, namespace, shard, TIMEOUT_MS) else { return Vec::new() };
-    leader.ask_about(keys.concat()).await.map_or_else(Vec::new, |states| vec![states; keys.len()])
+    match leader.ask_about(keys.concat()).await {
+        Some(states) => vec![states; keys.len()],
+        None => Vec::new(),
+    }
 }

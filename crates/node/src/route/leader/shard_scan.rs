@@ -73,17 +73,18 @@ struct ScanOutput {
 }
 
 impl LeaderExecutor<'_> {
-    pub(crate) async fn scan(&self, whole: ShardScan) -> ForwardReply {
-        self.scan_shards(self.shard.into(), whole).await
+    pub(crate) async fn scan(&self, scan: ShardScan) -> ForwardReply {
+        self.scan_shards(self.shard.into(), scan).await
     }
 
     /// Returns the key that a cursor names, as the `next` of an empty page.
     pub(crate) async fn resolve_cursor(&self, number: u64) -> ForwardReply {
-        let read = |cursors: &Cursors| {
+        let look_up = |cursors: &Cursors| {
             cursors.read(self.namespace, number).map(|cursor| (cursor, cursors.key(self.namespace, cursor)))
         };
-        let read = read(&self.node.inner.cursors.lock());
-        match read {
+        let found = look_up(&self.node.inner.cursors.lock());
+
+        match found {
             Err(error) => ForwardReply::Refused(error),
             // The gateway node may read the cursor differently for a moment, while an upgrade is finalized.
             Ok((cursor, _)) if cursor.shard() != self.shard.index => {
@@ -111,24 +112,26 @@ impl LeaderExecutor<'_> {
     }
 
     /// Returns whether a scan may outlast the timeout of its request, and the gateway node can send a longer one.
-    fn needs_time(&self, seen: &ShardSnapshot, scan: &ShardScan) -> bool {
+    fn needs_time(&self, snapshot: &ShardSnapshot, scan: &ShardScan) -> bool {
         matches!(scan, ShardScan::Count | ShardScan::Keys(_) | ShardScan::ResolveCursor(_))
             && !is_long_timeout(self.until.micros_since(now()))
             && Feature::GroupReads.is_in(self.node.inner.cluster_version())
-            && seen.trees.iter().map(keys_estimate).sum::<u64>() > QUICK_KEYS_MAX
+            && snapshot.trees.iter().map(keys_estimate).sum::<u64>() > QUICK_KEYS_MAX
     }
 
     /// Scans several shards of the group as they are at one moment.
-    pub(crate) async fn scan_shards(&self, shards: ShardRange, whole: ShardScan) -> ForwardReply {
+    pub(crate) async fn scan_shards(&self, shards: ShardRange, scan: ShardScan) -> ForwardReply {
         kvorum_catalog::reach!("path/keyspace");
+
         let mut gap = None;
         loop {
-            let contact = match self.try_scan(shards, whole.clone(), gap).await {
+            let contact = match self.try_scan(shards, scan.clone(), gap).await {
                 Ok(Ok(reply)) => return reply,
                 Ok(Err(_)) if now() >= self.until => return NotExecuted::Retry(Hindrance::Locked).answer(1),
                 Ok(Err(contact)) => contact,
-                Err(not) => return not.answer(1),
+                Err(not_executed) => return not_executed.answer(1),
             };
+
             gap = match self.await_gap(contact).await {
                 Ok(gap) => Some(gap),
                 Err(outcome) => return ForwardReply::one(0, outcome),
@@ -141,52 +144,55 @@ impl LeaderExecutor<'_> {
     async fn try_scan(
         &self,
         shards: ShardRange,
-        whole: ShardScan,
+        scan: ShardScan,
         gap: Option<Reservation>,
     ) -> Result<Result<ForwardReply, Contact>, NotExecuted> {
-        let looked = self.at_leader_to(false, |replica, pending_reads, turn, out| {
+        let begun = self.at_leader_to(false, |replica, pending_reads, batch_context, out| {
             check_shards(replica, shards)?;
-            let contact =
-                replica.transactions().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?.locks.contact(None);
+            let transactions = replica.transactions().ok_or(NotExecuted::Retry(Hindrance::Unconfirmed))?;
+            let contact = transactions.locks.contact(None);
             if contact == Contact::Written {
                 return Ok(None);
             }
+
             let dependencies =
                 ReadDependencies { wanted: true, ops: pending(replica)?, ..ReadDependencies::default() };
-            let seen = self.seen(replica, shards, self.time_for_scan(replica));
-            Ok(Some((
-                contact,
-                seen,
-                self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out),
-            )))
+            let snapshot = self.take_snapshot(replica, shards, self.time_for_scan(replica));
+            let in_flight = self.submit_reads(replica, pending_reads, dependencies, batch_context, out);
+            Ok(Some((contact, snapshot, in_flight)))
         });
         drop(gap);
-        let Some((contact, seen, in_flight)) = looked? else { return Ok(Err(Contact::Written)) };
-        let last_time_ms = seen.last_time_ms;
-        if self.needs_time(&seen, &whole) {
+
+        let Some((contact, snapshot, in_flight)) = begun? else { return Ok(Err(Contact::Written)) };
+        let last_time_ms = snapshot.last_time_ms;
+        if self.needs_time(&snapshot, &scan) {
             return Ok(Ok(ForwardReply::one(0, CommandOutcome::NeedsTime)));
         }
-        let (is_page, node) = (matches!(whole, ShardScan::Page { .. }), self.node.clone());
-        let walked = kvorum_catalog::tasks::blocking(move || whole.walk(&seen, &node.inner.local)).await;
-        let walked = walked.map_err(|error| match error {
+
+        let is_page = matches!(scan, ShardScan::Page { .. });
+        let node = self.node.clone();
+        let output = kvorum_catalog::tasks::blocking(move || scan.walk(&snapshot, &node.inner.local)).await;
+        let output = output.map_err(|error| match error {
             Error::Replaced => NotExecuted::NotLeader(None),
             error => NotExecuted::Refused(error.error_reply()),
         })?;
-        if contact == Contact::Locked && walked.expired_at > 0 {
+        if contact == Contact::Locked && output.expired_at > 0 {
             return Ok(Err(contact));
         }
-        let carrier = (walked.expired_at > last_time_ms).then(|| self.carry_time()).transpose()?;
-        for wait in std::iter::once(in_flight).chain(carrier) {
-            if !self.settle(wait).await.are_reads_confirmed() {
+
+        let time_item = if output.expired_at > last_time_ms { Some(self.carry_time()?) } else { None };
+        for submitted in std::iter::once(in_flight).chain(time_item) {
+            if !self.settle(submitted).await.are_reads_confirmed() {
                 return Err(NotExecuted::Retry(Hindrance::Unconfirmed));
             }
         }
-        if is_page && let ForwardReply::Page { next: Some(key), .. } = &walked.answer {
+
+        if is_page && let ForwardReply::Page { next: Some(key), .. } = &output.answer {
             // Remember the cursor: any gateway node resolves unknown cursors at the leader.
-            let index = ScanPosition { shard: self.namespace.index_of(key), after: Some(key.clone()) };
-            self.node.inner.cursors.lock().give(self.namespace, &index);
+            let position = ScanPosition { shard: self.namespace.index_of(key), after: Some(key.clone()) };
+            self.node.inner.cursors.lock().give(self.namespace, &position);
         }
-        Ok(Ok(walked.answer))
+        Ok(Ok(output.answer))
     }
 
     /// Returns the time for a read of a snapshot that is taken under the same latch.
@@ -196,7 +202,7 @@ impl LeaderExecutor<'_> {
     }
 
     /// Takes a snapshot of the shard, with `now_ms` as the time for expiry.
-    fn seen(&self, replica: &ShardReplica, shards: ShardRange, now_ms: u64) -> ShardSnapshot {
+    fn take_snapshot(&self, replica: &ShardReplica, shards: ShardRange, now_ms: u64) -> ShardSnapshot {
         ShardSnapshot {
             trees: shards.iter().filter_map(|shard| replica.tree(shard)).cloned().collect(),
             first: shards.first.index,
@@ -210,10 +216,10 @@ impl LeaderExecutor<'_> {
     /// Proposes a log item that carries only the current time. This is needed when a result treats a key as
     /// expired whose expiry is later than the time of the last item.
     pub(crate) fn carry_time(&self) -> Result<InFlight, NotExecuted> {
-        self.at_leader(|replica, pending_reads, turn, out| {
+        self.at_leader(|replica, pending_reads, batch_context, out| {
             let dependencies =
                 ReadDependencies { wanted: true, on_time: true, ..ReadDependencies::default() };
-            Ok(self.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
+            Ok(self.submit_reads(replica, pending_reads, dependencies, batch_context, out))
         })
     }
 }
@@ -226,9 +232,11 @@ pub(crate) fn pending(replica: &ShardReplica) -> Result<Ops, NotExecuted> {
 impl ShardSnapshot {
     /// Returns the idempotency records of the request id `id` that have not expired. Blocks.
     fn records(&self, id: &[u8]) -> Result<Vec<Bytes>> {
-        let (key, view) = (idempotency_record_key(id), View::newest().of(&self.snapshot));
+        let key = idempotency_record_key(id);
+        let view = View::newest().of(&self.snapshot);
         let is_live =
             |found: &Found| found.is_value() && expired_since(found.expires_at, self.now_ms).is_none();
+
         let mut records = Vec::new();
         for tree in &self.trees {
             records.extend(tree.get(&key, &view)?.filter(is_live).map(|found| found.value));
@@ -239,27 +247,29 @@ impl ShardSnapshot {
 
 impl ShardScan {
     /// Runs the scan. Blocks.
-    fn walk(self, seen: &ShardSnapshot, local: &LocalStore) -> Result<ScanOutput> {
+    fn walk(self, state: &ShardSnapshot, local: &LocalStore) -> Result<ScanOutput> {
         let hidden = BTreeSet::new();
-        let tree = seen.trees.first().ok_or_else(|| Error::Invalid("a scan needs a shard".into()))?;
-        let mut walk = Walk::new(&seen.snapshot, Mode::Strong, seen.now_ms, &hidden);
+        let tree = state.trees.first().ok_or_else(|| Error::Invalid("a scan needs a shard".into()))?;
+        let mut walk = Walk::new(&state.snapshot, Mode::Strong, state.now_ms, &hidden);
         let page = |next, keys| ForwardReply::Page { next, keys };
+
         let mut expired = None;
         let answer = match &self {
             ShardScan::Search(job) => {
-                let trees: Vec<_> = (seen.first..).zip(&seen.trees).collect();
-                let shards = SearchedShards { trees: &trees, snapshot: &seen.snapshot, now_ms: seen.now_ms };
+                let trees: Vec<_> = (state.first..).zip(&state.trees).collect();
+                let shards =
+                    SearchedShards { trees: &trees, snapshot: &state.snapshot, now_ms: state.now_ms };
                 let result = job.run(local, &shards);
                 expired = result.expired;
                 ForwardReply::one(0, result.reply.map_or(CommandOutcome::NeedsTime, CommandOutcome::Reply))
             }
-            ShardScan::Count => ForwardReply::Count(walk.count(seen.trees.iter(), &local.key_counts)?),
+            ShardScan::Count => ForwardReply::Count(walk.count(state.trees.iter(), &local.key_counts)?),
             ShardScan::RandomKey { seed } => page(None, walk.random(&[tree], *seed)?.into_iter().collect()),
             ShardScan::ResolveCursor(cursor) => page(cursor.search(tree, &walk.view(tree))?, Vec::new()),
-            ShardScan::Keys(pattern) => page(None, walk.keys(seen.trees.iter(), pattern, seen.bytes_max)?),
-            ShardScan::Records(id) => page(None, seen.records(id)?),
+            ShardScan::Keys(pattern) => page(None, walk.keys(state.trees.iter(), pattern, state.bytes_max)?),
+            ShardScan::Records(id) => page(None, state.records(id)?),
             ShardScan::Folders(query) => {
-                let part = query.read(tree, &seen.snapshot, &mut walk)?;
+                let part = query.read(tree, &state.snapshot, &mut walk)?;
                 ForwardReply::one(0, CommandOutcome::Reply(part.into_reply()))
             }
             ShardScan::Page { after, looked_at_max, pattern, type_name } => {
@@ -270,8 +280,10 @@ impl ShardScan {
                     count: u64::from(*looked_at_max),
                     type_name: type_name.as_deref(),
                 };
-                let (mut found, mut after) = (Page::default(), after.clone());
-                for tree in &seen.trees {
+
+                let mut found = Page::default();
+                let mut after = after.clone();
+                for tree in &state.trees {
                     after = walk.page(tree, after.as_deref(), &options, &mut found)?;
                     if after.is_some() {
                         break;
@@ -282,7 +294,8 @@ impl ShardScan {
         };
 
         // The replica may have been removed or rebuilt since the snapshot.
-        seen.trees.iter().try_for_each(Tree::check_not_dropped)?;
+        state.trees.iter().try_for_each(Tree::check_not_dropped)?;
+
         Ok(ScanOutput { answer, expired_at: walk.expired().max(expired).unwrap_or(0) })
     }
 }

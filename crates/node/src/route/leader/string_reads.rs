@@ -47,30 +47,40 @@ impl Node {
         else {
             return StringsRead::default();
         };
-        let tree_of =
-            |key: &[u8]| trees.as_slice().get(usize::from(shards.offset(shard_of(namespace, key))?));
-        let (local, start) = (&self.inner.local, buffer.len());
-        let tree_of = |key: &[u8]| tree_of(key).filter(|_| !local.mutation.is(ExecutionPath::LeaderRead));
-        let (mut strings, mut capacity, mut pending) =
-            (BufferSink::new(buffer, form), STRINGS_BYTES, Ops::new());
+
+        let local = &self.inner.local;
+        let tree_of = |key: &[u8]| {
+            let offset = shards.offset(shard_of(namespace, key))?;
+            let tree = trees.as_slice().get(usize::from(offset))?;
+            if local.mutation.is(ExecutionPath::LeaderRead) { None } else { Some(tree) }
+        };
+
+        let start = buffer.len();
+        let mut strings = BufferSink::new(buffer, form);
+        let mut capacity = STRINGS_BYTES;
+        let mut pending = Ops::new();
         let time_ms = if is_mutated!("leader-read-by-own-clock") { self.inner.time.now() } else { time_ms };
         reach!("read/leadership-checked");
 
         // A key that a clear has deleted is found as a tombstone with the version of that clear.
         let lengths =
             direct_reads::read(local, requests, tree_of, time_ms, &mut strings, &mut capacity, |found| {
-                pending.extend(Some(OpId::from_version(found.version)).filter(|op| *op > committed));
+                let op = OpId::from_version(found.version);
+                if op > committed {
+                    pending.push(op);
+                }
             });
         if is_mutated!("leader-read-ignores-pending") {
             pending.clear();
         }
 
         // If one request needs the general path, all of them take it, and so need only one quorum round.
-        let (is_complete, read_at) = (lengths.len() == requests.len() || capacity == 0, now());
+        let is_complete = lengths.len() == requests.len() || capacity == 0;
+        let read_at = now();
         let rounds = &self.inner.batcher.read_rounds;
-        if !is_complete
-            || rounds.join(self, (namespace, shards.first, epoch), pending, confirm).await.is_err()
-        {
+        let is_confirmed = is_complete
+            && rounds.join(self, (namespace, shards.first, epoch), pending, confirm).await.is_ok();
+        if !is_confirmed {
             buffer.truncate(start);
             return StringsRead::default();
         }
@@ -89,22 +99,27 @@ impl Node {
         if self.inner.for_plain_reads(namespace).is_none() || session.has_partial_replies() {
             return None;
         }
+
         let shard = |request: &Request<'_>| shard_of(namespace, request.args.at(1));
         let leadership = self.inner.namespaces.read_replica(shard(first), |replica| {
             let epoch = settled_epoch(replica)?;
-            let (committed, time_ms) = (replica.commit_index(), replica.time_ms(self.inner.time.now()));
-            let (shards, trees) = (replica.group().shards, replica.trees().clone());
+            let committed = replica.commit_index();
+            let time_ms = replica.time_ms(self.inner.time.now());
+            let shards = replica.group().shards;
+            let trees = replica.trees().clone();
             Some(Leadership { namespace, shards, trees, epoch, committed, time_ms })
         })??;
+
         let has_all_keys =
             leadership.shards.count == namespace.shards() || is_mutated!("leader-read-of-other-group");
-        let is_alike = |request: &Request<'_>| {
+        let is_string_read_in_group = |request: &Request<'_>| {
             (request.spec.reads_string || is_mutated!("leader-read-of-any-command"))
                 && request.namespace == namespace
                 && (has_all_keys || leadership.shards.contains(shard(request)))
         };
-        (self.read_mode(session, namespace) != ReadMode::Stale && requests.iter().all(is_alike))
-            .then_some(leadership)
+        let is_eligible = self.read_mode(session, namespace) != ReadMode::Stale
+            && requests.iter().all(is_string_read_in_group);
+        is_eligible.then_some(leadership)
     }
 }
 
@@ -117,6 +132,7 @@ async fn confirm(
     let Some(leader) = LeaderExecutor::shared(&node, namespace, shard, CONFIRMED_WITHIN_MS) else {
         return Vec::new();
     };
+
     let mut ops: Ops = pending.iter().flatten().copied().collect();
     if ops.is_empty() && is_mutated!("leader-read-not-confirmed") {
         return vec![(); pending.len()];
@@ -126,13 +142,16 @@ async fn confirm(
     ops.dedup();
     let dependencies = ReadDependencies { wanted: true, ops, ..ReadDependencies::default() };
     let submitted = leader.cluster.with_outbound_data(|| {
-        leader.at_leader_to(false, |replica, pending_reads, turn, out| {
+        leader.at_leader_to(false, |replica, pending_reads, batch_context, out| {
             // A split or merge also begins a higher epoch.
-            settled_epoch(replica).filter(|now| *now == epoch).ok_or(NotExecuted::NotLeader(None))?;
-            Ok(leader.submit(replica, pending_reads, Vec::new(), dependencies, None, turn, out))
+            if settled_epoch(replica) != Some(epoch) {
+                return Err(NotExecuted::NotLeader(None));
+            }
+            Ok(leader.submit_reads(replica, pending_reads, dependencies, batch_context, out))
         })
     });
     let Ok(in_flight) = submitted else { return Vec::new() };
+
     if leader.settle(in_flight).await.are_reads_confirmed() { vec![(); pending.len()] } else { Vec::new() }
 }
 

@@ -31,9 +31,12 @@ impl LeaderExecutor<'_> {
             Work::Long(_) | Work::Turn(_) if !self.may_take_long() => Err(CommandOutcome::NeedsTime),
             Work::Unlock(keys) => {
                 if advanced {
-                    (prefetched.fetched, prefetched.reservations) = Default::default();
+                    prefetched.fetched = Fetched::default();
+                    prefetched.reservations = Vec::new();
                 }
-                prefetched.reservations.push(Box::pin(self.await_unlock(keys)).await?);
+
+                let reservation = Box::pin(self.await_unlock(keys)).await?;
+                prefetched.reservations.push(reservation);
                 Ok(prefetched)
             }
             _ => self.prefetch_values(miss, prefetched, advanced).await.map_err(CommandOutcome::Reply),
@@ -51,6 +54,7 @@ impl LeaderExecutor<'_> {
         let has_capacity = |replica: &mut ShardReplica| {
             replica.capacity().map_err(|_| NotExecuted::Retry(Hindrance::Overloaded))
         };
+
         for _ in 0..CAPACITY_CHECKS_MAX {
             if !matches!(self.at_leader(|replica, _, _, _| has_capacity(replica)), Err(NotExecuted::Retry(_)))
             {
@@ -68,18 +72,20 @@ impl LeaderExecutor<'_> {
         prefetched: Prefetched,
         advanced: bool,
     ) -> Result<Prefetched, Reply> {
-        let Prefetched { epoch: former, fetched, seeds, reservations } = prefetched;
-        let had = if advanced || former != epoch { Fetched::default() } else { fetched };
+        let Prefetched { epoch: former_epoch, fetched, seeds, reservations } = prefetched;
+        let still_valid = if advanced || former_epoch != epoch { Fetched::default() } else { fetched };
+
         if let Work::Long(job) = &mut work {
             job.writer = Some(Box::new(ReplicatedWriter::new(self, epoch)));
         }
-        let mut prefetch = Prefetch::new(&self.node.inner.local, work, had);
+        let mut prefetch = Prefetch::new(&self.node.inner.local, work, still_valid);
         // A long unit has been queued by now, which keeps transactions across groups away instead.
         drop(reservations);
 
         if let Some(fetched) = prefetch.try_without_blocking().await {
             return Ok(Prefetched { epoch, fetched, seeds, reservations: Vec::new() });
         }
+
         let _interest = prefetch.interest();
         prefetch.wait_for_turn().await;
         let reading = tokio::task::spawn_blocking(move || prefetch.run());
@@ -87,6 +93,7 @@ impl LeaderExecutor<'_> {
         if fetched.long.has_run() {
             Box::pin(self.await_capacity()).await;
         }
+
         match fetched.error.take() {
             // The replica is damaged. Drop the error: the caller evaluates again, and is then told to wait
             // for the next leader.

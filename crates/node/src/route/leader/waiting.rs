@@ -41,8 +41,10 @@ pub(crate) struct KeyStates {
 }
 
 impl KeyStates {
+    /// Returns the state of a key, or `None` if the leader was not asked about it.
     pub(crate) fn of(&self, key: KeyHash) -> Option<KeyState> {
-        self.states.as_slice().get(self.keys.binary_search(&key).ok()?).copied()
+        let index = self.keys.binary_search(&key).ok()?;
+        self.states.as_slice().get(index).copied()
     }
 }
 

@@ -19,8 +19,9 @@ pub(crate) async fn execute(
     work: &Work<Bytes>,
     id: Option<&[u8]>,
 ) -> ForwardReply {
-    let bad = ForwardReply::Refused;
-    let from_here = |count: u16| ShardRange { first: leader.shard, count };
+    let refuse = ForwardReply::Refused;
+    let shard_range = |count: u16| ShardRange { first: leader.shard, count };
+
     match work {
         Work::Commands(commands) => {
             let words: Vec<Vec<&[u8]>> =
@@ -32,13 +33,15 @@ pub(crate) async fn execute(
             if commands.len() >= offload::COMMANDS_MIN {
                 offload::begin().await;
             }
+
             let Some(words) = repeated_words::decode(commands) else {
-                return bad(kvorum_model::ErrorReply::new("ERR a forwarded transaction is malformed"));
+                return refuse(ErrorReply::new("ERR a forwarded transaction is malformed"));
             };
             let list = match resolved(&words) {
                 Ok(list) => list,
-                Err(error) => return bad(error),
+                Err(error) => return refuse(error),
             };
+
             leader.transaction(&list, &decode_watches(watched), id, mode).await
         }
         Work::Versions(keys) => leader.watch(&keys.iter().map(Bytes::as_ref).collect::<Vec<_>>()).await,
@@ -46,22 +49,26 @@ pub(crate) async fn execute(
         Work::History(request) => Box::pin(leader.history(request)).await,
         Work::CloseCall(call) => Box::pin(leader.close_call(*call)).await,
         Work::Clear => leader.clear(leader.shard.into()).await,
-        Work::ClearShards(count) => leader.clear(from_here(*count)).await,
-        Work::CountShards(count) => leader.scan_shards(from_here(*count), ShardScan::Count).await,
+        Work::ClearShards(count) => leader.clear(shard_range(*count)).await,
+        Work::CountShards(count) => leader.scan_shards(shard_range(*count), ShardScan::Count).await,
         Work::KeysOfShards(count, pattern) => {
-            leader.scan_shards(from_here(*count), ShardScan::Keys(pattern.clone())).await
+            leader.scan_shards(shard_range(*count), ShardScan::Keys(pattern.clone())).await
         }
         Work::RecordsOfShards(count, id) => {
-            leader.scan_shards(from_here(*count), ShardScan::Records(id.clone())).await
+            leader.scan_shards(shard_range(*count), ShardScan::Records(id.clone())).await
         }
         Work::Page { shards, after, looked_at_max, pattern, type_name } => {
-            let (after, pattern, type_name) = (after.clone(), pattern.clone(), type_name.clone());
-            let page = ShardScan::Page { after, looked_at_max: *looked_at_max, pattern, type_name };
-            leader.scan_shards(from_here(*shards), page).await
+            let page = ShardScan::Page {
+                after: after.clone(),
+                looked_at_max: *looked_at_max,
+                pattern: pattern.clone(),
+                type_name: type_name.clone(),
+            };
+            leader.scan_shards(shard_range(*shards), page).await
         }
         Work::Keys(pattern) => leader.scan(ShardScan::Keys(pattern.clone())).await,
         Work::Folders(query) => leader.scan(ShardScan::Folders(query.clone())).await,
-        Work::Search(count, request) => Box::pin(leader.search(from_here(*count), request)).await,
+        Work::Search(count, request) => Box::pin(leader.search(shard_range(*count), request)).await,
         Work::LongRead(words) => leader.begin_long(words).await,
         Work::NextPage(id) => next_page(leader.node, *id).await,
         Work::Count => leader.scan(ShardScan::Count).await,
