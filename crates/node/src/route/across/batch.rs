@@ -35,14 +35,13 @@ pub(super) fn start_batches(node: &Node) {
     while let Some((number, tasks)) = node.inner.across.next_batch() {
         let running = Running { node: node.clone(), number };
         let run: Boxed<'static, ()> = Box::pin(async move {
-            let (detached, Some(cluster)) = (DetachedRouting::default(), running.node.inner.cluster.get())
-            else {
-                return;
-            };
+            let Some(cluster) = running.node.inner.cluster.get() else { return };
+            let detached = DetachedRouting::default();
             let router = detached.router(&running.node, cluster);
             let groups = groups_of(&router.layout(), &tasks);
             let batch =
-                Batch { router, groups: &groups, id: None, time_ms: 0, expired_ms: 0, evaluated: now() };
+                Batch { router, groups: &groups, id: None, time_ms: 0, expired_ms: 0, evaluated_at: now() };
+
             tokio::select! {
                 () = batch.run(tasks, &running) => {}
                 () = renew_locks(router, &groups) => {}
@@ -97,6 +96,7 @@ struct GroupState {
 }
 
 impl Group {
+    /// Returns the group's shards, and the last lock that it has granted.
     fn held(&self) -> (ShardRange, GrantId) {
         (self.lock.shards, self.state.lock().grant)
     }
@@ -106,15 +106,18 @@ impl Group {
     /// by the time that has passed.
     fn renewal(&self, may_raise_stamp: bool) -> Option<CommitRequest> {
         let mut state = self.state.lock();
-        let grant = Some(state.grant).filter(|grant| *grant != OpId::ZERO)?;
-        let Some(set_at) = state.stamp_set_at.filter(|_| may_raise_stamp) else {
-            return Some(CommitRequest::Renew { grant });
-        };
+        let grant = state.grant;
+        if grant == OpId::ZERO {
+            return None;
+        }
 
-        let passed_ms = now().micros_since(set_at) / 1000;
-        state.stamp = state.stamp.max(Stamp::first_of(state.stamp.time_ms() + passed_ms));
-        state.stamp_set_at = Some(now());
-        Some(CommitRequest::RenewAbove { grant, stamp: state.stamp })
+        if may_raise_stamp && let Some(set_at) = state.stamp_set_at {
+            let passed_ms = now().micros_since(set_at) / 1000;
+            state.stamp = state.stamp.max(Stamp::first_of(state.stamp.time_ms() + passed_ms));
+            state.stamp_set_at = Some(now());
+            return Some(CommitRequest::RenewAbove { grant, stamp: state.stamp });
+        }
+        Some(CommitRequest::Renew { grant })
     }
 
     /// Returns the stamp that the batch must exceed, and ends its rise.
@@ -134,20 +137,24 @@ fn groups_of(layout: &Layout, tasks: &[Queued]) -> Vec<Group> {
         reads: Vec::new(),
     };
     let mut locks = BTreeMap::new();
-    for (namespace, _) in
-        tasks.iter().flat_map(|queued| &queued.scopes).filter(|(_, scope)| **scope == Scope::All)
-    {
+
+    let scopes = tasks.iter().flat_map(|queued| &queued.scopes);
+    for (namespace, _) in scopes.filter(|(_, scope)| **scope == Scope::All) {
         for shards in layout.divide(ShardRange::all_of(*namespace)) {
             locks.entry(shards).or_insert_with_key(empty).scope = Scope::All;
         }
     }
+
     for queued in tasks {
         queued.task.for_each_key(|key| {
             let lock = locks.entry(layout.group(key.shard)).or_insert_with_key(empty);
             lock.scope.insert(key.lock());
-            lock.reads.extend(key.is_read.then(|| (key.shard, key.tree_key.clone())));
+            if key.is_read {
+                lock.reads.push((key.shard, key.tree_key.clone()));
+            }
         });
     }
+
     let group = |mut lock: LockRequest| {
         lock.reads.truncate(READS_MAX);
         lock.reads.sort_unstable();
@@ -161,9 +168,11 @@ fn groups_of(layout: &Layout, tasks: &[Queued]) -> Vec<Group> {
 async fn renew_locks(router: Router<'_>, groups: &[Group]) {
     loop {
         tokio::time::sleep(RENEW_EVERY).await;
+
         let may_raise_stamp = Feature::RisingLockStamps.is_in(router.cluster.control.map().cluster_version());
         let calls = groups.iter().filter_map(|group| -> Option<Boxed<'_, _>> {
-            Some(Box::pin(router.call(group.lock.shards.first, group.renewal(may_raise_stamp)?)))
+            let request = group.renewal(may_raise_stamp)?;
+            Some(Box::pin(router.call(group.lock.shards.first, request)))
         });
         _ = tokio::time::timeout(RENEW_EVERY, join(calls.collect())).await;
     }
@@ -177,19 +186,23 @@ struct Batch<'b> {
     time_ms: u64,
     expired_ms: u64,
     /// A moment before the decision was sent.
-    evaluated: Moment,
+    evaluated_at: Moment,
 }
 
 impl Batch<'_> {
+    /// Executes the coordinator's rounds of steps, and replies to the tasks as soon as their outcome is known.
     async fn run(mut self, mut tasks: Vec<Queued>, running: &Running) {
-        let (node, mut results) = (self.router.node, Vec::new());
+        let node = self.router.node;
         let is_long = tasks.iter().any(|queued| queued.sharing == Sharing::Long);
         let _permit =
             if is_long { node.inner.long_commands.slots.across_groups.acquire().await.ok() } else { None };
+
         // Dropping a namespace deletes its decisions, so no other namespace may still depend on them after the reply.
         let namespace = |group: &Group| group.lock.shards.first.namespace;
         let awaits_resolution = tasks.iter().any(|queued| queued.awaits_resolution)
             || self.groups.first().map(namespace) != self.groups.last().map(namespace);
+
+        let mut results = Vec::new();
         let mut coordinator = Coordinator::new(self.groups.len(), Rules::default());
         while let Some(&(_, step)) = coordinator.round().last() {
             match step {
@@ -203,30 +216,32 @@ impl Batch<'_> {
                     if step == Step::Forget {
                         running.end();
                     }
-                    let steps = coordinator.round().iter().map(|(at, step)| -> Boxed<'_, _> {
-                        Box::pin(self.step(&self.groups[*at], *step, &coordinator))
+
+                    let steps = coordinator.round().iter().map(|(index, step)| -> Boxed<'_, _> {
+                        Box::pin(self.step(&self.groups[*index], *step, &coordinator))
                     });
                     let answers = join(steps.collect()).await;
                     coordinator.advance(&answers);
                 }
             }
+
             let next = coordinator.round().last().map(|(_, step)| *step);
             mark_step(next);
-            let is_resolved =
-                || coordinator.prepared().iter().all(|at| self.groups[*at].state.lock().stored.is_some());
+
+            let is_resolved = || {
+                coordinator.prepared().iter().all(|index| self.groups[*index].state.lock().stored.is_some())
+            };
             let outcome = match coordinator.outcome() {
                 Some(Outcome::Committed) if awaits_resolution && !is_resolved() => {
                     next.is_none().then_some(Outcome::Unknown)
                 }
                 outcome => outcome,
             };
-            if let Some(outcome) = outcome.filter(|_| !tasks.is_empty()) {
-                self.reply(
-                    outcome,
-                    coordinator.failed_group(),
-                    std::mem::take(&mut tasks),
-                    std::mem::take(&mut results),
-                );
+            if let Some(outcome) = outcome
+                && !tasks.is_empty()
+            {
+                let failed_group = coordinator.failed_group();
+                self.reply(outcome, failed_group, std::mem::take(&mut tasks), std::mem::take(&mut results));
             }
         }
     }
@@ -238,30 +253,31 @@ impl Batch<'_> {
         if !tasks.iter().any(is_flush) {
             return;
         }
+
         match self.router.databases_in_use().await {
             Ok(databases) => {
-                tasks
-                    .iter()
-                    .filter(|queued| is_flush(queued))
-                    .for_each(|queued| queued.task.add_databases(&databases));
+                for queued in tasks.iter().filter(|queued| is_flush(queued)) {
+                    queued.task.add_databases(&databases);
+                }
             }
             Err(error) => {
                 for queued in tasks.extract_if(.., |queued| is_flush(queued)) {
-                    _ = queued
-                        .reply
-                        .send(Attempted::Done(TaskResult::Refused(error.clone()), Arc::default()));
+                    let refusal = TaskResult::Refused(error.clone());
+                    _ = queued.reply.send(Attempted::Done(refusal, Arc::default()));
                 }
             }
         }
     }
 
+    /// Evaluates the tasks under the batch's locks, and tells the coordinator which groups they have used and written.
     async fn evaluate(
         &mut self,
         coordinator: &mut Coordinator,
         tasks: &[Queued],
         may_take_long: bool,
     ) -> Vec<TaskResult> {
-        let (mut locked, mut entries) = (Vec::new(), Entries::new());
+        let mut locked = Vec::new();
+        let mut entries = Entries::new();
         for Group { lock, state } in self.groups {
             let mut state = state.lock();
             locked.push(LockedGroup { shards: lock.shards, grant: state.grant, scope: lock.scope.clone() });
@@ -271,56 +287,79 @@ impl Batch<'_> {
         if self.groups.is_empty() {
             self.time_ms = self.router.node.inner.time.now();
         }
+
         let tasks = tasks.iter().map(|queued| Arc::clone(&queued.task)).collect();
         let input = Input { tasks, locked, entries, now_ms: self.time_ms, may_take_long };
-        let Ok(mut evaluated) =
-            self.router.evaluate(input).await.map_err(|lost| coordinator.abort(Some(lost)))
-        else {
-            return Vec::new();
+        let mut evaluated = match self.router.evaluate(input).await {
+            Ok(evaluated) => evaluated,
+            Err(lost_group) => {
+                coordinator.abort(Some(lost_group));
+                return Vec::new();
+            }
         };
         self.time_ms = evaluated.time_ms;
-        (self.expired_ms, self.evaluated) = (evaluated.expired_ms, now());
+        self.expired_ms = evaluated.expired_ms;
+        self.evaluated_at = now();
+
         let stamp = self.groups.iter().map(Group::final_stamp).max().unwrap_or_default().next();
-        evaluated.changes.iter_mut().flatten().for_each(|changes| changes.stamp = stamp);
-        let (mut used, mut written, map) = (Vec::new(), Vec::new(), self.router.cluster.control.map());
-        for (at, (group, changes)) in self.groups.iter().zip(evaluated.changes).enumerate() {
-            let (first, bytes) =
-                (group.lock.shards.first, changes.iter().map(ShardChanges::bytes).sum::<usize>());
-            let is_here = map
-                .group_of(first)
-                .and_then(|(_, row)| row.manager())
-                .is_some_and(|(_, leader)| leader == self.router.cluster.me);
-            used.extend((!changes.is_empty()).then_some(at));
-            written.extend((bytes > 0).then_some((bytes, at)));
+        for changes in evaluated.changes.iter_mut().flatten() {
+            changes.stamp = stamp;
+        }
+
+        // `used` holds the indexes of the groups that the batch has used. `written` holds the size in bytes and the index
+        // for each group that it writes.
+        let mut used = Vec::new();
+        let mut written = Vec::new();
+        let map = self.router.cluster.control.map();
+        for (index, (group, changes)) in self.groups.iter().zip(evaluated.changes).enumerate() {
+            let bytes: usize = changes.iter().map(ShardChanges::bytes).sum();
+            if !changes.is_empty() {
+                used.push(index);
+            }
+            if bytes > 0 {
+                written.push((bytes, index));
+            }
+
+            let first = group.lock.shards.first;
+            let manager = map.group_of(first).and_then(|(_, row)| row.manager());
+            let leads_group = manager.is_some_and(|(_, leader)| leader == self.router.cluster.me);
+
             let mut state = group.state.lock();
             let space_use =
                 evaluated.space_uses.iter().find(|(namespace, _)| namespace.id() == first.namespace);
             let space_use = space_use.map_or(SpaceUse::Removes, |(_, space_use)| *space_use);
             // The evaluation has already charged the writes on this node.
-            state.space = SpaceClaim::new(space_use, is_here, map.cluster_version());
+            state.space = SpaceClaim::new(space_use, leads_group, map.cluster_version());
             state.changes = changes;
         }
+
         if written.is_empty() {
             // The batch may have seen a key expired that is still alive by its own group's clock. That group must
             // record the time before any other is unlocked, so the batch commits as if it had written there.
-            let lags = |at: &&usize| self.groups[**at].state.lock().time_ms < self.expired_ms;
-            written.extend(used.iter().find(lags).map(|at| (0, *at)));
+            let lags = |index: &&usize| self.groups[**index].state.lock().time_ms < self.expired_ms;
+            if let Some(lagging) = used.iter().find(lags) {
+                written.push((0, *lagging));
+            }
         }
+
         // The home logs its writes only once, so it is the group with the most.
         written.sort_unstable_by(|one, other| other.cmp(one));
-        self.id = written
-            .first()
-            .map(|(_, home)| self.groups[*home].held())
-            .map(|(shards, grant)| BatchId { home: shards.first, grant });
-        coordinator.evaluated(&used, &written.iter().map(|(_, at)| *at).collect::<Vec<_>>());
+        self.id = written.first().map(|(_, home)| {
+            let (shards, grant) = self.groups[*home].held();
+            BatchId { home: shards.first, grant }
+        });
+        coordinator.evaluated(&used, &written.iter().map(|(_, index)| *index).collect::<Vec<_>>());
+
         if written.first().is_some_and(|(bytes, _)| *bytes >= super::queue::BYTES_MAX) {
             offload::begin().await;
         }
         evaluated.results
     }
 
+    /// Executes one step of the protocol in one group.
     async fn step(&self, group: &Group, step: Step, coordinator: &Coordinator) -> Answer {
-        let (router, (shards, grant)) = (&self.router, group.held());
+        let router = &self.router;
+        let (shards, grant) = group.held();
         let writes = || {
             let mut state = group.state.lock();
             GroupWrites {
@@ -329,6 +368,7 @@ impl Batch<'_> {
                 space: state.space,
             }
         };
+
         let request = match (step, self.id) {
             (Step::TryLock | Step::Lock, _) => CommitRequest::Lock {
                 request: LockRequest { may_wait: step == Step::Lock, ..group.lock.clone() },
@@ -342,7 +382,8 @@ impl Batch<'_> {
             (Step::Evaluate, _) | (_, None) => return Answer::No,
             (Step::Prepare, Some(batch)) => CommitRequest::Prepare { grant, batch, writes: writes() },
             (Step::Decide, Some(batch)) => {
-                let prepared = coordinator.prepared().iter().map(|at| self.groups[*at].held()).collect();
+                let prepared =
+                    coordinator.prepared().iter().map(|index| self.groups[*index].held()).collect();
                 CommitRequest::Decide { batch, writes: writes(), prepared }
             }
             (Step::Forget, Some(batch)) => CommitRequest::Forget { batch },
@@ -352,9 +393,10 @@ impl Batch<'_> {
                 let attempt = || router.resolve(batch, (shards, grant), is_committed);
                 let stored = if is_committed { router.persist(attempt).await } else { attempt().await };
                 group.state.lock().stored = stored;
-                return stored.map_or(Answer::Unknown, |_| Answer::Yes);
+                return if stored.is_some() { Answer::Yes } else { Answer::Unknown };
             }
         };
+
         let reply = router.call(shards.first, request).await;
         group.state.lock().record(&group.lock, step, reply)
     }
@@ -363,13 +405,14 @@ impl Batch<'_> {
         match self.router.persist(|| self.router.inquire(batch, true)).await {
             Some(true) => Answer::Yes,
             // The margin allows for clocks that run at different rates.
-            Some(false) if now().micros_since(self.evaluated) < DECISION_KEPT_MICROS * 3 / 4 => Answer::No,
+            Some(false) if now().micros_since(self.evaluated_at) < DECISION_KEPT_MICROS * 3 / 4 => Answer::No,
             _ => Answer::Unknown,
         }
     }
 
+    /// Sends each task the outcome of the batch. `failed` is the index of the group that has made it abort.
     fn reply(&self, outcome: Outcome, failed: Option<usize>, tasks: Vec<Queued>, results: Vec<TaskResult>) {
-        let items = |group: &Group| {
+        let items_of = |group: &Group| {
             let state = group.state.lock();
             GroupItems {
                 shards: group.lock.shards,
@@ -377,28 +420,29 @@ impl Batch<'_> {
                 stored: state.stored.unwrap_or_default(),
             }
         };
-        let (items, mut results): (Arc<[_]>, _) =
-            (self.groups.iter().map(items).collect(), results.into_iter());
+        let items: Arc<[_]> = self.groups.iter().map(items_of).collect();
+
         self.router.cluster.exchanges.note(Exchange::BatchReplied);
         let counters = &self.router.node.inner.transaction_counters;
         counters.batches.fetch_add(1, Relaxed);
         counters.aborted_batches.fetch_add(u64::from(outcome == Outcome::Aborted), Relaxed);
+
+        let failed_group = failed.and_then(|index| self.groups.get(index));
+        let mut results = results.into_iter();
         for queued in tasks {
-            _ = queued.reply.send(
-                match (outcome, results.next(), failed.and_then(|at| self.groups.get(at))) {
-                    (Outcome::Committed, Some(result), _)
-                    | (Outcome::Unknown, Some(result @ TaskResult::Deferred(_)), _) => {
-                        counters
-                            .committed
-                            .fetch_add(u64::from(matches!(result, TaskResult::Done(_))), Relaxed);
-                        Attempted::Done(result, Arc::clone(&items))
-                    }
-                    (Outcome::Aborted, _, Some(group)) => {
-                        Attempted::Aborted(group.lock.shards, group.state.lock().obstacle.clone())
-                    }
-                    _ => Attempted::Unknown,
-                },
-            );
+            let attempted = match (outcome, results.next(), failed_group) {
+                (Outcome::Committed, Some(result), _)
+                | (Outcome::Unknown, Some(result @ TaskResult::Deferred(_)), _) => {
+                    let is_done = matches!(result, TaskResult::Done(_));
+                    counters.committed.fetch_add(u64::from(is_done), Relaxed);
+                    Attempted::Done(result, Arc::clone(&items))
+                }
+                (Outcome::Aborted, _, Some(group)) => {
+                    Attempted::Aborted(group.lock.shards, group.state.lock().obstacle.clone())
+                }
+                _ => Attempted::Unknown,
+            };
+            _ = queued.reply.send(attempted);
         }
     }
 }
@@ -411,6 +455,7 @@ impl GroupState {
             Err(CallFailure::Refused(error)) => Obstacle::Refused(error.clone()),
             _ => Obstacle::Unavailable,
         };
+
         match reply {
             Ok(CommitReply::Granted { grant, time_ms, stamp, entries }) => {
                 let found =
@@ -424,7 +469,9 @@ impl GroupState {
             }
             Ok(CommitReply::Yes { op }) => {
                 self.logged = self.logged.max(op);
-                self.stored = self.stored.or((step == Step::Decide).then_some(op));
+                if step == Step::Decide && self.stored.is_none() {
+                    self.stored = Some(op);
+                }
                 Answer::Yes
             }
             Ok(CommitReply::No | CommitReply::Occupied)

@@ -37,7 +37,7 @@ impl Router<'_> {
         shard: ShardId,
         request: CommitRequest,
     ) -> Result<CommitReply, CallFailure> {
-        let to = self.leader(shard, None).await.map_err(|_| CallFailure::NotExecuted)?;
+        let leader_id = self.leader(shard, None).await.map_err(|_| CallFailure::NotExecuted)?;
         let is_scan = matches!(
             request,
             CommitRequest::Query {
@@ -48,21 +48,27 @@ impl Router<'_> {
             }
         );
         let timeout_ms = if is_scan { LONG_TIMEOUT_MS } else { TIMEOUT_MS };
+
         let send = async {
-            if to != self.cluster.me {
+            if leader_id != self.cluster.me {
                 let work: Work<Bytes> = Work::Commit(Box::new(request));
-                return self.forward(to, shard, work, None, now().after_micros(timeout_ms * 1000)).await;
+                return self
+                    .forward(leader_id, shard, work, None, now().after_micros(timeout_ms * 1000))
+                    .await;
             }
+
             let namespace = self.node.inner.namespaces.get(shard.namespace);
             let leader = namespace
                 .and_then(|namespace| LeaderExecutor::shared(self.node, namespace.id(), shard, timeout_ms));
-            Ok(Box::pin(leader.ok_or(RetryReason::NotSent)?.take_part(&request)).await)
+            let leader = leader.ok_or(RetryReason::NotSent)?;
+            Ok(Box::pin(leader.take_part(&request)).await)
         };
         let reply = tokio::select! {
             biased;
             reply = send => reply,
             () = self.deposed(shard) => Err(RetryReason::Lost),
         };
+
         match reply {
             Ok(ForwardReply::Commit(reply)) => Ok(*reply),
             Ok(ForwardReply::Refused(error)) => Err(CallFailure::Refused(error)),
@@ -74,8 +80,10 @@ impl Router<'_> {
     /// Resolves shortly after the group of `shard` has begun another epoch.
     async fn deposed(&self, shard: ShardId) {
         let leader = || self.cluster.control.map().group_of(shard).and_then(|(_, row)| row.manager());
-        let (mut maps, first) = (self.cluster.control.changes(), leader());
-        while leader() == first && maps.changed().await.is_ok() {}
+        let mut maps = self.cluster.control.changes();
+        let first_leader = leader();
+
+        while leader() == first_leader && maps.changed().await.is_ok() {}
         tokio::time::sleep(DEPOSED_WAIT).await;
     }
 
@@ -89,6 +97,7 @@ impl Router<'_> {
             if let Some(result) = attempt().await {
                 return Some(result);
             }
+
             let RetryDecision::Pause(pause_ms) = retries.next(millis(), RetryReason::Again) else {
                 return None;
             };
@@ -114,11 +123,13 @@ impl Router<'_> {
         is_committed: bool,
     ) -> Option<OpId> {
         let mut stored = OpId::ZERO;
-        for part in self.layout().divide(shards).into_iter().filter(|_| !self.is_dropped(shards.first)) {
-            match self
-                .call(part.first, CommitRequest::Resolve { grant, batch, shards: part, is_committed })
-                .await
-            {
+        for part in self.layout().divide(shards) {
+            if self.is_dropped(shards.first) {
+                continue;
+            }
+
+            let request = CommitRequest::Resolve { grant, batch, shards: part, is_committed };
+            match self.call(part.first, request).await {
                 Ok(CommitReply::Yes { op }) if part == shards => stored = op,
                 Ok(CommitReply::Yes { .. }) => {}
                 _ => return None,

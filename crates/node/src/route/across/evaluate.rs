@@ -42,24 +42,26 @@ impl Router<'_> {
     /// Evaluates a batch. Fails with the index of a group that has not answered.
     pub(super) async fn evaluate(&self, input: Input) -> Result<EvaluatedTasks, usize> {
         kvorum_catalog::reach!("path/across-groups");
-        let (node, (remote, mut queries)) = (self.node.clone(), mpsc::channel(1));
+        let node = self.node.clone();
+        let (remote, mut queries) = mpsc::channel(1);
+
         let running = POOL.as_ref().ok_or(0_usize)?.spawn_blocking(move || {
             let Input { tasks, locked, entries, now_ms, may_take_long } = input;
 
             let ask = |grant, shard, query| uncontained(|| ask(&node, &remote, shard, grant, query));
-            batch::evaluate(
-                &Groups::new(&node.inner.local, &locked, &ask, now_ms, entries),
-                &tasks,
-                may_take_long,
-            )
+            let groups = Groups::new(&node.inner.local, &locked, &ask, now_ms, entries);
+            batch::evaluate(&groups, &tasks, may_take_long)
         });
-        while let Some((shard, request, answer)) = queries.recv().await {
-            _ = answer.send(match self.call(shard, request).await {
+
+        while let Some((shard, request, answer_sender)) = queries.recv().await {
+            let answer = match self.call(shard, request).await {
                 Ok(CommitReply::Answered { result }) => Ok(result),
                 Err(CallFailure::Refused(error)) => Err(QueryError::Failed(error)),
                 _ => Err(QueryError::Interrupted),
-            });
+            };
+            _ = answer_sender.send(answer);
         }
+
         // The pool is never shut down, so the only failure is a panic of the evaluation.
         running.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
@@ -80,26 +82,25 @@ fn ask(
     };
     if namespaces.read_replica(shard, can_answer) == Some(true) {
         // Reading ahead saves only round trips.
-        let query = if let Query::Entries { key, with_value } = query {
-            Query::Entry { key, with_value }
-        } else {
-            query
+        let query = match query {
+            Query::Entries { key, with_value } => Query::Entry { key, with_value },
+            other => other,
         };
+
         let leader = namespaces
             .get(shard.namespace)
-            .and_then(|known| LeaderExecutor::shared(node, known.id(), shard, TIMEOUT_MS));
-        return leader.ok_or(QueryError::Interrupted)?.query_blocking(grant, &query).map_err(
-            |not| match not {
-                NotExecuted::Refused(error) => QueryError::Failed(error),
-                NotExecuted::NotLeader(_) | NotExecuted::Retry(_) | NotExecuted::LaterEpoch(_) => {
-                    QueryError::Interrupted
-                }
-            },
-        );
+            .and_then(|namespace| LeaderExecutor::shared(node, namespace.id(), shard, TIMEOUT_MS))
+            .ok_or(QueryError::Interrupted)?;
+        return leader.query_blocking(grant, &query).map_err(|not_executed| match not_executed {
+            NotExecuted::Refused(error) => QueryError::Failed(error),
+            NotExecuted::NotLeader(_) | NotExecuted::Retry(_) | NotExecuted::LaterEpoch(_) => {
+                QueryError::Interrupted
+            }
+        });
     }
-    let (answer, answered) = oneshot::channel();
-    remote
-        .blocking_send((shard, CommitRequest::Query { grant, query }, answer))
-        .map_err(|_| QueryError::Interrupted)?;
-    answered.blocking_recv().unwrap_or(Err(QueryError::Interrupted))
+
+    let (answer_sender, answer) = oneshot::channel();
+    let request = CommitRequest::Query { grant, query };
+    remote.blocking_send((shard, request, answer_sender)).map_err(|_| QueryError::Interrupted)?;
+    answer.blocking_recv().unwrap_or(Err(QueryError::Interrupted))
 }

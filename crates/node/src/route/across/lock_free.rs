@@ -28,20 +28,28 @@ impl Router<'_> {
         requests: &[Request<'_>],
         are_short: bool,
     ) -> Option<Vec<Reply>> {
-        let namespace = requests.first().filter(|_| are_short || requests.len() == 1)?.namespace;
-        let is_plain = |Request { namespace: of, spec, args }: &Request<'_>| {
+        if !are_short && requests.len() > 1 {
+            return None;
+        }
+
+        let namespace = requests.first()?.namespace;
+        let is_plain = |Request { namespace: its_namespace, spec, args }: &Request<'_>| {
             let can_split = is_divisible(spec)
-                || shards_used(*of, spec, *args).is_none_or(|shards| layout.is_one_group(shards));
-            *of == namespace
+                || shards_used(*its_namespace, spec, *args).is_none_or(|shards| layout.is_one_group(shards));
+            *its_namespace == namespace
                 && !spec.is_write()
                 && !spec.runs_scripts()
                 && !spec.makes_keys(*args)
                 && can_split
         };
-        let SplitRequests { parts, mut merging } =
-            requests.iter().all(is_plain).then(|| SplitRequests::of(layout, requests))?;
+        if !requests.iter().all(is_plain) {
+            return None;
+        }
+        let SplitRequests { parts, mut merging } = SplitRequests::of(layout, requests);
+
         let watches = parts.iter().map(|part| -> Boxed<'_, _> { Box::pin(self.watch_part(namespace, part)) });
         let watched: Vec<_> = join(watches.collect()).await.into_iter().collect::<Option<_>>()?;
+
         let reads = parts
             .iter()
             .zip(watched)
@@ -52,20 +60,24 @@ impl Router<'_> {
                 merging.add(piece, CommandOutcome::Reply(reply), || self.refusal(part.shard));
             }
         }
+
         kvorum_catalog::reach!("path/read-across-groups");
         Some(merging.into_replies())
     }
 
+    /// The first round in one group: returns the keys of `part`, each with its watch.
     async fn watch_part(&self, namespace: NamespaceId, part: &ShardPart<'_>) -> Option<Vec<(Bytes, u64)>> {
         let keys: BTreeSet<&[u8]> =
             part.pieces.iter().flat_map(|piece| piece.spec.keys_of(piece.args())).collect();
         let keys: Vec<Bytes> = keys.into_iter().map(Bytes::copy_from_slice).collect();
+
         match self.ask_part(namespace, part, Work::Versions(keys.clone())).await? {
             ForwardReply::Versions(numbers) => decode_versions(keys, &numbers),
             _ => None,
         }
     }
 
+    /// The second round in one group: executes `part` unless a watched key has changed.
     async fn read_part(
         &self,
         namespace: NamespaceId,
@@ -77,14 +89,13 @@ impl Router<'_> {
             .iter()
             .map(|piece| piece.words.iter().map(|word| Bytes::copy_from_slice(word)).collect())
             .collect();
-        if let ForwardReply::CommandOutcome { mut all, .. } =
-            self.ask_part(namespace, part, Work::Transaction { watched, commands }).await?
-            && let CommandOutcome::Reply(reply) = all.pop()?
-            && let Ok(replies) = transaction_replies(reply, part.pieces.len())
-        {
-            return Some(replies);
-        }
-        None
+        let work = Work::Transaction { watched, commands };
+
+        let ForwardReply::CommandOutcome { mut all, .. } = self.ask_part(namespace, part, work).await? else {
+            return None;
+        };
+        let CommandOutcome::Reply(reply) = all.pop()? else { return None };
+        transaction_replies(reply, part.pieces.len()).ok()
     }
 
     async fn ask_part(

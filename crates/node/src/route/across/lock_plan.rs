@@ -33,50 +33,63 @@ impl<'p> LockPlan<'p> {
     ) -> LockPlan<'p> {
         let unpredictable = requests.iter().filter(|request| history.expects(request, Need::AllKeys));
         let precautions = unpredictable.map(|request| request.namespace).collect();
+
         // A dry run of a pipeline covers one script, so each would otherwise take two batches of its own.
         let has_several =
             task.is_pipeline() && requests.iter().filter(|request| may_use_undeclared(request)).count() > 1;
-        LockPlan {
-            task,
-            requests,
-            history,
-            needed,
-            precautions,
-            dry_runs_left: if has_several { 1 } else { DRY_RUNS_MAX },
-        }
+        let dry_runs_left = if has_several { 1 } else { DRY_RUNS_MAX };
+
+        LockPlan { task, requests, history, needed, precautions, dry_runs_left }
     }
 
     pub(super) fn scopes(&self) -> Scopes {
         let mut scopes: Scopes =
             self.needed.union(&self.precautions).map(|namespace| (*namespace, Scope::All)).collect();
         self.task.for_each_key(|key| scopes.entry(key.namespace).or_default().insert(key.lock()));
+
         // A script may declare no keys, but its namespace must still be checked.
-        self.scripts().for_each(|script| _ = scopes.entry(script.namespace).or_default());
+        for script in self.scripts() {
+            scopes.entry(script.namespace).or_default();
+        }
         scopes
     }
 
     /// Adapts the locks after an evaluation that has had no effect.
     pub(super) fn defer(&mut self, why: Deferral) {
         match why {
-            Deferral::Full => return,
-            Deferral::Long => return self.drop_precautions(),
+            Deferral::Full => {}
+            Deferral::Long => self.drop_precautions(),
             Deferral::MoreKeys(_) if self.dry_runs_left > 1 => {
                 reach!("commit/keys-discovered");
-                return self.dry_runs_left -= 1;
+                self.dry_runs_left -= 1;
             }
-            Deferral::MoreKeys(namespace) => self.precautions.insert(namespace),
-            Deferral::AllKeys(namespace) => self.needed.insert(namespace),
-        };
-        self.scripts().take(1).for_each(|script| self.history.note(script, Need::AllKeys));
+            Deferral::MoreKeys(namespace) => {
+                self.precautions.insert(namespace);
+                self.note_need_for_all_keys();
+            }
+            Deferral::AllKeys(namespace) => {
+                self.needed.insert(namespace);
+                self.note_need_for_all_keys();
+            }
+        }
+    }
+
+    /// Makes the next calls of the task's first script lock all keys from the start.
+    fn note_need_for_all_keys(&self) {
+        if let Some(script) = self.scripts().next() {
+            self.history.note(script, Need::AllKeys);
+        }
     }
 
     /// Notes that the group of `shards` has made a batch abort. Returns whether this task had asked for locks there.
     pub(super) fn fail_at(&mut self, shards: ShardRange) -> bool {
-        let covers = |all: &BTreeSet<NamespaceId>| {
-            all.iter().any(|namespace| namespace.id() == shards.first.namespace)
+        let covers = |namespaces: &BTreeSet<NamespaceId>| {
+            namespaces.iter().any(|namespace| namespace.id() == shards.first.namespace)
         };
-        let (mut is_needed, is_precaution) = (covers(&self.needed), covers(&self.precautions));
+        let is_precaution = covers(&self.precautions);
+        let mut is_needed = covers(&self.needed);
         self.task.for_each_key(|key| is_needed |= shards.contains(key.shard));
+
         if is_precaution && !is_needed {
             self.drop_precautions();
         }

@@ -26,8 +26,11 @@ impl Router<'_> {
         session: &mut Session,
         tried: Option<FirstAttempt>,
     ) -> Vec<Reply> {
-        let (layout, tried) =
-            tried.map_or_else(|| (self.layout(), None), |(layout, tried)| (layout, Some(tried)));
+        let (layout, tried) = match tried {
+            Some((layout, tried)) => (layout, Some(tried)),
+            None => (self.layout(), None),
+        };
+
         let has_begun = tried.is_some() || session.has_partial_replies();
         if has_begun
             || !layout.can_cross_groups()
@@ -35,6 +38,7 @@ impl Router<'_> {
         {
             return self.at_leaders(layout, requests, options, session, tried).await;
         }
+
         let steps: Boxed<'_, _> = Box::pin(self.step_by_step(requests, options, session));
         steps.await
     }
@@ -49,34 +53,44 @@ impl Router<'_> {
             // As in one group, the reads must see the writes of their own pipeline.
             options.read = ReadMode::Leader;
         }
+
         let _counted = self.node.inner.across.count_pipeline();
         let mut replies = Vec::with_capacity(requests.len());
         // A failed read does not end its pipeline, whose later reads must not each wait for the same group.
         let mut timed_out: Vec<(Method, ErrorReply)> = Vec::new();
         while replies.len() < requests.len() {
-            let (layout, start) = (self.layout(), replies.len());
+            let layout = self.layout();
+            let start = replies.len();
             for Step { method, end } in self.next_steps(&layout, &requests[start..], options.read) {
-                while let Some(next @ [_, ..]) = requests.get(replies.len()..start + end) {
-                    let (before, begun_ms) = (replies.len(), millis());
+                while let Some(unanswered @ [_, ..]) = requests.get(replies.len()..start + end) {
+                    let answered_before = replies.len();
+                    let begun_ms = millis();
+
                     if let Some((_, error)) = timed_out.iter().find(|(failed, _)| *failed == method)
-                        && next.iter().all(|request| !request.spec.is_write())
+                        && unanswered.iter().all(|request| !request.spec.is_write())
                     {
                         replies.resize(start + end, Reply::Error(error.clone()));
                     } else if method != Method::Snapshot || timed_out.is_empty() {
-                        replies.extend(self.step(method, &layout, next, options.skip(before), session).await);
+                        replies.extend(
+                            self.step(method, &layout, unanswered, options.skip(answered_before), session)
+                                .await,
+                        );
                     }
-                    if let Some(error) = replies[before..].last().and_then(Reply::error)
+
+                    if let Some(error) = replies[answered_before..].last().and_then(Reply::error)
                         && error.code() == Code::TryAgain
                         && method != Method::AtLeaders(None)
                         && millis() >= begun_ms + TIMEOUT_MS
                     {
                         timed_out.push((method, error.clone()));
                     }
+
                     let interruption =
-                        self.node.refuse_after_interruption(session, requests, &mut replies, before);
+                        self.node.refuse_after_interruption(session, requests, &mut replies, answered_before);
                     if interruption.is_some() || options.has_enough() || session.has_partial_replies() {
                         return replies;
                     }
+                    // A snapshot is tried only once. If it has failed, the following steps execute its commands.
                     if method == Method::Snapshot {
                         break;
                     }
@@ -95,13 +109,15 @@ impl Router<'_> {
         options: ReadOptions<'_>,
         session: &mut Session,
     ) -> Vec<Reply> {
-        let id = options.id.filter(|(at, _)| *at < requests.len());
+        let id = options.id.filter(|(index, _)| *index < requests.len());
+
         let replies = match method {
             Method::AtLeaders(_) => {
                 let route = self.node.short_route(self.cluster, session, requests).filter(|_| id.is_none());
                 let Some(route) = route else {
                     return Box::pin(self.at_leaders(layout.clone(), requests, options, session, None)).await;
                 };
+
                 match self.node.try_short_route(self.cluster, route, session, requests).await {
                     Ok(replies) => replies,
                     Err((layout, tried)) => {
@@ -116,10 +132,12 @@ impl Router<'_> {
             }
             Method::Locked => Box::pin(self.run_across(requests, id, &mut session.written)).await,
         };
+
         options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);
         replies
     }
 
+    /// Returns the groups that a request is expected to use.
     fn span(&self, layout: &Layout, request: &Request<'_>, read: ReadMode) -> Span {
         let Request { namespace, spec, args } = *request;
         // A script without declared keys must not depend on one particular group.
@@ -127,16 +145,16 @@ impl Router<'_> {
         let is_wide = self.node.inner.across.undeclared.expects(request, Need::OtherGroups) || has_no_keys();
         let shards =
             if is_wide { Some(ShardRange::all_of(namespace)) } else { shards_used(namespace, spec, args) };
-        match shards.map(|shards| (shards, layout.group(shards.first))) {
-            None => Span::None,
-            Some((shards, group)) if group.covers(shards) => Span::One(group.first),
-            _ if is_divisible(spec)
-                && (args.len() > ATOMIC_KEYS_MAX + 1 || read == ReadMode::Stale && !spec.is_write()) =>
-            {
-                Span::Divided
-            }
-            _ => Span::Several,
+        let Some(shards) = shards else { return Span::None };
+
+        let group = layout.group(shards.first);
+        if group.covers(shards) {
+            return Span::One(group.first);
         }
+
+        let has_too_many_keys = args.len() > ATOMIC_KEYS_MAX + 1;
+        let is_stale_read = read == ReadMode::Stale && !spec.is_write();
+        if is_divisible(spec) && (has_too_many_keys || is_stale_read) { Span::Divided } else { Span::Several }
     }
 
     /// Returns the number of leading requests that their leaders can execute without waiting for each other.
@@ -154,16 +172,19 @@ impl Router<'_> {
         // Only the leader of a key can give each write a version of its own, and knows how often the key is used.
         let needs_leader =
             |Request { spec, args, .. }: &Request<'_>| (spec.uses_version)(*args) || spec.reads_access_count;
-        let (is_ordered, mut bytes) = (self.is_ordered(requests, read), 0);
+        let is_ordered = self.is_ordered(requests, read);
+
+        let mut bytes = 0;
         let in_batch = |request: &Request<'_>| {
             let span = self.span(layout, request, read);
             bytes += request_bytes(request);
             let may_join = if is_ordered { span != Span::Divided } else { span == Span::Several };
-            (may_join && bytes <= BYTES_MAX && !needs_leader(request))
-                .then(|| (span, request.spec.is_write()))
+            let fits = may_join && bytes <= BYTES_MAX && !needs_leader(request);
+            fits.then(|| (span, request.spec.is_write()))
         };
-        let steps =
-            plan(requests.iter().take(TASKS_MAX).map_while(in_batch), self.node.inner.across.pipelines());
+        let batch = requests.iter().take(TASKS_MAX).map_while(in_batch);
+        let steps = plan(batch, self.node.inner.across.pipelines());
+
         let concurrent = self.concurrent(layout, requests, read);
         match requests.first().map(|first| self.span(layout, first, read)) {
             _ if steps.last().is_some_and(|last| last.end > concurrent) => steps,
@@ -172,12 +193,15 @@ impl Router<'_> {
         }
     }
 
+    /// Returns whether `requests` must take effect in their order, even in different groups.
     fn is_ordered(&self, requests: &[Request<'_>], read: ReadMode) -> bool {
         let is_stale = read == ReadMode::Stale && requests.iter().all(|request| !request.spec.is_write());
-        let wants_order = |of: &[Request<'_>]| {
-            let namespace = of.first().and_then(|first| self.node.inner.namespaces.get(first.namespace.id()));
+        let wants_order = |of_namespace: &[Request<'_>]| {
+            let namespace =
+                of_namespace.first().and_then(|first| self.node.inner.namespaces.get(first.namespace.id()));
             namespace.is_some_and(|namespace| !namespace.settings().unordered_pipelines)
         };
+
         !self.own_shards
             && !is_stale
             && !is_mutated!("pipeline-not-ordered")

@@ -23,6 +23,7 @@ pub(super) const BYTES_MAX: usize = 1 << 20;
 const QUICK_BATCHES_MAX: usize = 2;
 pub(super) const SLOW_MICROS: u64 = 20_000;
 const BATCHES_MAX: usize = 64;
+
 /// The keys to lock in each namespace.
 pub(super) type Scopes = BTreeMap<NamespaceId, Scope>;
 
@@ -112,7 +113,8 @@ impl TaskQueue {
     pub(super) fn push(&self, queued: Queued) {
         let State { waiting, blocked_at, .. } = &mut *self.state.lock();
         *blocked_at = None;
-        waiting.insert(waiting.partition_point(|other| other.arrived <= queued.arrived), queued);
+        let place = waiting.partition_point(|other| other.arrived <= queued.arrived);
+        waiting.insert(place, queued);
     }
 
     pub(super) fn len(&self) -> usize {
@@ -121,18 +123,26 @@ impl TaskQueue {
 
     /// Removes the tasks of a batch that can start now. Its number must later be passed to [`TaskQueue::end`].
     pub(super) fn next_batch(&self) -> Option<(u64, Vec<Queued>)> {
-        let (state, now) = (&mut *self.state.lock(), now());
-        let quick =
+        let state = &mut *self.state.lock();
+        let now = now();
+
+        let quick_batches =
             state.running.values().filter(|(begun, _)| now.micros_since(*begun) < SLOW_MICROS).count();
-        let is_unchanged = state.blocked_at.is_some_and(|at| now.micros_since(at) < SLOW_MICROS);
-        if is_unchanged || quick >= QUICK_BATCHES_MAX || state.running.len() >= BATCHES_MAX {
+        let is_unchanged =
+            state.blocked_at.is_some_and(|blocked_at| now.micros_since(blocked_at) < SLOW_MICROS);
+        if is_unchanged || quick_batches >= QUICK_BATCHES_MAX || state.running.len() >= BATCHES_MAX {
             return None;
         }
+
         let mut blocked = Scopes::new();
-        let (mut tasks, mut scopes, mut bytes) = (Vec::<Queued>::new(), Scopes::new(), 0);
-        for queued in
-            std::mem::take(&mut state.waiting).into_iter().filter(|queued| !queued.reply.is_closed())
-        {
+        let mut tasks = Vec::<Queued>::new();
+        let mut scopes = Scopes::new();
+        let mut bytes = 0;
+        for queued in std::mem::take(&mut state.waiting) {
+            if queued.reply.is_closed() {
+                continue;
+            }
+
             // A task also waits behind earlier blocked ones, so that one which needs many keys does not starve.
             let mut obstacles = state.running.values().map(|(_, running)| running);
             let is_blocked =
@@ -140,24 +150,28 @@ impl TaskQueue {
             if is_blocked {
                 extend(&mut blocked, &queued.scopes);
             }
+
             let can_join = |first: &Queued| {
                 first.sharing == queued.sharing
                     && matches!(first.sharing, Sharing::Any | Sharing::FailedAt(_))
             };
-            if is_blocked
-                || !tasks.first().is_none_or(can_join)
-                || tasks.len() >= TASKS_MAX
-                || bytes >= BYTES_MAX
-            {
+            let is_full = tasks.len() >= TASKS_MAX || bytes >= BYTES_MAX;
+            if is_blocked || is_full || !tasks.first().is_none_or(can_join) {
                 state.waiting.push(queued);
                 continue;
             }
+
             extend(&mut scopes, &queued.scopes);
             bytes += queued.task.bytes + queued.task.undeclared_bytes();
             tasks.push(queued);
         }
-        state.blocked_at = tasks.is_empty().then_some(now);
-        tasks.first()?;
+
+        if tasks.is_empty() {
+            state.blocked_at = Some(now);
+            return None;
+        }
+
+        state.blocked_at = None;
         state.last_number += 1;
         state.running.insert(state.last_number, (now, scopes));
         Some((state.last_number, tasks))
@@ -177,7 +191,9 @@ fn overlap(one: &Scopes, other: &Scopes) -> bool {
 }
 
 fn extend(scopes: &mut Scopes, more: &Scopes) {
-    more.iter().for_each(|(namespace, keys)| scopes.entry(*namespace).or_default().extend(keys));
+    for (namespace, keys) in more {
+        scopes.entry(*namespace).or_default().extend(keys);
+    }
 }
 
 #[cfg(test)]

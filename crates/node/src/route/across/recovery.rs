@@ -48,25 +48,30 @@ struct Totals {
 
 /// Runs until its runtime is dropped.
 pub(crate) async fn recover_transactions(inner: Weak<Inner>, cluster: Arc<Cluster>) {
-    let (mut running, mut published) = (BTreeMap::<_, JoinHandle<()>>::new(), Totals::default());
+    let mut running = BTreeMap::<_, JoinHandle<()>>::new();
+    let mut published = Totals::default();
     loop {
         _ = tokio::time::timeout(CHECK_EVERY, cluster.signals.began_to_lead.notified()).await;
         let (repairs, totals) = check_groups(&cluster);
+
         // An idle node is not referenced from here, so that dropping its last handle stops it at once.
-        let Some(inner) = (!repairs.is_empty() || totals != published).then(|| inner.upgrade()).flatten()
-        else {
+        if repairs.is_empty() && totals == published {
             continue;
-        };
+        }
+        let Some(inner) = inner.upgrade() else { continue };
+
         let counters = &inner.transaction_counters;
         counters.locks.store(totals.locks as u64, Relaxed);
         counters.prepare_records.store(totals.prepare_records as u64, Relaxed);
         counters.decision_records.store(totals.decision_records as u64, Relaxed);
         counters.unresolved.lock().clone_from(&totals.unresolved);
         published = totals;
+
         running.retain(|_, task| !task.is_finished());
         for (shards, repair) in repairs {
             if running.len() < REPAIRS_MAX || repair == Repair::Recover {
-                let (node, cluster) = (Node { inner: Arc::clone(&inner) }, Arc::clone(&cluster));
+                let node = Node { inner: Arc::clone(&inner) };
+                let cluster = Arc::clone(&cluster);
                 running.entry((shards, repair.clone())).or_insert_with(|| {
                     tokio::spawn(async move {
                         _ = run(DetachedRouting::default().router(&node, &cluster), shards, repair).await;
@@ -79,25 +84,37 @@ pub(crate) async fn recover_transactions(inner: Weak<Inner>, cluster: Arc<Cluste
 
 /// Ends the leases that have run out, and returns what else there is to do.
 fn check_groups(cluster: &Cluster) -> (Vec<(ShardRange, Repair)>, Totals) {
-    let (mut repairs, mut totals, now) = (Vec::new(), Totals::default(), now());
+    let mut repairs = Vec::new();
+    let mut totals = Totals::default();
+    let now = now();
+
     cluster.for_each_leader(|replica| {
         let shards = replica.group().shards;
-        let Some(all) = replica.transactions_mut() else { return repairs.push((shards, Repair::Recover)) };
-        all.locks.expire(now);
-        for (batch, prepared) in all.unresolved(now) {
+        let Some(transactions) = replica.transactions_mut() else {
+            repairs.push((shards, Repair::Recover));
+            return;
+        };
+        transactions.locks.expire(now);
+
+        for (batch, prepared) in transactions.unresolved(now) {
             repairs.push((shards, Repair::Inquire(batch)));
-            totals.unresolved.extend(
-                (now.micros_since(prepared.since) >= UNRESOLVED_MICROS).then_some((shards.first, batch.home)),
-            );
+            if now.micros_since(prepared.since) >= UNRESOLVED_MICROS {
+                totals.unresolved.push((shards.first, batch.home));
+            }
         }
-        repairs
-            .extend(all.abandoned(now).map(|decision| (shards, Repair::Complete(decision.content.clone()))));
-        repairs.extend(all.forgotten().first().map(|_| (shards, Repair::DeleteForgotten)));
-        totals.locks += all.locks.len();
+        for decision in transactions.abandoned(now) {
+            repairs.push((shards, Repair::Complete(decision.content.clone())));
+        }
+        if !transactions.forgotten().is_empty() {
+            repairs.push((shards, Repair::DeleteForgotten));
+        }
+
+        totals.locks += transactions.locks.len();
         totals.prepare_records +=
-            all.prepared().values().map(|prepared| prepared.records.len()).sum::<usize>();
-        totals.decision_records += all.decisions().len() + all.forgotten().len();
+            transactions.prepared().values().map(|prepared| prepared.records.len()).sum::<usize>();
+        totals.decision_records += transactions.decisions().len() + transactions.forgotten().len();
     });
+
     totals.unresolved.dedup();
     (repairs, totals)
 }
@@ -131,24 +148,28 @@ async fn read_records(router: Router<'_>, shards: ShardRange) -> Option<()> {
     let (shards, trees, epoch) = router.node.inner.namespaces.read_replica(shards.first, |replica| {
         Some((replica.group().shards, replica.trees().clone(), replica.next_op()?.epoch()))
     })??;
+
     // The one blocking thread of this runtime may be busy with opening replicas.
     let snapshot = router.node.inner.store.snapshot();
     let found = offload::allow(async move {
         offload::begin().await;
-        let (transactions, mut history) = (
-            recover(shards, trees.as_slice(), epoch, now())?,
-            RecoveredHistory::read(trees.as_slice(), &snapshot)?,
-        );
+        let transactions = recover(shards, trees.as_slice(), epoch, now())?;
+        let mut history = RecoveredHistory::read(trees.as_slice(), &snapshot)?;
         history.lowest_prepared = lowest_prepared(&transactions);
         Ok::<_, Error>((transactions, history))
     });
-    let found = found.await.inspect_err(|error| {
-        let shard = router.cluster.control.map().group_name(shards.first);
-        tracing::warn!(
-            shard,
-            "the group {shard} cannot serve until its transaction records and history are readable: {error}"
-        );
-    });
-    let (transactions, history) = found.ok()?;
+
+    let (transactions, history) = match found.await {
+        Ok(found) => found,
+        Err(error) => {
+            let shard = router.cluster.control.map().group_name(shards.first);
+            tracing::warn!(
+                shard,
+                "the group {shard} cannot serve until its transaction records and history are readable: {error}"
+            );
+            return None;
+        }
+    };
+
     router.cluster.with_replica(shards.first, |replica, _, out| replica.recover(transactions, history, out))
 }

@@ -57,7 +57,10 @@ struct Turn {
 
 impl Turn {
     fn commits(&self) -> usize {
-        usize::from(self.writes) * if self.span == Span::Several { COMMITS_ACROSS } else { 1 }
+        if !self.writes {
+            return 0;
+        }
+        if self.span == Span::Several { COMMITS_ACROSS } else { 1 }
     }
 }
 
@@ -76,16 +79,22 @@ pub(super) fn steps_for(span: Span, end: usize) -> impl Iterator<Item = Step> {
 pub(super) fn plan(commands: impl Iterator<Item = (Span, bool)>, pipelines: usize) -> Vec<Step> {
     let mut turns: Vec<Turn> = Vec::new();
     for (end, (span, writes)) in (1..).zip(commands) {
-        match turns.last_mut().filter(|last| last.span == span || span == Span::None) {
-            Some(last) => (last.writes, last.end) = (last.writes || writes, end),
-            None => turns.push(Turn { span, writes, end }),
+        match turns.last_mut() {
+            Some(last) if last.span == span || span == Span::None => {
+                last.writes |= writes;
+                last.end = end;
+            }
+            _ => turns.push(Turn { span, writes, end }),
         }
     }
+
     let turns_max = TURNS_MAX * pipelines.clamp(1, SHARING_MAX);
     let at_once = |method, turns: &[Turn]| turns.last().map(|last| Step { method, end: last.end });
-    if turns.iter().map(Turn::commits).sum::<usize>() > turns_max {
+    let commits: usize = turns.iter().map(Turn::commits).sum();
+    if commits > turns_max {
         return at_once(Method::Locked, &turns).into_iter().collect();
     }
+
     let mut steps = Vec::with_capacity(turns.len());
     // A stretch is one turn that writes, or any number of turns that read.
     for stretch in turns.chunk_by(|one, next| !one.writes && !next.writes) {

@@ -46,9 +46,10 @@ impl Router<'_> {
         mode: TransactionMode,
         written: &mut Written,
     ) -> TransactionOutcome {
-        let mut task =
-            Task::new(requests, Some(watched.keys.clone()), id.map(|id| (0, idempotency_record_key(id))));
+        let record_key = id.map(|id| (0, idempotency_record_key(id)));
+        let mut task = Task::new(requests, Some(watched.keys.clone()), record_key);
         task.mode = mode;
+
         match self.run_task(task, requests, written).await {
             Ok(replies) => TransactionOutcome::Done(replies),
             Err(Failure::Changed) => TransactionOutcome::Changed,
@@ -64,7 +65,7 @@ impl Router<'_> {
         id: Option<(usize, &[u8])>,
         written: &mut Written,
     ) -> Vec<Reply> {
-        let task = Task::new(requests, None, id.map(|(at, id)| (at, idempotency_record_key(id))));
+        let task = Task::new(requests, None, id.map(|(index, id)| (index, idempotency_record_key(id))));
         match self.run_task(task, requests, written).await {
             Ok(replies) => replies,
             Err(Failure::NotExecuted(error)) => vec![Reply::Error(error); requests.len()],
@@ -96,6 +97,7 @@ impl Router<'_> {
         Ok(whole)
     }
 
+    /// Passes a task to batches until one of them has a result for it, or its time is up.
     async fn run_task(
         &self,
         task: Task,
@@ -109,7 +111,9 @@ impl Router<'_> {
         {
             Box::pin(full.await_eviction(SPACE_WAIT_MAX)).await;
         }
+
         let whole = self.whole_namespaces(&task, requests).await.map_err(Failure::NotExecuted)?;
+
         // All writes of a batch to a group get one version, which must not stand for several values of a key.
         let uses_versions = requests.iter().any(|request| (request.spec.uses_version)(request.args));
         let mut retries = Retries {
@@ -118,6 +122,7 @@ impl Router<'_> {
             arrived: now(),
             waits_aside: 0,
         };
+
         let task = Arc::new(task);
         let mut locks = LockPlan::new(&task, requests, &self.node.inner.across.undeclared, whole);
         loop {
@@ -126,6 +131,7 @@ impl Router<'_> {
                 .keys()
                 .try_for_each(|namespace| self.check_namespace(*namespace))
                 .map_err(Failure::NotExecuted)?;
+
             let (shards, obstacle) = match self.join_batch(&task, &scopes, &retries, uses_versions).await {
                 Attempted::Done(TaskResult::Done(replies), items) => {
                     return Ok(complete(requests, replies, &items, written));
@@ -149,11 +155,13 @@ impl Router<'_> {
                 }
                 Attempted::Aborted(shards, obstacle) => (shards, obstacle),
             };
+
             if locks.fail_at(shards) {
                 if matches!(obstacle, Obstacle::Occupied) && retries.may_wait_aside() {
                     Box::pin(self.wait_aside(&task, &scopes, shards, retries.arrived)).await;
                 }
-                self.pause(retries.next(self, shards, obstacle).map_err(Failure::NotExecuted)?).await;
+                let pause_ms = retries.next(self, shards, obstacle).map_err(Failure::NotExecuted)?;
+                self.pause(pause_ms).await;
             }
         }
     }
@@ -167,10 +175,10 @@ impl Router<'_> {
                 scope.insert(key.lock());
             }
         });
-        if scopes
+        let needs_all_keys = scopes
             .iter()
-            .any(|(namespace, keys)| namespace.id() == shards.first.namespace && *keys == Scope::All)
-        {
+            .any(|(namespace, keys)| namespace.id() == shards.first.namespace && *keys == Scope::All);
+        if needs_all_keys {
             scope = Scope::All;
         }
 
@@ -196,6 +204,7 @@ impl Router<'_> {
         }
     }
 
+    /// Queues a task, and waits for the result of its batch.
     async fn join_batch(
         &self,
         task: &Arc<Task>,
@@ -203,10 +212,19 @@ impl Router<'_> {
         retries: &Retries,
         awaits_resolution: bool,
     ) -> Attempted {
-        let (queue, (reply, mut replied), begun) = (&self.node.inner.across, oneshot::channel(), now());
-        let (task, scopes, Retries { sharing, arrived, .. }) = (Arc::clone(task), scopes.clone(), retries);
-        queue.push(Queued { task, scopes, sharing: *sharing, awaits_resolution, arrived: *arrived, reply });
+        let queue = &self.node.inner.across;
+        let (reply, mut replied) = oneshot::channel();
+        let begun = now();
+        queue.push(Queued {
+            task: Arc::clone(task),
+            scopes: scopes.clone(),
+            sharing: retries.sharing,
+            awaits_resolution,
+            arrived: retries.arrived,
+            reply,
+        });
         gather(|| queue.len()).await;
+
         loop {
             start_batches(self.node);
             if let Ok(attempted) =
@@ -250,10 +268,12 @@ impl Retries {
             Obstacle::Unavailable if is_shared => self.sharing = Sharing::FailedAt(shards.first),
             _ => {}
         }
+
         if matches!(obstacle, Obstacle::Occupied) && now().micros_since(self.arrived) / 1000 < LONG_TIMEOUT_MS
         {
             self.attempt = None;
         }
+
         let attempt =
             self.attempt.get_or_insert_with(|| Attempt::new(millis(), TIMEOUT_MS, RetrySafety::Read));
         match attempt.next(millis(), RetryReason::Again) {
@@ -271,11 +291,16 @@ fn complete(
     written: &mut Written,
 ) -> Vec<Reply> {
     if requests.iter().any(|request| request.spec.is_write()) {
-        items.iter().for_each(|group| written.note(group.shards.first, group.logged.version()));
+        for group in items {
+            written.note(group.shards.first, group.logged.version());
+        }
     }
+
     let version = |shard| {
         items.iter().find(|group| group.shards.contains(shard)).map_or(0, |group| group.stored.version())
     };
-    requests.iter().zip(&mut replies).for_each(|(request, reply)| replace_version(request, reply, version));
+    for (request, reply) in requests.iter().zip(&mut replies) {
+        replace_version(request, reply, version);
+    }
     replies
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// For how long, and for how many scripts.
+/// How long a need is remembered, and the maximum number of remembered needs.
 const REMEMBERED_MICROS: u64 = 1_000_000;
 const REMEMBERED_MAX: usize = 1_024;
 
@@ -26,12 +26,15 @@ pub(crate) struct UndeclaredKeys(Mutex<BTreeMap<(u64, Need), Moment>>);
 
 impl UndeclaredKeys {
     pub(crate) fn note(&self, request: &Request<'_>, need: Need) {
-        let (mut all, now) = (self.0.lock(), now());
-        all.retain(|_, noted| now.micros_since(*noted) < REMEMBERED_MICROS);
-        if all.len() >= REMEMBERED_MAX {
-            all.pop_first();
+        let mut needs = self.0.lock();
+        let now = now();
+
+        needs.retain(|_, noted_at| now.micros_since(*noted_at) < REMEMBERED_MICROS);
+        if needs.len() >= REMEMBERED_MAX {
+            needs.pop_first();
         }
-        all.insert((script_hash(request), need), now);
+
+        needs.insert((script_hash(request), need), now);
     }
 
     /// Returns whether the script of a request has recently had this need, or a greater one.
@@ -39,8 +42,9 @@ impl UndeclaredKeys {
         if !may_use_undeclared(request) || self.0.lock().is_empty() {
             return false;
         }
+
         let hash = script_hash(request);
-        let is_recent = |(_, noted): (_, &Moment)| now().micros_since(*noted) < REMEMBERED_MICROS;
+        let is_recent = |(_, noted_at): (_, &Moment)| now().micros_since(*noted_at) < REMEMBERED_MICROS;
         self.0.lock().range((hash, need)..=(hash, Need::AllKeys)).any(is_recent)
     }
 }
