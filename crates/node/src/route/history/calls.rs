@@ -35,6 +35,7 @@ impl Node {
         let known = self.inner.namespaces.get(namespace.id()).filter(|known| !known.is_dropped());
         let known = known.ok_or_else(|| self.absence_of(namespace))?;
         let name = known.name();
+
         if namespace.mode() == Mode::Available {
             return Err(ErrorReply::new(format!(
                 "ERR {name} is an available namespace, which has no history"
@@ -48,8 +49,12 @@ impl Node {
 
     /// Divides `shards` into the parts that one request can cover.
     pub(super) fn history_groups(&self, shards: ShardRange) -> Vec<ShardRange> {
-        let cluster = self.inner.cluster.get().filter(|_| self.inner.standalone().is_none());
-        cluster.map_or_else(|| vec![shards], |cluster| Layout(cluster.control.map()).divide(shards))
+        match self.inner.cluster.get() {
+            Some(cluster) if self.inner.standalone().is_none() => {
+                Layout(cluster.control.map()).divide(shards)
+            }
+            _ => vec![shards],
+        }
     }
 
     /// Sends a request. Returns `None` if it must be repeated for the current [groups](Node::history_groups).
@@ -63,6 +68,7 @@ impl Node {
             if !request.work.needs_no_history() {
                 self.check_history(namespace)?;
             }
+
             if let Some(cluster) = self.inner.cluster.get() {
                 let detached = DetachedRouting::default();
                 let router = detached.router(self, cluster);
@@ -70,10 +76,11 @@ impl Node {
                     ExecutionSite::Standalone => {}
                     ExecutionSite::None(error) => return Err(error),
                     ExecutionSite::Members => {
-                        let (shards, work) = (request.shards, Work::History(Box::new(request)));
-                        return match Box::pin(router.ask(shards, namespace, RetrySafety::Read, &work, None))
-                            .await
-                        {
+                        let shards = request.shards;
+                        let work = Work::History(Box::new(request));
+                        let response =
+                            Box::pin(router.ask(shards, namespace, RetrySafety::Read, &work, None)).await;
+                        return match response {
                             ShardResponse::Reply(ForwardReply::History(reply)) => Ok(Some(*reply)),
                             ShardResponse::SeveralGroups { .. } => Ok(None),
                             other => router.read(shards.first, other).and_then(|_| Err(unexpected())),
@@ -81,6 +88,7 @@ impl Node {
                     }
                 }
             }
+
             let known = self.inner.namespaces.get(namespace.id()).ok_or_else(unexpected)?;
             if known.settings().history_ms == 0 && !request.work.needs_no_history() {
                 return Err(no_history(&known.name()));
@@ -107,8 +115,10 @@ impl Node {
                 let request = HistoryRequest { shards: *shards, stamp, work: work(groups.len()) };
                 Box::pin(self.ask_history(namespace, request))
             };
+
             let calls: Vec<_> = groups.iter().map(ask).collect();
-            if let Some(replies) = join(calls).await.into_iter().collect::<Result<Option<_>, _>>()? {
+            let results = join(calls).await;
+            if let Some(replies) = results.into_iter().collect::<Result<Option<_>, _>>()? {
                 return Ok(replies);
             }
         }
@@ -127,6 +137,7 @@ impl Node {
         self.extent_after(namespace, shards, stamp, &HistoryWork::Extent { max_age_ms }).await
     }
 
+    /// Sends `work` to each group of `shards`, and combines the extents with which they reply.
     pub(super) async fn extent_after(
         &self,
         namespace: NamespaceId,
@@ -135,10 +146,13 @@ impl Node {
         work: &HistoryWork,
     ) -> Result<Extent, ErrorReply> {
         let replies = self.ask_groups(namespace, shards, stamp, |_| work.clone()).await?;
-        replies.into_iter().try_fold(Extent::default(), |all, reply| match reply {
-            HistoryReply::Extent { extent } => Ok(all.and(extent)),
-            _ => Err(unexpected()),
-        })
+
+        let mut combined = Extent::default();
+        for reply in replies {
+            let HistoryReply::Extent { extent } = reply else { return Err(unexpected()) };
+            combined = combined.and(extent);
+        }
+        Ok(combined)
     }
 
     /// Starts or discards the history of a namespace whose setting has just changed. The periodic upkeep would do the
@@ -147,6 +161,7 @@ impl Node {
         if !Feature::History.is_in(self.inner.cluster_version()) {
             return Ok(());
         }
+
         let work = if self.inner.wanted_history_ms(namespace.id()) > 0 {
             HistoryWork::Start
         } else {
@@ -155,6 +170,7 @@ impl Node {
         let applied = self
             .ask_groups(namespace, ShardRange::all_of(namespace), Stamp::default(), |_| work.clone())
             .await;
+
         applied.map(drop).map_err(|error| {
             Error::Unknown(format!(
                 "the setting is stored, but the history will follow it only later: {}",

@@ -33,7 +33,8 @@ const PLAIN_CHANGE_BYTES: usize = 256;
 
 fn common_prefix(prefixes: &[Bytes]) -> Bytes {
     let shorten = |common: Bytes, next: Bytes| {
-        common.slice(..common.iter().zip(&next).take_while(|(one, other)| one == other).count())
+        let length = common.iter().zip(&next).take_while(|(one, other)| one == other).count();
+        common.slice(..length)
     };
     prefixes.iter().cloned().reduce(shorten).unwrap_or_default()
 }
@@ -60,11 +61,11 @@ impl Node {
         memory: &mut impl ReplyMemory,
     ) -> Result<ChangePage, ErrorReply> {
         // The beginning of the history can move between the steps of an attempt.
-        let mut attempts = if from == HistoryPoint::Oldest { ATTEMPTS_MAX } else { 1 };
+        let mut attempts_left = if from == HistoryPoint::Oldest { ATTEMPTS_MAX } else { 1 };
         loop {
-            attempts -= 1;
+            attempts_left -= 1;
             match self.try_changes(request, from, memory).await {
-                Err(error) if error.code() == Code::HistoryGone && attempts > 0 => {}
+                Err(error) if error.code() == Code::HistoryGone && attempts_left > 0 => {}
                 page => return page,
             }
         }
@@ -82,23 +83,26 @@ impl Node {
         if is_caught_up(from, present) {
             return Ok(ChangePage::caught_up(after));
         }
-        let mut all = FeedPage { changes: Vec::new(), end: after };
+
+        let mut collected = FeedPage { changes: Vec::new(), end: after };
         for reads in 1.. {
-            memory
-                .reserve(all.changes.iter().map(Change::bytes).sum::<usize>() + expected_bytes(options))
-                .await;
-            let page = self.read_feed(namespace, all.end, present, prefixes, &query).await?;
-            let is_over = page.end == present || page.end <= all.end;
-            all.changes.extend(page.changes.into_iter().filter(|change| request.shows(change)));
-            all.end = page.end;
-            let is_long = reads >= FILTERED_READS_MAX && Position::end_of(all.end.completed()) > after;
-            let has_enough = request.is_visible.is_none() || is_long || options.is_full(&all.changes);
-            if is_over || has_enough && !options.lacks_transaction_end(&all) {
+            let collected_bytes: usize = collected.changes.iter().map(Change::bytes).sum();
+            memory.reserve(collected_bytes + expected_bytes(options)).await;
+
+            let page = self.read_feed(namespace, collected.end, present, prefixes, &query).await?;
+            let is_over = page.end == present || page.end <= collected.end;
+            collected.changes.extend(page.changes.into_iter().filter(|change| request.shows(change)));
+            collected.end = page.end;
+
+            let is_long = reads >= FILTERED_READS_MAX && Position::end_of(collected.end.completed()) > after;
+            let has_enough = request.is_visible.is_none() || is_long || options.is_full(&collected.changes);
+            if is_over || (has_enough && !options.lacks_transaction_end(&collected)) {
                 break;
             }
             query.count = (query.count * 2).min(FILTERED_COUNT_MAX as u64);
         }
-        self.complete(namespace, request.cut(all, after, present), options, memory).await
+
+        self.complete(namespace, request.cut(collected, after, present), options, memory).await
     }
 
     pub(super) fn feed_query(
@@ -106,11 +110,12 @@ impl Node {
         options: ChangeOptions,
         prefixes: &[Bytes],
     ) -> Result<FeedQuery, ErrorReply> {
-        let (fields, has_details) =
-            (options.fields, Feature::FeedDetails.check(self.inner.cluster_version()));
+        let fields = options.fields;
+        let has_details = Feature::FeedDetails.check(self.inner.cluster_version());
         if fields.cause || fields.elements {
             has_details.clone().map_err(|error| error.error_reply())?;
         }
+
         let prefixes =
             if (2..=PREFIXES_MAX).contains(&prefixes.len()) { prefixes.to_vec() } else { Vec::new() };
         Ok(FeedQuery {
@@ -155,12 +160,15 @@ impl Node {
                 query: FeedQuery { bytes_max, ..query.clone() },
             }
         };
-        let (mut changes, mut end) = (Vec::new(), present);
+
+        let mut changes = Vec::new();
+        let mut end = present;
         for reply in self.ask_groups(namespace, ShardRange::all_of(namespace), present.stamp, work).await? {
             let HistoryReply::Feed { page } = reply else { return Err(unexpected()) };
             changes.extend(page.changes);
             end = end.min(page.end);
         }
+
         changes.retain(|change| change.position <= end);
         changes.sort_unstable_by_key(|change| change.position);
         Ok(FeedPage { changes, end })
@@ -178,9 +186,8 @@ impl Node {
                     HistoryRequest { shards, stamp: position.completed(), work: HistoryWork::Await };
                 Box::pin(self.ask_history(namespace, request))
             };
-            first(self.history_groups(ShardRange::all_of(namespace)).into_iter().map(wait).collect())
-                .await
-                .map(drop)
+            let waits = self.history_groups(ShardRange::all_of(namespace)).into_iter().map(wait).collect();
+            first(waits).await.map(drop)
         })
     }
 
@@ -195,19 +202,21 @@ impl Node {
     ) -> Result<ChangePage, ErrorReply> {
         let shards = shard_of(namespace, key).into();
         let extent = self.extent(namespace, shards, Stamp::default(), ANY_AGE).await?;
-        let (query, empty) =
-            (self.feed_query(options, &[])?, ChangePage::caught_up(Position::end_of(extent.clock)));
+        let query = self.feed_query(options, &[])?;
+        let empty = ChangePage::caught_up(Position::end_of(extent.clock));
         if before.is_some_and(Position::is_initial_value) {
             return Ok(empty);
         }
-        let upto = before.map_or(extent.clock, |before| before.stamp.previous().min(extent.clock));
+
+        let last_stamp = before.map_or(extent.clock, |before| before.stamp.previous().min(extent.clock));
         let work = |_| HistoryWork::Versions { key: Bytes::copy_from_slice(key), query: query.clone() };
         memory.reserve(expected_bytes(options)).await;
         let Some(HistoryReply::Versions { mut changes }) =
-            self.ask_groups(namespace, shards, upto, work).await?.pop()
+            self.ask_groups(namespace, shards, last_stamp, work).await?.pop()
         else {
             return Err(unexpected());
         };
+
         changes.truncate(options.fitting(&changes, PAGE_BYTES));
         let is_shortened = changes.len() < options.count
             && options.is_full(&changes)
@@ -235,6 +244,7 @@ impl Node {
         let args = Args::new(&words);
         // Check expiry against the time 0, so that the value is returned however short its time to live was.
         let moment = PastMoment { namespace, stamp: change.position.stamp, time_ms: 0 };
+
         match self.read_past(moment, None, &[Request { namespace, spec: resolve(args)?, args }]).await.pop() {
             Some(Reply::Bulk(value)) => Ok(Some(value)),
             Some(Reply::Error(error)) => Err(error),

@@ -83,9 +83,10 @@ impl ChangePage {
 
     /// Returns whether the change at `index` is the last of its transaction, if whole transactions were requested.
     pub fn ends_transaction(&self, index: usize) -> bool {
-        self.changes
-            .get(index + 1)
-            .map_or(!self.is_shortened, |next| !is_same_transaction(&self.changes[index], next))
+        match self.changes.get(index + 1) {
+            Some(next) => !is_same_transaction(&self.changes[index], next),
+            None => !self.is_shortened,
+        }
     }
 }
 
@@ -133,15 +134,16 @@ impl ChangeOptions {
 
     /// Returns the number of changes in whole transactions, or else in a part of the first that is not its last.
     fn whole_transactions(self, page: &FeedPage, wanted: usize) -> usize {
-        let (most, mut count) = (self.fitting(&page.changes, TRANSACTION_BYTES_MAX), 0);
+        let count_max = self.fitting(&page.changes, TRANSACTION_BYTES_MAX);
+
+        let mut count = 0;
         for transaction in page.changes.chunk_by(is_same_transaction) {
-            if count == 0 && transaction.len() > most {
-                return most;
+            if count == 0 && transaction.len() > count_max {
+                return count_max;
             }
-            if count >= wanted
-                || count + transaction.len() > most
-                || transaction[0].position.stamp > page.end.completed()
-            {
+
+            let is_incomplete = transaction[0].position.stamp > page.end.completed();
+            if count >= wanted || count + transaction.len() > count_max || is_incomplete {
                 break;
             }
             count += transaction.len();
@@ -151,8 +153,12 @@ impl ChangeOptions {
 }
 
 impl FeedRequest<'_> {
+    /// Returns whether the consumer may see a change.
     pub(super) fn shows(&self, change: &Change) -> bool {
-        change.key.as_deref().zip(self.is_visible).is_none_or(|(key, is_visible)| is_visible(key))
+        match (change.key.as_deref(), self.is_visible) {
+            (Some(key), Some(is_visible)) => is_visible(key),
+            _ => true,
+        }
     }
 
     /// Cuts the visible changes after `after` to the size of a page.
@@ -162,6 +168,7 @@ impl FeedRequest<'_> {
         if options.transactions {
             count = options.whole_transactions(&page, count);
         }
+
         let next = page.changes.drain(count..).next();
         let last = page.changes.last().map_or(after, |last| last.position);
         let end = match self.is_visible {
@@ -170,6 +177,7 @@ impl FeedRequest<'_> {
             Some(_) => last.max(Position::end_of(page.end.completed())),
             None => page.end,
         };
+
         let is_shortened = options.transactions && next.is_some_and(|next| next.position.stamp == last.stamp);
         ChangePage { changes: page.changes, end, is_caught_up: end >= present, is_shortened }
     }

@@ -51,12 +51,14 @@ impl Node {
         Box::pin(async move {
             let shards = ShardRange::all_of(namespace);
             let max_age_ms = if point == HistoryPoint::Now { 0 } else { ANY_AGE };
-            let stamp =
-                point.within(self.extent(namespace, shards, Stamp::default(), max_age_ms).await?)?.stamp;
+            let extent = self.extent(namespace, shards, Stamp::default(), max_age_ms).await?;
+            let stamp = point.within(extent)?.stamp;
+
             if self.history_groups(shards).len() > 1 {
                 // Otherwise a group whose clock is behind could still add a later write to this state.
                 self.extent(namespace, shards, stamp, ANY_AGE).await?;
             }
+
             let time_ms = if let HistoryPoint::Time(time_ms) = point { time_ms } else { stamp.time_ms() };
             Ok(PastMoment { namespace, stamp, time_ms })
         })
@@ -73,10 +75,12 @@ impl Node {
             if requests.is_empty() {
                 return Vec::new();
             }
+
             // A script is evaluated by itself, because it is known only afterwards whether it writes.
             let is_plain =
                 |request: &&Request<'_>| moment.check(request).is_ok() && !request.spec.runs_scripts();
             let count = requests.iter().take(COMMANDS_MAX).take_while(is_plain).count().max(1);
+
             let replies = self.evaluate_past(moment, rules, &requests[..count], false).await;
             replies.unwrap_or_else(|error| vec![Reply::Error(error)])
         })
@@ -90,8 +94,10 @@ impl Node {
         requests: &'f [Request<'_>],
     ) -> Boxed<'f, TransactionOutcome> {
         Box::pin(async move {
-            let replies = self.evaluate_past(moment, rules, requests, true).await;
-            replies.map_or_else(TransactionOutcome::Error, TransactionOutcome::Done)
+            match self.evaluate_past(moment, rules, requests, true).await {
+                Ok(replies) => TransactionOutcome::Done(replies),
+                Err(error) => TransactionOutcome::Error(error),
+            }
         })
     }
 
@@ -103,20 +109,24 @@ impl Node {
         is_atomic: bool,
     ) -> Result<Vec<Reply>, ErrorReply> {
         requests.iter().try_for_each(|request| moment.check(request))?;
+
         let task = {
-            let bound = RestrictedRequests::of(rules, requests);
-            let bound = bound.as_ref().map(|bound| bound.requests(requests));
-            Arc::new(Task::new(bound.as_deref().unwrap_or(requests), is_atomic.then(Vec::new), None))
+            let restricted = RestrictedRequests::of(rules, requests);
+            let restricted = restricted.as_ref().map(|restricted| restricted.requests(requests));
+            Arc::new(Task::new(restricted.as_deref().unwrap_or(requests), is_atomic.then(Vec::new), None))
         };
+
         for _ in 0..ATTEMPTS_MAX {
             let Some(mut evaluated) = self.run_task(moment, Arc::clone(&task)).await? else { continue };
-            // A read such as `PFCOUNT` may update a cache in its key, which can be dropped.
             kvorum_catalog::reach!("path/past");
+
+            // A read such as `PFCOUNT` may update a cache in its key, which can be dropped.
             let has_written = evaluated.changes.iter().flatten().any(|changes| changes.bytes() > 0);
+            if has_written && requests.iter().any(|request| request.spec.runs_scripts()) {
+                return Err(PastMoment::read_only());
+            }
+
             return match evaluated.results.pop() {
-                _ if has_written && requests.iter().any(|request| request.spec.runs_scripts()) => {
-                    Err(PastMoment::read_only())
-                }
                 Some(TaskResult::Done(replies)) => Ok(replies
                     .into_iter()
                     .map(|reply| self.inner.mutation.apply(ExecutionPath::Past, without_events(reply)))
@@ -138,31 +148,44 @@ impl Node {
         let lock =
             |shards: &ShardRange| LockedGroup { shards: *shards, grant: GrantId::ZERO, scope: Scope::All };
         let locked: Vec<_> = groups.iter().map(lock).collect();
-        let (local, (sender, mut queries)) = (Arc::clone(&self.inner.local), mpsc::channel(1));
+
+        let local = Arc::clone(&self.inner.local);
+        let (sender, mut queries) = mpsc::channel(1);
         let running = POOL.as_ref().ok_or_else(keeps_changing)?.spawn_blocking(move || {
             let ask = |_, shard: ShardId, query: Query| -> Answer {
-                let (answer, answered) = oneshot::channel();
-                sender.blocking_send((shard, query, answer)).map_err(|_| QueryError::Interrupted)?;
-                answered.blocking_recv().unwrap_or(Err(QueryError::Interrupted))
+                let (answer_sender, answer) = oneshot::channel();
+                sender.blocking_send((shard, query, answer_sender)).map_err(|_| QueryError::Interrupted)?;
+                answer.blocking_recv().unwrap_or(Err(QueryError::Interrupted))
             };
-            batch::evaluate(
-                &Groups::new(&local, &locked, &ask, moment.time_ms, Entries::new()),
-                &[task],
-                true,
-            )
+            let groups = Groups::new(&local, &locked, &ask, moment.time_ms, Entries::new());
+            batch::evaluate(&groups, &[task], true)
         });
+
         let mut failure = None;
-        while let Some((shard, query, answer)) = queries.recv().await {
-            let group =
-                groups.iter().find(|group| group.contains(shard) && matches!(query, Query::Keyspace { .. }));
-            let result = self.query_past(moment, group.copied().unwrap_or(shard.into()), query).await;
-            // A failure ends the whole evaluation, so that no script can catch it and go on without the data.
-            let result = result.map_err(|error| failure = Some(error)).ok().flatten();
-            _ = answer.send(result.ok_or(QueryError::Interrupted));
+        while let Some((shard, query, answer_sender)) = queries.recv().await {
+            let is_scan = matches!(query, Query::Keyspace { .. });
+            let shards = match groups.iter().find(|group| group.contains(shard)) {
+                Some(group) if is_scan => *group,
+                _ => shard.into(),
+            };
+
+            let answer = match self.query_past(moment, shards, query).await {
+                Ok(result) => result.ok_or(QueryError::Interrupted),
+                // A failure ends the whole evaluation, so that no script can catch it and go on without the data.
+                Err(error) => {
+                    failure = Some(error);
+                    Err(QueryError::Interrupted)
+                }
+            };
+            _ = answer_sender.send(answer);
         }
+
         // The pool is never shut down, so the only failure is a panic of the evaluation.
         let evaluated = running.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-        failure.map_or(Ok(evaluated.ok()), Err)
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(evaluated.ok()),
+        }
     }
 
     async fn query_past(
@@ -174,6 +197,7 @@ impl Node {
         if matches!(query, Query::Stage { .. }) {
             return Err(PastMoment::read_only());
         }
+
         let request = HistoryRequest { shards, stamp: moment.stamp, work: HistoryWork::Read { query } };
         match self.ask_history(moment.namespace, request).await? {
             Some(HistoryReply::Read { result }) => Ok(Some(result)),

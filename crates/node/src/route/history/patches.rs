@@ -36,15 +36,16 @@ impl Node {
     pub fn history_activity(&self, namespace: NamespaceId) -> Boxed<'_, Result<HistoryActivity, ErrorReply>> {
         Box::pin(async move {
             let shards = ShardRange::all_of(namespace);
-            let mut all = HistoryActivity::default();
-            for reply in
-                self.ask_groups(namespace, shards, Stamp::default(), |_| HistoryWork::Activity).await?
-            {
+            let replies =
+                self.ask_groups(namespace, shards, Stamp::default(), |_| HistoryWork::Activity).await?;
+
+            let mut activity = HistoryActivity::default();
+            for reply in replies {
                 let HistoryReply::Activity { extent, has_locks } = reply else { return Err(unexpected()) };
-                all.extent = all.extent.and(extent);
-                all.has_locks |= has_locks;
+                activity.extent = activity.extent.and(extent);
+                activity.has_locks |= has_locks;
             }
-            Ok(all)
+            Ok(activity)
         })
     }
 
@@ -110,10 +111,10 @@ impl Node {
             if !records.iter().all(RequestRecord::is_valid) {
                 return Err(ErrorReply::new("ERR the source has sent a malformed record of a request id"));
             }
+
+            let shards = ShardId::of(namespace, shard).into();
             let work = |_| HistoryWork::StoreRequests { records: records.clone() };
-            self.ask_groups(namespace, ShardId::of(namespace, shard).into(), Stamp::default(), work)
-                .await
-                .map(drop)
+            self.ask_groups(namespace, shards, Stamp::default(), work).await.map(drop)
         })
     }
 
@@ -128,7 +129,8 @@ impl Node {
         Box::pin(async move {
             let (_, present) = self.feed_range(namespace, HistoryPoint::Position(after)).await?;
             let query = query_for_patches(bytes_max);
-            Ok((self.read_feed(namespace, after, present, &[], &query).await?, present.stamp))
+            let page = self.read_feed(namespace, after, present, &[], &query).await?;
+            Ok((page, present.stamp))
         })
     }
 
@@ -144,6 +146,7 @@ impl Node {
         Box::pin(async move {
             let index = shard.unwrap_or_else(|| namespace.index_of(&from.key));
             let work = |_| HistoryWork::Stored { from: from.clone(), is_single: shard.is_none(), bytes_max };
+
             match self.ask_groups(namespace, ShardId::of(namespace, index).into(), stamp, work).await?.pop() {
                 Some(HistoryReply::Stored { page }) => Ok(page),
                 _ => Err(unexpected()),

@@ -32,6 +32,7 @@ impl HistoryPoint {
             HistoryPoint::Position(position) if position.stamp > clock => return Err(foreign_cursor()),
             HistoryPoint::Position(position) => position,
         };
+
         if position.completed() < horizon { Err(gone(horizon).error_reply()) } else { Ok(position) }
     }
 }
@@ -60,6 +61,7 @@ impl Node {
     pub fn parse_cursor(&self, namespace: NamespaceId, cursor: &[u8]) -> Result<Position, ErrorReply> {
         let former_origin = self.former_origin(namespace);
         let position = Position::from_cursor(cursor, self.origin(namespace) as u32);
+
         position.or_else(|_| Position::from_cursor(cursor, former_origin)).map_err(|error| match error {
             CursorError::Malformed => ErrorReply::new("ERR invalid cursor"),
             // `HISTORYGONE` makes a consumer start again, so it must not come from a node that cannot know.
@@ -76,6 +78,7 @@ impl Node {
         let now_ms = self.now_ms();
         let time_ms = parse_time(&String::from_utf8_lossy(text), now_ms)
             .map_err(|why| ErrorReply::new(format!("ERR invalid time: {why}")))?;
+
         // The client's clock may be slightly ahead.
         if time_ms > now_ms + self.inner.time.skew_ms() {
             return Err(ErrorReply::new(format!(

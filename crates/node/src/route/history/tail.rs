@@ -51,6 +51,7 @@ pub struct FeedWait {
     receiver: oneshot::Receiver<SharedPage>,
 }
 
+/// Returns whether a consumer of `prefixes` that has reached `after` must see a change.
 fn concerns(prefixes: &[Bytes], after: Position, change: &Change) -> bool {
     change.position > after
         && change.key.as_ref().is_none_or(|key| prefixes.iter().any(|prefix| key.starts_with(prefix)))
@@ -71,14 +72,18 @@ impl FeedWait {
 impl Node {
     /// Begins to wait for the changes after `position`, which must be near the present.
     pub fn wait_for_changes(&self, request: FeedRequest<'_>, position: Position) -> FeedWait {
-        let ((sender, receiver), position) = (oneshot::channel(), Arc::new(Mutex::new(position)));
-        let (id, mut tails) = ((request.namespace, request.options.fields), self.inner.tails.0.lock());
+        let (sender, receiver) = oneshot::channel();
+        let position = Arc::new(Mutex::new(position));
+
+        let id = (request.namespace, request.options.fields);
+        let mut tails = self.inner.tails.0.lock();
         let tail = tails.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
             let tail = Arc::<Tail>::default();
             tails.insert(id, Arc::downgrade(&tail));
             tokio::spawn(self.clone().run_tail(id, Arc::clone(&tail)));
             tail
         });
+
         tail.joining.lock().push(Waiter {
             prefixes: request.prefixes.to_vec(),
             position: Arc::clone(&position),
@@ -97,14 +102,14 @@ impl Node {
         memory: &mut impl ReplyMemory,
     ) -> Result<ChangePage, ErrorReply> {
         let SharedPage { page, present } = shared;
-        let own = page
-            .changes
-            .iter()
-            .filter(|change| concerns(request.prefixes, after, change) && request.shows(change));
-        let own = request.cut(FeedPage { changes: own.cloned().collect(), end: page.end }, after, present);
-        self.complete(request.namespace, own, request.options, memory).await
+        let is_wanted = |change: &&Change| concerns(request.prefixes, after, change) && request.shows(change);
+        let changes = page.changes.iter().filter(is_wanted).cloned().collect();
+
+        let consumer_page = request.cut(FeedPage { changes, end: page.end }, after, present);
+        self.complete(request.namespace, consumer_page, request.options, memory).await
     }
 
+    /// Serves the consumers of a tail until none of them waits.
     async fn run_tail(self, id: TailId, tail: Arc<Tail>) {
         let mut waiters = Vec::new();
         // Returns the position of the consumer that is furthest behind.
@@ -113,12 +118,18 @@ impl Node {
             waiters.retain(|waiter| !waiter.sender.is_closed());
             waiters.iter().map(|waiter| *waiter.position.lock()).min()
         };
+
         loop {
             let from = {
                 let mut tails = self.inner.tails.0.lock();
-                let Some(from) = admit(&mut waiters) else { return drop(tails.remove(&id)) };
+                let Some(from) = admit(&mut waiters) else {
+                    tails.remove(&id);
+                    return;
+                };
                 from
             };
+
+            // The wait ends early if a consumer joins that is further behind.
             let falls_back = async {
                 while admit(&mut waiters).is_none_or(|lowest| lowest >= from) {
                     tail.joined.notified().await;
@@ -129,6 +140,7 @@ impl Node {
                 () = falls_back => {}
                 _ = self.await_changes(id.0, from) => {}
             }
+
             if let Some(from) = admit(&mut waiters)
                 && self.serve_waiters(id, from, &mut waiters).await.is_err()
             {
@@ -137,6 +149,7 @@ impl Node {
         }
     }
 
+    /// Reads one page after `from`. Sends it to the consumers that it concerns, and advances the others.
     async fn serve_waiters(
         &self,
         (namespace, fields): TailId,
@@ -146,22 +159,26 @@ impl Node {
         let mut prefixes: Vec<Bytes> = waiters.iter().flat_map(|waiter| &waiter.prefixes).cloned().collect();
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
+
         let query =
             self.feed_query(ChangeOptions { count: COUNT, fields, transactions: false }, &prefixes)?;
         let (_, present) = self.feed_range(namespace, HistoryPoint::Position(from)).await?;
         let mut page = self.read_feed(namespace, from, present, &prefixes, &query).await?;
+
+        // No prefix begins with another one, so only the last that does not sort after a key can match it.
         let is_wanted = |key: &Bytes| {
-            prefixes[..prefixes.partition_point(|prefix| prefix <= key)]
-                .last()
-                .is_some_and(|prefix| key.starts_with(prefix))
+            let end = prefixes.partition_point(|prefix| prefix <= key);
+            prefixes[..end].last().is_some_and(|prefix| key.starts_with(prefix))
         };
         page.changes.retain(|change| change.key.as_ref().is_none_or(is_wanted));
+        let page = Arc::new(page);
+
         // Idle consumers advance only to the end of a commit, which a read within one large commit does not reach.
-        let (passed, page) = (Position::end_of(page.end.completed()), Arc::new(page));
+        let passed = Position::end_of(page.end.completed());
         let is_stuck = passed <= from && page.end > from;
         let is_concerned = |waiter: &mut Waiter| {
             let mut position = waiter.position.lock();
-            let is_concerned = is_stuck && *position < page.end
+            let is_concerned = (is_stuck && *position < page.end)
                 || page.changes.iter().any(|change| concerns(&waiter.prefixes, *position, change));
             if !is_concerned {
                 *position = passed.max(*position);
@@ -171,6 +188,7 @@ impl Node {
         for waiter in waiters.extract_if(.., is_concerned) {
             _ = waiter.sender.send(SharedPage { page: Arc::clone(&page), present });
         }
+
         if page.changes.is_empty() && (page.end == present || page.end == from) {
             tokio::time::sleep(PAUSE).await;
         }
