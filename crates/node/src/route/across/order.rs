@@ -6,7 +6,7 @@ use super::undeclared::Need;
 use crate::route::gateway::layout::{Layout, shards_used};
 use crate::route::gateway::retry::TIMEOUT_MS;
 use crate::route::gateway::router::millis;
-use crate::route::gateway::router::{FirstAttempt, ReadOptions, Router};
+use crate::route::gateway::router::{FirstAttempt, RouteOptions, Router};
 use crate::route::gateway::split::is_divisible;
 use kvorum_catalog::tasks::Boxed;
 use kvorum_catalog::words::ReadMode;
@@ -22,7 +22,7 @@ impl Router<'_> {
     pub(crate) async fn requests(
         &self,
         requests: &[Request<'_>],
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
         session: &mut Session,
         tried: Option<FirstAttempt>,
     ) -> Vec<Reply> {
@@ -46,7 +46,7 @@ impl Router<'_> {
     async fn step_by_step(
         &self,
         requests: &[Request<'_>],
-        mut options: ReadOptions<'_>,
+        mut options: RouteOptions<'_>,
         session: &mut Session,
     ) -> Vec<Reply> {
         if options.read == ReadMode::Stale && requests.iter().any(|request| request.spec.is_write()) {
@@ -106,7 +106,7 @@ impl Router<'_> {
         method: Method,
         layout: &Layout,
         requests: &[Request<'_>],
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
         session: &mut Session,
     ) -> Vec<Reply> {
         let id = options.id.filter(|(index, _)| *index < requests.len());

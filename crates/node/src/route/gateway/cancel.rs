@@ -4,7 +4,7 @@
 //! about the first attempt, which may still be on its way or waiting for a lock. A cancellation is a transaction that
 //! stores a record under the request's idempotency key. Whichever of the two comes second is refused.
 
-use super::router::{ReadOptions, Router};
+use super::router::{RouteOptions, Router};
 use super::split::{unknown, unknown_transaction};
 use crate::node::Node;
 use bytes::{Bytes, BytesMut};
@@ -118,7 +118,7 @@ impl Router<'_> {
         &self,
         request: &Request<'_>,
         id: &[u8],
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
         reply: &mut Reply,
     ) {
         let requests = std::slice::from_ref(request);
@@ -129,7 +129,7 @@ impl Router<'_> {
         let recorded = match self.node.cancel(requests, id).await {
             Ok(Cancellation::Cancelled | Cancellation::Unsupported) => return,
             Ok(Cancellation::TooLate) => {
-                let options = ReadOptions { id: Some((0, id)), ..options };
+                let options = RouteOptions { id: Some((0, id)), ..options };
                 self.requests(requests, options, &mut Session::new(), None).await.pop()
             }
             Err(_) => None,

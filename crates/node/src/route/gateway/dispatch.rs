@@ -1,7 +1,7 @@
 //! The entry points through which connections execute commands on a cluster.
 
 use super::cancel::Losses;
-use super::router::{FirstAttempt, ReadOptions, Router};
+use super::router::{FirstAttempt, RouteOptions, Router};
 use super::single_member::{ExecutionSite, shards_of};
 use crate::available;
 use crate::node::Node;
@@ -234,7 +234,7 @@ impl Node {
         let age_ms = AtomicU64::new(0);
         let replied = AtomicU64::new(0);
         let options =
-            ReadOptions { read, id: first_write.zip(id.as_deref()), age_ms: &age_ms, replied: &replied };
+            RouteOptions { read, id: first_write.zip(id.as_deref()), age_ms: &age_ms, replied: &replied };
 
         let losses = Losses::begin(router.lost_answer);
         let mut replies = router.requests(requests, options, session, tried).await;

@@ -2,7 +2,7 @@
 
 use super::first_attempt::BegunAttempt;
 use super::layout::Layout;
-use super::router::{ReadOptions, Router};
+use super::router::{RouteOptions, Router};
 use super::split::ShardPart;
 use crate::route::calls::gateway::Tried;
 use crate::route::wire::forward_codec::COMMANDS_MAX;
@@ -21,7 +21,7 @@ impl Router<'_> {
     pub(crate) async fn first_attempt(
         &self,
         parts: &[ShardPart<'_>],
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
         are_short: bool,
     ) -> Vec<Option<Tried>> {
         let layout = self.layout();
@@ -58,7 +58,7 @@ impl Router<'_> {
         &self,
         layout: &Layout,
         part: &ShardPart<'_>,
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
     ) -> Option<StoreId> {
         let (_, leader) = layout.0.group_of(part.shard)?.1.manager()?;
         let at_leader = options.read == ReadMode::Leader

@@ -1,7 +1,7 @@
 //! Routes commands again after their replica group was split while they were waiting or being retried.
 
 use super::layout::Layout;
-use super::router::{PartResult, ReadOptions, Router, set_all};
+use super::router::{PartResult, RouteOptions, Router, set_all};
 use super::split::{Piece, ShardPart, unknown};
 use crate::route::across::undeclared::Need;
 use crate::route::wire::forward_codec::CommandOutcome;
@@ -56,7 +56,7 @@ impl Router<'_> {
         &self,
         part: &ShardPart<'_>,
         (namespace, left, may_be_done): (NamespaceId, &[usize], bool),
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
         (mut outcomes, last_op): (Vec<CommandOutcome>, u64),
     ) -> PartResult {
         let mut session = Session::new();
@@ -84,7 +84,7 @@ impl Router<'_> {
         &'f self,
         namespace: NamespaceId,
         pieces: &'f [&'f Piece<'_>],
-        options: ReadOptions<'f>,
+        options: RouteOptions<'f>,
         may_be_done: bool,
         may_stop: bool,
         session: &'f mut Session,
@@ -113,7 +113,7 @@ impl Router<'_> {
                 while replies.is_empty() {
                     let replied = AtomicU64::new(0);
                     replies = self
-                        .requests(&requests, ReadOptions { id, replied: &replied, ..options }, session, None)
+                        .requests(&requests, RouteOptions { id, replied: &replied, ..options }, session, None)
                         .await;
                 }
                 options.replied.fetch_add(replies.iter().map(Reply::value_bytes).sum(), Relaxed);

@@ -43,7 +43,7 @@ pub(crate) struct Router<'n> {
 
 /// How a connection wants its commands executed.
 #[derive(Clone, Copy)]
-pub(crate) struct ReadOptions<'w> {
+pub(crate) struct RouteOptions<'w> {
     pub(crate) read: ReadMode,
     /// The index of the request that has an idempotency key, and that key.
     pub(crate) id: Option<(usize, &'w [u8])>,
@@ -53,12 +53,12 @@ pub(crate) struct ReadOptions<'w> {
     pub(crate) replied: &'w AtomicU64,
 }
 
-impl ReadOptions<'_> {
+impl RouteOptions<'_> {
     /// Returns the options for the requests that follow the first `count`.
     pub(crate) fn skip(self, count: usize) -> Self {
         // A key that has been passed belongs to no request, but still keeps the call from stopping halfway.
         let id = self.id.map(|(index, id)| (index.checked_sub(count).unwrap_or(usize::MAX), id));
-        ReadOptions { id, ..self }
+        RouteOptions { id, ..self }
     }
 
     /// Returns whether the replies so far should be sent before more is executed. Never true with an
@@ -96,7 +96,7 @@ impl Router<'_> {
         &self,
         layout: Layout,
         requests: &[Request<'_>],
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
         session: &mut Session,
         tried: Option<Result<ForwardReply, RetryReason>>,
     ) -> Vec<Reply> {
@@ -164,7 +164,7 @@ impl Router<'_> {
         &self,
         parts: &[ShardPart<'_>],
         requests: &[Request<'_>],
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
         first: Vec<Option<Result<ForwardReply, RetryReason>>>,
     ) -> Vec<PartResult> {
         let mut first = first.into_iter();
@@ -201,7 +201,7 @@ impl Router<'_> {
         &self,
         part: &ShardPart<'_>,
         namespace: NamespaceId,
-        options: ReadOptions<'_>,
+        options: RouteOptions<'_>,
         mut first: Option<Result<ForwardReply, RetryReason>>,
     ) -> PartResult {
         let mut outcomes = vec![CommandOutcome::Again; part.pieces.len()];
@@ -295,7 +295,7 @@ impl Router<'_> {
         shard: ShardId,
         namespace: NamespaceId,
         list: &[Command<'_>],
-        (options, id): (ReadOptions<'_>, Option<&[u8]>),
+        (options, id): (RouteOptions<'_>, Option<&[u8]>),
         hint: Option<StoreId>,
         until: Moment,
     ) -> Result<ForwardReply, RetryReason> {
