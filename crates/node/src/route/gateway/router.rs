@@ -224,11 +224,10 @@ impl Router<'_> {
             let list = commands_at(part, &sent);
             let id = options.id.filter(|_| sent.iter().any(has_id)).map(|(_, id)| id);
             let until = now().after_micros(attempt.timeout_ms(millis()).saturating_mul(1000));
-            let tried = match first.take() {
-                Some(tried) => tried,
-                None => {
-                    self.try_commands(part.shard, namespace, &list, (options, id), hint.take(), until).await
-                }
+            let tried = if let Some(tried) = first.take() {
+                tried
+            } else {
+                self.try_commands(part.shard, namespace, &list, (options, id), hint.take(), until).await
             };
 
             let retry_reason = match tried {
