@@ -11,7 +11,7 @@ use crate::schema::{Field, FieldKind, Flag, Schema};
 use crate::text::{lower_case, words};
 use crate::vector::VectorField;
 use bytes::{Buf, BufMut, Bytes};
-use kvorum_model::{JsonDocument, JsonKind, JsonValue};
+use kvorum_model::{Cause, ErrorReply, JsonDocument, JsonKind, JsonValue};
 use std::borrow::Cow;
 
 /// The value of a key.
@@ -30,28 +30,55 @@ pub struct Document {
     values: Vec<Vec<Bytes>>,
 }
 
+/// The fields of a document do not fit into the memory that was allowed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TooLarge;
+
+/// Why a key has no document.
+enum Failure {
+    /// This depends only on the key's value.
+    Unfit,
+    /// This depends on the memory of the node.
+    TooLarge,
+}
+
+impl From<ErrorReply> for Failure {
+    fn from(error: ErrorReply) -> Failure {
+        if error.cause() == Cause::TooLarge { Failure::TooLarge } else { Failure::Unfit }
+    }
+}
+
 impl Document {
-    /// Reads the fields of a schema. Returns `None` if a value does not have the type of its field, or if that would take
-    /// more than `bytes_max` of memory. No search finds such a key.
-    pub fn extract(schema: &Schema, content: &Content, bytes_max: u64) -> Option<Document> {
+    /// Reads the fields of a schema. Returns `None` if a value does not have the type of its field, or if a path takes too
+    /// many steps. No search finds such a key.
+    ///
+    /// # Errors
+    /// Fails if that would take more than `bytes_max` of memory.
+    pub fn extract(schema: &Schema, content: &Content, bytes_max: u64) -> Result<Option<Document>, TooLarge> {
+        match Document::read(schema, content, bytes_max) {
+            Ok(document) if document.bytes() as u64 <= bytes_max => Ok(Some(document)),
+            Ok(_) | Err(Failure::TooLarge) => Err(TooLarge),
+            Err(Failure::Unfit) => Ok(None),
+        }
+    }
+
+    fn read(schema: &Schema, content: &Content, bytes_max: u64) -> Result<Document, Failure> {
         let mut values = Vec::with_capacity(schema.fields.len());
         match content {
             Content::Hash(pairs) => {
                 for field in &schema.fields {
-                    values.push(of_hash(field, pairs)?);
+                    values.push(of_hash(field, pairs).ok_or(Failure::Unfit)?);
                 }
             }
             Content::Json(text) => {
-                let json = JsonDocument::parse(text, bytes_max).ok()?;
+                let json = JsonDocument::parse(text, bytes_max)?;
                 let mut room = bytes_max;
                 for field in &schema.fields {
-                    values.push(of_json(field, json.select(&field.identifier).ok()?, &mut room)?);
+                    values.push(of_json(field, json.select(&field.identifier)?, &mut room)?);
                 }
             }
         }
-
-        let document = Document { values };
-        (document.bytes() as u64 <= bytes_max).then_some(document)
+        Ok(Document { values })
     }
 
     /// Returns the size of the stored form.
@@ -148,7 +175,7 @@ fn of_hash(field: &Field, pairs: &[(Bytes, Bytes)]) -> Option<Vec<Bytes>> {
 
 /// Converts the values that a field's path has selected. A path can select a value many times, so they count towards
 /// `room`.
-fn of_json(field: &Field, selected: Vec<JsonValue<'_>>, room: &mut u64) -> Option<Vec<Bytes>> {
+fn of_json(field: &Field, selected: Vec<JsonValue<'_>>, room: &mut u64) -> Result<Vec<Bytes>, Failure> {
     let mut values = Vec::new();
     for value in selected {
         let elements = match (value.kind(), &field.kind) {
@@ -165,14 +192,17 @@ fn of_json(field: &Field, selected: Vec<JsonValue<'_>>, room: &mut u64) -> Optio
                 }
                 (JsonKind::Boolean(value), FieldKind::Tag { .. }) => Bytes::from(value.to_string()),
                 (JsonKind::Number(number), FieldKind::Numeric) => stored_number(number),
-                (JsonKind::Array(numbers), FieldKind::Vector(vector)) => stored_vector(vector, &numbers)?,
-                _ => return None,
+                (JsonKind::Array(numbers), FieldKind::Vector(vector)) => {
+                    stored_vector(vector, &numbers).ok_or(Failure::Unfit)?
+                }
+                _ => return Err(Failure::Unfit),
             };
-            *room = room.checked_sub((size_of::<Bytes>() + converted.len()) as u64)?;
+            *room =
+                room.checked_sub((size_of::<Bytes>() + converted.len()) as u64).ok_or(Failure::TooLarge)?;
             values.push(converted);
         }
     }
-    Some(values)
+    Ok(values)
 }
 
 /// Returns whether an array is one vector, and not a list of them.

@@ -12,14 +12,15 @@ pub fn search(bytes: &[u8]) {
     let words: Vec<&[u8]> = bytes.split(|byte| *byte == b'\n').collect();
     let content = Content::Json(DOCUMENT.into());
     if let Ok(schema) = Schema::parse(&words)
-        && let Some(document) = Document::extract(&schema, &content, 1 << 20)
+        && let Ok(Some(document)) = Document::extract(&schema, &content, 1 << 20)
     {
         document.terms(&schema);
         assert_eq!(Document::decode(&schema, document.encode().into()), Some(document));
     }
 
     let schema = Schema::parse(&Vec::from_iter(DEFINITION.split(' '))).expect("the definition is valid");
-    let document = Document::extract(&schema, &content, 1 << 20).expect("the document fits the schema");
+    let document =
+        Document::extract(&schema, &content, 1 << 20).ok().flatten().expect("the document fits the schema");
     Document::decode(&schema, bytes.to_vec().into());
 
     let Ok(search) = Search::parse(&schema, &words) else { return };

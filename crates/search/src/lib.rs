@@ -28,7 +28,7 @@ mod tests;
 mod text;
 mod vector;
 
-pub use document::{Content, Document};
+pub use document::{Content, Document, TooLarge};
 pub use info::describe;
 pub use meter::{Meter, timed_out};
 pub use part::{Part, Statistics, Totals};

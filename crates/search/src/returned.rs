@@ -49,6 +49,7 @@ impl Search<'_> {
         &self,
         hit: &Hit,
         content: &Content,
+        parse_bytes_max: u64,
         room: &mut Room,
     ) -> Result<Vec<(Reply, Reply)>> {
         let Some(returned) = &self.options.returned else { return self.all_fields(hit, content, room) };
@@ -68,7 +69,7 @@ impl Search<'_> {
                 (None, Content::Json(text))
                     if identifier.starts_with(b"$") || self.schema.field(source).is_some() =>
                 {
-                    let json = parsed.get_or_init(|| JsonDocument::parse(text, room.bytes_max as u64));
+                    let json = parsed.get_or_init(|| JsonDocument::parse(text, parse_bytes_max));
                     self.selected(json.as_ref().map_err(Clone::clone)?, identifier)?
                 }
                 (None, Content::Json(_)) => None,

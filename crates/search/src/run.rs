@@ -32,6 +32,9 @@ pub trait Source {
 
     /// Returns the value of a key that was visited. Of a hash, only `fields` are needed if they are given.
     fn content(&self, key: &[u8], fields: Option<&[&[u8]]>) -> Result<Option<Content>>;
+
+    /// Returns the limit on the memory for one parsed document.
+    fn parse_bytes_max(&self) -> u64;
 }
 
 /// Returns the totals of all documents of a shard.
@@ -142,8 +145,9 @@ impl Search<'_> {
             }
 
             // Compaction can remove a key that has expired since the search began.
-            if let Some(content) = sources[hit.shard].content(&hit.key, fields.as_deref())? {
-                hit.content = self.returned_fields(hit, &content, &mut room)?;
+            let source = &sources[hit.shard];
+            if let Some(content) = source.content(&hit.key, fields.as_deref())? {
+                hit.content = self.returned_fields(hit, &content, source.parse_bytes_max(), &mut room)?;
             }
         }
         Ok(())

@@ -33,9 +33,9 @@ struct Shard<'s>(&'s Schema, &'s [(&'static str, &'static str)]);
 
 impl Shard<'_> {
     fn documents(&self) -> impl Iterator<Item = (&'static str, Option<Document>)> {
-        self.1
-            .iter()
-            .map(|(key, text)| (*key, Document::extract(self.0, &Content::Json((*text).into()), 1 << 20)))
+        self.1.iter().map(|(key, text)| {
+            (*key, Document::extract(self.0, &Content::Json((*text).into()), 1 << 20).unwrap())
+        })
     }
 }
 
@@ -62,6 +62,10 @@ impl Source for Shard<'_> {
         let mut totals = Totals::default();
         self.documents().for_each(|(_, document)| totals += Totals::of(self.0, document.as_ref()));
         Ok(totals)
+    }
+
+    fn parse_bytes_max(&self) -> u64 {
+        1 << 20
     }
 
     fn content(&self, key: &[u8], _: Option<&[&[u8]]>) -> Result<Option<Content>> {
@@ -244,7 +248,7 @@ fn the_steps_of_paths_are_limited_by_the_size_of_the_document() {
     let content = Content::Json(("[".repeat(60) + &"]".repeat(60)).into());
     let fits = |path: &str| {
         let schema = Schema::parse(&["ON", "JSON", "SCHEMA", path, "TAG"]).unwrap();
-        Document::extract(&schema, &content, 1 << 30).is_some()
+        Document::extract(&schema, &content, 1 << 30).unwrap().is_some()
     };
     assert!(fits("$..x") && !fits("$..[?(@..[?(@..[?(@..x)])])]"));
 }

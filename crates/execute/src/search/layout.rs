@@ -42,15 +42,17 @@ pub(super) enum Section {
 pub(super) struct Header {
     pub(super) version: u64,
     pub(super) expires_at: u64,
-    /// When the first field of a hash expires, or 0 for a document that is too large for the index.
+    /// When the next field of the schema expires in a hash, or 0 for a key that the index cannot hold.
     pub(super) unindexed_from: u64,
+    /// A time by which the fields that were left out as expired had expired, or 0.
+    pub(super) valid_from: u64,
     pub(super) totals: Totals,
 }
 
 impl Header {
     pub(super) fn encode(&self) -> Vec<u8> {
         let Totals { documents, words, failures } = self.totals;
-        [self.version, self.expires_at, self.unindexed_from, documents, words, failures]
+        [self.version, self.expires_at, self.unindexed_from, self.valid_from, documents, words, failures]
             .map(u64::to_be_bytes)
             .concat()
     }
@@ -61,6 +63,7 @@ impl Header {
             version: next()?,
             expires_at: next()?,
             unindexed_from: next()?,
+            valid_from: next()?,
             totals: Totals { documents: next()?, words: next()?, failures: next()? },
         })
     }

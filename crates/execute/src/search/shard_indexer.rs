@@ -154,7 +154,7 @@ impl ShardIndexer {
         }
     }
 
-    /// Removes keys that have expired. Returns whether there are more.
+    /// Removes keys and fields that have expired. Returns whether there are more.
     fn sweep(&mut self, stored: &StoredDocuments<'_>, writer: &mut IndexWriter<'_>) -> Result<bool> {
         let now_ms = stored.now_ms;
         let due = writer.entries.due(Section::Expiry, self.swept_before, now_ms)?;
@@ -166,7 +166,16 @@ impl ShardIndexer {
             stored.note_expired(Some(time + 1));
             self.swept_before = *time;
         }
-        Ok(due.len() == STEP_KEYS)
+        // A key may be due in both sections, and an update does not see its own batch.
+        writer.flush()?;
+
+        let hashes = writer.entries.due(Section::Unindexed, 1, now_ms)?;
+        let hashes: Vec<(u64, Bytes)> = hashes.take(STEP_KEYS).collect::<Result<_>>()?;
+        for (time, key) in &hashes {
+            writer.update(stored, key)?;
+            stored.note_expired(Some(time + 1));
+        }
+        Ok(due.len() == STEP_KEYS || hashes.len() == STEP_KEYS)
     }
 
     /// Extends the covered keys. Returns whether there are more.
@@ -180,8 +189,10 @@ impl ShardIndexer {
 
         for (key, header) in headers.iter().filter(|(key, _)| self.covers(key)) {
             writer.totals += header.totals;
-            if versions.get(key) != Some(&header.version) {
+            if versions.get(key) != Some(&header.version) || header.valid_from > stored.now_ms {
                 writer.update(stored, key)?;
+            } else if header.valid_from > 0 {
+                stored.note_expired(Some(header.valid_from));
             }
         }
         for key in versions.keys().filter(|key| self.covers(key) && !headers.contains_key(*key)) {

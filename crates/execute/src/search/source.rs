@@ -90,7 +90,12 @@ impl<'s> ShardSource<'s> {
         let Some(found) = self.stored.entry(key)? else { return Ok(()) };
         self.meter.check()?;
 
-        match self.stored.document(key, &found, self.stored.now_ms)? {
+        // More room for the results would not help, so the error does not keep its cause.
+        let document = self.stored.document(key, &found).map_err(|error| match error {
+            Error::TooLarge(text) => Error::Invalid(text),
+            other => other,
+        });
+        match document? {
             Some(document) => each(key, document.as_ref()),
             None => Ok(()),
         }
@@ -279,6 +284,10 @@ impl Source for ShardSource<'_> {
     fn content(&self, key: &[u8], fields: Option<&[&[u8]]>) -> Result<Option<Content>, ErrorReply> {
         self.meter.check()?;
         let Some(found) = self.stored.entry(key)? else { return Ok(None) };
-        Ok(self.stored.content(key, &found, fields, self.stored.now_ms)?)
+        Ok(self.stored.content(key, &found, fields)?)
+    }
+
+    fn parse_bytes_max(&self) -> u64 {
+        self.stored.local.limits.reply_bytes_max
     }
 }

@@ -10,9 +10,12 @@ use kvorum_model::{
     Args, Effects, ErrorReply, Reply, Run, Stop, ValueType, earliest_field_expiry, evaluate, expired_since,
     is_internal_key, resolve,
 };
-use kvorum_search::{Content, Document, KEY_BYTES_MAX, KeyType, Schema};
+use kvorum_search::{Content, Document, KEY_BYTES_MAX, KeyType, Schema, TooLarge};
 use std::cell::Cell;
 use std::collections::BTreeSet;
+
+/// The reply of `HPEXPIRETIME` for a field that does not exist.
+const ABSENT_FIELD: Reply = Reply::Integer(-2);
 
 /// The keys that a schema covers in one snapshot of a shard. All functions block.
 pub(super) struct StoredDocuments<'s> {
@@ -90,39 +93,73 @@ impl StoredDocuments<'_> {
         Ok(found.filter(|found| self.is_document(key, found)))
     }
 
-    /// Returns the document of an entry as it is at the time `now_ms`, or `None` if all fields of its hash have expired.
-    /// The inner `None` means that the values do not fit the schema.
-    pub(super) fn document(
-        &self,
-        key: &[u8],
-        found: &Found,
-        now_ms: u64,
-    ) -> Result<Option<Option<Document>>> {
+    /// Returns the document of an entry, or `None` if all fields of its hash have expired. The inner `None` means that the
+    /// values do not fit the schema.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`] if the memory of this node does not suffice for it.
+    pub(super) fn document(&self, key: &[u8], found: &Found) -> Result<Option<Option<Document>>> {
+        let Some(content) = self.content(key, found, Some(&self.schema.identifiers()))? else {
+            return Ok(None);
+        };
+
         let bytes_max = self.local.limits.reply_bytes_max;
-        let content = self.content(key, found, Some(&self.schema.identifiers()), now_ms)?;
-        Ok(content.map(|content| Document::extract(self.schema, &content, bytes_max)))
+        let too_large = |TooLarge| {
+            let key = key[..key.len().min(128)].escape_ascii();
+            Error::TooLarge(format!(
+                "the fields of the document '{key}' need more than {bytes_max} bytes of memory"
+            ))
+        };
+        Document::extract(self.schema, &content, bytes_max).map(Some).map_err(too_large)
     }
 
-    /// Returns the value of an entry at the time `now_ms`. Of a hash, only `fields` are read if they are given.
+    /// Returns the time after which the expiry of a field may change the document of an entry.
+    pub(super) fn next_field_expiry(&self, key: &[u8], found: &Found) -> Result<Option<u64>> {
+        let Some(earliest) = self.earliest_field_expiry(found) else { return Ok(None) };
+
+        let fields = self.schema.identifiers();
+        let count = fields.len().to_string();
+        let command: [&[u8]; 4] = [b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
+        let Reply::Array(times) = self.read(&[&command, &fields[..]].concat())? else {
+            return Ok(Some(earliest));
+        };
+
+        // Without a field of the schema, the hash is a document for as long as it has any other.
+        if times.iter().all(|time| *time == ABSENT_FIELD) {
+            return Ok(Some(earliest));
+        }
+        let expiry_of =
+            |time: &Reply| if let Reply::Integer(time) = time { u64::try_from(*time).ok() } else { None };
+        Ok(times.iter().filter_map(expiry_of).min())
+    }
+
+    /// Returns whether an entry is a hash that may still store an expired field.
+    pub(super) fn has_expired_field(&self, found: &Found) -> bool {
+        expired_since(self.earliest_field_expiry(found), self.now_ms).is_some()
+    }
+
+    fn earliest_field_expiry(&self, found: &Found) -> Option<u64> {
+        if self.schema.key_type() == KeyType::Hash { earliest_field_expiry(&found.value) } else { None }
+    }
+
+    /// Returns the value of an entry. Of a hash, only `fields` are read if they are given.
     pub(super) fn content(
         &self,
         key: &[u8],
         found: &Found,
         fields: Option<&[&[u8]]>,
-        now_ms: u64,
     ) -> Result<Option<Content>> {
         if self.schema.key_type() == KeyType::Json {
             return Ok(Some(Content::Json(found.value.clone())));
         }
 
-        let has_expired_field = expired_since(earliest_field_expiry(&found.value), now_ms).is_some();
-        if has_expired_field && self.read(&[b"HLEN", key], now_ms)? == Reply::Integer(0) {
+        if self.has_expired_field(found) && self.read(&[b"HLEN", key])? == Reply::Integer(0) {
             return Ok(None);
         }
 
         let mut pairs = Vec::new();
         if let Some(fields) = fields {
-            let Reply::Array(values) = self.read(&[&[b"HMGET", key], fields].concat(), now_ms)? else {
+            let Reply::Array(values) = self.read(&[&[b"HMGET", key], fields].concat())? else {
                 return Ok(None);
             };
             for (field, value) in fields.iter().zip(values) {
@@ -130,7 +167,7 @@ impl StoredDocuments<'_> {
                     pairs.push((Bytes::copy_from_slice(field), value));
                 }
             }
-        } else if let Reply::Map(all) = self.read(&[b"HGETALL", key], now_ms)? {
+        } else if let Reply::Map(all) = self.read(&[b"HGETALL", key])? {
             for pair in all {
                 if let (Reply::Bulk(field), Reply::Bulk(value)) = pair {
                     pairs.push((field, value));
@@ -141,13 +178,13 @@ impl StoredDocuments<'_> {
     }
 
     /// Evaluates a command, which knows both layouts of a hash and the expiry of its fields.
-    fn read(&self, words: &[&[u8]], now_ms: u64) -> Result<Reply> {
+    fn read(&self, words: &[&[u8]]) -> Result<Reply> {
         let failed = |error: ErrorReply| Error::Storage(error.message().to_owned());
         let args = Args::new(words);
         let Run::Data(run) = resolve(args).map_err(failed)?.run else { unreachable!("it reads a hash") };
 
-        let view = SnapshotView::new(self.local, self.snapshot, Some(self.tree), self.namespace, now_ms);
-        let outcome = evaluate(run, args, &view, now_ms, &mut Effects::default());
+        let view = SnapshotView::new(self.local, self.snapshot, Some(self.tree), self.namespace, self.now_ms);
+        let outcome = evaluate(run, args, &view, self.now_ms, &mut Effects::default());
         self.note_expired(view.expired());
 
         match outcome {

@@ -195,6 +195,30 @@ fn a_large_shard_is_indexed_in_steps_while_it_changes() {
     rig.compare(HASHES, "@g:{red} @n:[3 3]", &rig.moment());
 }
 
+/// Regression test: every search read each hash with an expired field from the data, for as long as it was not written.
+#[test]
+fn hashes_with_expired_fields_return_to_the_index() {
+    let mut rig = Rig::new(1);
+    rig.store.run_together(&["HSET h:1 g red code 1", "HPEXPIRE h:1 100 FIELDS 1 code"]);
+    rig.store.run_together(&["HSET h:2 g red n 3", "HPEXPIRE h:2 100 FIELDS 1 g"]);
+    rig.catch_up();
+
+    rig.store.clock.set(NOW + 20_000);
+    rig.catch_up();
+    let shards = rig.store.local.published_indexes.get(&(0, definition(HASHES)));
+    assert!(!shards.is_empty() && shards.values().all(|shard| shard.first_due == u64::MAX));
+    rig.compare(HASHES, "@g:{red}", &rig.moment());
+
+    // The field exists again if the clock is set back, also after a restart.
+    rig.store.local.store.flush().unwrap();
+    rig = rig.crash();
+    rig.catch_up();
+    rig.store.clock.set(NOW);
+    rig.compare(HASHES, "@g:{red}", &rig.moment());
+    rig.catch_up();
+    rig.compare(HASHES, "@g:{red}", &rig.moment());
+}
+
 #[test]
 fn expired_keys_and_dropped_indexes_free_their_entries() {
     let mut rig = Rig::new(1);

@@ -5,8 +5,7 @@ use super::stored::StoredDocuments;
 use crate::local_store::LocalStore;
 use kvorum_catalog::{Error, Result};
 use kvorum_engine::{Attributes, Batch, Durability, Tree, Version, View};
-use kvorum_model::earliest_field_expiry;
-use kvorum_search::{Document, KeyType, Schema, Totals};
+use kvorum_search::{Document, Schema, Totals};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The size at which a batch is written.
@@ -131,16 +130,32 @@ impl<'w> IndexWriter<'w> {
     fn stored_row(&self, stored: &StoredDocuments<'_>, key: &[u8]) -> Result<Option<Row>> {
         let Some(found) = stored.entry(key)? else { return Ok(None) };
         let schema = self.schema;
-        // At time 0 no field has expired, so the entries depend only on the version.
-        let Some(document) = stored.document(key, &found, 0)? else { return Ok(None) };
-
-        let field_expiry = (schema.key_type() == KeyType::Hash).then(|| earliest_field_expiry(&found.value));
-        let header = Header {
+        let mut header = Header {
             version: found.version,
             expires_at: found.expires_at.unwrap_or(NEVER),
-            unindexed_from: field_expiry.flatten().unwrap_or(NEVER),
-            totals: Totals::of(schema, document.as_ref()),
+            unindexed_from: 0,
+            valid_from: 0,
+            totals: Totals::default(),
         };
+        let unindexed = Row { header, document: None, terms: BTreeSet::new() };
+
+        let document = match stored.document(key, &found) {
+            Ok(Some(document)) => document,
+            Ok(None) => return Ok(None),
+            // The node may have more memory after a restart.
+            Err(Error::TooLarge(_)) => return Ok(Some(unindexed)),
+            Err(error) => return Err(error),
+        };
+
+        header.totals = Totals::of(schema, document.as_ref());
+        header.unindexed_from = stored.next_field_expiry(key, &found)?.unwrap_or(NEVER);
+        if header.unindexed_from < stored.now_ms {
+            return Ok(Some(unindexed));
+        }
+        if stored.has_expired_field(&found) {
+            header.valid_from = stored.now_ms;
+            stored.note_expired(Some(stored.now_ms));
+        }
 
         let settings = &self.local.settings;
         let bytes_max = (settings.memory_bytes / MEMORY_PER_KEY) as usize;
@@ -152,11 +167,7 @@ impl<'w> IndexWriter<'w> {
                 return Ok(Some(Row { header, document, terms }));
             }
         }
-        Ok(Some(Row {
-            header: Header { unindexed_from: 0, ..header },
-            document: None,
-            terms: BTreeSet::new(),
-        }))
+        Ok(Some(unindexed))
     }
 
     fn write_changes(&mut self, key: &[u8], old: Option<&Row>, new: Option<&Row>) {

@@ -213,6 +213,27 @@ def test_dropped_database(cluster: Cluster, count: int) -> None:
     assert site.nodes[-1].call("FT._LIST") == []
 
 
+@on_one_and_three
+def test_large_document(cluster: Cluster, count: int) -> None:
+    """Regression test: a document whose fields exceeded the memory was left out silently, and RETURN had less memory than the index."""
+    site = start(cluster, count, "--memory", "128MiB")
+    site.call("JSON.SET", "large", "$", json.dumps({"tag": "a", "numbers": [1] * 600_000}, separators=(",", ":")))
+    site.call("FT.CREATE", "tags", "ON", "JSON", "SCHEMA", "$.tag", "AS", "tag", "TAG")
+    assert site.call("FT.SEARCH", "tags", "@tag:{a}", "RETURN", 1, "tag") == [1, "large", ["tag", "a"]]
+
+    site.call("FT.CREATE", "twice", "ON", "JSON", "SCHEMA", "$.numbers", "AS", "a", "NUMERIC", "$.numbers", "AS", "b", "NUMERIC")
+    assert "the fields of the document 'large'" in site.node.attempt("FT.SEARCH", "twice", "*").text
+
+
+def test_results_of_one_node(cluster: Cluster) -> None:
+    """Regression test: a standalone node had the limit on the results that one node can send to another."""
+    site = start(cluster, 1, "--memory", "1GiB")
+    site.call("FT.CREATE", "all", "SCHEMA", "tag", "TAG")
+    for number in range(70):
+        site.call("HSET", f"key:{number}", "tag", "a", "padding", "x" * 1_000_000)
+    assert len(site.call("FT.SEARCH", "all", "*", "LIMIT", 0, 70)) == 141
+
+
 def prepare_endless_search(site: Site) -> list[Word]:
     """Returns a search that would take minutes."""
     site.call("FT.CREATE", "texts", "SCHEMA", "text", "TEXT")

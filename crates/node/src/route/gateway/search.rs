@@ -13,17 +13,20 @@ use kvorum_catalog::tasks::{Boxed, blocking};
 use kvorum_catalog::{NamespaceId, Result, ShardRange};
 use kvorum_control::Map;
 use kvorum_engine::Sequence;
-use kvorum_execute::{REPLIES_BYTES_MAX, SearchJob, SearchRequest, SearchStep, SearchedShards, commit};
+use kvorum_execute::{SearchJob, SearchRequest, SearchStep, SearchedShards, commit};
 use kvorum_model::{ErrorReply, Reply};
 use kvorum_search::{Part, Search, Statistics, Totals, timed_out};
 
 /// How long `FT.INFO` may wait for its turn. It counts only what it can read in a first attempt.
 const COUNT_TIMEOUT_MS: u64 = 10_000;
 
+/// The results of a search in one group take at most one part in this many of the memory.
+const MEMORY_PER_RESULT: u64 = 8;
+
 impl Node {
     /// Returns the limit on the results of a search in one group, in bytes.
     pub fn search_bytes_max(&self) -> u64 {
-        (self.inner.limits.reply_bytes_max / 2).min(REPLIES_BYTES_MAX)
+        (self.inner.settings.memory_bytes / MEMORY_PER_RESULT).min(self.inner.limits.reply_bytes_max)
     }
 
     /// Runs `search`, which was parsed from `definition` and `words`. Each group is read at its own moment, and has every

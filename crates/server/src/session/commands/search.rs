@@ -180,7 +180,7 @@ impl Session {
 }
 
 fn no_such_index(name: &[u8]) -> ErrorReply {
-    let name = name[..name.len().min(128)].escape_ascii();
+    let name = name.get(..128).unwrap_or(name).escape_ascii();
     ErrorReply::new(format!("ERR no such index '{name}'"))
 }
 
