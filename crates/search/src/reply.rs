@@ -8,7 +8,7 @@ use kvorum_model::Reply;
 
 impl Search<'_> {
     /// Returns the number of matches in all parts, and the hits of the page.
-    fn merge(&self, parts: Vec<Part>) -> (u64, Vec<Hit>) {
+    pub(crate) fn merge(&self, parts: Vec<Part>) -> (u64, Vec<Hit>) {
         let matches: u64 = parts.iter().fold(0, |sum, part| part.matches.saturating_add(sum));
         let total = self.query.nearest.map_or(matches, |nearest| matches.min(nearest.count as u64));
 

@@ -225,6 +225,21 @@ def test_large_document(cluster: Cluster, count: int) -> None:
     assert "the fields of the document 'large'" in site.node.attempt("FT.SEARCH", "twice", "*").text
 
 
+@on_one_and_three
+def test_last_page(cluster: Cluster, count: int) -> None:
+    """Regression test: each of several groups loaded all documents before the page, and so exceeded the limit on results."""
+    site = start(cluster, count, "--memory", "64MiB")
+    site.call("FT.CREATE", "all", "SCHEMA", "number", "NUMERIC")
+    for number in range(400):
+        site.call("HSET", f"key:{number}", "number", number, "padding", "x" * 100_000)
+    if count > 1:
+        set_groups(site.nodes, [0], 2)
+
+    page = site.call("FT.SEARCH", "all", "*", "SORTBY", "number", "LIMIT", 397, 2)
+    assert page == [400, "key:397", ["number", "397", "padding", "x" * 100_000], "key:398", ["number", "398", "padding", "x" * 100_000]]
+    assert site.call("FT.SEARCH", "all", "*", "LIMIT", 400, 2) == [400]
+
+
 def test_results_of_one_node(cluster: Cluster) -> None:
     """Regression test: a standalone node had the limit on the results that one node can send to another."""
     site = start(cluster, 1, "--memory", "1GiB")

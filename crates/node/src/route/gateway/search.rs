@@ -20,6 +20,8 @@ use kvorum_search::{Part, Search, Statistics, Totals, timed_out};
 /// How long `FT.INFO` may wait for its turn. It counts only what it can read in a first attempt.
 const COUNT_TIMEOUT_MS: u64 = 10_000;
 
+const PAGE_ATTEMPTS_MAX: usize = 3;
+
 /// The results of a search in one group take at most one part in this many of the memory.
 const MEMORY_PER_RESULT: u64 = 8;
 
@@ -52,20 +54,61 @@ impl Node {
                 bytes_max,
             };
 
-            let mut replies =
-                self.search_groups(namespace, request(SearchStep::Find(None)), Groups::OnlyOne).await?;
-            if replies.is_empty() {
-                // With the statistics of each group by itself, a split would change the scores.
-                let mut shared = Statistics::default();
-                if search.needs_statistics() {
-                    shared = self.sum_statistics(namespace, request(SearchStep::Statistics)).await?;
-                }
-
-                let step = SearchStep::Find(Some(shared.to_reply()));
-                replies = self.search_groups(namespace, request(step), Groups::Any).await?;
+            let whole = self.find_parts(namespace, request(SearchStep::Find(None)), Groups::OnlyOne).await?;
+            if !whole.is_empty() {
+                return Ok(whole);
             }
-            replies.into_iter().map(|reply| Part::from_reply(reply).ok_or_else(malformed)).collect()
+
+            // With the statistics of each group by itself, a split would change the scores.
+            let mut shared = Statistics::default();
+            if search.needs_statistics() {
+                shared = self.sum_statistics(namespace, request(SearchStep::Statistics)).await?;
+            }
+
+            let request = request(SearchStep::Find(Some(shared.to_reply())));
+            if let Some(page) = self.find_later_page(namespace, search, &request).await? {
+                return Ok(vec![page]);
+            }
+            self.find_parts(namespace, request, Groups::Any).await
         })
+    }
+
+    /// Finds the keys of a page in several groups, and then their contents. Returns `None` if that saves nothing, or if
+    /// writes keep changing the page in between.
+    async fn find_later_page(
+        &self,
+        namespace: NamespaceId,
+        search: &Search<'_>,
+        request: &SearchRequest,
+    ) -> Result<Option<Part>, ErrorReply> {
+        let Some(outline_options) = search.outline_options() else { return Ok(None) };
+        let find_with = |options: &[Bytes]| {
+            let mut request = request.clone();
+            request.words.extend_from_slice(options);
+            self.find_parts(namespace, request, Groups::Any)
+        };
+
+        for _ in 0..PAGE_ATTEMPTS_MAX {
+            let outline = search.outline(find_with(&outline_options).await?);
+            let contents = match outline.content_options() {
+                Some(options) => find_with(&options).await?,
+                None => Vec::new(),
+            };
+            if let Some(page) = outline.fill(contents) {
+                return Ok(Some(page));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn find_parts(
+        &self,
+        namespace: NamespaceId,
+        request: SearchRequest,
+        groups: Groups,
+    ) -> Result<Vec<Part>, ErrorReply> {
+        let replies = self.search_groups(namespace, request, groups).await?;
+        replies.into_iter().map(|reply| Part::from_reply(reply).ok_or_else(malformed)).collect()
     }
 
     /// Returns the totals of an index, and the fraction of its shards that need no scan.

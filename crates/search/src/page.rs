@@ -1,0 +1,55 @@
+//! Reads a later page of a search from several groups in two rounds, so that they do not load the documents before it.
+
+use crate::part::Part;
+use crate::ranking::Hit;
+use crate::request::Search;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The hits of a page, without their contents.
+#[derive(Debug)]
+pub struct Outline(Part);
+
+impl Search<'_> {
+    /// Returns the options that turn this search into its first round, unless one round is cheaper.
+    pub fn outline_options(&self) -> Option<Vec<Bytes>> {
+        let skips_contents = self.options.offset > 0 && self.options.count > 0 && !self.options.no_content;
+        skips_contents.then(|| vec![Bytes::from_static(b"NOCONTENT")])
+    }
+
+    /// Merges the results of the first round.
+    pub fn outline(&self, parts: Vec<Part>) -> Outline {
+        let (matches, hits) = self.merge(parts);
+        Outline(Part { matches, hits, is_whole: true })
+    }
+}
+
+impl Outline {
+    /// Returns the options that restrict the search to the keys of this page, unless it has none.
+    pub fn content_options(&self) -> Option<Vec<Bytes>> {
+        if self.0.hits.is_empty() {
+            return None;
+        }
+
+        let count = Bytes::from(self.0.hits.len().to_string());
+        let mut options = vec!["LIMIT".into(), "0".into(), count.clone(), "INKEYS".into(), count];
+        options.extend(self.0.hits.iter().map(|hit| hit.key.clone()));
+        Some(options)
+    }
+
+    /// Adds the contents from the second round. Returns `None` if a write has removed a hit or changed its place.
+    pub fn fill(self, parts: Vec<Part>) -> Option<Part> {
+        let loaded = parts.into_iter().flat_map(|part| part.hits);
+        let mut loaded: BTreeMap<Bytes, Hit> = loaded.map(|hit| (hit.key.clone(), hit)).collect();
+
+        let mut page = self.0;
+        for hit in &mut page.hits {
+            let later = loaded.remove(&hit.key)?;
+            if later.score != hit.score || later.sort_value != hit.sort_value || later.distances != hit.distances {
+                return None;
+            }
+            hit.content = later.content;
+        }
+        Some(page)
+    }
+}
