@@ -6,11 +6,12 @@ use crate::matching::Evaluation;
 use crate::meter::Meter;
 use crate::part::{Part, Statistics, Totals};
 use crate::plan::Plan;
-use crate::ranking::{Best, Hit, SortValue};
+use crate::ranking::{Best, Hit, SortValue, too_large};
 use crate::request::Search;
 use crate::returned::Room;
 use crate::schema::Schema;
 use bytes::Bytes;
+use kvorum_model::Cause;
 
 /// Receives a key and its document, or `None` if the key's values do not fit the schema.
 pub type VisitDocument<'v> = &'v mut dyn FnMut(&[u8], Option<&Document>) -> Result<()>;
@@ -31,10 +32,14 @@ pub trait Source {
     fn indexed_totals(&self) -> Result<Totals>;
 
     /// Returns the value of a key that was visited. Of a hash, only `fields` are needed if they are given.
-    fn content(&self, key: &[u8], fields: Option<&[&[u8]]>) -> Result<Option<Content>>;
+    ///
+    /// # Errors
+    /// May fail with [`Cause::TooLarge`] if the value has more than `bytes_max`.
+    fn content(&self, key: &[u8], fields: Option<&[&[u8]]>, bytes_max: u64) -> Result<Option<Content>>;
 
-    /// Returns the limit on the memory for one parsed document.
-    fn parse_bytes_max(&self) -> u64;
+    /// Calls `parse` with the memory that one parsed document may take. If it fails with [`Cause::TooLarge`], it may be
+    /// called again with more.
+    fn with_parse_memory(&self, parse: &mut dyn FnMut(u64) -> Result<()>) -> Result<()>;
 }
 
 /// Returns the totals of all documents of a shard.
@@ -144,11 +149,21 @@ impl Search<'_> {
                 continue;
             }
 
-            // Compaction can remove a key that has expired since the search began.
             let source = &sources[hit.shard];
-            if let Some(content) = source.content(&hit.key, fields.as_deref())? {
-                hit.content = self.returned_fields(hit, &content, source.parse_bytes_max(), &mut room)?;
-            }
+            let content = match source.content(&hit.key, fields.as_deref(), room.left as u64) {
+                Ok(Some(content)) => content,
+                // Compaction can remove a key that has expired since the search began.
+                Ok(None) => continue,
+                Err(error) if error.cause() == Cause::TooLarge => return Err(too_large(bytes_max)),
+                Err(error) => return Err(error),
+            };
+
+            let room_before = room.left;
+            source.with_parse_memory(&mut |parse_bytes_max| {
+                room.left = room_before;
+                hit.content = self.returned_fields(hit, &content, parse_bytes_max, &mut room)?;
+                Ok(())
+            })?;
         }
         Ok(())
     }

@@ -64,11 +64,11 @@ impl Source for Shard<'_> {
         Ok(totals)
     }
 
-    fn parse_bytes_max(&self) -> u64 {
-        1 << 20
+    fn with_parse_memory(&self, parse: &mut dyn FnMut(u64) -> Result<()>) -> Result<()> {
+        parse(1 << 20)
     }
 
-    fn content(&self, key: &[u8], _: Option<&[&[u8]]>) -> Result<Option<Content>> {
+    fn content(&self, key: &[u8], _: Option<&[&[u8]]>, _: u64) -> Result<Option<Content>> {
         Ok(self
             .1
             .iter()

@@ -23,6 +23,7 @@ pub(crate) struct SnapshotView<'s> {
     tree: Option<&'s Tree>,
     namespace: NamespaceId,
     now_ms: u64,
+    reply_bytes_max: u64,
     /// The highest log sequence of the keys read.
     sequence: Cell<Sequence>,
     /// The latest expiry time among the data that was skipped as expired.
@@ -46,9 +47,15 @@ impl<'s> SnapshotView<'s> {
             tree,
             namespace,
             now_ms,
+            reply_bytes_max: local.limits.reply_bytes_max,
             sequence: Cell::default(),
             expired: Cell::default(),
         }
+    }
+
+    /// Lowers the limit on the replies of the commands that read this view.
+    pub(crate) fn limit_replies(&mut self, bytes_max: u64) {
+        self.reply_bytes_max = self.reply_bytes_max.min(bytes_max);
     }
 
     /// Returns the highest log sequence of the keys read. This covers elements, because each write to a
@@ -93,7 +100,7 @@ pub(super) fn failed(error: kvorum_engine::Error) -> ErrorReply {
 
 impl View for SnapshotView<'_> {
     fn settings(&self) -> ViewSettings {
-        self.local.limits.view_settings()
+        ViewSettings { reply_bytes_max: self.reply_bytes_max, ..self.local.limits.view_settings() }
     }
 
     fn expiry_time(&self, now_ms: u64) -> u64 {

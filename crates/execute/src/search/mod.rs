@@ -4,6 +4,7 @@
 //! A search takes from the index only the keys that are the same in both, and reads the others from the data. Writes
 //! therefore know nothing of indexes, and a search never waits for one.
 
+mod document_memory;
 pub(crate) mod indexer;
 pub(crate) mod job;
 mod layout;

@@ -17,6 +17,8 @@ pub(crate) struct SearchPermits {
     long: Arc<Semaphore>,
     /// The semaphores of the namespaces that have long searches.
     by_namespace: Mutex<BTreeMap<NamespaceId, Weak<Semaphore>>>,
+    /// Held by the thread that has a [large document](super::document_memory) in memory.
+    pub(super) large_document: Mutex<()>,
 }
 
 pub(super) struct SearchPermit {
@@ -30,6 +32,7 @@ impl Default for SearchPermits {
             short: Arc::new(Semaphore::new(SHORT_SEARCHES)),
             long: Arc::new(Semaphore::new(LONG_SEARCHES)),
             by_namespace: Mutex::default(),
+            large_document: Mutex::default(),
         }
     }
 }

@@ -1,12 +1,13 @@
 //! Supplies the documents of a shard to a search: from the index as far as it is up to date, and otherwise from the data.
 
+use super::document_memory::parse_within_limit;
 use super::layout::{Entries, HEAD_BYTES, Section, malformed};
 use super::published::ShardIndex;
 use super::stored::StoredDocuments;
 use bytes::Bytes;
 use kvorum_catalog::{Error, Result, is_mutated};
 use kvorum_engine::View;
-use kvorum_model::ErrorReply;
+use kvorum_model::{Cause, ErrorReply};
 use kvorum_search::{
     Content, Document, KEY_BYTES_MAX, Meter, Plan, Source, Totals, VisitDocument, term_length,
 };
@@ -91,11 +92,11 @@ impl<'s> ShardSource<'s> {
         self.meter.check()?;
 
         // More room for the results would not help, so the error does not keep its cause.
-        let document = self.stored.document(key, &found).map_err(|error| match error {
+        let parsed = self.stored.document(key, &found).map_err(|error| match error {
             Error::TooLarge(text) => Error::Invalid(text),
             other => other,
-        });
-        match document? {
+        })?;
+        match &parsed.value {
             Some(document) => each(key, document.as_ref()),
             None => Ok(()),
         }
@@ -281,13 +282,21 @@ impl Source for ShardSource<'_> {
         Ok(totals)
     }
 
-    fn content(&self, key: &[u8], fields: Option<&[&[u8]]>) -> Result<Option<Content>, ErrorReply> {
+    fn content(
+        &self,
+        key: &[u8],
+        fields: Option<&[&[u8]]>,
+        bytes_max: u64,
+    ) -> Result<Option<Content>, ErrorReply> {
         self.meter.check()?;
         let Some(found) = self.stored.entry(key)? else { return Ok(None) };
-        Ok(self.stored.content(key, &found, fields)?)
+        Ok(self.stored.content(key, &found, fields, bytes_max)?)
     }
 
-    fn parse_bytes_max(&self) -> u64 {
-        self.stored.local.limits.reply_bytes_max
+    fn with_parse_memory(
+        &self,
+        parse: &mut dyn FnMut(u64) -> Result<(), ErrorReply>,
+    ) -> Result<(), ErrorReply> {
+        parse_within_limit(self.stored.local, parse, |error| error.cause() == Cause::TooLarge).map(drop)
     }
 }

@@ -1,5 +1,6 @@
 //! Reads the documents of a shard from its data.
 
+use super::document_memory::{Parsed, parse_within_limit};
 use crate::evaluate::SnapshotView;
 use crate::local_store::LocalStore;
 use bytes::Bytes;
@@ -7,8 +8,8 @@ use kvorum_catalog::keys::{range, user_key, with_user_key};
 use kvorum_catalog::{Error, NamespaceId, Result};
 use kvorum_engine::{Baseline, Found, Snapshot, Tree, View};
 use kvorum_model::{
-    Args, Effects, ErrorReply, Reply, Run, Stop, ValueType, earliest_field_expiry, evaluate, expired_since,
-    is_internal_key, resolve,
+    Args, Cause, Effects, ErrorReply, Reply, Run, Stop, ValueType, earliest_field_expiry, evaluate,
+    expired_since, is_internal_key, resolve,
 };
 use kvorum_search::{Content, Document, KEY_BYTES_MAX, KeyType, Schema, TooLarge};
 use std::cell::Cell;
@@ -98,19 +99,26 @@ impl StoredDocuments<'_> {
     ///
     /// # Errors
     /// [`Error::TooLarge`] if the memory of this node does not suffice for it.
-    pub(super) fn document(&self, key: &[u8], found: &Found) -> Result<Option<Option<Document>>> {
-        let Some(content) = self.content(key, found, Some(&self.schema.identifiers()))? else {
-            return Ok(None);
-        };
+    pub(super) fn document(&self, key: &[u8], found: &Found) -> Result<Parsed<'_, Option<Option<Document>>>> {
+        let extract = |bytes_max| self.extract(key, found, bytes_max);
+        parse_within_limit(self.local, extract, |error| matches!(error, Error::TooLarge(_)))
+    }
 
-        let bytes_max = self.local.limits.reply_bytes_max;
-        let too_large = |TooLarge| {
+    fn extract(&self, key: &[u8], found: &Found, bytes_max: u64) -> Result<Option<Option<Document>>> {
+        let too_large = || {
             let key = key[..key.len().min(128)].escape_ascii();
             Error::TooLarge(format!(
                 "the fields of the document '{key}' need more than {bytes_max} bytes of memory"
             ))
         };
-        Document::extract(self.schema, &content, bytes_max).map(Some).map_err(too_large)
+
+        let content = match self.content(key, found, Some(&self.schema.identifiers()), bytes_max) {
+            Ok(Some(content)) => content,
+            Ok(None) => return Ok(None),
+            Err(Error::TooLarge(_)) => return Err(too_large()),
+            Err(error) => return Err(error),
+        };
+        Document::extract(self.schema, &content, bytes_max).map(Some).map_err(|TooLarge| too_large())
     }
 
     /// Returns the time after which the expiry of a field may change the document of an entry.
@@ -120,7 +128,7 @@ impl StoredDocuments<'_> {
         let fields = self.schema.identifiers();
         let count = fields.len().to_string();
         let command: [&[u8]; 4] = [b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
-        let Reply::Array(times) = self.read(&[&command, &fields[..]].concat())? else {
+        let Reply::Array(times) = self.read(&[&command, &fields[..]].concat(), u64::MAX)? else {
             return Ok(Some(earliest));
         };
 
@@ -143,23 +151,27 @@ impl StoredDocuments<'_> {
     }
 
     /// Returns the value of an entry. Of a hash, only `fields` are read if they are given.
+    ///
+    /// # Errors
+    /// [`Error::TooLarge`] if those have more than `bytes_max`.
     pub(super) fn content(
         &self,
         key: &[u8],
         found: &Found,
         fields: Option<&[&[u8]]>,
+        bytes_max: u64,
     ) -> Result<Option<Content>> {
         if self.schema.key_type() == KeyType::Json {
             return Ok(Some(Content::Json(found.value.clone())));
         }
 
-        if self.has_expired_field(found) && self.read(&[b"HLEN", key])? == Reply::Integer(0) {
+        if self.has_expired_field(found) && self.read(&[b"HLEN", key], u64::MAX)? == Reply::Integer(0) {
             return Ok(None);
         }
 
         let mut pairs = Vec::new();
         if let Some(fields) = fields {
-            let Reply::Array(values) = self.read(&[&[b"HMGET", key], fields].concat())? else {
+            let Reply::Array(values) = self.read(&[&[b"HMGET", key], fields].concat(), bytes_max)? else {
                 return Ok(None);
             };
             for (field, value) in fields.iter().zip(values) {
@@ -167,7 +179,7 @@ impl StoredDocuments<'_> {
                     pairs.push((Bytes::copy_from_slice(field), value));
                 }
             }
-        } else if let Reply::Map(all) = self.read(&[b"HGETALL", key])? {
+        } else if let Reply::Map(all) = self.read(&[b"HGETALL", key], bytes_max)? {
             for pair in all {
                 if let (Reply::Bulk(field), Reply::Bulk(value)) = pair {
                     pairs.push((field, value));
@@ -178,12 +190,18 @@ impl StoredDocuments<'_> {
     }
 
     /// Evaluates a command, which knows both layouts of a hash and the expiry of its fields.
-    fn read(&self, words: &[&[u8]]) -> Result<Reply> {
-        let failed = |error: ErrorReply| Error::Storage(error.message().to_owned());
+    fn read(&self, words: &[&[u8]], reply_bytes_max: u64) -> Result<Reply> {
+        let failed = |error: ErrorReply| match error.cause() {
+            Cause::TooLarge => Error::TooLarge(error.message().to_owned()),
+            _ => Error::Storage(error.message().to_owned()),
+        };
         let args = Args::new(words);
         let Run::Data(run) = resolve(args).map_err(failed)?.run else { unreachable!("it reads a hash") };
 
-        let view = SnapshotView::new(self.local, self.snapshot, Some(self.tree), self.namespace, self.now_ms);
+        let mut view =
+            SnapshotView::new(self.local, self.snapshot, Some(self.tree), self.namespace, self.now_ms);
+        view.limit_replies(reply_bytes_max);
+
         let outcome = evaluate(run, args, &view, self.now_ms, &mut Effects::default());
         self.note_expired(view.expired());
 

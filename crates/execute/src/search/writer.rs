@@ -139,13 +139,13 @@ impl<'w> IndexWriter<'w> {
         };
         let unindexed = Row { header, document: None, terms: BTreeSet::new() };
 
-        let document = match stored.document(key, &found) {
-            Ok(Some(document)) => document,
-            Ok(None) => return Ok(None),
+        let parsed = match stored.document(key, &found) {
+            Ok(parsed) => parsed,
             // The node may have more memory after a restart.
             Err(Error::TooLarge(_)) => return Ok(Some(unindexed)),
             Err(error) => return Err(error),
         };
+        let Some(document) = parsed.value else { return Ok(None) };
 
         header.totals = Totals::of(schema, document.as_ref());
         header.unindexed_from = stored.next_field_expiry(key, &found)?.unwrap_or(NEVER);

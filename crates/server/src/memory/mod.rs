@@ -10,6 +10,7 @@ pub(crate) mod expected;
 pub(crate) mod overhead;
 mod queue;
 pub(crate) mod reading;
+pub(crate) mod results;
 mod stall;
 
 use crate::base::counters::{self, Counters};
@@ -61,6 +62,7 @@ pub(crate) struct Memory {
     relieved: Notify,
     queue: Mutex<queue::Queue>,
     copies: Semaphore,
+    results: Semaphore,
     next_id: AtomicU64,
     /// The memory accounts, by id, of the connections that have reserved memory since they were opened.
     accounts: Mutex<BTreeMap<u64, Arc<Account>>>,
@@ -202,6 +204,7 @@ impl Memory {
             relieved: Notify::new(),
             queue: Mutex::default(),
             copies: copies::permits(),
+            results: results::permits(),
             next_id: AtomicU64::new(0),
             accounts: Mutex::default(),
             closed_at: Mutex::default(),

@@ -314,3 +314,42 @@ def test_memory(cluster: Cluster, count: int) -> None:
         until("some results have been sent", 60, lambda: len(select.select(sockets, [], [], 0)[0]) >= 4)
 
     assert peak_mib(site.nodes) < 256
+
+
+@on_one_and_three
+def test_waiting_searches(cluster: Cluster, count: int) -> None:
+    """Regression test: searches that waited for their turn filled the memory of clients, and were disconnected."""
+    site = start(cluster, count, "--memory", "128MiB")
+    search = prepare_endless_search(site)
+
+    with ThreadPoolExecutor(60) as pool:
+        replies = [pool.submit(site.node.attempt, *search, "TIMEOUT", 5000, timeout=120) for _ in range(60)]
+        assert all("Timeout limit" in reply.result().text for reply in replies)
+    assert "closed the connection" not in site.node.output()
+
+
+@on_one_and_three
+def test_large_documents_take_turns(cluster: Cluster, count: int) -> None:
+    """Regression test: each of several searches could take a quarter of the memory to parse a document."""
+    site = start(cluster, count, "--memory", "256MiB")
+    site.call("JSON.SET", "large", "$", json.dumps({"tag": "a", "numbers": [1] * 1_000_000}, separators=(",", ":")))
+    site.call("FT.CREATE", "all", "ON", "JSON", "SCHEMA", "$.tag", "AS", "tag", "TAG", "$.numbers[*]", "AS", "number", "NUMERIC")
+
+    with ThreadPoolExecutor(12) as pool:
+        search: list[Word] = ["FT.SEARCH", "all", "@tag:{other}", "TIMEOUT", 0]
+        replies = [pool.submit(site.node.attempt, *search, timeout=120) for _ in range(12)]
+        assert all(reply.result() == [0] for reply in replies)
+    assert peak_mib(site.nodes) < 256
+
+
+@on_one_and_three
+def test_large_hash(cluster: Cluster, count: int) -> None:
+    """Regression test: a hash whose fields exceeded the memory failed searches with a storage error that lacked its name."""
+    site = start(cluster, count, "--memory", "128MiB")
+    site.call("FT.CREATE", "texts", "SCHEMA", "a", "TEXT", "b", "TEXT", "c", "TEXT")
+    for field in "abc":
+        site.call("HSET", "large", field, "x" * 12_000_000)
+    assert "the fields of the document 'large'" in site.node.attempt("FT.SEARCH", "texts", "word").text
+
+    site.call("HDEL", "large", "b", "c")
+    assert site.call("FT.SEARCH", "texts", "word") == [0]

@@ -1,11 +1,11 @@
 //! The commands that define and search indexes.
 
 use crate::acl::{KeyVisibility, Namespace};
-use crate::memory::Reservation;
+use crate::memory::results::ResultMemory;
 use crate::session::Session;
 use kvorum_model::{Args, Cause, CommandSpec, ErrorReply, Reply, SessionCommand, resolve};
-use kvorum_node::{Error, IndexDefinition, ReplyMemory};
-use kvorum_search::{Part, Schema, Search};
+use kvorum_node::{Error, IndexDefinition};
+use kvorum_search::{Part, Schema, Search, timed_out};
 use std::time::Duration;
 
 /// The memory for the results of a search in its first run, and the factor for each further one.
@@ -90,27 +90,41 @@ impl Session {
         }
     }
 
-    /// Runs a search with memory from the clients' account. Its size is unknown beforehand, so the search is repeated with
-    /// more if the results do not fit.
+    /// Runs a search within its time limit. The returned memory must be held until the results have become a reply.
     pub(super) async fn find(
         &self,
         definition: &IndexDefinition,
         words: &[&[u8]],
         search: &Search<'_>,
-    ) -> Result<(Vec<Part>, Reservation), ErrorReply> {
+    ) -> Result<(Vec<Part>, Option<ResultMemory<'_>>), ErrorReply> {
+        let timeout = Duration::from_millis(search.timeout_ms());
+        let found = tokio::time::timeout(timeout, self.find_with_growing_memory(definition, words, search));
+        found.await.map_err(|_| timed_out())?
+    }
+
+    /// The size of the results is unknown beforehand, so the search is repeated with more memory if they do not fit. The
+    /// first run reserves none: it has no results while it waits for its turn, and only a few searches run at once.
+    async fn find_with_growing_memory(
+        &self,
+        definition: &IndexDefinition,
+        words: &[&[u8]],
+        search: &Search<'_>,
+    ) -> Result<(Vec<Part>, Option<ResultMemory<'_>>), ErrorReply> {
         let node = &self.shared.node;
         let bytes_max = node.search_bytes_max();
-        let mut memory = Reservation::new(&self.shared.memory, self.client.account());
         let mut bytes = FIRST_RESULT_BYTES.min(bytes_max);
+        let mut memory = None;
 
         loop {
-            memory.reserve(bytes as usize).await;
             match node.search(self.namespace, definition, words, search, bytes).await {
-                Err(error) if error.cause() == Cause::TooLarge && bytes < bytes_max => {
-                    bytes = (bytes * RESULT_GROWTH).min(bytes_max);
-                }
+                Err(error) if error.cause() == Cause::TooLarge && bytes < bytes_max => {}
                 result => return result.map(|parts| (parts, memory)),
             }
+
+            // Searches that kept their smaller reservations could wait for each other.
+            drop(memory);
+            bytes = (bytes * RESULT_GROWTH).min(bytes_max);
+            memory = Some(ResultMemory::reserve(&self.shared.memory, self.client.account(), bytes).await);
         }
     }
 

@@ -1,0 +1,47 @@
+//! Memory for the large results of searches.
+//!
+//! A search can take long, so searches together use at most half of the clients' memory. The others wait here, where
+//! they neither delay other commands nor cause a client to be disconnected.
+
+use super::{Account, Memory, Reservation};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// The number of permits. A search that would need more takes all of them, and therefore runs alone.
+const PERMITS: u32 = 1_024;
+
+/// Returns the permits for [`ResultMemory::reserve`].
+pub(super) fn permits() -> Semaphore {
+    Semaphore::new(PERMITS as usize)
+}
+
+/// Memory for results that the server is still producing; released on drop.
+pub(crate) struct ResultMemory<'m> {
+    reservation: Reservation,
+    _turn: SemaphorePermit<'m>,
+}
+
+impl<'m> ResultMemory<'m> {
+    /// Waits until results of `bytes` fit, and charges them to `account`.
+    pub(crate) async fn reserve(memory: &'m Arc<Memory>, account: &Arc<Account>, bytes: u64) -> Self {
+        let bytes_per_permit = (memory.bytes_max / 2).div_ceil(PERMITS.into()).max(1);
+        let permits = bytes.div_ceil(bytes_per_permit).min(PERMITS.into()) as u32;
+        let turn = memory.results.acquire_many(permits).await.expect("the semaphore is never closed");
+        memory.room(bytes).await;
+
+        let mut reservation = Reservation::new(memory, account);
+        reservation.set(bytes as usize);
+        account.pending_reply_bytes.fetch_add(reservation.bytes() as usize, Relaxed);
+        ResultMemory { reservation, _turn: turn }
+    }
+}
+
+impl Drop for ResultMemory<'_> {
+    fn drop(&mut self) {
+        let account = self.reservation.account();
+        let pending_bytes = account.pending_reply_bytes.load(Relaxed);
+        let remaining_bytes = pending_bytes.saturating_sub(self.reservation.bytes() as usize);
+        account.pending_reply_bytes.store(remaining_bytes, Relaxed);
+    }
+}
