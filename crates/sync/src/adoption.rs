@@ -47,16 +47,18 @@ impl AdoptionProgress {
             incoming: Vec::new(),
             adopt,
         };
+
         let by_position = adopting.by_position(core);
-        let have = if by_position { core.log.prefix_end() } else { core.log.applied.op };
-        if have < target {
+        let local_end = if by_position { core.log.prefix_end() } else { core.log.applied.op };
+        if local_end < target {
             adopting.final_done = false;
             let doubtful = core.log.tail().iter().map(|item| item.op).filter(|op| *op <= target).collect();
-            let want = Want::Final { since: have, upto: target, doubtful };
+            let want = Want::Final { since: local_end, upto: target, doubtful };
             let sources = adopting.adopt.sources.as_slice().to_vec();
             adopting.incoming.push(Incoming::begin(core, now, want, &sources, out));
         }
-        adopting.state(core, now, out);
+
+        adopting.fetch_basis_items(core, now, out);
         adopting
     }
 
@@ -72,7 +74,7 @@ impl AdoptionProgress {
 
     /// Fetches the locally missing values of the items that the new epoch starts with. Items stored by the
     /// same replicas share one transfer, and all transfers run concurrently.
-    fn state(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
+    fn fetch_basis_items(&mut self, core: &mut Core, now: Moment, out: &mut Effects) {
         let mut groups: Vec<(Vec<StoreId>, Vec<OpId>)> = Vec::new();
         for basis in self.adopt.basis.iter().filter(|basis| !core.log.has(basis.item.op)) {
             // Use the leader-elect (manager) as the last source, because it may still be fetching the items
@@ -82,22 +84,25 @@ impl AdoptionProgress {
             if core.id != self.adopt.promise.manager && !holders.contains(&self.adopt.promise.manager) {
                 holders.push(self.adopt.promise.manager);
             }
+
             match groups.iter_mut().find(|(stores, _)| *stores == holders) {
                 Some((_, ops)) => ops.push(basis.item.op),
                 None => groups.push((holders, vec![basis.item.op])),
             }
         }
+
         for (holders, ops) in groups {
             self.incoming.push(Incoming::begin(core, now, Want::Items(ops), &holders, out));
         }
     }
 
+    /// Passes `piece` to its transfer. Returns false if the transfer does not belong to this adoption.
     pub(crate) fn piece(&mut self, core: &Core, now: Moment, piece: &Piece, out: &mut Effects) -> bool {
-        let found = self.incoming.iter_mut().find(|incoming| incoming.id == piece.transfer);
-        found.is_some_and(|incoming| {
-            incoming.piece(core, now, piece, out);
-            true
-        })
+        let Some(incoming) = self.incoming.iter_mut().find(|incoming| incoming.id == piece.transfer) else {
+            return false;
+        };
+        incoming.piece(core, now, piece, out);
+        true
     }
 
     pub(crate) fn ingested(
@@ -114,6 +119,7 @@ impl AdoptionProgress {
         if !self.incoming[position].ingested(core, now, number, out) {
             return;
         }
+
         let done = self.incoming.swap_remove(position);
         match done.want {
             Want::Items(_) => self.staged.extend(done.items),
@@ -125,6 +131,7 @@ impl AdoptionProgress {
                     // the GC watermarks now instead of when the replica enters the new epoch.
                     core.shipped(done.transfer_kind, upto);
                 }
+
                 self.named_all = done.transfer_kind == TransferKind::Items;
                 self.confirmed.extend(done.confirmed);
                 self.confirmed.extend(done.items);
@@ -154,15 +161,15 @@ impl AdoptionProgress {
     /// if no source can serve this attempt any more, and `newer` offers a later state and comes from the
     /// leader, for which all of the epoch's initial items are committed.
     pub(crate) fn is_outrun_by(&self, newer: &Adopt) -> bool {
-        let leads = newer.basis_epoch == newer.promise.epoch;
-        leads
+        let is_from_leader = newer.basis_epoch == newer.promise.epoch;
+        is_from_leader
             && newer.applied.op > self.adopt.applied.op
             && self.incoming.iter().any(|incoming| incoming.exhausted)
     }
 
     pub(crate) fn is_ready(&self, core: &Core) -> bool {
-        let here = |op: OpId| core.log.has(op) || self.staged.contains(&op);
-        self.final_done && self.adopt.basis.iter().all(|basis| here(basis.item.op))
+        let is_stored = |op: OpId| core.log.has(op) || self.staged.contains(&op);
+        self.final_done && self.adopt.basis.iter().all(|basis| is_stored(basis.item.op))
     }
 
     /// Returns the op id above which committed data is being fetched, or `None` if no such transfer is
@@ -186,8 +193,9 @@ impl AdoptionProgress {
     pub(crate) fn adopt(self, core: &mut Core, held: &mut Vec<(OpId, Outcome)>, out: &mut Effects) {
         let target = self.adopt.applied;
         let by_position = self.by_position(core);
+
         let basis: BTreeSet<OpId> = self.adopt.basis.iter().map(|basis| basis.item.op).collect();
-        let stands = |op: OpId| {
+        let is_in_new_log = |op: OpId| {
             if op > target.op {
                 basis.contains(&op)
             } else {
@@ -197,18 +205,22 @@ impl AdoptionProgress {
         let tail: Vec<OpId> = core.log.tail().iter().map(|item| item.op).collect();
         let keeps = |op: OpId| {
             let kept_as_final = op <= target.op && core.config.holds(Rule::KeepConfirmed);
-            (kept_as_final || op > target.op) && stands(op) || !core.config.holds(Rule::RetractAtAdoption)
+            (kept_as_final || op > target.op) && is_in_new_log(op)
+                || !core.config.holds(Rule::RetractAtAdoption)
         };
         let retract: Vec<OpId> = tail.iter().copied().filter(|op| !keeps(*op)).collect();
-        let own = core.log.applied;
-        let applied = if own.op > target.op { own } else { target };
-        let above: Vec<_> = self.adopt.basis.iter().filter(|basis| basis.item.op > applied.op).collect();
-        let put = above
+
+        let local_applied = core.log.applied;
+        let applied = if local_applied.op > target.op { local_applied } else { target };
+        let above_applied: Vec<_> =
+            self.adopt.basis.iter().filter(|basis| basis.item.op > applied.op).collect();
+        let put = above_applied
             .iter()
             .filter(|basis| !core.log.has(basis.item.op))
             .map(|basis| basis.item.clone())
             .collect();
-        let items = above.iter().map(|basis| basis.item.clone()).collect();
+        let items = above_applied.iter().map(|basis| basis.item.clone()).collect();
+
         held.retain_mut(|(op, outcome)| {
             *outcome = self.outcome(core, *op, basis.contains(op));
             let decided = *op <= target.op;
@@ -217,12 +229,14 @@ impl AdoptionProgress {
             }
             !decided
         });
+
         let replica_state = match core.replica_state {
             ReplicaState::Rebuilding { .. } if applied.op < self.adopt.head => {
                 ReplicaState::Rebuilding { until: self.adopt.head }
             }
             _ => ReplicaState::Complete,
         };
+
         let basis_end = self.adopt.basis_end.max(applied.op);
         let adoption =
             Adoption { promise: self.adopt.promise, retract, put, applied, basis_end, replica_state };
@@ -232,8 +246,8 @@ impl AdoptionProgress {
     /// Returns the outcome of a deposed leader's item, assuming that this epoch gets a leader.
     fn outcome(&self, core: &Core, op: OpId, in_basis: bool) -> Outcome {
         let target = self.adopt.applied.op;
-        let here = self.by_position(core) && core.log.has_in_tail(op);
-        if in_basis || (op <= target && (here || self.confirmed.contains(&op))) {
+        let is_kept_by_position = self.by_position(core) && core.log.has_in_tail(op);
+        if in_basis || (op <= target && (is_kept_by_position || self.confirmed.contains(&op))) {
             Outcome::Kept
         } else if op > target
             || (self.named_all && !self.by_position(core))
@@ -250,11 +264,13 @@ impl AdoptionProgress {
         let pending = Pending::Adoption(applied.op);
         core.adopted_record =
             core.persist(Record::Adopt(Box::new(adoption)), Durability::Synced, pending, out);
+
         core.promise = promise;
         core.replica_state = replica_state;
         core.log = Log::adopted(applied, promise.epoch, basis_end, items);
         core.announced = applied.op;
         core.stored_applied = applied.op;
+
         if let Some(transfer_kind) = self.transfer_kind {
             core.shipped(transfer_kind, self.adopt.applied.op);
         }

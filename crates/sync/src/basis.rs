@@ -27,23 +27,27 @@ impl Basis {
     /// Computes a new epoch's initial log from the log tails in `answers`, which must come from a majority.
     pub(crate) fn of(answers: &BTreeMap<StoreId, Promised>, config: &Config) -> Basis {
         let epoch = answers.values().map(|answer| answer.epoch).max().unwrap_or_default();
-        let gives = |answer: &&Promised| answer.epoch == epoch || !config.holds(Rule::HighestEpochOnly);
-        let checkpoints = answers.values().map(|answer| answer.applied);
+        let contributes = |answer: &&Promised| answer.epoch == epoch || !config.holds(Rule::HighestEpochOnly);
+
+        let applied_indexes = answers.values().map(|answer| answer.applied);
         let applied = if config.holds(Rule::HighestApplied) {
-            checkpoints.max_by_key(|applied| applied.op)
+            applied_indexes.max_by_key(|applied| applied.op)
         } else {
-            checkpoints.min_by_key(|applied| applied.op)
+            applied_indexes.min_by_key(|applied| applied.op)
         }
         .unwrap_or_default();
+
         let mut union: BTreeMap<OpId, (Item, Vec<StoreId>)> = BTreeMap::new();
-        for (store, answer) in answers.iter().filter(|(_, answer)| gives(answer)) {
+        for (store, answer) in answers.iter().filter(|(_, answer)| contributes(answer)) {
             for item in answer.tail.iter().filter(|item| item.op > applied.op) {
-                union.entry(item.op).or_insert_with(|| (item.clone(), Vec::new())).1.push(*store);
+                let (_, holders) = union.entry(item.op).or_insert_with(|| (item.clone(), Vec::new()));
+                holders.push(*store);
             }
         }
         if config.holds(Rule::SkipTransitively) {
             skip(&mut union, applied.op);
         }
+
         let quorum = answers.len();
         let mut items: Vec<BasisItem> = union
             .into_values()
@@ -57,6 +61,7 @@ impl Basis {
         if !config.holds(Rule::AdoptInterrupted) {
             items.retain(|item| item.completed);
         }
+
         let sources = answers.iter().filter(|(_, answer)| answer.applied.op >= applied.op);
         Basis { epoch, applied, items, sources: sources.map(|(store, _)| *store).collect() }
     }
@@ -70,13 +75,14 @@ impl Basis {
 /// Removes every item that depends, directly or transitively, on an item that none of the reporting replicas
 /// has. Items depend only on lower op ids, so one ascending pass finds them all.
 fn skip(union: &mut BTreeMap<OpId, (Item, Vec<StoreId>)>, applied: OpId) {
-    let mut kept: BTreeSet<OpId> = BTreeSet::new();
+    let mut retained: BTreeSet<OpId> = BTreeSet::new();
     union.retain(|op, (item, _)| {
-        let stands = item.reads.as_slice().iter().all(|read| *read <= applied || kept.contains(read));
-        if stands {
-            kept.insert(*op);
+        let has_dependencies =
+            item.reads.as_slice().iter().all(|read| *read <= applied || retained.contains(read));
+        if has_dependencies {
+            retained.insert(*op);
         }
-        stands
+        has_dependencies
     });
 }
 

@@ -124,6 +124,7 @@ impl Core {
         if self.asked.is_some_and(|asked| now.micros_since(asked) < self.config.ask_micros) {
             return;
         }
+
         self.asked = Some(now);
         out.push(Effect::Ask { why, above: above.max(self.promise.epoch) });
     }
@@ -132,11 +133,13 @@ impl Core {
     /// the applied index reaches exactly that index.
     pub(crate) fn receive_commit_index(&mut self, commit_index: OpId, digest: Option<Digest>) {
         self.announced = self.announced.max(commit_index);
+
         if digest.is_some() && commit_index == self.log.applied.op {
             // A `Write` message already delivered this commit index, without a digest, and it has been
             // applied. Compare the digests anyway.
             self.reached.push_back((commit_index, self.log.applied.digest));
         }
+
         if let Some(digest) = digest
             && commit_index > self.log.applied.op
             && self.compared_at.back().is_none_or(|(last, _)| *last < commit_index)
@@ -159,17 +162,19 @@ impl Core {
         if target <= self.log.applied.op {
             return;
         }
+
         let Core { log, compared_at, reached, .. } = self;
-        let moved = log.advance(target, |at| {
-            while let Some((commit_index, _)) =
-                compared_at.front().copied().filter(|(commit_index, _)| *commit_index <= at.op)
+        let moved = log.advance(target, |applied| {
+            while let Some(&(commit_index, _)) = compared_at.front()
+                && commit_index <= applied.op
             {
                 compared_at.pop_front();
-                if commit_index == at.op {
-                    reached.push_back((commit_index, at.digest));
+                if commit_index == applied.op {
+                    reached.push_back((commit_index, applied.digest));
                 }
             }
         });
+
         if moved {
             self.applied_moved(out);
         }
@@ -180,6 +185,7 @@ impl Core {
         if applied.op <= self.log.applied.op {
             return;
         }
+
         self.log.install(applied);
         self.announced = self.announced.max(applied.op);
         self.applied_moved(out);
@@ -211,6 +217,7 @@ impl Core {
         let applied = self.log.applied;
         self.compared_at.retain(|(commit_index, _)| *commit_index > applied.op);
         out.push(Effect::Visible { applied });
+
         if let ReplicaState::Rebuilding { until } = self.replica_state
             && applied.op >= until
         {
@@ -250,12 +257,15 @@ impl Core {
     /// Discards all data and starts rebuilding. The promise to ignore lower epochs is kept.
     pub(crate) fn rebuild(&mut self, out: &mut Effects) {
         self.persist(Record::Rebuild, Durability::Synced, Pending::Applied(OpId::ZERO), out);
+
         self.replica_state = ReplicaState::Rebuilding { until: OpId::MAX };
         self.log = Log::recover(&Durable::default());
         self.announced = OpId::ZERO;
         self.stored_applied = OpId::ZERO;
         self.durable_applied = OpId::ZERO;
-        (self.floor, self.gc_floor) = (OpId::ZERO, OpId::ZERO);
+        self.floor = OpId::ZERO;
+        self.gc_floor = OpId::ZERO;
+
         self.compared_at.clear();
         self.reached.clear();
     }

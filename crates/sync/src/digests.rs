@@ -65,13 +65,17 @@ impl Digests {
             return Verdict::Fine;
         }
         vote.votes.push((position, digest));
+
         let count = |digest: Digest| vote.votes.iter().filter(|(_, other)| *other == digest).count();
-        let best = vote.votes.iter().map(|(_, digest)| *digest).max_by_key(|digest| count(*digest));
-        let odd = best.and_then(|best| vote.votes.iter().find(|(_, digest)| *digest != best));
-        let Some((odd, best)) = odd.map(|(position, _)| *position).zip(best) else { return Verdict::Fine };
-        if count(best) >= need || !needs_majority {
-            vote.votes.retain(|(position, _)| *position != odd);
-            Verdict::Divergent(odd)
+        let most_common = vote.votes.iter().map(|(_, digest)| *digest).max_by_key(|digest| count(*digest));
+        let Some(most_common) = most_common else { return Verdict::Fine };
+        let Some(&(divergent, _)) = vote.votes.iter().find(|(_, digest)| *digest != most_common) else {
+            return Verdict::Fine;
+        };
+
+        if count(most_common) >= need || !needs_majority {
+            vote.votes.retain(|(position, _)| *position != divergent);
+            Verdict::Divergent(divergent)
         } else if vote.votes.len() >= voters && !vote.alarmed {
             vote.alarmed = true;
             Verdict::NoMajority

@@ -95,12 +95,14 @@ impl Durable {
         self.epoch = adoption.promise.epoch;
         self.basis_end = adoption.basis_end;
         self.replica_state = adoption.replica_state;
+
         for op in &adoption.retract {
             self.tail.remove(op);
         }
         for item in &adoption.put {
             self.tail.insert(item.op, item.clone());
         }
+
         self.advance(adoption.applied);
     }
 

@@ -17,20 +17,22 @@ impl Replica {
     /// Handles the control plane's nomination of this store as the manager (leader-elect) of `epoch`.
     pub(crate) fn nominate(&mut self, now: Moment, epoch: Epoch, membership: Membership, out: &mut Effects) {
         let promise = self.own_promise(epoch);
-        let acting = match &self.role {
+        let is_acting = match &self.role {
             Role::Manager(manager) => manager.promise == promise,
             Role::Leader(leader) => leader.promise == promise,
             _ => false,
         };
-        if acting {
+        if is_acting {
             return;
         }
+
         if epoch <= self.core.promise.epoch
             && (self.core.promise.manager != self.core.id || self.holds(Rule::FreshEpochAfterRestart))
         {
             self.core.ask(now, Ask::StaleEpoch, epoch, out);
             return;
         }
+
         if !self.core.counts() && membership.everyone() == [self.core.id] {
             self.give_up_rebuilding(out);
         }
@@ -38,6 +40,7 @@ impl Replica {
             self.core.ask(now, Ask::Rebuilding, epoch, out);
             return;
         }
+
         self.follow(promise, out);
         self.role = Role::Manager(Box::new(Manager::begin(&self.core, now, membership, out)));
     }
@@ -83,6 +86,7 @@ impl Replica {
             PromiseVerdict::New if self.holds(Rule::PromiseFirst) => self.follow(gather.promise, out),
             PromiseVerdict::New | PromiseVerdict::Again => {}
         }
+
         if self.core.log.epoch == gather.promise.epoch {
             self.core.send_when_durable(from, adopted_message(&self.core), self.core.adopted_record, out);
         } else {
@@ -93,12 +97,12 @@ impl Replica {
     /// Handles a refusal from a replica that has promised a higher epoch than the one that this replica
     /// manages or leads.
     pub(crate) fn refused(&mut self, now: Moment, epoch: Epoch, promised: Epoch, out: &mut Effects) {
-        let acting = match &self.role {
+        let is_acting = match &self.role {
             Role::Manager(manager) => manager.promise.epoch == epoch,
             Role::Leader(leader) => leader.promise.epoch == epoch,
             _ => false,
         };
-        if acting && promised >= epoch {
+        if is_acting && promised >= epoch {
             self.core.ask(now, Ask::StaleEpoch, promised, out);
         }
     }
@@ -108,6 +112,7 @@ impl Replica {
     pub(crate) fn frozen(&mut self, now: Moment, out: &mut Effects) {
         let Role::Manager(manager) = &self.role else { return };
         let Some(adopt) = manager.adopt_message() else { return };
+
         manager.send_adopts(&self.core, out);
         let from = self.core.id;
         self.adopt(now, from, adopt, out);
@@ -122,38 +127,43 @@ impl Replica {
             PromiseVerdict::New => self.follow(adopt.promise, out),
             PromiseVerdict::Again => {}
         }
+
         if self.core.log.epoch == adopt.promise.epoch && self.holds(Rule::FrozenBasis) {
             self.core.send_when_durable(from, adopted_message(&self.core), self.core.adopted_record, out);
             return;
         }
+
         // An adopt message from the established leader supersedes one that it sent as leader-elect, because
         // the replicas that could serve the data up to the earlier message's applied index may be gone by
         // now.
-        let leads = |adopt: &Adopt| adopt.basis_epoch == adopt.promise.epoch;
-        let goes_on = |adopting: &AdoptionProgress| {
+        let is_from_leader = |adopt: &Adopt| adopt.basis_epoch == adopt.promise.epoch;
+        let should_continue = |adopting: &AdoptionProgress| {
             adopting.adopt.promise == adopt.promise
-                && (leads(&adopting.adopt) || !leads(&adopt))
+                && (is_from_leader(&adopting.adopt) || !is_from_leader(&adopt))
                 && !adopting.is_outrun_by(&adopt)
         };
-        if !self.adopting.as_deref().is_some_and(goes_on) {
+        if !self.adopting.as_deref().is_some_and(should_continue) {
             self.abandon(out);
             self.adopting = Some(Box::new(AdoptionProgress::begin(&mut self.core, now, adopt, out)));
         }
+
         self.try_adopt(out);
     }
 
     /// Enters the new epoch if all the data fetched for it has arrived.
     fn try_adopt(&mut self, out: &mut Effects) {
-        let ready = self.adopting.as_ref().is_some_and(|adopting| adopting.is_ready(&self.core));
-        let Some(adopting) = self.adopting.take_if(|_| ready) else { return };
+        let Some(adopting) = self.adopting.take_if(|adopting| adopting.is_ready(&self.core)) else { return };
+
         if self.is_leading() {
             self.depose(out);
         }
-        let leads = adopting.adopt.basis_epoch == adopting.adopt.promise.epoch;
+
+        let is_from_leader = adopting.adopt.basis_epoch == adopting.adopt.promise.epoch;
         adopting.adopt(&mut self.core, &mut self.held, out);
-        if leads {
+        if is_from_leader {
             self.epoch_leads(self.core.log.epoch, out);
         }
+
         self.reads.new_epoch();
         let manager = self.core.promise.manager;
         if manager != self.core.id {
@@ -170,7 +180,7 @@ impl Replica {
         replica_state: ReplicaState,
         out: &mut Effects,
     ) {
-        let leads = match &mut self.role {
+        let may_lead = match &mut self.role {
             Role::Manager(manager) if manager.promise.epoch == epoch => {
                 manager.adopted(&self.core, from, replica_state)
             }
@@ -182,7 +192,8 @@ impl Replica {
             }
             _ => false,
         };
-        if leads {
+
+        if may_lead {
             self.lead(now, out);
         }
     }
@@ -193,9 +204,11 @@ impl Replica {
         let Role::Manager(manager) = &self.role else { return };
         let adopted: Vec<StoreId> = manager.adopted.iter().copied().collect();
         let mut leader = Leader::new(&self.core, now, &manager.membership, &adopted);
+
         let commit_index = leader.commit_index(&self.core.log);
         self.core.receive_commit_index(commit_index, None);
         self.core.advance_applied(out);
+
         for position in 0..leader.peers.len() {
             if position != leader.me {
                 if leader.peers[position].state == crate::role::progress::ProgressState::Streaming {
@@ -206,6 +219,7 @@ impl Replica {
                 }
             }
         }
+
         self.role = Role::Leader(Box::new(leader));
         let epoch = self.core.promise.epoch;
         out.push(Effect::Lead { epoch });
@@ -223,12 +237,14 @@ impl Replica {
         out: &mut Effects,
     ) {
         self.epoch_leads(epoch, out);
+
         // If the source replicas have garbage-collected the history that the running catch-up transfer needs,
         // restart it with the newer target index.
-        let outrun = |(incoming, old): &(Incoming, Applied)| incoming.exhausted && upto.op > old.op;
-        if self.filling.as_deref().is_some_and(outrun) {
+        let is_outrun = |(incoming, old): &(Incoming, Applied)| incoming.exhausted && upto.op > old.op;
+        if self.filling.as_deref().is_some_and(is_outrun) {
             self.abandon(out);
         }
+
         if !self.core.in_epoch(epoch) || self.adopting.is_some() || self.filling.is_some() {
             return;
         }
@@ -236,6 +252,7 @@ impl Replica {
             self.core.say_hello(self.core.promise.manager, out);
             return;
         }
+
         let want = Want::Final {
             since: self.core.log.prefix_end().min(upto.op),
             upto: upto.op,
@@ -251,6 +268,7 @@ impl Replica {
         {
             return;
         }
+
         self.end_outrun(out);
         if let Some(filling) = &mut self.filling {
             filling.0.piece(&self.core, now, piece, out);
@@ -272,8 +290,8 @@ impl Replica {
 
     pub(crate) fn preparing(&mut self, transfer: TransferId) {
         let adopting = self.adopting.iter_mut().flat_map(|adopting| &mut adopting.incoming);
-        let mut all = adopting.chain(self.filling.iter_mut().map(|filling| &mut filling.0));
-        if let Some(incoming) = all.find(|incoming| incoming.id == transfer) {
+        let mut transfers = adopting.chain(self.filling.iter_mut().map(|filling| &mut filling.0));
+        if let Some(incoming) = transfers.find(|incoming| incoming.id == transfer) {
             incoming.preparing(&self.core);
         }
     }
@@ -294,11 +312,14 @@ impl Replica {
             adopting.ingested(&mut self.core, now, transfer, number, out);
             self.try_adopt(out);
         }
+
         let Some(filling) = &mut self.filling else { return };
         if filling.0.id != transfer || !filling.0.ingested(&self.core, now, number, out) {
             return;
         }
-        let (transfer_kind, upto) = (filling.0.transfer_kind, filling.1);
+
+        let transfer_kind = filling.0.transfer_kind;
+        let upto = filling.1;
         self.filling = None;
         self.core.shipped(transfer_kind, upto.op);
         self.core.install(upto, out);

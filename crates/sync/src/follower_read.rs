@@ -49,7 +49,7 @@ impl FollowerReads {
 
     /// Removes all waiting reads and returns their tokens.
     pub(crate) fn drain(&mut self) -> Vec<Token> {
-        self.waiting.drain(..).map(|asked| asked.token).collect()
+        self.waiting.drain(..).map(|read| read.token).collect()
     }
 
     pub(crate) fn ask(
@@ -64,10 +64,12 @@ impl FollowerReads {
             out.push(Effect::Refused { token, why: Refusal::Busy });
             return;
         }
+
         // Read ids start at the random number drawn at startup, because the reply to a read from before a
         // restart, in the same epoch, may arrive arbitrarily late.
         let id = core.nonce.wrapping_add(self.asked);
         self.asked += 1;
+
         let epoch = core.log.epoch;
         self.waiting.push_back(PendingRead { id, token, epoch, since: now, labelled, answer: None });
         let ask = AskRead { epoch, id, applied: core.log.applied.op, what };
@@ -75,10 +77,9 @@ impl FollowerReads {
     }
 
     pub(crate) fn answered(&mut self, core: &Core, answer: &ReadAnswer, out: &mut Effects) {
-        let asked =
-            self.waiting.iter_mut().find(|asked| asked.id == answer.id && asked.epoch == answer.epoch);
-        if let Some(asked) = asked {
-            asked.answer = Some(answer.keys.clone());
+        let read = self.waiting.iter_mut().find(|read| read.id == answer.id && read.epoch == answer.epoch);
+        if let Some(read) = read {
+            read.answer = Some(answer.keys.clone());
             self.look(core, out);
         }
     }
@@ -104,24 +105,27 @@ impl FollowerReads {
         if !core.has_history() {
             return;
         }
+
         let applied = core.log.applied.op;
-        self.waiting.retain(|asked| {
-            let Some(keys) = &asked.answer else { return true };
-            if asked.epoch != core.promise.epoch && core.config.holds(Rule::ReadSameEpoch) {
+        self.waiting.retain(|read| {
+            let Some(keys) = &read.answer else { return true };
+            if read.epoch != core.promise.epoch && core.config.holds(Rule::ReadSameEpoch) {
                 return true;
             }
-            let ready = |state: &KeyState| {
+
+            let is_ready = |state: &KeyState| {
                 state.wait <= applied && (core.log.has(state.committed) || state.committed == OpId::ZERO)
             };
-            if !keys.as_slice().iter().all(ready) {
+            if !keys.as_slice().iter().all(is_ready) {
                 return true;
             }
-            let shown: Vec<KeyState> = keys
+
+            let visible: Vec<KeyState> = keys
                 .as_slice()
                 .iter()
                 .map(|state| KeyState {
                     committed: if state.committed > applied { state.committed } else { OpId::ZERO },
-                    pending: if asked.labelled && state.pending > state.committed {
+                    pending: if read.labelled && state.pending > state.committed {
                         state.pending
                     } else {
                         OpId::ZERO
@@ -129,17 +133,17 @@ impl FollowerReads {
                     wait: OpId::ZERO,
                 })
                 .collect();
-            out.push(Effect::ReadHere { token: asked.token, applied, keys: ShortList::of(&shown) });
+            out.push(Effect::ReadHere { token: read.token, applied, keys: ShortList::of(&visible) });
             false
         });
     }
 
     /// Forwards reads to the leader if they have waited too long or were started in another epoch.
     pub(crate) fn tick(&mut self, core: &Core, now: Moment, leader: Option<StoreId>, out: &mut Effects) {
-        self.waiting.retain(|asked| {
-            let over = now.micros_since(asked.since) >= core.config.read_wait_micros;
-            if over || asked.epoch != core.promise.epoch {
-                out.push(Effect::ReadAtLeader { token: asked.token, leader });
+        self.waiting.retain(|read| {
+            let has_timed_out = now.micros_since(read.since) >= core.config.read_wait_micros;
+            if has_timed_out || read.epoch != core.promise.epoch {
+                out.push(Effect::ReadAtLeader { token: read.token, leader });
                 return false;
             }
             true
@@ -151,6 +155,7 @@ impl FollowerReads {
         if self.asked_commit_index.is_some_and(|asked| now.micros_since(asked) < core.config.resend_micros) {
             return;
         }
+
         self.asked_commit_index = Some(now);
         out.send(leader, Message::AskCommitIndex { epoch: core.log.epoch, sent: now });
     }

@@ -98,9 +98,12 @@ impl KeyIndex {
 
     /// Makes the index complete for the items of `log`. Call this before [`KeyIndex::state`].
     pub(crate) fn prepare(&mut self, log: &Log) {
-        if std::mem::replace(&mut self.kept_for, UNUSED_WRITES_MAX) > 0 {
+        let is_maintained = self.kept_for > 0;
+        self.kept_for = UNUSED_WRITES_MAX;
+        if is_maintained {
             return;
         }
+
         for slot in (log.base() + 1..).map_while(|serial| log.slot(serial)) {
             let Keys::Of(keys) = &slot.item.keys else { continue };
             self.add_pending(keys.as_slice(), slot.item.op);
@@ -117,6 +120,7 @@ impl KeyIndex {
                 writers.pending = OpId::ZERO;
             }
         };
+
         match keys {
             Keys::All => commit(&mut self.all),
             Keys::Of(keys) => {
@@ -134,11 +138,11 @@ impl KeyIndex {
     pub(crate) fn forget(&mut self, keys: &Keys, op: OpId) {
         let Keys::Of(keys) = keys else { return };
         self.writes = self.writes.saturating_sub(keys.as_slice().len());
+
         for key in keys.as_slice() {
-            if self
-                .keys
-                .get(key)
-                .is_some_and(|writers| writers.committed <= op && writers.pending == OpId::ZERO)
+            if let Some(writers) = self.keys.get(key)
+                && writers.committed <= op
+                && writers.pending == OpId::ZERO
             {
                 self.keys.remove(key);
             }

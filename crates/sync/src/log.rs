@@ -65,6 +65,7 @@ impl Log {
             durable: 0,
         };
         log.rebase();
+
         for item in durable.tail.values().filter(|item| item.op > durable.applied.op) {
             if item.op.epoch() == durable.epoch {
                 log.hold(item.clone());
@@ -93,6 +94,7 @@ impl Log {
         log
     }
 
+    /// Starts the empty ring at the applied index, if that index belongs to the adopted epoch.
     fn rebase(&mut self) {
         if self.applied.op.epoch() == self.epoch {
             self.base = self.applied.op.serial();
@@ -133,10 +135,12 @@ impl Log {
         if serial <= self.base {
             return;
         }
+
         if serial == self.head() + 1 {
             self.ring.push_back(Slot { item, flags: HELD, ..Slot::default() });
             return;
         }
+
         while self.head() < serial {
             self.ring.push_back(Slot::default());
         }
@@ -155,6 +159,7 @@ impl Log {
         if let Some(slot) = self.slot_mut(serial) {
             slot.flags |= DURABLE;
         }
+
         while self.slot(self.durable + 1).is_some_and(|slot| slot.is(DURABLE)) {
             self.durable += 1;
         }
@@ -191,8 +196,8 @@ impl Log {
     pub(crate) fn tail(&self) -> Vec<Item> {
         let mut tail: Vec<Item> =
             self.older.iter().filter(|item| item.op > self.applied.op).cloned().collect();
-        let own = self.ring.iter().filter(|slot| slot.is(HELD) && slot.item.op > self.applied.op);
-        tail.extend(own.map(|slot| slot.item.clone()));
+        let of_epoch = self.ring.iter().filter(|slot| slot.is(HELD) && slot.item.op > self.applied.op);
+        tail.extend(of_epoch.map(|slot| slot.item.clone()));
         tail
     }
 
@@ -202,6 +207,7 @@ impl Log {
         if self.durable > 0 {
             ranges.push((1, self.durable));
         }
+
         for serial in self.durable + 1..=self.head() {
             if self.slot(serial).is_some_and(|slot| slot.is(DURABLE)) {
                 match ranges.last_mut() {
@@ -217,9 +223,10 @@ impl Log {
     /// preserve the time of a leader with a wrong clock forever.
     pub(crate) fn newest_time(&self) -> u64 {
         // An empty slot has op id zero, so this filter skips it.
-        let above = |item: &&Item| item.op > self.applied.op;
-        let own = self.ring.iter().rev().map(|slot| &slot.item).find(above);
-        own.or_else(|| self.older.back().filter(above)).map_or(self.applied.time, |item| item.time)
+        let is_above_applied = |item: &&Item| item.op > self.applied.op;
+        let newest_of_epoch = self.ring.iter().rev().map(|slot| &slot.item).find(is_above_applied);
+        let newest = newest_of_epoch.or_else(|| self.older.back().filter(is_above_applied));
+        newest.map_or(self.applied.time, |item| item.time)
     }
 
     /// Returns the digest of all items up to the last one that this epoch inherited from earlier epochs.
@@ -239,6 +246,7 @@ impl Log {
             passed(self.applied);
             self.older.pop_front();
         }
+
         if target.epoch() == self.epoch {
             let mut serial = if self.applied.op.epoch() == self.epoch { self.applied.op.serial() } else { 0 };
             while serial < target.serial() {
@@ -251,6 +259,7 @@ impl Log {
                 passed(self.applied);
             }
         }
+
         self.applied.op != before
     }
 
@@ -260,9 +269,11 @@ impl Log {
         if applied.op <= self.applied.op {
             return;
         }
+
         self.applied = applied;
         self.settled = true;
         self.older.retain(|item| item.op > applied.op);
+
         if applied.op.epoch() == self.epoch {
             let serial = applied.op.serial();
             self.trim(serial);
@@ -287,6 +298,7 @@ impl Log {
     }
 }
 
+/// Returns the applied index that results from applying `item`.
 fn after(applied: Applied, item: &Item) -> Applied {
     Applied { op: item.op, digest: applied.digest.with(item.digest), time: item.time }
 }

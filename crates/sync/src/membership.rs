@@ -145,15 +145,18 @@ impl Register {
                 new.as_slice().len()
             )));
         }
+
         let difference = self.current.difference(&new);
         if difference > 1 {
             return Err(Error::Membership(format!(
                 "the member lists differ by {difference} members: change one member at a time"
             )));
         }
+
         let number = self.epoch.max(above).get() + 1;
         let epoch = Epoch::new(number)
             .ok_or_else(|| Error::Exhausted(format!("epoch {number} exceeds the maximum")))?;
+
         self.epoch = epoch;
         self.last = Some((epoch, new.clone()));
         Ok((epoch, Membership { old: self.current.clone(), new }))

@@ -69,6 +69,7 @@ impl Replica {
         if !intact && core.config.holds(crate::mutations::Rule::CutLogRebuilds) {
             core.rebuild(out);
         }
+
         Replica {
             core,
             role: Role::Follower,
@@ -123,10 +124,13 @@ impl Replica {
             Input::StepDown(why) => self.step_down(now, why, out),
             input @ (Input::PieceRead { .. } | Input::PieceFailed { .. }) => self.servings.driver(input, out),
         }
+
         self.assert_invariants();
     }
 
+    /// Handles the records up to `upto`, which have become durable.
     fn persisted(&mut self, now: Moment, upto: RecordId, out: &mut Effects) {
+        // Consecutive items are acknowledged together. This is their epoch, first serial and last serial.
         let mut run: Option<(Epoch, u64, u64)> = None;
         while let Some(pending) = self.core.records.take(upto) {
             if let Pending::Item(op) = pending {
@@ -134,6 +138,7 @@ impl Replica {
                 if op.epoch() == self.core.log.epoch {
                     self.core.log.mark_durable(serial);
                 }
+
                 match &mut run {
                     Some((epoch, _, last)) if *epoch == op.epoch() && *last + 1 == serial => *last = serial,
                     _ => {
@@ -143,6 +148,7 @@ impl Replica {
                 }
                 continue;
             }
+
             match pending {
                 Pending::Promise => self.promise_durable(now, out),
                 Pending::Adoption(applied) => {
@@ -153,6 +159,7 @@ impl Replica {
                 _ => {}
             }
         }
+
         self.acknowledge(now, run, out);
         self.core.advance_applied(out);
         self.after_applied(out);
@@ -164,6 +171,7 @@ impl Replica {
     fn acknowledge(&mut self, now: Moment, run: Option<(Epoch, u64, u64)>, out: &mut Effects) {
         use crate::mutations::Rule;
         let Some((epoch, first, last)) = run else { return };
+
         if let Role::Leader(leader) = &mut self.role {
             if leader.promise.epoch == epoch {
                 let me = leader.me;
@@ -171,6 +179,7 @@ impl Replica {
             }
             return;
         }
+
         let adopted = self.core.in_epoch(epoch)
             || (self.core.promise.epoch == epoch && !self.core.config.holds(Rule::StoreNeedsAdoption));
         if adopted {
@@ -187,6 +196,7 @@ impl Replica {
         if manager.promise != self.core.promise || !self.core.is_durable(self.core.promise_record) {
             return;
         }
+
         let answer = self.core.promised(manager.promise);
         if manager.promised(&self.core, now, self.core.id, answer) {
             self.frozen(now, out);
@@ -197,12 +207,12 @@ impl Replica {
         if !self.core.is_durable(self.core.adopted_record) {
             return;
         }
+
         self.core.log.settled = true;
         if let Role::Manager(manager) = &mut self.role
             && self.core.in_epoch(manager.promise.epoch)
         {
-            let (id, replica_state) = (self.core.id, self.core.replica_state);
-            if manager.adopted(&self.core, id, replica_state) {
+            if manager.adopted(&self.core, self.core.id, self.core.replica_state) {
                 self.lead(now, out);
             }
         }
@@ -223,6 +233,7 @@ impl Replica {
                     let peer = &mut leader.peers[position];
                     peer.applied = peer.applied.max(applied);
                     peer.is_complete = true;
+
                     leader.acked(&mut self.core, now, position, (first, last), out);
                     self.after_applied(out);
                 }
@@ -256,9 +267,11 @@ impl Replica {
                     self.core.receive_commit_index(commit_index, Some(digest));
                     self.head = self.head.max(head);
                 }
+
                 self.core.commit_index(epoch, commit_index, out);
                 self.epoch_leads(epoch, out);
                 self.after_applied(out);
+
                 if self.core.in_epoch(epoch) && self.core.counts() {
                     self.core.ack(from, epoch, 1, self.core.log.durable_serial(), out);
                 } else if self.core.promise.epoch > epoch {
@@ -295,33 +308,34 @@ impl Replica {
         }
     }
 
+    /// Handles the messages that only a leader accepts.
     fn leader_message(&mut self, now: Moment, from: StoreId, message: Message, out: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(position) = leader.position(from) else { return };
-        let (core, ours) = (&mut self.core, leader.promise.epoch);
+        let core = &mut self.core;
+        let led_epoch = leader.promise.epoch;
+
         match message {
             Message::Hello(hello) => leader.hello(core, now, position, &hello, out),
-            Message::Missing { epoch, first, last } if epoch == ours => {
+            Message::Missing { epoch, first, last } if epoch == led_epoch => {
                 leader.report_missing(core, now, position, (first, last), out);
             }
-            Message::Pong { epoch, round } if epoch == ours => leader.pong(core, now, position, round, out),
-            Message::AskRead(ask) if ask.epoch == ours => {
+            Message::Pong { epoch, round } if epoch == led_epoch => {
+                leader.pong(core, now, position, round, out);
+            }
+            Message::AskRead(ask) if ask.epoch == led_epoch => {
                 leader.read_for_follower(core, now, from, ask, out);
             }
-            Message::AskCommitIndex { epoch, sent } if epoch == ours => {
-                leader.read(
-                    core,
-                    now,
-                    ReadOrigin::CommitIndex(from, sent),
-                    crate::short_list::ShortList::empty(),
-                    out,
-                );
+            Message::AskCommitIndex { epoch, sent } if epoch == led_epoch => {
+                let origin = ReadOrigin::CommitIndex(from, sent);
+                leader.read(core, now, origin, crate::short_list::ShortList::empty(), out);
             }
-            Message::Reached { epoch, commit_index, digest } if epoch == ours => {
+            Message::Reached { epoch, commit_index, digest } if epoch == led_epoch => {
                 self.compare(now, position, commit_index, digest, out);
             }
             _ => {}
         }
+
         self.after_applied(out);
     }
 
@@ -332,6 +346,7 @@ impl Replica {
             }
             return;
         }
+
         if self.core.counts() {
             out.send(from, Message::Pong { epoch, round });
         }
@@ -346,6 +361,7 @@ impl Replica {
                 out.send(self.core.promise.manager, message);
             }
         }
+
         if let Role::Follower | Role::Candidate = self.role {
             let upto = self.core.log.applied.op;
             if upto.epoch() == self.core.log.epoch {
@@ -377,8 +393,8 @@ impl Replica {
     fn step_down(&mut self, now: Moment, why: StepDown, out: &mut Effects) {
         if let Role::Leader(leader) = &mut self.role {
             leader.draining = Some(why);
-            let settled = leader.next - 1 == leader.committed;
-            if settled || why != StepDown::Drain {
+            let is_drained = leader.next - 1 == leader.committed;
+            if is_drained || why != StepDown::Drain {
                 let epoch = leader.promise.epoch;
                 self.core.ask(now, Ask::StepDown(why), epoch, out);
             }
@@ -388,14 +404,17 @@ impl Replica {
     fn tick(&mut self, now: Moment, out: &mut Effects) {
         self.core.tick_applied(now, out);
         self.servings.tick(&self.core, now, out);
+
         if let Some(mut adopting) = self.adopting.take() {
             adopting.tick(&mut self.core, now, out);
             self.adopting = Some(adopting);
         }
+
         self.end_outrun(out);
         if let Some(filling) = &mut self.filling {
             filling.0.tick(&mut self.core, now, out);
         }
+
         match &mut self.role {
             Role::Leader(leader) => leader.tick(&mut self.core, now, out),
             Role::Manager(manager) => {
@@ -412,20 +431,22 @@ impl Replica {
             let epoch = self.core.promise.epoch;
             self.core.ask(now, Ask::StaleEpoch, epoch, out);
         }
+
         let leader = self.leader();
         self.reads.tick(&self.core, now, leader, out);
+
         let epoch = self.core.log.epoch;
         let target = if self.core.announced.epoch() == epoch { self.core.announced.serial() } else { 0 };
-        let is_whole = self.filling.is_some() || self.core.holes(target).next().is_none();
+        let has_nothing_to_request = self.filling.is_some() || self.core.holes(target).next().is_none();
         self.missing = match self.missing {
-            _ if is_whole => None,
+            _ if has_nothing_to_request => None,
             // Wait before reporting the gap: the missing items may still arrive on other connections.
             None => Some((target, now)),
             Some((announced, since)) if now.micros_since(since) >= self.core.config.resend_micros => {
                 self.core.report_missing(announced, out);
                 Some((target, now))
             }
-            waits => waits,
+            still_waiting => still_waiting,
         };
     }
 
@@ -435,6 +456,7 @@ impl Replica {
             // that were lengthened for a slow source.
             self.core.transfer_backoff = 0;
         }
+
         match &mut self.role {
             Role::Leader(leader) => leader.peer_reachable(now, store, reachable, out),
             Role::Manager(_) => {}
@@ -456,15 +478,18 @@ impl Replica {
     pub(crate) fn depose(&mut self, out: &mut Effects) {
         let role = std::mem::replace(&mut self.role, Role::Follower);
         let Role::Leader(mut leader) = role else { return };
+
         for token in leader.reads.drain_clients() {
             out.push(Effect::ReadAgain { token });
         }
+
         let epoch = leader.promise.epoch;
         for serial in leader.committed + 1..leader.next {
             if self.core.log.slot(serial).is_some_and(|slot| !slot.is(COMMITTED)) {
                 self.held.push((OpId::new(epoch, serial), Outcome::Unknown));
             }
         }
+
         out.push(Effect::Deposed);
     }
 

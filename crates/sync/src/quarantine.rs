@@ -21,37 +21,28 @@ impl Replica {
         let needs_majority = self.holds(crate::mutations::Rule::QuarantineNeedsMajority);
         let Role::Leader(leader) = &mut self.role else { return };
         let voters = leader.membership.new.as_slice().len();
-        let mut verdict = leader.digests.vote(
-            commit_index,
-            position,
-            digest,
-            voters,
-            leader.membership.new.majority(),
-            needs_majority,
-        );
+        let majority = leader.membership.new.majority();
+
+        let mut verdict =
+            leader.digests.vote(commit_index, position, digest, voters, majority, needs_majority);
         if verdict == Verdict::Fine
-            && let Some(own) = leader.digests.own(commit_index)
+            && let Some(leader_digest) = leader.digests.own(commit_index)
         {
-            verdict = leader.digests.vote(
-                commit_index,
-                leader.me,
-                own,
-                voters,
-                leader.membership.new.majority(),
-                needs_majority,
-            );
+            verdict =
+                leader.digests.vote(commit_index, leader.me, leader_digest, voters, majority, needs_majority);
         }
+
         match verdict {
             Verdict::Fine => {}
             Verdict::NoMajority => out.push(Effect::Alarm(Alarm::Digests(commit_index))),
-            Verdict::Divergent(odd) if odd == leader.me => {
+            Verdict::Divergent(divergent) if divergent == leader.me => {
                 let epoch = leader.promise.epoch;
                 self.core.ask(now, Ask::DivergentDigest, epoch, out);
                 self.depose(out);
                 self.quarantine(commit_index, out);
             }
-            Verdict::Divergent(odd) => {
-                let to = leader.peers[odd].id;
+            Verdict::Divergent(divergent) => {
+                let to = leader.peers[divergent].id;
                 out.send(to, Message::Quarantine { epoch: leader.promise.epoch, commit_index });
                 out.push(Effect::Alarm(Alarm::Quarantined(to, commit_index)));
             }
@@ -63,6 +54,7 @@ impl Replica {
         out.push(Effect::Alarm(Alarm::Quarantined(self.core.id, commit_index)));
         self.abandon(out);
         self.core.rebuild(out);
+
         if self.core.promise.manager != self.core.id {
             self.core.say_hello(self.core.promise.manager, out);
         }

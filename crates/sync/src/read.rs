@@ -58,13 +58,17 @@ struct Waiting {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Reads {
     slab: Vec<Waiting>,
+    /// The head of the list of free slots, as an index + 1. Zero means that no slot is free.
     free: u32,
     count: usize,
     /// The slab positions of the reads that wait for a quorum round to confirm the leadership, ordered by
     /// round.
     by_round: VecDeque<u32>,
+    /// The number of the last quorum round that was started.
     started: u64,
+    /// The number of the last quorum round that a majority confirmed.
     confirmed: u64,
+    /// The mask of the members that have replied in the current round.
     answered: u32,
     /// Whether the current round has pinged all members, rather than only as many as a majority needs.
     asked_all: bool,
@@ -83,12 +87,14 @@ impl Reads {
         self.count == 0
     }
 
+    /// Stores a read and returns its position, which is its index in the slab + 1.
     fn add(&mut self, waiting: Waiting) -> u32 {
         self.count += 1;
         if self.free == 0 {
             self.slab.push(waiting);
             return u32::try_from(self.slab.len()).unwrap_or(u32::MAX);
         }
+
         let position = self.free;
         if let Some(slot) = self.slab.get_mut(position as usize - 1) {
             self.free = slot.next;
@@ -101,6 +107,7 @@ impl Reads {
         let Some(slot) = self.slab.get_mut((position as usize).wrapping_sub(1)) else {
             return Waiting::default();
         };
+
         let waiting = std::mem::take(slot);
         slot.next = self.free;
         self.free = position;
@@ -145,11 +152,13 @@ impl Leader {
             }
             return;
         }
+
         if self.need == 1 {
             let position = self.reads.add(Waiting { asker, round: 0, depends_on, next: 0 });
-            self.rest(core, position, out);
+            self.await_dependencies(core, position, out);
             return;
         }
+
         let round = if self.reads.started == self.reads.confirmed {
             self.start_round(core, now, out);
             self.reads.started
@@ -158,6 +167,7 @@ impl Leader {
         } else {
             self.reads.started
         };
+
         let position = self.reads.add(Waiting { asker, round, depends_on, next: 0 });
         self.reads.by_round.push_back(position);
     }
@@ -182,12 +192,12 @@ impl Leader {
     /// Returns whether a reply that was just computed may be sent immediately: the confirming follower and
     /// this replica form a majority, and every item in `depends_on` is committed.
     pub(crate) fn is_confirmed(&self, core: &Core, confirmation: Confirmation, depends_on: &[OpId]) -> bool {
-        let own = if core.counts() { 1 << self.me } else { 0 };
+        let leader = if core.counts() { 1 << self.me } else { 0 };
         let follower = self.position(confirmation.by).map_or(0, |position| 1 << position);
         let is_of_epoch =
             confirmation.epoch == self.promise.epoch || !core.config.holds(Rule::ConfirmationOfEpoch);
         is_of_epoch
-            && ((own | follower) & self.voters).count_ones() >= self.need
+            && ((leader | follower) & self.voters).count_ones() >= self.need
             && self.first_unmet(&core.log, depends_on).is_none()
     }
 
@@ -195,21 +205,23 @@ impl Leader {
         self.reads.started += 1;
         self.reads.answered = if core.counts() { 1 << self.me } else { 0 };
         self.reads.asked_all = false;
+
         // Ping only as many members as a majority needs. Start with the one that replied last, which is
         // likely to be reachable.
         let members = self.peers.len();
         let first = self.reads.answers_first.unwrap_or(self.me + 1);
         let in_turn = (0..members).map(|step| (first + step) % members);
-        let able = in_turn.filter(|position| {
+        let candidates = in_turn.filter(|position| {
             let peer = &self.peers[*position];
             *position != self.me && peer.voter && peer.reachable && peer.state == ProgressState::Streaming
         });
+
         let missing = self.need.saturating_sub(self.reads.answered.count_ones());
-        let asked = able.take(missing as usize).fold(0_u32, |mask, position| mask | 1 << position);
-        if asked.count_ones() < missing {
+        let to_ping = candidates.take(missing as usize).fold(0_u32, |mask, position| mask | 1 << position);
+        if to_ping.count_ones() < missing {
             self.ask_all(now, out);
         } else {
-            self.send_pings(now, asked, out);
+            self.send_pings(now, to_ping, out);
         }
     }
 
@@ -238,24 +250,26 @@ impl Leader {
     ) {
         // Do not update `last_heard`: a pong says nothing about items, so it must not delay resending lost
         // ones.
-        if (round != self.reads.started && core.config.holds(Rule::RoundAfterArrival))
-            || self.reads.started == self.reads.confirmed
-        {
+        let is_other_round = round != self.reads.started && core.config.holds(Rule::RoundAfterArrival);
+        if is_other_round || self.reads.started == self.reads.confirmed {
             return;
         }
+
         self.reads.answered |= 1 << position;
         self.reads.answers_first = Some(position);
         if (self.reads.answered & self.voters).count_ones() < self.need {
             return;
         }
+
         self.reads.confirmed = self.reads.started;
         while let Some(position) = self.reads.by_round.front().copied() {
             if self.reads.get(position).is_some_and(|waiting| waiting.round > self.reads.confirmed) {
                 break;
             }
             self.reads.by_round.pop_front();
-            self.rest(core, position, out);
+            self.await_dependencies(core, position, out);
         }
+
         if !self.reads.by_round.is_empty() {
             self.start_round(core, now, out);
         }
@@ -263,13 +277,14 @@ impl Leader {
 
     /// Continues a read whose round is confirmed. The read waits for its first uncommitted dependency, or
     /// completes if there is none.
-    fn rest(&mut self, core: &mut Core, position: u32, out: &mut Effects) {
+    fn await_dependencies(&mut self, core: &mut Core, position: u32, out: &mut Effects) {
         let unmet = match self.reads.get(position) {
             Some(waiting) if core.config.holds(Rule::ReadAfterDependencies) => {
                 self.first_unmet(&core.log, waiting.depends_on.as_slice())
             }
             _ => None,
         };
+
         if let Some(slot) = unmet.and_then(|unmet| core.log.slot_mut(unmet.serial())) {
             let next = std::mem::replace(&mut slot.reads, position);
             if let Some(waiting) = self.reads.slab.get_mut(position as usize - 1) {
@@ -277,6 +292,7 @@ impl Leader {
             }
             return;
         }
+
         match self.reads.take(position).asker {
             ReadOrigin::Internal => {}
             ReadOrigin::Client(token) => out.push(Effect::ReadReady { token }),
@@ -304,28 +320,34 @@ impl Leader {
                 .slab
                 .get_mut(position as usize - 1)
                 .map(|waiting| std::mem::take(&mut waiting.next));
-            self.rest(core, position, out);
+            self.await_dependencies(core, position, out);
             position = next.unwrap_or(0);
         }
     }
 
     fn answer(&mut self, core: &Core, to: StoreId, ask: &AskRead, out: &mut Effects) {
         let highest = self.highest_committed(&core.log);
+
         // The key index covers only this epoch's items that are still in memory. A follower whose applied
         // index is below them must first catch up with everything committed.
         let base = core.log.base();
         let covered = if base == 0 { core.log.basis_end } else { OpId::new(self.promise.epoch, base) };
-        let behind = ask.applied < covered;
-        let wait = |state: KeyState| if behind { KeyState { wait: highest, ..state } } else { state };
+        let is_behind = ask.applied < covered;
+        let with_wait = |state: KeyState| if is_behind { KeyState { wait: highest, ..state } } else { state };
+
         let keys = match &ask.what {
             ReadScope::Keys(keys) => {
                 self.index.prepare(&core.log);
-                let states: Vec<KeyState> =
-                    keys.as_slice().iter().map(|key| wait(self.index.state(*key, ask.applied))).collect();
+                let states: Vec<KeyState> = keys
+                    .as_slice()
+                    .iter()
+                    .map(|key| with_wait(self.index.state(*key, ask.applied)))
+                    .collect();
                 ShortList::of(&states)
             }
             ReadScope::Range => ShortList::one(KeyState { wait: highest, ..KeyState::default() }),
         };
+
         let answer = ReadAnswer { epoch: self.promise.epoch, id: ask.id, keys };
         out.send(to, Message::ReadAnswer(Box::new(answer)));
     }

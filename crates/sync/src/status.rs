@@ -87,9 +87,8 @@ impl Replica {
     /// become a member.
     #[must_use]
     pub fn caught_up(&self, store: StoreId) -> bool {
-        self.leading().is_some_and(|leader| {
-            leader.position(store).is_some_and(|position| leader.is_caught_up(&self.core, position))
-        })
+        let Some(leader) = self.leading() else { return false };
+        leader.position(store).is_some_and(|position| leader.is_caught_up(&self.core, position))
     }
 
     /// Returns the number of items of this epoch that a member or learner has not acknowledged, or `None` if
@@ -167,6 +166,7 @@ impl Replica {
         if !self.holds(Rule::FloorAwaitsTransfer) {
             return durable;
         }
+
         let filling = self.filling.as_ref().and_then(|filling| filling.0.since());
         let adopting = self.adopting.as_ref().and_then(|adopting| adopting.since());
         // A leader reads the values of resent items from the tree. It keeps at most a window of such items.
@@ -182,7 +182,10 @@ impl Replica {
     /// regularly while stale reads are being served.
     #[must_use]
     pub fn stale_view(&self, now: Moment) -> Option<(OpId, Option<u64>)> {
-        let age = self.leading().map_or_else(|| self.reads.age_micros(now), |leader| leader.age_micros(now));
+        let age = match self.leading() {
+            Some(leader) => leader.age_micros(now),
+            None => self.reads.age_micros(now),
+        };
         self.is_readable().then_some((self.core.log.applied.op, age))
     }
 
@@ -190,15 +193,11 @@ impl Replica {
     /// for its commit index, and a leader asks its members whether they still follow it.
     pub fn refresh_age(&mut self, now: Moment, out: &mut crate::Effects) {
         if let Role::Leader(leader) = &mut self.role {
-            let own = self.core.id;
-            leader.read(
-                &mut self.core,
-                now,
-                ReadOrigin::CommitIndex(own, now),
-                crate::short_list::ShortList::empty(),
-                out,
-            );
-        } else if let Some(leader) = self.leader().filter(|leader| *leader != self.core.id) {
+            let origin = ReadOrigin::CommitIndex(self.core.id, now);
+            leader.read(&mut self.core, now, origin, crate::short_list::ShortList::empty(), out);
+        } else if let Some(leader) = self.leader()
+            && leader != self.core.id
+        {
             self.reads.ask_commit_index(&self.core, now, leader, out);
         }
     }
@@ -264,7 +263,7 @@ impl Replica {
     /// Returns whether no tick is needed until the next input. An idle shard sends no messages.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let role = match &self.role {
+        let is_role_idle = match &self.role {
             Role::Follower | Role::Candidate => {
                 self.missing.is_none() && self.reads.is_empty() && !self.has_no_leader()
             }
@@ -277,12 +276,14 @@ impl Replica {
                     && leader.announced_commit == commit_index
                     && leader.committed + 1 == leader.next
                     && leader.peers.iter().enumerate().all(|(position, peer)| {
-                        let is_fed = peer.state == ProgressState::Streaming && peer.applied == commit_index;
-                        position == leader.me || peer.dropped || !peer.reachable || is_fed
+                        let is_up_to_date = peer.state == ProgressState::Streaming && peer.applied == commit_index;
+                        position == leader.me || peer.dropped || !peer.reachable || is_up_to_date
                     })
             }
         };
-        role && self.adopting.is_none()
+
+        is_role_idle
+            && self.adopting.is_none()
             && self.filling.is_none()
             && self.servings.is_empty()
             && self.core.quiet()

@@ -85,10 +85,12 @@ impl Incoming {
     ) -> Incoming {
         core.transfers += 1;
         let id = TransferId { nonce: core.nonce, number: core.transfers };
+
         let mut sources: Vec<StoreId> = sources.iter().copied().filter(|store| *store != core.id).collect();
         if sources.is_empty() {
             sources.push(core.promise.manager);
         }
+
         let incoming = Incoming {
             id,
             want,
@@ -137,29 +139,36 @@ impl Incoming {
 
     /// Accepts `piece` if it is the next one expected. Late and duplicate pieces are ignored.
     pub(crate) fn piece(&mut self, core: &Core, now: Moment, piece: &Piece, out: &mut Effects) {
-        let ours = piece.transfer == self.id && piece.epoch == core.promise.epoch;
+        let is_this_transfer = piece.transfer == self.id && piece.epoch == core.promise.epoch;
         let (serving, cursor) = ServingId::split(&piece.cursor);
         let continues = self.next == 0 || serving == self.serving;
-        if ours && piece.number < self.next && piece.transfer_kind == TransferKind::Files {
-            (self.tries, self.slowness) = (0, (self.slowness + 1).min(SLOWNESS_MAX));
+        if is_this_transfer && piece.number < self.next && piece.transfer_kind == TransferKind::Files {
+            self.tries = 0;
+            self.slowness = (self.slowness + 1).min(SLOWNESS_MAX);
         }
-        if (!ours && core.config.holds(Rule::PieceOfThisTransfer))
+
+        if (!is_this_transfer && core.config.holds(Rule::PieceOfThisTransfer))
             || (!continues && core.config.holds(Rule::PieceOfThisServing))
             || piece.number != self.next
             || self.last.is_some()
         {
             return;
         }
+
         self.last_heard = now;
-        (self.tries, self.preparing) = (0, 0);
+        self.tries = 0;
+        self.preparing = 0;
         self.next += 1;
         self.transfer_kind = piece.transfer_kind;
-        (self.serving, self.cursor) = (serving, cursor.into());
+        self.serving = serving;
+        self.cursor = cursor.into();
+
         self.items.extend_from_slice(&piece.items);
         if let Some(confirmed) = &piece.end {
             self.confirmed.extend_from_slice(confirmed);
             self.last = Some(piece.number);
         }
+
         let ceiling = match &self.want {
             Want::Items(_) => None,
             Want::Final { upto, .. } if core.config.holds(Rule::TransferCeiling) => Some(*upto),
@@ -178,6 +187,7 @@ impl Incoming {
         if number != self.ingested {
             return false;
         }
+
         self.ingested += 1;
         self.last_heard = now;
         if self.last == Some(number) {
@@ -206,11 +216,14 @@ impl Incoming {
         if now.micros_since(self.last_heard) < pause_micros || self.last.is_some() {
             return;
         }
+
         self.last_heard = now;
         // While the receiver is waiting for its own disk, the repeated request is only a keep-alive for the
         // source and does not count as an attempt.
         self.tries += u32::from(self.ingested == self.next);
-        if self.tries >= (TRIES_MAX << core.transfer_backoff) + (earned >> self.slowness) {
+
+        let tries_max = (TRIES_MAX << core.transfer_backoff) + (earned >> self.slowness);
+        if self.tries >= tries_max {
             core.transfer_backoff = (core.transfer_backoff + 1).min(BACKOFF_MAX);
             self.next_source(core, now, out);
         } else {
@@ -223,8 +236,15 @@ impl Incoming {
         core.transfers += 1;
         self.id = TransferId { nonce: core.nonce, number: core.transfers };
         self.source += 1;
-        (self.preparing, self.slowness) = (0, 0);
-        (self.next, self.ingested, self.last, self.tries, self.last_heard) = (0, 0, None, 0, now);
+
+        self.preparing = 0;
+        self.slowness = 0;
+        self.next = 0;
+        self.ingested = 0;
+        self.last = None;
+        self.tries = 0;
+        self.last_heard = now;
+
         if self.source < self.sources.len() {
             self.fetch(core, out);
         } else {
@@ -255,6 +275,7 @@ struct Serving {
 }
 
 impl Serving {
+    /// Asks the driver to read as many further pieces as the receiver's credit allows.
     fn read_on(&mut self, out: &mut Effects) {
         while self.next < self.credit && self.last.is_none_or(|last| self.next <= last) {
             let cursor = if self.next == 0 { self.cursor.clone() } else { Arc::new([]) as Arc<[u8]> };
@@ -295,12 +316,13 @@ impl Servings {
                 if core.log.applied.op < *upto {
                     return None;
                 }
-                let small = since.epoch() == upto.epoch()
+
+                let is_small_gap = since.epoch() == upto.epoch()
                     && upto.serial().saturating_sub(since.serial()) <= core.config.small_gap_items;
-                let delta = *since >= core.gc_floor || !core.config.holds(Rule::DeltaAboveGcFloor);
-                Some(if small && *since >= core.floor && delta {
+                let can_send_delta = *since >= core.gc_floor || !core.config.holds(Rule::DeltaAboveGcFloor);
+                Some(if is_small_gap && *since >= core.floor && can_send_delta {
                     TransferKind::Items
-                } else if delta {
+                } else if can_send_delta {
                     TransferKind::Delta
                 } else {
                     TransferKind::Files
@@ -320,17 +342,20 @@ impl Servings {
                     out.send(from, Message::Preparing { transfer: fetch.transfer });
                 }
             }
+
             serving.credit = serving.credit.max(fetch.credit);
             serving.read_on(out);
             return;
         }
+
         self.end_abandoned(from, &fetch, out);
-        let full = self.list.len() >= core.config.transfers_served_max;
-        let Some(transfer_kind) = Self::transfer_kind(core, &fetch.want).filter(|_| !full && fetch.next == 0)
-        else {
+        let can_start = self.list.len() < core.config.transfers_served_max && fetch.next == 0;
+        let transfer_kind = if can_start { Self::transfer_kind(core, &fetch.want) } else { None };
+        let Some(transfer_kind) = transfer_kind else {
             out.send(from, Message::CannotServe { transfer: fetch.transfer });
             return;
         };
+
         self.begun += 1;
         let mut serving = Serving {
             id: fetch.transfer,
@@ -346,6 +371,7 @@ impl Servings {
             last: None,
             last_heard: now,
         };
+
         serving.read_on(out);
         self.list.push(serving);
     }
@@ -359,9 +385,10 @@ impl Servings {
         let is_abandoned = |serving: &mut Serving| {
             serving.to == from && is_final(&fetch.want) && is_final(&serving.want) && is_earlier(serving.id)
         };
-        self.list
-            .extract_if(.., is_abandoned)
-            .for_each(|serving| out.push(Effect::EndServing { transfer: serving.id }));
+
+        for serving in self.list.extract_if(.., is_abandoned) {
+            out.push(Effect::EndServing { transfer: serving.id });
+        }
     }
 
     /// Handles the result of reading a piece of an outgoing transfer from the local store: sends the piece,
@@ -372,12 +399,15 @@ impl Servings {
                 let Some(serving) = self.list.iter_mut().find(|serving| serving.id == transfer) else {
                     return;
                 };
+
                 serving.read = serving.read.max(number + 1);
                 if end.is_some() {
                     serving.last = Some(number);
                 }
-                let (epoch, transfer_kind, cursor) =
-                    (serving.epoch, serving.transfer_kind, serving.own_id.before(&cursor));
+
+                let epoch = serving.epoch;
+                let transfer_kind = serving.transfer_kind;
+                let cursor = serving.own_id.before(&cursor);
                 let piece = Piece { transfer, epoch, number, transfer_kind, items, cursor, end };
                 out.send(serving.to, Message::Piece(Box::new(piece)));
             }
@@ -404,6 +434,7 @@ impl Servings {
                 if serving.last.is_some() { 0 } else { earned_tries(serving.transfer_kind, serving.read) };
             let pauses = (earned << PAUSE_BACKOFF_MAX).max(if is_costly { 100 } else { 10 });
             let time_limit = core.config.resend_micros.saturating_mul(pauses.into());
+
             let alive = now.micros_since(serving.last_heard) < time_limit;
             if !alive {
                 out.push(Effect::EndServing { transfer: serving.id });

@@ -33,9 +33,10 @@ impl Core {
         if promise.epoch > self.promise.epoch {
             return PromiseVerdict::New;
         }
-        let same = promise == self.promise
+
+        let is_repeated = promise == self.promise
             || (promise.epoch == self.promise.epoch && !self.config.holds(Rule::PromiseTriple));
-        if same { PromiseVerdict::Again } else { PromiseVerdict::Refuse }
+        if is_repeated { PromiseVerdict::Again } else { PromiseVerdict::Refuse }
     }
 
     pub(crate) fn refuse(&self, to: StoreId, epoch: Epoch, out: &mut Effects) {
@@ -66,6 +67,7 @@ impl Core {
             out.send(from, Message::Promised(Box::new(answer)));
             return;
         }
+
         self.send_when_durable(from, Message::Promised(Box::new(answer)), self.promise_record, out);
     }
 
@@ -78,28 +80,33 @@ impl Core {
         commit_index: OpId,
         out: &mut Effects,
     ) {
-        if !self.in_epoch(epoch)
-            && (self.config.holds(Rule::StoreNeedsAdoption) || self.promise.epoch != epoch)
-        {
+        let may_store = self.in_epoch(epoch)
+            || (!self.config.holds(Rule::StoreNeedsAdoption) && self.promise.epoch == epoch);
+        if !may_store {
             if self.promise.epoch > epoch {
                 self.refuse(from, epoch, out);
             }
             return;
         }
-        let (op, serial) = (item.op, item.op.serial());
+
+        let op = item.op;
+        let serial = op.serial();
         if op.epoch() != epoch {
             return;
         }
-        let done = op <= self.log.applied.op && self.config.holds(Rule::NotStoredBelowApplied);
+
+        let is_applied = op <= self.log.applied.op && self.config.holds(Rule::NotStoredBelowApplied);
         let slot = self.log.slot(serial).filter(|slot| slot.item.op == op);
-        let held = slot.map(|slot| slot.is(DURABLE)).or(self.log.has_in_tail(op).then_some(false));
-        if done || held == Some(true) {
+        let is_durable = slot.is_some_and(|slot| slot.is(DURABLE));
+        let is_held = slot.is_some() || self.log.has_in_tail(op);
+        if is_applied || is_durable {
             self.ack(from, epoch, serial, serial, out);
-        } else if held.is_none() {
+        } else if !is_held {
             let ahead = serial.saturating_sub(self.log.base());
             if ahead > self.config.window_items as u64 * 2 {
                 return;
             }
+
             if self.log.epoch == epoch {
                 self.log.hold(item.clone());
             } else {
@@ -110,6 +117,7 @@ impl Core {
                 self.ack(from, epoch, serial, serial, out);
             }
         }
+
         self.commit_index(epoch, commit_index, out);
     }
 
@@ -147,6 +155,7 @@ impl Core {
     pub(crate) fn holes(&self, target: u64) -> impl Iterator<Item = (u64, u64)> {
         let held = |serial: u64| self.log.slot(serial).is_some_and(|slot| slot.is(crate::log::HELD));
         let mut serials = (self.log.durable_serial().max(self.log.base()) + 1..=target).peekable();
+
         std::iter::from_fn(move || {
             let first = serials.find(|serial| !held(*serial))?;
             let mut last = first;
@@ -161,7 +170,8 @@ impl Core {
     /// stalled for a second has a gap every few items, and filling one gap at a time would be slower than new
     /// gaps appear.
     pub(crate) fn report_missing(&self, upto: u64, out: &mut Effects) {
-        let (epoch, mut items) = (self.log.epoch, 0);
+        let epoch = self.log.epoch;
+        let mut items = 0;
         for (first, last) in self.holes(upto) {
             out.send(self.promise.manager, Message::Missing { epoch, first, last });
             items += last - first + 1;

@@ -38,7 +38,9 @@ pub(crate) struct Leader {
     /// slot's acknowledgement mask.
     pub(crate) peers: Vec<Progress>,
     pub(crate) me: usize,
+    /// The acknowledgement mask in which the bits of all voters are set.
     pub(crate) voters: u32,
+    /// The number of voters that form a majority.
     pub(crate) need: u32,
     /// The serial number that the next proposed item will get.
     pub(crate) next: u64,
@@ -61,6 +63,7 @@ pub(crate) struct Leader {
     /// The time at which the commit index last advanced, or at which the first item after an idle period was
     /// proposed.
     pub(crate) moved: Moment,
+    /// The serials that `settle` still has to examine. The list is a field so that its allocation is reused.
     work: Vec<u64>,
 }
 
@@ -91,6 +94,7 @@ impl Leader {
         if !core.config.holds(Rule::Majority) {
             leader.need = leader.need.saturating_sub(1).max(1);
         }
+
         for store in membership.new.as_slice() {
             let mut peer = Progress::new(*store, true, now);
             if adopted.contains(store) {
@@ -99,6 +103,7 @@ impl Leader {
             }
             leader.peers.push(peer);
         }
+
         leader.me = leader.position(core.id).expect("only a member accepts a nomination");
         leader.voters = (0..leader.peers.len()).fold(0, |mask, position| mask | 1 << position);
         leader
@@ -115,6 +120,7 @@ impl Leader {
         for peer in &mut self.peers {
             peer.dropped = !peer.voter && !learners.contains(peer.id);
         }
+
         for store in learners.as_slice() {
             let known = self.peers.iter().any(|peer| peer.id == *store);
             if !voters.contains(*store) && !known && self.peers.len() < crate::membership::MEMBERS_MAX {
@@ -141,12 +147,14 @@ impl Leader {
         self.peers.len() == 1
     }
 
+    /// Gives a proposal the next op id, stores it and sends it to the streaming replicas, or refuses it.
     pub(crate) fn propose(&mut self, core: &mut Core, now: Moment, proposal: Proposal, out: &mut Effects) {
         let token = proposal.token;
         if let Some(why) = self.refusal(core, now, out) {
             out.push(Effect::Refused { token, why });
             return;
         }
+
         let op = OpId::new(self.promise.epoch, self.next);
         if core.config.holds(Rule::TimeNeverFalls) {
             self.time = core.config.shard_time(self.time, proposal.time);
@@ -155,15 +163,20 @@ impl Leader {
         }
         let Proposal { digest, keys, reads, .. } = proposal;
         let item = Item { op, time: self.time, digest, keys, reads };
+
         if self.next == self.committed + 1 {
             self.moved = now;
         }
+
         self.index.wrote(&item.keys, op);
         core.log.hold(item.clone());
         out.push(Effect::Accepted { token, op });
+
         let durability = if self.is_sole_voter() { Durability::Class } else { Durability::Synced };
         core.persist(Record::Item(item.clone()), durability, Pending::Item(op), out);
-        let (epoch, commit_index) = (self.promise.epoch, self.commit_index(&core.log));
+
+        let epoch = self.promise.epoch;
+        let commit_index = self.commit_index(&core.log);
         let lane = Lane::Data(u8::try_from(self.next % u64::from(core.config.lanes.max(1))).unwrap_or(0));
         for (position, peer) in self.peers.iter().enumerate() {
             if position != self.me && peer.state == ProgressState::Streaming {
@@ -171,6 +184,7 @@ impl Leader {
                 out.push(Effect::Send { to: peer.id, lane, message, after: After::Now });
             }
         }
+
         self.next += 1;
         if !core.config.holds(Rule::OwnDurableCounts) {
             self.acked(core, now, self.me, (op.serial(), op.serial()), out);
@@ -208,14 +222,16 @@ impl Leader {
         if in_flight(core.log.durable_serial()) >= window {
             return false;
         }
+
         let has_room = |position: usize, peer: &Progress| {
             position == self.me || (peer.state == ProgressState::Streaming && in_flight(peer.acked) < window)
         };
-        let roomy =
+        let voters_with_room =
             self.peers.iter().enumerate().filter(|(position, peer)| peer.voter && has_room(*position, peer));
-        if roomy.count() < self.need as usize {
+        if voters_with_room.count() < self.need as usize {
             return false;
         }
+
         let next = self.next;
         for (position, peer) in self.peers.iter_mut().enumerate() {
             if position != self.me
@@ -225,6 +241,7 @@ impl Leader {
                 peer.state = ProgressState::Lagging;
             }
         }
+
         true
     }
 
@@ -238,23 +255,26 @@ impl Leader {
         let epoch = self.promise.epoch;
         let acks =
             if op.epoch() == epoch { core.log.slot(op.serial()).map_or(0, |slot| slot.acks) } else { 0 };
+
         let holds = |position: usize, peer: &Progress| {
             // A replica that has adopted this epoch has every committed item of the earlier epochs.
-            let stands = matches!(
+            let has_adopted = matches!(
                 peer.state,
                 ProgressState::Streaming | ProgressState::Lagging | ProgressState::Resuming { .. }
             );
-            let before = op.epoch() < epoch || (op.epoch() == epoch && op.serial() <= peer.acked);
-            let holds = acks & (1 << position) != 0 || peer.applied >= op || (stands && before);
-            peer.voter && !peer.dropped && peer.is_complete && holds
+            let is_in_prefix = op.epoch() < epoch || (op.epoch() == epoch && op.serial() <= peer.acked);
+            let has_item = acks & (1 << position) != 0 || peer.applied >= op || (has_adopted && is_in_prefix);
+            peer.voter && !peer.dropped && peer.is_complete && has_item
         };
+
         let others = self.peers.iter().enumerate().filter(|(position, _)| *position != self.me);
         Holders {
-            leader: self.peers.get(self.me).is_some_and(|own| holds(self.me, own)),
+            leader: self.peers.get(self.me).is_some_and(|leader| holds(self.me, leader)),
             others: others.filter(|(position, peer)| holds(*position, peer)).count(),
         }
     }
 
+    /// Returns the first of the dependencies in `reads` that is not committed.
     pub(crate) fn first_unmet(&self, log: &Log, reads: &[OpId]) -> Option<OpId> {
         reads.iter().copied().find(|read| !self.is_committed(log, *read))
     }
@@ -271,6 +291,7 @@ impl Leader {
     ) {
         let bit = 1 << position;
         let last = last.min(self.next - 1);
+
         // Skip the serials that are both committed and within the member's acknowledged prefix.
         let counted = core.log.base().max(self.committed.min(self.peers[position].acked));
         for serial in first.max(counted + 1)..=last {
@@ -280,6 +301,7 @@ impl Leader {
                 self.settle(core, serial, out);
             }
         }
+
         let peer = &mut self.peers[position];
         let former_prefix = peer.acked;
         while core.log.slot(peer.acked + 1).is_some_and(|slot| slot.acks & bit != 0) {
@@ -314,38 +336,43 @@ impl Leader {
             if slot.flags & (COMMITTED | WAITING) != 0 {
                 continue;
             }
+
             if core.config.holds(Rule::CommitAfterReads)
                 && let Some(unmet) = self.first_unmet(log, slot.item.reads.as_slice())
             {
-                let head = log
-                    .slot_mut(unmet.serial())
-                    .map(|other| std::mem::replace(&mut other.first_waiter, serial));
                 // An item depends only on lower op ids, which stay in memory until they are committed.
-                if let (Some(head), Some(slot)) = (head, log.slot_mut(serial)) {
-                    slot.next_waiter = head;
+                let Some(dependency) = log.slot_mut(unmet.serial()) else { continue };
+                let former_head = std::mem::replace(&mut dependency.first_waiter, serial);
+                if let Some(slot) = log.slot_mut(serial) {
+                    slot.next_waiter = former_head;
                     slot.flags |= WAITING;
                 }
                 continue;
             }
+
             self.commit(core, serial, out);
         }
     }
 
+    /// Marks an item as committed, queues the items that waited for it, and rechecks the waiting reads.
     fn commit(&mut self, core: &mut Core, serial: u64, out: &mut Effects) {
         let Some(slot) = core.log.slot_mut(serial) else { return };
         slot.flags |= COMMITTED;
         let op = slot.item.op;
         let mut waiter = std::mem::take(&mut slot.first_waiter);
         let reads = std::mem::take(&mut slot.reads);
+
         self.highest = self.highest.max(serial);
         self.index.committed(&slot.item.keys, op);
         out.committed(op);
+
         while waiter != 0 {
             let Some(slot) = core.log.slot_mut(waiter) else { break };
             slot.flags &= !WAITING;
             self.work.push(waiter);
             waiter = std::mem::take(&mut slot.next_waiter);
         }
+
         if reads != 0 {
             self.wake_reads(core, reads, out);
         }
@@ -357,9 +384,11 @@ impl Leader {
             self.commit_digest = self.commit_digest.with(slot.item.digest);
             self.committed += 1;
         }
+
         if self.committed > before {
             self.moved = now;
         }
+
         core.announced = core.announced.max(self.commit_index(&core.log));
         core.advance_applied(out);
     }
@@ -381,11 +410,18 @@ impl Leader {
                 _ => {}
             }
         }
-        let (old, keys_max) = (upto.saturating_sub(core.config.retain_items as u64), core.config.retain_keys);
-        while core.log.base() < if self.index.writes() > keys_max { upto } else { old } {
+
+        let retained_above = upto.saturating_sub(core.config.retain_items as u64);
+        let keys_max = core.config.retain_keys;
+        loop {
+            let evict_upto = if self.index.writes() > keys_max { upto } else { retained_above };
+            if core.log.base() >= evict_upto {
+                break;
+            }
             let Some(slot) = core.log.pop() else { break };
             self.index.forget(&slot.item.keys, slot.item.op);
         }
+
         self.index.shrink(keys_max);
     }
 }

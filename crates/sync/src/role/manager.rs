@@ -57,10 +57,11 @@ impl Manager {
     pub(crate) fn promised(&mut self, core: &Core, now: Moment, from: StoreId, answer: Promised) -> bool {
         let counts = answer.replica_state == ReplicaState::Complete
             || !core.config.holds(Rule::RebuildingDoesNotCount);
-        let late = self.basis.is_some() && core.config.holds(Rule::FrozenBasis);
-        if answer.promise != self.promise || !self.membership.old.contains(from) || !counts || late {
+        let is_late = self.basis.is_some() && core.config.holds(Rule::FrozenBasis);
+        if answer.promise != self.promise || !self.membership.old.contains(from) || !counts || is_late {
             return false;
         }
+
         self.answers.insert(from, answer);
         self.freeze(core, now)
     }
@@ -71,11 +72,13 @@ impl Manager {
         if self.basis.is_some() && core.config.holds(Rule::FrozenBasis) {
             return false;
         }
-        let all = self.answers.len() == self.membership.old.as_slice().len();
+
+        let all_replied = self.answers.len() == self.membership.old.as_slice().len();
         let grace_over = now.micros_since(self.started) >= core.config.gather_grace_micros;
-        if !self.membership.old.is_majority(self.answers.keys().copied()) || !(all || grace_over) {
+        if !self.membership.old.is_majority(self.answers.keys().copied()) || !(all_replied || grace_over) {
             return false;
         }
+
         self.basis = Some(Basis::of(&self.answers, &core.config));
         true
     }
@@ -121,10 +124,12 @@ impl Manager {
         majority && self.adopted.contains(&core.id)
     }
 
+    /// Resends unanswered requests. Returns true if this call fixed the epoch's initial log (the basis).
     pub(crate) fn tick(&mut self, core: &mut Core, now: Moment, out: &mut Effects) -> bool {
         if now.micros_since(self.started) >= core.config.manage_micros {
             core.ask(now, Ask::NotLeading, self.promise.epoch, out);
         }
+
         let frozen = self.freeze(core, now);
         if !frozen && now.micros_since(self.resent) >= core.config.resend_micros {
             self.resent = now;
@@ -134,6 +139,7 @@ impl Manager {
                 self.send_adopts(core, out);
             }
         }
+
         frozen
     }
 }

@@ -67,6 +67,7 @@ impl Progress {
 }
 
 impl Leader {
+    /// Returns the replicas from which the member `except` can fetch the data up to `upto`. The leader comes last.
     fn sources(&self, core: &Core, except: StoreId, upto: OpId) -> ShortList<StoreId> {
         let others = self.peers.iter().filter(|peer| peer.reachable && peer.applied >= upto);
         let mut sources: Vec<StoreId> =
@@ -112,6 +113,7 @@ impl Leader {
         peer.last_heard = now;
         peer.is_complete = replica_state == ReplicaState::Complete;
         peer.applied = peer.applied.max(applied);
+
         if matches!(peer.state, ProgressState::Unknown | ProgressState::Adopting) {
             let serial = if applied.epoch() == self.promise.epoch { applied.serial() } else { 0 };
             self.join(core, now, position, serial, out);
@@ -132,31 +134,40 @@ impl Leader {
             core.ask(now, Ask::StaleEpoch, hello.promised, out);
             return;
         }
+
         let peer = &mut self.peers[position];
         peer.last_heard = now;
         peer.resent = now;
         peer.applied = hello.applied;
         peer.is_complete = hello.replica_state == ReplicaState::Complete;
+
         if hello.epoch != epoch {
             peer.state = ProgressState::Adopting;
             let message = self.adopt_message(core, self.peers[position].id);
             out.send(self.peers[position].id, message);
             return;
         }
+
         let bit = 1_u32 << position;
         for serial in core.log.base() + 1..self.next {
             if let Some(slot) = core.log.slot_mut(serial) {
                 slot.acks &= !bit;
             }
         }
-        let own = if hello.applied.epoch() == epoch { hello.applied.serial() } else { 0 };
-        let first = hello.held.first().filter(|(first, _)| *first <= own + 1).map_or(0, |(_, last)| *last);
-        self.peers[position].acked = own.max(first).min(self.next - 1);
+
+        let applied_serial = if hello.applied.epoch() == epoch { hello.applied.serial() } else { 0 };
+        let prefix_end = match hello.held.first() {
+            Some(&(first, last)) if first <= applied_serial + 1 => last,
+            _ => 0,
+        };
+        self.peers[position].acked = applied_serial.max(prefix_end).min(self.next - 1);
+
         if self.peers[position].is_complete {
-            for range in hello.held.iter().chain([(1, own)].iter()) {
+            for range in hello.held.iter().chain([(1, applied_serial)].iter()) {
                 self.acked(core, now, position, *range, out);
             }
         }
+
         let serial = self.peers[position].acked;
         self.join(core, now, position, serial, out);
     }
@@ -172,6 +183,7 @@ impl Leader {
     fn join(&mut self, core: &mut Core, now: Moment, position: usize, serial: u64, out: &mut Effects) {
         let window = core.config.window_items as u64;
         let id = self.peers[position].id;
+
         if self.reaches(core, serial) {
             self.peers[position].acked = self.peers[position].acked.max(serial);
             self.peers[position].state = ProgressState::Streaming;
@@ -187,9 +199,11 @@ impl Leader {
                 _ => 0,
             };
             self.peers[position].state = ProgressState::Resuming { upto };
+
             let sources = self.sources(core, id, applied.op);
             out.send(id, Message::Resume { epoch: self.promise.epoch, upto: applied, sources });
         }
+
         self.peers[position].resent = now;
     }
 
@@ -202,17 +216,20 @@ impl Leader {
         items_max: u64,
         out: &mut Effects,
     ) {
-        let (epoch, commit_index, to) =
-            (self.promise.epoch, self.commit_index(&core.log), self.peers[position].id);
+        let epoch = self.promise.epoch;
+        let commit_index = self.commit_index(&core.log);
+        let to = self.peers[position].id;
         let bit = 1_u32 << position;
-        let mut left = items_max;
+
+        let mut items_left = items_max;
         for serial in first.max(core.log.base() + 1)..=last.min(self.next - 1) {
             let Some(slot) = core.log.slot(serial) else { break };
-            if left == 0 {
+            if items_left == 0 {
                 break;
             }
+
             if slot.acks & bit == 0 && slot.is(HELD) {
-                left -= 1;
+                items_left -= 1;
                 let lane =
                     Lane::Data(u8::try_from(serial % u64::from(core.config.lanes.max(1))).unwrap_or(0));
                 let message = Message::Write { epoch, item: slot.item.clone(), commit_index };
@@ -233,8 +250,10 @@ impl Leader {
         if self.peers[position].state != ProgressState::Streaming {
             return;
         }
-        if !self.reaches(core, range.0.saturating_sub(1)) {
-            self.join(core, now, position, range.0.saturating_sub(1), out);
+
+        let before_gap = range.0.saturating_sub(1);
+        if !self.reaches(core, before_gap) {
+            self.join(core, now, position, before_gap, out);
         } else {
             let bit = 1_u32 << position;
             for serial in range.0..=range.1.min(self.next - 1) {
@@ -266,28 +285,33 @@ impl Leader {
         let is_settled =
             self.next == self.committed + 1 && now.micros_since(self.moved) >= core.config.settled_micros;
         let is_due = is_settled || now.micros_since(self.announced_at) >= core.config.commit_index_micros;
-        let news = commit_index != self.announced_commit && is_due;
-        if news {
+        let should_announce = commit_index != self.announced_commit && is_due;
+        if should_announce {
             self.announced_at = now;
             self.digests.announced(commit_index, self.commit_digest);
             self.announced_commit = commit_index;
         }
+
         for position in 0..self.peers.len() {
             if position != self.me && !self.peers[position].dropped && self.peers[position].reachable {
-                self.tick_progress(core, now, position, news, out);
+                self.tick_progress(core, now, position, should_announce, out);
             }
         }
+
         self.tick_reads(core, now, out);
         self.notify_capacity(core, out);
-        let waiting = self.next - 1 > self.committed;
-        if waiting && now.micros_since(self.moved) >= core.config.stall_micros {
+
+        let has_uncommitted = self.next - 1 > self.committed;
+        if has_uncommitted && now.micros_since(self.moved) >= core.config.stall_micros {
             core.ask(now, Ask::NoCommit, self.promise.epoch, out);
         }
+
         if let Some(why) = self.draining
-            && (!waiting || why != crate::input::StepDown::Drain)
+            && (!has_uncommitted || why != crate::input::StepDown::Drain)
         {
             core.ask(now, Ask::StepDown(why), self.promise.epoch, out);
         }
+
         if self.next > core.config.serial_max.saturating_sub(core.config.window_items as u64) {
             core.ask(now, Ask::Serials, self.promise.epoch, out);
         }
@@ -298,15 +322,18 @@ impl Leader {
         core: &mut Core,
         now: Moment,
         position: usize,
-        news: bool,
+        should_announce: bool,
         out: &mut Effects,
     ) {
         let peer = &self.peers[position];
-        let due = now.micros_since(peer.resent) >= core.config.resend_micros;
+        let is_resend_due = now.micros_since(peer.resent) >= core.config.resend_micros;
         let id = peer.id;
+
         match peer.state {
-            ProgressState::Unknown if due => out.send(id, Message::Announce { promise: self.promise }),
-            ProgressState::Adopting if due => {
+            ProgressState::Unknown if is_resend_due => {
+                out.send(id, Message::Announce { promise: self.promise });
+            }
+            ProgressState::Adopting if is_resend_due => {
                 let message = self.adopt_message(core, id);
                 out.send(id, message);
             }
@@ -317,27 +344,33 @@ impl Leader {
                 self.peers[position].state = ProgressState::Unknown;
                 return;
             }
-            ProgressState::Lagging | ProgressState::Resuming { .. } if due => {
+            ProgressState::Lagging | ProgressState::Resuming { .. } if is_resend_due => {
                 out.send(id, Message::Announce { promise: self.promise });
             }
             ProgressState::Streaming => {
-                let behind = peer.acked < self.next - 1;
-                let (acked, silent) =
-                    (peer.acked, now.micros_since(peer.last_heard) >= core.config.resend_micros);
-                if news || (behind || peer.applied < self.commit_index(&core.log)) && silent && due {
+                let acked = peer.acked;
+                let is_behind = acked < self.next - 1;
+                let is_silent = now.micros_since(peer.last_heard) >= core.config.resend_micros;
+                let is_overdue = is_silent && is_resend_due;
+                if should_announce
+                    || (is_overdue && (is_behind || peer.applied < self.commit_index(&core.log)))
+                {
                     self.send_commit_index(core, position, out);
                 }
-                if !(behind && silent && due) {
+
+                if !(is_behind && is_overdue) {
                     return;
                 }
                 if !self.reaches(core, acked) {
                     self.join(core, now, position, acked, out);
                     return;
                 }
+
                 self.repeat(core, position, (acked + 1, self.next - 1), RESEND_ITEMS_MAX, out);
             }
             _ => return,
         }
+
         self.peers[position].resent = now;
     }
 
@@ -346,6 +379,7 @@ impl Leader {
         let peer = &mut self.peers[position];
         peer.reachable = reachable;
         peer.state = ProgressState::Unknown;
+
         if reachable {
             peer.resent = now;
             out.send(store, Message::Announce { promise: self.promise });
@@ -383,9 +417,9 @@ impl Leader {
 
     /// Returns the lowest applied index among the members that receive items. Tombstones up to that index may
     /// be purged, because all these members have them.
-    pub(crate) fn slowest(&self, own: Applied) -> OpId {
-        let fed =
+    pub(crate) fn slowest(&self, leader_applied: Applied) -> OpId {
+        let receivers =
             self.peers.iter().enumerate().filter(|(position, peer)| *position != self.me && !peer.dropped);
-        fed.map(|(_, peer)| peer.applied).fold(own.op, OpId::min)
+        receivers.map(|(_, peer)| peer.applied).fold(leader_applied.op, OpId::min)
     }
 }
