@@ -72,18 +72,21 @@ impl Nodes {
         let cluster = self.current_cluster().await?;
         let map = cluster.control.map();
         let Ok(store) = store_named(&map, name) else {
-            let was = map.nodes.iter().find(|(_, row)| row.info.name == name);
-            let (store, _) = was.ok_or_else(|| no_node(&map, name))?;
+            let former = map.nodes.iter().find(|(_, row)| row.info.name == name);
+            let (store, _) = former.ok_or_else(|| no_node(&map, name))?;
             return Ok(Removal { node: cluster.node_status(*store, name)?, notes: Vec::new() });
         };
+
         let mut notes = Vec::new();
         if !map.is_leaving(store) {
             cluster.wait_for_running_nodes().await;
             let is_reached = store == cluster.me || cluster.transport.is_up(store);
             notes = cluster.control.may_leave(store, is_reached).map_err(Error::NotNow)?;
         }
-        let stays = |state| matches!(state, NodeState::Up | NodeState::Down | NodeState::Draining);
-        Ok(Removal { node: cluster.set_state(name, NodeState::Leaving, stays).await?, notes })
+
+        let is_staying = |state| matches!(state, NodeState::Up | NodeState::Down | NodeState::Draining);
+        let node = cluster.set_state(name, NodeState::Leaving, is_staying).await?;
+        Ok(Removal { node, notes })
     }
 
     /// Lets a leaving node stay. The cluster then gives it replicas again.
@@ -93,23 +96,26 @@ impl Nodes {
     pub async fn cancel_removal(&self, name: &str) -> Result<()> {
         let cluster = self.current_cluster().await?;
         Feature::CancelledRemovals.check(cluster.control.map().cluster_version())?;
+
         // A node that has never seen its removal would not know that it has missed writes to available namespaces.
         let store = store_named(&cluster.control.map(), name)?;
+        let is_unreported = || {
+            let leaving = cluster.status_of(store).and_then(|node| node.leaving);
+            leaving.is_some_and(|leaving| leaving.slots.is_none())
+        };
         let has_seen = async {
-            while cluster
-                .status_of(store)
-                .and_then(|node| node.leaving)
-                .is_some_and(|leaving| leaving.slots.is_none())
-            {
+            while is_unreported() {
                 tokio::time::sleep(CHECK_EVERY).await;
             }
         };
+
         let silent = |_| {
             Error::NotNow(format!(
                 "the node `{name}` has not reported on its removal yet: try again, and start the node if it is down"
             ))
         };
         tokio::time::timeout(4 * HEARTBEAT_WAIT, has_seen).await.map_err(silent)?;
+
         let node = cluster.set_state(name, NodeState::Up, |state| state == NodeState::Leaving).await?;
         if node.state == state_word(NodeState::Left) {
             return Err(Error::NotNow(format!("the node `{name}` has already left")));
@@ -127,10 +133,12 @@ impl Nodes {
     pub async fn remove_lost(&self, name: &str) -> Result<Removal> {
         let cluster = self.current_cluster().await?;
         let store = store_named(&cluster.control.map(), name)?;
+
         // A running node can be silent for a moment, on a busy machine or just after a start.
         cluster.wait_for_running_nodes().await;
         let notes = cluster.control.check_forced_removal(store).map_err(Error::NotNow)?;
-        Ok(Removal { node: cluster.set_state(name, NodeState::Left, |_| true).await?, notes })
+        let node = cluster.set_state(name, NodeState::Left, |_| true).await?;
+        Ok(Removal { node, notes })
     }
 
     /// Succeeds if the control plane, every group and every slot of the available namespaces keep a majority of
@@ -142,6 +150,7 @@ impl Nodes {
         let control = &self.cluster()?.control;
         let store = store_named(&control.map(), name)?;
         let mut obstacles = control.obstacles_to_stopping(store).await;
+
         if control.map().named(name) != Some(store) {
             obstacles.push("it has just been replaced".to_owned());
         }
@@ -190,7 +199,8 @@ impl Nodes {
     /// As [`Nodes::plan_recovery`]; [`Error::Unknown`] if it was not finished and has to be repeated.
     pub async fn recover(&self, lost: &[String]) -> Result<Recovery> {
         let recovery = self.cluster()?.control.recover(lost).await.map_err(control_error)?;
-        let (removed, notes) = (recovery.removed.join(", "), recovery.notes.join("; "));
+        let removed = recovery.removed.join(", ");
+        let notes = recovery.notes.join("; ");
         tracing::warn!(event = "cluster_recovered", "the cluster was recovered without [{removed}]: {notes}");
         Ok(recovery)
     }
@@ -221,22 +231,24 @@ pub struct Removal {
 impl Cluster {
     /// Waits for a limited time until all nodes that the map considers running are alive and connected.
     async fn wait_for_running_nodes(&self) {
-        let is_heard = |store: StoreId| self.control.is_alive(store) && self.transport.is_up(store);
-        let all = async {
-            let mut looks = tokio::time::interval(CHECK_EVERY);
+        let is_responsive = |store: StoreId| self.control.is_alive(store) && self.transport.is_up(store);
+        let all_responsive = async {
+            let mut interval = tokio::time::interval(CHECK_EVERY);
             loop {
-                looks.tick().await;
+                interval.tick().await;
+
                 let map = self.control.map();
                 let runs = |state| !matches!(state, NodeState::Down | NodeState::Left);
                 let mut others =
                     map.nodes.iter().filter(|(store, row)| **store != self.me && runs(row.state));
-                if others.all(|(store, _)| is_heard(*store)) {
+                if others.all(|(store, _)| is_responsive(*store)) {
                     return;
                 }
             }
         };
+
         // Nodes that are still silent are named by the checks that follow.
-        let _ = tokio::time::timeout(HEARTBEAT_WAIT, all).await;
+        let _ = tokio::time::timeout(HEARTBEAT_WAIT, all_responsive).await;
     }
 
     /// Changes a node's state to `to` if its current state satisfies `from`, and otherwise leaves it
@@ -258,17 +270,20 @@ impl Cluster {
             if before == to || !from(before) {
                 return self.node_status(store, name);
             }
+
             let change = self.control.change(Change::SetNode { store, from: before, to });
             let changed = tokio::time::timeout(DECIDED_WITHIN, change).await.unwrap_or_else(|_| {
                 let why = "a majority of the voting nodes must be running: see kvorum cluster status";
                 Err(ControlError::Unknown(format!("the cluster could not commit the change in time: {why}")))
             });
             changed.map_err(control_error)?;
+
             // Either the change was applied or the state had changed already. The next map shows which.
             let mut maps = self.control.changes();
             let seen = maps.wait_for(|map| map.state(store) != before);
             let _ = tokio::time::timeout(SEEN_WITHIN, seen).await;
         }
+
         let state = state_word(to);
         Err(Error::NotNow(format!(
             "the node `{name}` keeps changing its state and is not {state} yet: try again"

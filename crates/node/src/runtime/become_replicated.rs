@@ -18,22 +18,25 @@ impl Cluster {
         if self.has_other_nodes(map) {
             return false;
         }
-        let mut is_news = false;
+
+        let mut has_activated = false;
         for (id, row) in map.namespaces.iter().filter(|(_, row)| row.active && !row.dropped) {
             if row.settings.mode == Mode::Strong
                 && let Some(namespace) = self.table.get(*id)
             {
-                is_news |= namespace.set_in_use();
+                has_activated |= namespace.set_in_use();
             }
         }
+
         for (shard, row) in &map.groups {
             // Report the pending nomination as successful at once: this node is a majority by itself, so it
             // needs no other replica's promise.
-            if let Some(last) = row.nomination.as_ref().filter(|last| !last.led) {
-                self.control.report(&Report::Led { shard: *shard, epoch: last.epoch });
+            if let Some(nomination) = row.nomination.as_ref().filter(|nomination| !nomination.led) {
+                self.control.report(&Report::Led { shard: *shard, epoch: nomination.epoch });
             }
         }
-        if is_news {
+
+        if has_activated {
             self.signals.moved.notify_waiters();
         }
         true
@@ -62,6 +65,7 @@ impl Cluster {
             }
             ReplicationMode::Replicated => {}
         }
+
         // Reload the map, so that it has every shard that was written until standalone mode ended.
         let map = self.control.map();
         self.replicate_shards(local, &map)?;
@@ -75,6 +79,7 @@ impl Cluster {
             return Ok(());
         }
         reach!("join/becomes-replicated");
+
         let mut shards = BTreeMap::new();
         let mut batch = Batch::new();
         // The new epoch is above all op ids used so far. Their writes precede this batch in the log, so they
@@ -84,10 +89,12 @@ impl Cluster {
             .ok()
             .and_then(Epoch::new)
             .ok_or_else(|| Error::Storage(format!("epoch {epoch} is too high for replication")))?;
+
         for (shard, row) in &map.groups {
             if row.members().as_slice() != [self.me] {
                 continue;
             }
+
             let group = group_of(*shard, row);
             // A leader's stamps begin above this time.
             let last_stamp = self.table.get(shard.namespace).map(Namespace::last_stamp).unwrap_or_default();
@@ -97,6 +104,7 @@ impl Cluster {
                 self.note_tombstones_known_after(group.shards, OpId::ZERO);
             }
         }
+
         if !shards.is_empty() || !local.system.is_replicated()? {
             local.system.put_replicated(&mut batch);
             self.store.write_reserved(&batch, Durability::Synced)?.wait()?;
@@ -108,6 +116,7 @@ impl Cluster {
                 "the data written in standalone mode is now in replicated shards"
             );
         }
+
         let _ = self.replicas.standalone_ends.set(shards);
         self.signals.moved.notify_waiters();
         Ok(())

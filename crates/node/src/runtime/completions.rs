@@ -40,7 +40,7 @@ struct Shared<A> {
 }
 
 struct Stripe<A> {
-    places: Vec<Slot<A>>,
+    slots: Vec<Slot<A>>,
     free: Vec<u32>,
 }
 
@@ -79,7 +79,7 @@ impl<A> Clone for Completions<A> {
 
 impl<A> Default for Completions<A> {
     fn default() -> Completions<A> {
-        let stripe = |_| Mutex::new(Stripe { places: Vec::new(), free: Vec::new() });
+        let stripe = |_| Mutex::new(Stripe { slots: Vec::new(), free: Vec::new() });
         let shared = Shared { stripes: std::array::from_fn(stripe), next: AtomicUsize::new(0) };
         Completions { shared: Arc::new(shared) }
     }
@@ -99,8 +99,9 @@ impl<A> Completions<A> {
 
     /// Delivers a result to its request. A duplicate, or a result for a request that is gone, is dropped.
     pub(crate) fn complete(&self, token: Token, answer: A) {
-        let (stripe, index, generation) = parts(token);
+        let (stripe, index, generation) = unpack(token);
         let Some(stripe) = self.shared.stripes.get(stripe) else { return };
+
         let found = stripe.lock().take(index, generation);
         if let Some((owner, number)) = found {
             owner.answer(number, answer);
@@ -118,6 +119,7 @@ impl<A> Completion<A> {
             state.missing += 1;
             state.answers.len() - 1
         };
+
         let entry = (Arc::clone(&self.owner), number);
         let added = self.shared.stripes.get(self.stripe).and_then(|stripe| stripe.lock().add(entry));
         let Some((index, generation)) = added else {
@@ -126,7 +128,8 @@ impl<A> Completion<A> {
             state.missing -= 1;
             return None;
         };
-        let token = join(self.stripe, index, generation);
+
+        let token = pack(self.stripe, index, generation);
         self.tokens.push(token);
         Some(token)
     }
@@ -138,12 +141,17 @@ impl<A> Completion<A> {
 
     /// Blocks the thread until all results have arrived. Returns `None` if that takes longer than `timeout`.
     pub(crate) fn wait_blocking(mut self, timeout: Duration) -> Option<Vec<(Token, A)>> {
-        let (waker, begun) = (Waker::from(Arc::new(Unpark(std::thread::current()))), now());
+        let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
+        let begun = now();
+
         loop {
             if let Poll::Ready(answers) = Pin::new(&mut self).poll(&mut Context::from_waker(&waker)) {
                 return Some(answers);
             }
-            std::thread::park_timeout(timeout.checked_sub(Duration::from_micros(now().micros_since(begun)))?);
+
+            let waited = Duration::from_micros(now().micros_since(begun));
+            let remaining = timeout.checked_sub(waited)?;
+            std::thread::park_timeout(remaining);
         }
     }
 }
@@ -166,8 +174,10 @@ impl<A> Future for Completion<A> {
             state.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
+
         let answers = std::mem::take(&mut state.answers);
         drop(state);
+
         let tokens = std::mem::take(&mut this.tokens);
         // Skipping an absent result would give the later ones to the wrong requests.
         let answers = answers.into_iter().map(|answer| answer.expect("each token has one result"));
@@ -180,9 +190,10 @@ impl<A> Drop for Completion<A> {
         if self.owner.state.lock().missing == 0 {
             return;
         }
+
         let Some(stripe) = self.shared.stripes.get(self.stripe) else { return };
         for token in &self.tokens {
-            let (_, index, generation) = parts(*token);
+            let (_, index, generation) = unpack(*token);
             // Drop outside the lock, because dropping the owner also drops the results that it holds.
             let forgotten = stripe.lock().take(index, generation);
             drop(forgotten);
@@ -197,8 +208,10 @@ impl<A> Owner<A> {
             *empty = Some(answer);
             state.missing -= 1;
         }
+
         let waker = if state.missing == 0 { state.waker.take() } else { None };
         drop(state);
+
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -209,35 +222,42 @@ impl<A> Stripe<A> {
     /// Allocates a slot and returns its index and generation.
     fn add(&mut self, entry: (Arc<Owner<A>>, usize)) -> Option<(u32, u32)> {
         if let Some(free) = self.free.pop() {
-            let index = self.places.get_mut(free as usize)?;
-            index.owner = Some(entry);
-            return Some((free, index.generation));
+            let slot = self.slots.get_mut(free as usize)?;
+            slot.owner = Some(entry);
+            return Some((free, slot.generation));
         }
-        if self.places.len() == STRIPE_TOKENS_MAX {
+
+        if self.slots.len() == STRIPE_TOKENS_MAX {
             return None;
         }
-        self.places.push(Slot { generation: 1, owner: Some(entry) });
-        Some(((self.places.len() - 1) as u32, 1))
+
+        self.slots.push(Slot { generation: 1, owner: Some(entry) });
+        Some(((self.slots.len() - 1) as u32, 1))
     }
 
-    fn take(&mut self, at: u32, generation: u32) -> Option<(Arc<Owner<A>>, usize)> {
-        let index = self.places.get_mut(at as usize).filter(|index| index.generation == generation)?;
-        let owner = index.owner.take()?;
-        index.generation = index.generation.wrapping_add(1);
-        self.free.push(at);
+    /// Frees a slot and returns its owner, unless the slot has moved on to another generation.
+    fn take(&mut self, index: u32, generation: u32) -> Option<(Arc<Owner<A>>, usize)> {
+        let slot = self.slots.get_mut(index as usize).filter(|slot| slot.generation == generation)?;
+        let owner = slot.owner.take()?;
+
+        slot.generation = slot.generation.wrapping_add(1);
+        self.free.push(index);
         Some(owner)
     }
 }
 
 /// Packs a token: generation (32 bits) · stripe · slot index.
-fn join(stripe: usize, index: u32, generation: u32) -> Token {
+fn pack(stripe: usize, index: u32, generation: u32) -> Token {
     Token((u64::from(generation) << 32) | ((stripe as u64) << SLOT_BITS) | u64::from(index))
 }
 
-fn parts(token: Token) -> (usize, u32, u32) {
+/// Returns the stripe, slot index and generation of a token.
+fn unpack(token: Token) -> (usize, u32, u32) {
     let low = token.0 as u32;
     let stripe = (low >> SLOT_BITS) as usize;
-    (stripe, low & ((1 << SLOT_BITS) - 1), (token.0 >> 32) as u32)
+    let index = low & ((1 << SLOT_BITS) - 1);
+    let generation = (token.0 >> 32) as u32;
+    (stripe, index, generation)
 }
 
 #[cfg(test)]

@@ -44,18 +44,15 @@ impl Cluster {
         let begun = boot_time::now();
         self.locks_refused_until.store(begun.after_micros(PAUSE_MICROS_MAX).0, Relaxed);
         let is_open = |replica: &ShardReplica| replica.leads() && !replica.has_resolved_all();
+
         loop {
             let unlocked = self.signals.unlocked.notified();
-            let left = DRAIN_MICROS_MAX.saturating_sub(boot_time::now().micros_since(begun));
-            if left == 0
-                || !self
-                    .open_shards()
-                    .into_iter()
-                    .any(|shard| self.table.read_replica(shard, is_open) == Some(true))
-            {
+            let micros_left = DRAIN_MICROS_MAX.saturating_sub(boot_time::now().micros_since(begun));
+            let has_open = |shard: ShardId| self.table.read_replica(shard, is_open) == Some(true);
+            if micros_left == 0 || !self.open_shards().into_iter().any(has_open) {
                 return;
             }
-            _ = tokio::time::timeout(Duration::from_micros(left), unlocked).await;
+            _ = tokio::time::timeout(Duration::from_micros(micros_left), unlocked).await;
         }
     }
 
@@ -75,14 +72,15 @@ impl Cluster {
                 let token = wait.token();
                 let mark = |replica: &mut ShardReplica, now, out: &mut Outbox| {
                     let op = self.mark(replica, token, wall_ms, now, out);
-                    matches!(replica.role(), ReplicaRole::Leading { .. })
-                        .then_some((replica.group().shards, op))
+                    let is_leader = matches!(replica.role(), ReplicaRole::Leading { .. });
+                    is_leader.then_some((replica.group().shards, op))
                 };
                 if let Some((shards, op)) = self.with_replica(shard, mark).flatten() {
                     marked.push((shards, op, wait));
                 }
             }
         });
+
         self.locks_refused_until.store(0, Relaxed);
         let until = tokio::time::Instant::now() + MARKED_WITHIN;
         let mut answers = Vec::with_capacity(marked.len());
@@ -91,12 +89,12 @@ impl Cluster {
                 Some(_) => tokio::time::timeout_at(until, wait).await.unwrap_or_default(),
                 None => Vec::new(),
             };
+
             let is_committed = matches!(done.as_slice(), [(_, Done::Committed)]);
-            answers.extend(
-                shards
-                    .iter()
-                    .map(|shard| (shard, op.filter(|_| is_committed && !self.is_damaged(shard.into())))),
-            );
+            answers.extend(shards.iter().map(|shard| {
+                let is_usable = op.is_some() && is_committed && !self.is_damaged(shard.into());
+                (shard, if is_usable { op } else { None })
+            }));
         }
         answers
     }
@@ -117,6 +115,7 @@ impl Cluster {
         {
             return None;
         }
+
         let op = replica.propose_and_store(now, Draft { token, wall_ms, ..Draft::default() }, out).ok()?;
         replica.keep_history(op, now.after_micros(HISTORY_MICROS));
         Some(op)

@@ -75,10 +75,10 @@ impl Links for ControlLinks {
 
     fn set_cluster(&self, cluster: ClusterId, map_version: u64) {
         let mut identity = self.identity.lock();
-        let now = Identity { cluster: Some(cluster.0), empty: false, map_version, ..identity.clone() };
-        if *identity != now {
-            *identity = now.clone();
-            self.transport.set_identity(now);
+        let updated = Identity { cluster: Some(cluster.0), empty: false, map_version, ..identity.clone() };
+        if *identity != updated {
+            *identity = updated.clone();
+            self.transport.set_identity(updated);
         }
     }
 }

@@ -24,6 +24,7 @@ impl Cluster {
             // No other node can have acknowledged anything.
             return Ok(self.control.map());
         }
+
         self.control.current_map().await.map_err(|error| Error::TryAgain(error.to_string()))
     }
 
@@ -38,6 +39,7 @@ impl Cluster {
                 tokio::time::sleep(MAJORITY_CHECK_EVERY).await;
             }
         };
+
         tokio::select! {
             biased;
             () = cut_off => Ok(()),
@@ -51,6 +53,7 @@ impl Cluster {
     /// [`Error::TryAgain`] if the control plane cannot be reached, or the store does not accept the namespaces.
     pub(crate) async fn current_namespaces(&self) -> Result<Arc<Map>> {
         self.current_map().await?;
+
         let applied = async {
             loop {
                 let map = self.control.map();
@@ -60,6 +63,7 @@ impl Cluster {
                 tokio::time::sleep(CHECK_EVERY).await;
             }
         };
+
         let late = |_| Error::TryAgain("this node has not stored the cluster's namespaces yet".to_owned());
         tokio::time::timeout(APPLIED_WITHIN, applied).await.map_err(late)
     }

@@ -19,24 +19,23 @@ impl Cluster {
     pub(crate) fn drain(self: &Arc<Self>) {
         reach!("drain/begins");
         let map = self.control.map();
-        let shards: Vec<ShardId> = self
-            .open_shards()
-            .into_iter()
-            .filter(|shard| self.leads(*shard) && self.has_transfer_target(&map, *shard))
-            .collect();
+        let can_transfer = |shard: &ShardId| self.leads(*shard) && self.has_transfer_target(&map, *shard);
+        let shards: Vec<ShardId> = self.open_shards().into_iter().filter(can_transfer).collect();
         for shard in &shards {
             self.step(*shard, ReplicaInput::StepDown(StepDown::Drain));
         }
+
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_time().build() else { return };
         let mut changes = self.control.changes();
         let transferred = async {
             // Other nodes may shut down meanwhile, so stop waiting for a group once no node could take over
             // its leadership.
-            while shards.iter().any(|shard| self.leads(*shard) && self.has_transfer_target(&map, *shard)) {
+            while shards.iter().any(can_transfer) {
                 // A replica is deposed by a new nomination, which appears in the map slightly earlier.
                 let _ = tokio::time::timeout(Duration::from_millis(20), changes.changed()).await;
             }
         };
+
         let done = runtime.block_on(async { tokio::time::timeout(DRAIN_WITHIN, transferred).await });
         if done.is_err() {
             tracing::warn!(
@@ -48,14 +47,9 @@ impl Cluster {
     }
 
     fn leads(&self, shard: ShardId) -> bool {
-        let local_shard = self.table.shard(shard);
-        local_shard.is_some_and(|local_shard| {
-            let writer = local_shard.latch();
-            writer
-                .replica
-                .as_deref()
-                .is_some_and(|replica| matches!(replica.role(), ReplicaRole::Leading { .. }))
-        })
+        let Some(local_shard) = self.table.shard(shard) else { return false };
+        let writer = local_shard.latch();
+        writer.replica.as_deref().is_some_and(|replica| matches!(replica.role(), ReplicaRole::Leading { .. }))
     }
 
     /// If the map marks this node as draining or leaving, transfers the leadership of every group that
@@ -65,27 +59,27 @@ impl Cluster {
         if !matches!(state, NodeState::Draining | NodeState::Leaving) {
             return;
         }
+
         // The planner would move the leadership straight back from an unfit node.
         let is_fit = self.control.fit_leaders();
         let stays = |store: &StoreId| {
             map.state(*store).leader_rank() < state.leader_rank() && self.transport.is_up(*store)
         };
-        let has_stayer = |shard: &ShardId| {
-            let row = map.groups.get(shard).filter(|row| row.is_led());
-            row.is_some_and(|row| {
-                // Only a node that is in both the acting replica set and the group's member list can be
-                // nominated as leader.
-                row.acting().as_slice().iter().any(|store| {
-                    stays(store)
-                        && row.members().contains(*store)
-                        && (is_fit(*shard, *store) || !is_fit(*shard, self.me))
-                })
+        let has_successor = |shard: &ShardId| {
+            let Some(row) = map.groups.get(shard).filter(|row| row.is_led()) else { return false };
+            // Only a node that is in both the acting replica set and the group's member list can be
+            // nominated as leader.
+            row.acting().as_slice().iter().any(|store| {
+                stays(store)
+                    && row.members().contains(*store)
+                    && (is_fit(*shard, *store) || !is_fit(*shard, self.me))
             })
         };
+
         for shard in self.open_shards() {
             // This node keeps running, so it counts in the majority that its successor needs.
             let has_majority = self.lacks_for_majority(map, shard) <= 1;
-            if has_stayer(&shard) && has_majority && self.leads(shard) {
+            if has_successor(&shard) && has_majority && self.leads(shard) {
                 self.step(shard, ReplicaInput::StepDown(StepDown::Drain));
             }
         }

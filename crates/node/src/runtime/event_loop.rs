@@ -29,8 +29,8 @@ const RESEND_AFTER: Duration = Duration::from_millis(500);
 /// per node.
 #[derive(Default)]
 pub(super) struct PeerEvents {
-    news: Mutex<BTreeMap<StoreId, PeerEvent>>,
-    some: Notify,
+    pending: Mutex<BTreeMap<StoreId, PeerEvent>>,
+    added: Notify,
 }
 
 #[derive(Default, Clone, Copy)]
@@ -42,21 +42,23 @@ struct PeerEvent {
 
 impl PeerEvents {
     pub(super) fn add(&self, store: StoreId, up: bool) {
-        let mut news = self.news.lock();
-        let of_store = news.entry(store).or_default();
-        of_store.lost |= !up;
-        of_store.up = up;
-        drop(news);
-        self.some.notify_one();
+        let mut pending = self.pending.lock();
+        let event = pending.entry(store).or_default();
+        event.lost |= !up;
+        event.up = up;
+        drop(pending);
+
+        self.added.notify_one();
     }
 
     async fn next(&self) -> BTreeMap<StoreId, PeerEvent> {
         loop {
-            let news = std::mem::take(&mut *self.news.lock());
-            if !news.is_empty() {
-                return news;
+            let pending = std::mem::take(&mut *self.pending.lock());
+            if !pending.is_empty() {
+                return pending;
             }
-            self.some.notified().await;
+
+            self.added.notified().await;
         }
     }
 }
@@ -65,25 +67,28 @@ impl PeerEvents {
 /// events, health checks and the propagation of subscriptions.
 pub(super) async fn run(cluster: Arc<Cluster>, local: Weak<LocalStore>) {
     let mut stopped = cluster.stopped.subscribe();
-    let ends = async move {
+    let until_stopped = async move {
         // An error means that the sender, and with it the node, has been dropped.
         let _ = stopped.wait_for(|stopped| *stopped).await;
     };
+
     tokio::select! {
         biased;
-        () = ends => {}
+        () = until_stopped => {}
         () = cluster.ticks.run(|shards| cluster.tick_all(shards)) => {}
-        () = follow(&cluster) => {}
-        () = peers(&cluster) => {}
+        () = follow_map(&cluster) => {}
+        () = report_peer_events(&cluster) => {}
         () = reconcile(&cluster, &local) => {}
-        () = look(&cluster) => {}
+        () = check_health(&cluster) => {}
         () = propagate_subscriptions(&cluster) => {}
     }
 }
 
-async fn follow(cluster: &Arc<Cluster>) {
+/// Applies each change of the cluster map to the open replicas, and leaves work that blocks to [`reconcile`].
+async fn follow_map(cluster: &Arc<Cluster>) {
     let mut map = cluster.control.changes();
     map.mark_changed();
+
     while map.changed().await.is_ok() {
         map.mark_unchanged();
         if cluster.follow() {
@@ -92,7 +97,8 @@ async fn follow(cluster: &Arc<Cluster>) {
     }
 }
 
-async fn peers(cluster: &Arc<Cluster>) {
+/// Tells the replicas which peers have disconnected or connected.
+async fn report_peer_events(cluster: &Arc<Cluster>) {
     loop {
         for (store, PeerEvent { lost, up }) in cluster.reached.next().await {
             if lost {
@@ -110,37 +116,47 @@ async fn peers(cluster: &Arc<Cluster>) {
 async fn reconcile(cluster: &Arc<Cluster>, local: &Weak<LocalStore>) {
     loop {
         cluster.signals.reconcile.notified().await;
-        let again = cluster;
-        let (cluster, local) = (Arc::clone(cluster), Weak::clone(local));
-        let done = tokio::task::spawn_blocking(move || {
-            OWN_THREAD.set(true);
-            local.upgrade().map_or(Ok(()), |local| cluster.apply_map_blocking(&local, &cluster.control.map()))
+
+        let applying = tokio::task::spawn_blocking({
+            let cluster = Arc::clone(cluster);
+            let local = Weak::clone(local);
+            move || {
+                OWN_THREAD.set(true);
+                let Some(local) = local.upgrade() else { return Ok(()) };
+                cluster.apply_map_blocking(&local, &cluster.control.map())
+            }
         });
-        if let Ok(Err(error)) = done.await {
+
+        if let Ok(Err(error)) = applying.await {
             tracing::error!(event = "map_not_followed", "cannot apply the cluster map yet: {error}");
             // The store may accept writes again without any change of the map.
             tokio::time::sleep(TRY_AGAIN_AFTER).await;
-            again.signals.reconcile.notify_one();
+            cluster.signals.reconcile.notify_one();
         }
     }
 }
 
 /// Sends the subscriptions of this node's clients to the other nodes.
 async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
-    let (pubsub, transport) = (&cluster.pubsub, &cluster.transport);
+    let pubsub = &cluster.pubsub;
+    let transport = &cluster.transport;
+
     // Catch up on the connections that were established before this node could be notified.
     for peer in transport.stats().peers.iter().filter(|peer| peer.up) {
         pubsub.reach(peer.store, true);
     }
-    let mut again = tokio::time::interval(RESEND_AFTER);
-    again.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
+    let mut resend = tokio::time::interval(RESEND_AFTER);
+    resend.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     // Call the nodes concurrently, so that an unresponsive one delays no other.
     let mut calls: JoinSet<(_, Result<_, _>)> = JoinSet::new();
     loop {
         tokio::select! {
             () = pubsub.pending_changes() => {}
-            _ = again.tick() => {
+            _ = resend.tick() => {
                 pubsub.retry_refused();
+
                 let (missed, everything) = pubsub.take_missed();
                 for store in missed {
                     let sent = transport.send(store, Lane::Data(0), Channel::Forward, everything.clone());
@@ -155,6 +171,7 @@ async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
                 pubsub.confirm(&part, answer.is_ok(), |to, lane, body| transport.send(to, lane, Channel::Forward, body));
             }
         }
+
         for part in pubsub.parts() {
             let body = part.body.clone();
             let call = transport.call(part.to, Lane::Data(0), Channel::Forward, body, SUBSCRIPTIONS_TIMEOUT);
@@ -163,9 +180,10 @@ async fn propagate_subscriptions(cluster: &Arc<Cluster>) {
     }
 }
 
-async fn look(cluster: &Arc<Cluster>) {
+async fn check_health(cluster: &Arc<Cluster>) {
     let mut interval = tokio::time::interval(CHECK_EVERY);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         interval.tick().await;
         cluster.check_health();

@@ -17,18 +17,22 @@ pub(crate) fn founding_rows(table: &Table, database_shards: Option<u16>) -> BTre
     };
     let mut rows: BTreeMap<u16, NamespaceRow> =
         table.all().map(|namespace| (namespace.id().id(), row(namespace))).collect();
+
     if let Some(shards) = database_shards {
-        let next = rows.last_key_value().map_or(0, |(last, _)| *last).max(BUILT_IN - 1) + 1;
-        let others = table.databases().all().filter(|database| database.shards() != shards);
-        for (id, before) in (next..).zip(others) {
+        let first_free_id = rows.last_key_value().map_or(0, |(last, _)| *last).max(BUILT_IN - 1) + 1;
+        let to_recreate = table.databases().all().filter(|database| database.shards() != shards);
+        for (id, database) in (first_free_id..).zip(to_recreate) {
             // Move the database to a new id with the new shard count, keeping its other settings.
-            let Some(row) = rows.remove(&before.id()) else { continue };
+            let Some(row) = rows.remove(&database.id()) else { continue };
             let settings = NamespaceSettings { shards, ..row.settings };
             rows.insert(id, NamespaceRow { settings, ..row });
         }
     }
+
     // Nodes that join later have the databases under their original ids, so mark unused ids as dropped.
-    for (id, name) in numbered().map(|database| (database.id(), database.id().to_string())) {
+    for database in numbered() {
+        let id = database.id();
+        let name = id.to_string();
         let settings = NamespaceSettings::new(Mode::Strong);
         rows.entry(id).or_insert(NamespaceRow { name, settings, active: false, dropped: true });
     }

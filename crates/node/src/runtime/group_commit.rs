@@ -46,7 +46,7 @@ enum Leader {
     #[default]
     Vacant,
     /// The dedicated log thread has been woken to write and sync the log.
-    Own,
+    LogThread,
     /// The commit leader is the thread that holds the [`CommitLeader`] guard.
     Promised,
     /// A thread is syncing, and will arrange the sync of the next group too.
@@ -73,7 +73,7 @@ impl GroupCommit {
     /// Registers records that replicas have written at these sequences. The replicas are notified when the
     /// records are durable.
     pub(crate) fn wrote(&self, records: &[(ShardId, Sequence)]) {
-        if self.add(records, Leader::Own) {
+        if self.add(records, Leader::LogThread) {
             self.changed.notify_one();
         }
     }
@@ -82,9 +82,10 @@ impl GroupCommit {
     /// leader if syncs are fast and there is no leader yet.
     pub(crate) fn wrote_here(self: &Arc<Self>, records: &[(ShardId, Sequence)]) -> Option<CommitLeader> {
         if self.is_quick() {
-            let begins = self.add(records, Leader::Promised);
-            return begins.then(|| CommitLeader { group_commit: Arc::clone(self), done: false });
+            let is_appointed = self.add(records, Leader::Promised);
+            return is_appointed.then(|| CommitLeader { group_commit: Arc::clone(self), done: false });
         }
+
         self.wrote(records);
         None
     }
@@ -98,12 +99,14 @@ impl GroupCommit {
         if records.is_empty() {
             return false;
         }
+
         let mut state = self.state.lock();
         for (shard, sequence) in records.iter().copied() {
             let last = state.in_flight.entry(shard).or_insert(0);
             *last = sequence.max(*last);
             state.highest = state.highest.max(sequence);
         }
+
         let is_vacant = state.leader == Leader::Vacant;
         if is_vacant {
             state.leader = leader;
@@ -117,42 +120,45 @@ impl GroupCommit {
         self.changed.notify_all();
     }
 
-    /// Runs one group commit after another until stopped. `tell` receives the outcome of each, with the
+    /// Runs one group commit after another until stopped. `notify` receives the outcome of each, with the
     /// affected replicas in order.
-    pub(crate) fn run(&self, store: &Store, tell: &mut dyn FnMut(Committed<'_>)) {
+    pub(crate) fn run(&self, store: &Store, notify: &mut dyn FnMut(Committed<'_>)) {
         let mut shards = Vec::new();
-        while let Some(target) = self.next() {
-            self.group(store, target, &mut shards, tell);
-            self.end(Leader::Own);
+        while let Some(target) = self.wait_for_turn() {
+            self.commit_group(store, target, &mut shards, notify);
+            self.end(Leader::LogThread);
         }
     }
 
     /// Runs one group commit, which makes the write-ahead log durable at least up to `target`.
-    fn group(
+    fn commit_group(
         &self,
         store: &Store,
         target: Sequence,
         shards: &mut Vec<ShardId>,
-        tell: &mut dyn FnMut(Committed<'_>),
+        notify: &mut dyn FnMut(Committed<'_>),
     ) {
         let begun = boot_time::now();
+
         if is_mutated!("sync-skipped") && store.commit_at(target, Durability::Written).wait().is_ok() {
             shards.clear();
             self.take(target, shards);
-            return tell(Committed::Durable(shards, target));
+            return notify(Committed::Durable(shards, target));
         }
-        let done = store.commit_at(target, Durability::Synced).wait();
-        self.took(boot_time::now().micros_since(begun));
+
+        let outcome = store.commit_at(target, Durability::Synced).wait();
+        self.record_latency(boot_time::now().micros_since(begun));
+
         shards.clear();
-        match done {
+        match outcome {
             Ok(()) => {
                 let synced = store.synced();
                 self.take(synced, shards);
-                tell(Committed::Durable(shards, synced));
+                notify(Committed::Durable(shards, synced));
             }
             Err(error) => {
                 self.take(Sequence::MAX, shards);
-                tell(Committed::Failed(error));
+                notify(Committed::Failed(error));
             }
         }
     }
@@ -161,9 +167,9 @@ impl GroupCommit {
     /// becomes responsible for it.
     fn end(&self, next: Leader) -> bool {
         let mut state = self.state.lock();
-        let more = !state.in_flight.is_empty() && !state.stopped;
-        state.leader = if more { next } else { Leader::Vacant };
-        more
+        let has_more = !state.in_flight.is_empty() && !state.stopped;
+        state.leader = if has_more { next } else { Leader::Vacant };
+        has_more
     }
 
     /// Returns the recent latency of a group commit in microseconds, or 0 before the first one. Meant to be
@@ -172,29 +178,33 @@ impl GroupCommit {
         if !self.state.lock().in_flight.is_empty() {
             return self.sync_micros.load(Relaxed);
         }
-        let faded = |before: u64| before / 4 * 3;
-        self.sync_micros.fetch_update(Relaxed, Relaxed, |before| Some(faded(before))).unwrap_or_default()
+
+        let decayed = |before: u64| before / 4 * 3;
+        self.sync_micros.fetch_update(Relaxed, Relaxed, |before| Some(decayed(before))).unwrap_or_default()
     }
 
     /// Records the latency of a group commit. Only the thread that synced the log calls this.
-    fn took(&self, micros: u64) {
+    fn record_latency(&self, micros: u64) {
         let mean = |before: u64| (before * 7 + micros) / 8;
-        let seen = |before: u64| if micros > before { micros } else { mean(before) };
+        let recent = |before: u64| if micros > before { micros } else { mean(before) };
+
         // The updates cannot fail, because the closures never return `None`.
-        let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, |before| Some(seen(before)));
+        let _ = self.sync_micros.fetch_update(Relaxed, Relaxed, |before| Some(recent(before)));
         let _ = self.mean_micros.fetch_update(Relaxed, Relaxed, |before| Some(mean(before)));
     }
 
     /// Waits until the log thread has to sync, and returns the log sequence that must become durable, or
     /// `None` once stopped.
-    fn next(&self) -> Option<Sequence> {
+    fn wait_for_turn(&self) -> Option<Sequence> {
         let mut state = self.state.lock();
-        while state.leader != Leader::Own && !state.stopped {
+        while state.leader != Leader::LogThread && !state.stopped {
             self.changed.wait(&mut state);
         }
+
         if state.stopped {
             return None;
         }
+
         state.leader = Leader::Leading;
         Some(state.highest)
     }
@@ -206,6 +216,7 @@ impl GroupCommit {
         if state.stopped {
             return None;
         }
+
         state.leader = Leader::Leading;
         Some(state.highest)
     }
@@ -224,19 +235,24 @@ impl GroupCommit {
 impl CommitLeader {
     /// Writes and syncs the log for all records in flight on this thread, and notifies their replicas. The
     /// caller remains the commit leader if more records have arrived and syncs are still fast.
-    pub(crate) fn lead(mut self, store: &Store, tell: &mut dyn FnMut(Committed<'_>)) -> Option<CommitLeader> {
+    pub(crate) fn lead(
+        mut self,
+        store: &Store,
+        notify: &mut dyn FnMut(Committed<'_>),
+    ) -> Option<CommitLeader> {
         let target = self.group_commit.begin()?;
-        self.group_commit.group(store, target, &mut Vec::new(), tell);
-        let more = self.group_commit.end(Leader::Promised);
-        self.done = !more;
-        (more && self.group_commit.is_quick()).then_some(self)
+        self.group_commit.commit_group(store, target, &mut Vec::new(), notify);
+
+        let has_more = self.group_commit.end(Leader::Promised);
+        self.done = !has_more;
+        (has_more && self.group_commit.is_quick()).then_some(self)
     }
 }
 
 impl Drop for CommitLeader {
     fn drop(&mut self) {
         if !self.done {
-            self.group_commit.state.lock().leader = Leader::Own;
+            self.group_commit.state.lock().leader = Leader::LogThread;
             self.group_commit.changed.notify_one();
         }
     }
@@ -283,8 +299,8 @@ mod tests {
             }
         });
         assert_eq!(reported, [vec![second, first], vec![second]]);
-        group_commit.took(800_000);
-        group_commit.took(0);
+        group_commit.record_latency(800_000);
+        group_commit.record_latency(0);
         assert_eq!(group_commit.sync_micros(), 700_000);
         assert_eq!(group_commit.sync_micros(), 525_000, "with nothing in flight it fades");
         group_commit.wrote(&[(first, later + 1)]);
@@ -337,12 +353,12 @@ mod tests {
             if reported == 2 {
                 return group_commit.stop();
             }
-            group_commit.took(SLOW_MICROS);
+            group_commit.record_latency(SLOW_MICROS);
             assert!(group_commit.wrote_here(&[(shard_id(1), write(&store, &tree, 2))]).is_none());
         });
         assert_eq!(reported, 2, "it continues with what came while it synced");
         let slow = Arc::new(GroupCommit::default());
-        slow.took(SLOW_MICROS);
+        slow.record_latency(SLOW_MICROS);
         assert!(slow.wrote_here(&[(shard_id(1), write(&store, &tree, 3))]).is_none());
         slow.run(&store, &mut |_| slow.stop());
         assert!(store.synced() >= 3);

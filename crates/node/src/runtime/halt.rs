@@ -67,10 +67,12 @@ impl Reopening {
             self.times = None;
             return halt.is_none();
         }
+
         let (since, due) = self.times.get_or_insert((now, now + Self::PAUSE_MIN));
         if now < *due {
             return false;
         }
+
         *due = now + (now - *since).min(Self::PAUSE_MAX);
         true
     }

@@ -33,15 +33,18 @@ impl Cluster {
         self.with_outbound(|| shards.retain(|shard| self.tick(*shard)));
     }
 
+    /// Ticks one group, and returns whether it is still busy.
     fn tick(self: &Arc<Self>, shard: ShardId) -> bool {
         let Some(local_shard) = self.table.shard(shard) else { return false };
-        let mut out = Outbox::default();
+
         let version = self.control.map().cluster_version();
         let history_ms = self
             .table
             .get(shard.namespace)
-            .map_or(u64::MAX, |kept| kept.settings().unrecorded_history_ms(version));
+            .map_or(u64::MAX, |namespace| namespace.settings().unrecorded_history_ms(version));
         let history_micros = history_ms.max(BUSY_HISTORY_MS).saturating_mul(1000);
+
+        let mut out = Outbox::default();
         let is_busy = {
             let mut writer = local_shard.latch();
             let is_busy = writer.replica.as_deref_mut().is_some_and(|replica| {
@@ -57,6 +60,7 @@ impl Cluster {
             }
             is_busy
         };
+
         self.execute_outputs(shard, out);
         is_busy
     }
@@ -73,35 +77,48 @@ impl Cluster {
         if self.holds_nominations() {
             self.follow();
         }
-        let halted = self.halt.lock().is_some();
-        // Under a heavy load, writes often wait a moment for a flush.
-        let blocked = Some(self.store.blocked_for())
-            .filter(|time| time.as_secs() >= 1 && !is_mutated!("blocked-store-leads"))
-            .unwrap_or_default();
-        let running_micros =
-            u64::try_from(self.running_syncs.age(&*self.clock).max(blocked).as_micros()).unwrap_or(u64::MAX);
-        let sync_micros = self.group_commit.sync_micros().max(running_micros);
-        self.control.report(&Report::StoreState { sync_micros, halted });
+
+        self.report_store_state();
+
         if self.control.is_diverged() && !self.replicas.open.lock().is_empty() {
             self.signals.reconcile.notify_one();
         }
+
         let map = self.control.map();
         self.retire(&map);
         self.choose_relays(&map);
+
         let remaining = if map.is_leaving(self.me) { self.available.remaining() } else { None };
         self.control.report(&Report::Remaining(remaining));
         self.report_replicas(&map);
         self.report_load();
         self.invalidate_for_unreached_writers(&map);
+
         for shard in self.open_shards() {
             if let Some(report) = self.unresponsive_leader(shard) {
                 self.control.report(&report);
             }
-            let learners = map.groups.get(&shard).filter(|row| !row.learners.as_slice().is_empty());
-            if let Some(row) = learners {
+            if let Some(row) = map.groups.get(&shard)
+                && !row.learners.as_slice().is_empty()
+            {
                 self.report_ready_learners(shard, row);
             }
         }
+    }
+
+    /// Reports how long syncs take, counting a running sync and blocked writes, and whether the store refuses writes.
+    fn report_store_state(&self) {
+        let halted = self.halt.lock().is_some();
+
+        // Under a heavy load, writes often wait a moment for a flush.
+        let blocked = Some(self.store.blocked_for())
+            .filter(|time| time.as_secs() >= 1 && !is_mutated!("blocked-store-leads"))
+            .unwrap_or_default();
+        let longest_wait = self.running_syncs.age(&*self.clock).max(blocked);
+        let running_micros = u64::try_from(longest_wait.as_micros()).unwrap_or(u64::MAX);
+
+        let sync_micros = self.group_commit.sync_micros().max(running_micros);
+        self.control.report(&Report::StoreState { sync_micros, halted });
     }
 
     /// Returns a report if the replica cannot reach its leader. It must be repeated for as long as that
@@ -109,8 +126,10 @@ impl Cluster {
     fn unresponsive_leader(&self, shard: ShardId) -> Option<Report> {
         let writer = self.table.shard(shard)?.latch();
         let replica = writer.replica.as_deref()?;
+
         let is_alone = matches!(replica.role(), ReplicaRole::Alone { .. });
-        let (epoch, at) = (replica.promised(), replica.applied().op);
+        let epoch = replica.promised();
+        let at = replica.applied().op;
         is_alone.then_some(Report::LeaderMissing { shard, epoch, at })
     }
 
@@ -119,6 +138,7 @@ impl Cluster {
         let writer = local_shard.latch();
         let Some(replica) = writer.replica.as_deref() else { return };
         let ReplicaRole::Leading { epoch } = replica.role() else { return };
+
         for store in row.learners.as_slice().iter().copied().filter(|store| replica.is_caught_up(*store)) {
             self.control.report(&Report::LearnerReady { shard, epoch, store });
         }
@@ -132,26 +152,30 @@ impl Cluster {
             shard = name,
             "the store refused a record of the shard {name}, whose replica is halted here: {error}"
         );
+
         self.replicas.halted.lock().insert(shard);
-        let found = match error {
+        let halt = match error {
             kvorum_engine::Error::DiskFull { .. } => Some(Halt::DiskFull(error.to_string())),
             kvorum_engine::Error::Poisoned { .. } => Some(Halt::Poisoned(error.to_string())),
             _ => None,
         };
-        if found.is_some() {
-            self.set_halt(found);
+        if halt.is_some() {
+            self.set_halt(halt);
         }
     }
 
+    /// Records whether the store refuses writes, and reopens the halted replicas when that is due.
     fn check_store(self: &Arc<Self>) {
-        let found = Halt::of(&self.store);
-        let reopens = self.replicas.reopening.lock().is_due(found.as_ref(), self.clock.monotonic());
-        self.set_halt(found);
+        let halt = Halt::of(&self.store);
+        let reopens = self.replicas.reopening.lock().is_due(halt.as_ref(), self.clock.monotonic());
+        self.set_halt(halt);
         self.step_down();
+
         let halted_shards: Vec<ShardId> = self.replicas.halted.lock().iter().copied().collect();
         if halted_shards.is_empty() {
             return;
         }
+
         if reopens {
             // Reopen the replicas from their durable state, as after a crash.
             for shard in halted_shards {
@@ -160,6 +184,7 @@ impl Cluster {
             self.signals.reconcile.notify_one();
             return;
         }
+
         // Halted replicas cannot ask to step down, so ask on their behalf.
         let map = self.control.map();
         let why = self.halt.lock().as_ref().map_or(StepDown::Poisoned, Halt::step_down);
@@ -198,6 +223,7 @@ impl Cluster {
             }
             *halt = found;
         }
+
         if halts {
             self.step_down();
         }
@@ -207,14 +233,15 @@ impl Cluster {
     /// lead yet, are retried by the next health check.
     fn step_down(self: &Arc<Self>) {
         let Some(why) = self.halt.lock().as_ref().map(Halt::step_down) else { return };
+
         let map = self.control.map();
         for shard in self.open_shards() {
             // If all disks are full, one replica has to keep leading in order to accept deletes.
-            let has_better = match why {
+            let has_successor = match why {
                 StepDown::DiskFull => self.has_writable_successor(shard),
                 _ => self.has_transfer_target(&map, shard),
             };
-            if has_better {
+            if has_successor {
                 self.step(shard, ReplicaInput::StepDown(why));
             }
         }

@@ -46,6 +46,7 @@ impl<A> Inbound<A> {
 impl<A: NodeHandler> Handler for Inbound<A> {
     fn message(&self, from: StoreId, lane: Lane, channel: Channel, body: Bytes) {
         let Some(cluster) = self.cluster() else { return };
+
         match channel {
             Channel::Shard => cluster.deliver(from, lane, &body),
             Channel::Control => cluster.control.handle_message(from, &body),
@@ -61,13 +62,14 @@ impl<A: NodeHandler> Handler for Inbound<A> {
 
     fn call(&self, from: StoreId, channel: Channel, body: Bytes) -> Pending<Result<Bytes, String>> {
         let Some(cluster) = self.cluster() else { return refuse("the node is starting") };
+
         match channel {
             Channel::Control => Box::pin(async move { cluster.control.handle_call(from, &body).await }),
             Channel::Forward if is_list(&body) => {
                 // Process the call synchronously, because the messages of a subscription list must be applied
                 // in order.
-                let heard = cluster.pubsub.receive_list(from, body);
-                Box::pin(async move { heard })
+                let answer = cluster.pubsub.receive_list(from, body);
+                Box::pin(async move { answer })
             }
             Channel::Forward => match Relayed::decode(&body) {
                 None => self.answering.forwarded(from, body),
@@ -86,6 +88,7 @@ impl<A: NodeHandler> Handler for Inbound<A> {
             let answer = kvorum_control::answer_while_starting(self.me, &body);
             return Box::pin(async move { answer });
         };
+
         match channel {
             Channel::Control => Box::pin(async move {
                 let answer = cluster.control.handle_question(&body).await;
@@ -102,6 +105,7 @@ impl<A: NodeHandler> Handler for Inbound<A> {
         if let Some(cluster) = self.cluster() {
             cluster.reached.add(store, up);
             cluster.pubsub.reach(store, up);
+
             if !up {
                 cluster.available.connection_lost(store);
             }
@@ -120,6 +124,7 @@ impl<A: NodeHandler> Handler for Inbound<A> {
         else {
             return None;
         };
+
         let capacity = cluster.store.room();
         Some(Box::pin(async move {
             // Write throttling can also end by the passage of time, without a notification.

@@ -38,9 +38,12 @@ impl Inquirer {
     pub(crate) fn start(settings: &ClusterSettings) -> Result<Inquirer> {
         let failed =
             |error: &dyn std::error::Error| Error::Storage(format!("cannot ask the other nodes: {error}"));
-        let (store, name) = (StoreId(fastrand::u64(1..)), settings.name.clone());
+
+        let store = StoreId(fastrand::u64(1..));
+        let name = settings.name.clone();
         let identity =
             Identity { store, name: name.clone(), cluster: None, empty: true, map_version: 0, life: store.0 };
+
         let socket = settings.listener.socket().map_err(|error| failed(&error))?;
         let transport = Transport::start(
             transport_settings(settings, store.0),
@@ -49,6 +52,7 @@ impl Inquirer {
             std::sync::Arc::new(RefusingHandler),
         );
         let links = ControlLinks::new(transport.map_err(|error| failed(&error))?, identity);
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         Ok(Inquirer { name, links, runtime: runtime.map_err(|error| failed(&error))? })
     }

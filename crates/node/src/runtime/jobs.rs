@@ -36,8 +36,8 @@ impl Jobs {
         let jobs = Jobs { queue: Arc::default(), threads: Mutex::default() };
         for number in 0..threads {
             let queue = Arc::clone(&jobs.queue);
-            let thread = std::thread::Builder::new().name(format!("transfer-{number}"));
-            let thread = thread.spawn(move || queue.run())?;
+            let builder = std::thread::Builder::new().name(format!("transfer-{number}"));
+            let thread = builder.spawn(move || queue.run())?;
             jobs.threads.lock().push(thread);
         }
         Ok(jobs)
@@ -53,6 +53,7 @@ impl Jobs {
         if state.stopped || state.waiting.len() >= JOBS_WAITING_MAX {
             return Err(job);
         }
+
         state.waiting.push_back(Box::new(move || work(job)));
         drop(state);
         self.queue.changed.notify_one();
@@ -74,8 +75,9 @@ impl Jobs {
             state.waiting.clear();
         }
         self.queue.changed.notify_all();
-        let own = std::thread::current().id();
-        for thread in self.threads.lock().drain(..).filter(|thread| thread.thread().id() != own) {
+
+        let current = std::thread::current().id();
+        for thread in self.threads.lock().drain(..).filter(|thread| thread.thread().id() != current) {
             let _ = thread.join();
         }
     }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 pub(crate) const FILE: &str = "PEERS";
+
 /// The maximum size of the `PEERS` file: enough for the largest possible cluster with the longest addresses.
 const BYTES_MAX: usize = 256 << 10;
 
@@ -18,11 +19,12 @@ pub(crate) fn read(fs: &dyn Fs, dir: &Path, settings: &ClusterSettings) -> Vec<S
     let Some(mut addresses) = read_from(fs, &dir.join(FILE)) else { return Vec::new() };
     match &settings.bootstrap {
         Bootstrap::Alone => {}
-        Bootstrap::Join(address) => addresses.extend([address.clone()]),
+        Bootstrap::Join(address) => {
+            addresses.insert(address.clone());
+        }
         Bootstrap::Peers(peers) => {
-            addresses.extend(
-                peers.iter().filter(|(name, _)| *name != settings.name).map(|(_, address)| address.clone()),
-            );
+            let others = peers.iter().filter(|(name, _)| *name != settings.name);
+            addresses.extend(others.map(|(_, address)| address.clone()));
         }
     }
     addresses.into_iter().collect()

@@ -29,9 +29,13 @@ impl LedShards {
     /// so that they end up in one line.
     fn take(&self) -> BTreeSet<ShardId> {
         let mut led = self.0.lock();
-        let is_complete = led.seen == led.new.len();
-        led.seen = if is_complete { 0 } else { led.new.len() };
-        if is_complete { std::mem::take(&mut led.new) } else { BTreeSet::new() }
+        if led.seen != led.new.len() {
+            led.seen = led.new.len();
+            return BTreeSet::new();
+        }
+
+        led.seen = 0;
+        std::mem::take(&mut led.new)
     }
 }
 
@@ -44,6 +48,7 @@ impl Cluster {
             self.led.take().into_iter().filter(|shard| map.groups.contains_key(shard)).collect();
         let names: Vec<_> = led.iter().take(NAMED_MAX).map(|shard| self.name_of_shard(*shard)).collect();
         let named = names.join(", ");
+
         match led.len() {
             0 => {}
             1 => tracing::info!(event = "leader_changed", shard = named, "leads the group {named} now"),

@@ -8,17 +8,20 @@ use kvorum_control::{LoadReport, ShardValue};
 impl Cluster {
     /// Reports the load since the last report, if the next one is due.
     pub(super) fn report_load(&self) {
-        let (mut meter, now) = (self.checks.load_meter.lock(), boot_time::now());
+        let mut meter = self.checks.load_meter.lock();
+        let now = boot_time::now();
         let micros = now.micros_since(meter.measured);
         if micros < self.control.load_interval_micros() {
             return;
         }
+
         let threads = self.transport.shared_threads().iter();
         let busy_micros: Vec<u64> =
             threads.map(|thread| thread.metrics().worker_total_busy_duration(0).as_micros() as u64).collect();
         let busy_permille = busy_permille(&meter.busy_micros, &busy_micros, micros);
         *meter = LoadMeter { measured: now, busy_micros, busy_permille };
         drop(meter);
+
         let totals = self.traffic.take();
         let shard_mib = self.checks.shard_sizes.lock().each_mib();
         self.control.report_load(LoadReport {
@@ -39,7 +42,9 @@ impl Cluster {
         let others = map.nodes.keys().filter(|store| **store != self.me && self.transport.is_up(**store));
         let mut times: Vec<u64> = others.map(|store| self.transport.round_trip_micros(*store)).collect();
         times.sort_unstable();
-        times.get(times.len().checked_sub(1)? / 2).copied()
+
+        let middle = times.len().checked_sub(1)? / 2;
+        times.get(middle).copied()
     }
 }
 
@@ -57,8 +62,10 @@ fn busy_permille(before: &[u64], after: &[u64], micros: u64) -> u64 {
     let mut busy: Vec<u64> =
         after.iter().zip(before).map(|(after, before)| after.saturating_sub(*before)).collect();
     busy.sort_unstable();
+
     let half = busy.len().div_ceil(2).max(1);
-    (busy.iter().rev().take(half).sum::<u64>() * 1000 / half as u64 / micros).min(1000)
+    let busier_half_micros: u64 = busy.iter().rev().take(half).sum();
+    (busier_half_micros * 1000 / half as u64 / micros).min(1000)
 }
 
 #[cfg(test)]

@@ -20,18 +20,25 @@ impl Cluster {
             let first = group.shards.first;
             let mapped = map.group_of(first);
             let is_dropped = map.namespaces.get(&first.namespace).is_some_and(|row| row.dropped);
-            if is_dropped
-                || mapped.is_some_and(|(shards, row)| group_of(shards.first, row) != group || !is_wanted(row))
-            {
+            let is_outdated = |(shards, row): (ShardRange, &GroupRow)| {
+                group_of(shards.first, row) != group || !is_wanted(row)
+            };
+            if is_dropped || mapped.is_some_and(is_outdated) {
                 self.close_replica(first);
             }
         }
-        let is_done = |(first, row): &(&ShardId, &GroupRow)| match is_wanted(row) {
-            true => self.has_replica(group_of(**first, row)),
-            false => self.replicas.departed.lock().get(first) == Some(&group_of(**first, row)),
+
+        let is_done = |(first, row): &(&ShardId, &GroupRow)| {
+            let group = group_of(**first, row);
+            if is_wanted(row) {
+                self.has_replica(group)
+            } else {
+                self.replicas.departed.lock().get(first) == Some(&group)
+            }
         };
         let namespaces: BTreeSet<u16> =
             map.groups.iter().filter(|group| !is_done(group)).map(|(first, _)| first.namespace).collect();
+
         let mut outcome = Ok(());
         for namespace in namespaces {
             outcome = outcome.and(self.open_namespace(map, namespace));
@@ -42,24 +49,28 @@ impl Cluster {
     /// Opens the replicas of a namespace that this node lacks, and removes those that it must not keep.
     fn open_namespace(self: &Arc<Self>, map: &Map, namespace: u16) -> Result<()> {
         let groups = || map.groups_of(namespace).map(|(shards, row)| (group_of(shards.first, row), row));
+
         // Keep the data if this node has been removed from the cluster: after a disaster recovery, a removed
         // node may have the only copy of some writes.
         if map.has_left(self.me) {
             self.replicas.departed.lock().extend(groups().map(|(group, _)| (group.shards.first, group)));
             return Ok(());
         }
+
         let is_busy = |group: Group| self.has_closed_jobs(group.shards);
         // The states of all replica groups that came from one split are written together, so wait while any
         // of them still has a disk job of a closed replica running.
         if groups().any(|(group, row)| row.origin.is_some() && is_busy(group)) {
             return Ok(());
         }
+
         let mapped = |(group, row): (Group, &GroupRow)| MappedGroup {
             group,
             sealed_in: row.origin.unwrap_or_default().sealed_in,
         };
         let outdated =
             self.rows.regroup(&self.store, namespace, &groups().map(mapped).collect::<Vec<_>>())?;
+
         let mut outcome = Ok(());
         for (group, row) in groups().filter(|(group, _)| !outdated.contains(group) && !is_busy(*group)) {
             let done = match (row.has_replica_on(self.me), self.has_replica(group)) {
@@ -67,12 +78,10 @@ impl Cluster {
                 (true, false) if self.paused_replicas().contains(&group.shards.first) => Ok(()),
                 // Ignore the error if the replica is too damaged to be opened: it is then reported and
                 // replaced like any other damaged replica.
-                (true, false) => {
-                    self.open_replica(group, row).or_else(|error| match self.is_damaged(group.shards) {
-                        true => Ok(()),
-                        false => Err(error),
-                    })
-                }
+                (true, false) => match self.open_replica(group, row) {
+                    Err(_) if self.is_damaged(group.shards) => Ok(()),
+                    opened => opened,
+                },
                 (false, _) => self.leave(group, row),
             };
             outcome = outcome.and(done);
@@ -103,13 +112,13 @@ impl Cluster {
     /// Removes the local data of a group that is placed on other nodes. Each group is checked once per process.
     fn leave(&self, group: Group, row: &GroupRow) -> Result<()> {
         let first = group.shards.first;
-        if self.replicas.departed.lock().insert(first, group) == Some(group)
-            || self.table.shard(first).is_none()
-        {
+        let was_checked = self.replicas.departed.lock().insert(first, group) == Some(group);
+        if was_checked || self.table.shard(first).is_none() {
             return Ok(());
         }
-        let done = ShardReplica::destroy(&self.parts(group), row.register.epoch());
-        match &done {
+
+        let destroyed = ShardReplica::destroy(&self.parts(group), row.register.epoch());
+        match &destroyed {
             Ok(true) => {
                 let name = self.name_of_shard(first);
                 tracing::info!(
@@ -121,7 +130,8 @@ impl Cluster {
             Ok(false) => {}
             Err(_) => _ = self.replicas.departed.lock().remove(&first),
         }
-        done.map(drop)
+
+        destroyed.map(drop)
     }
 
     pub(super) fn parts(&self, group: Group) -> ReplicaParts {
@@ -142,13 +152,16 @@ impl Cluster {
         let first = group.shards.first;
         let shards: Option<Vec<_>> = group.shards.iter().map(|shard| self.table.shard(shard)).collect();
         let Some(shards @ [latched, ..]) = shards.as_deref() else {
-            let (namespace, shards) = (first.namespace, group.shards);
+            let namespace = first.namespace;
+            let shards = group.shards;
             return Err(Error::Storage(format!(
                 "this node has no namespace {namespace} with the shards {shards}"
             )));
         };
+
         self.sync_failed_replicas()?;
         self.replicas.departed.lock().remove(&first);
+
         let mut out = Outbox::default();
         let Ok(opened) = contain(|| ShardReplica::open(self.parts(group), boot_time::now(), &mut out)) else {
             self.note_failure(first, out.written.unwrap_or(0));
@@ -160,9 +173,13 @@ impl Cluster {
             replica.know_tombstones_after(after);
         }
         self.publish_trees(first, replica.trees());
-        (0..).zip(shards).for_each(|(offset, shard)| shard.set_offset_in_group(offset));
+        for (offset, shard) in (0..).zip(shards) {
+            shard.set_offset_in_group(offset);
+        }
+
         latched.latch().replica = Some(Box::new(replica));
         self.replicas.open.lock().insert(first, group);
+
         self.execute_effects(first, out);
         for store in row.all_replicas().into_iter().filter(|store| *store != self.me) {
             self.notify_reachable(first, store);
@@ -179,8 +196,8 @@ impl Cluster {
     /// Returns and forgets the highest op id that was recorded for `shards`, if there is one for each.
     fn take_tombstones_known_after(&self, shards: ShardRange) -> Option<OpId> {
         let mut known = self.replicas.tombstones_known_after.lock();
-        let each: Vec<Option<OpId>> = shards.iter().map(|shard| known.remove(&shard)).collect();
-        each.into_iter().try_fold(OpId::ZERO, |highest, op| Some(highest.max(op?)))
+        let recorded: Vec<Option<OpId>> = shards.iter().map(|shard| known.remove(&shard)).collect();
+        recorded.into_iter().try_fold(OpId::ZERO, |highest, op| Some(highest.max(op?)))
     }
 
     /// Informs a new leader of unreachable nodes. It assumes that all nodes are reachable, and would
@@ -201,11 +218,12 @@ impl Cluster {
         let mut reachable = self.transport.is_up(store);
         loop {
             self.step(shard, ReplicaInput::Peer { store, reachable });
-            let now = self.transport.is_up(store);
-            if now == reachable {
+
+            let reachable_after = self.transport.is_up(store);
+            if reachable_after == reachable {
                 return;
             }
-            reachable = now;
+            reachable = reachable_after;
         }
     }
 
@@ -214,10 +232,12 @@ impl Cluster {
     pub(super) fn close_replica(&self, first: ShardId) {
         // Hold the lock of `follow`, which applies the cluster map, so that it cannot deliver to this replica
         // an update that is meant for the replica opened in its place.
-        let _one = self.following.lock();
+        let _following = self.following.lock();
+
         self.replicas.open.lock().remove(&first);
         self.replicas.halted.lock().remove(&first);
         self.replicas.refused_copies.lock().remove(&first);
+
         // Drop the replica after the latch has been released.
         let replica = self.table.shard(first).and_then(|shard| shard.latch().replica.take());
         if let Some(mut replica) = replica {
@@ -225,8 +245,11 @@ impl Cluster {
             replica.abandon(&mut out);
             self.note_tombstones_known_after(replica.group().shards, replica.without_tombstones());
             self.replicas.closed_jobs.lock().push((replica.group().shards, replica.running_jobs()));
-            out.done.into_iter().for_each(|(token, done)| self.completions.complete(token, done));
+            for (token, done) in out.done {
+                self.completions.complete(token, done);
+            }
         }
+
         self.replicas.delivered.lock().forget(first);
     }
 }

@@ -37,7 +37,7 @@ struct Frame {
 }
 
 thread_local! {
-    static TURN: RefCell<Option<Outbound>> = const { RefCell::new(None) };
+    static BATCH: RefCell<Option<Outbound>> = const { RefCell::new(None) };
 }
 
 /// Flushes the batch on drop, so that it also ends on a panic.
@@ -45,8 +45,8 @@ struct FlushGuard<'c>(&'c Arc<Cluster>);
 
 impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
-        if let Some(turn) = TURN.take() {
-            self.0.flush_outbound(turn);
+        if let Some(batch) = BATCH.take() {
+            self.0.flush_outbound(batch);
         }
     }
 }
@@ -65,14 +65,15 @@ impl Cluster {
     }
 
     fn in_outbound_batch<T>(self: &Arc<Self>, with_data: bool, work: impl FnOnce() -> T) -> T {
-        let begins = TURN.with_borrow_mut(|turn| {
-            let begins = turn.is_none();
-            if begins {
-                *turn = Some(Outbound::of(self.me, with_data));
+        let is_outermost = BATCH.with_borrow_mut(|batch| {
+            let is_outermost = batch.is_none();
+            if is_outermost {
+                *batch = Some(Outbound::new(self.me, with_data));
             }
-            begins
+            is_outermost
         });
-        let _ending = begins.then(|| FlushGuard(self));
+
+        let _flush_guard = is_outermost.then(|| FlushGuard(self));
         work()
     }
 
@@ -89,37 +90,46 @@ impl Cluster {
         if sends.is_empty() && written.is_none() && done.is_empty() && !moved {
             return;
         }
+
         self.with_outbound(|| {
-            TURN.with_borrow_mut(|turn| {
-                let mut other = None;
-                let turn = match turn {
-                    Some(turn) if turn.me == self.me => turn,
-                    _ => other.insert(Outbound::of(self.me, false)),
+            BATCH.with_borrow_mut(|batch| {
+                // The thread's batch may belong to another node, whose outputs must not be mixed with these.
+                let mut separate_batch = None;
+                let batch = match batch {
+                    Some(batch) if batch.me == self.me => batch,
+                    _ => separate_batch.insert(Outbound::new(self.me, false)),
                 };
-                turn.send(self, shard, sends);
-                turn.written.extend(written.map(|sequence| (shard, sequence)));
-                turn.done.extend(done);
-                turn.moved |= moved;
-                if let Some(other) = other {
-                    self.flush_outbound(other);
+
+                batch.send(self, shard, sends);
+                batch.written.extend(written.map(|sequence| (shard, sequence)));
+                batch.done.extend(done);
+                batch.moved |= moved;
+
+                if let Some(separate_batch) = separate_batch {
+                    self.flush_outbound(separate_batch);
                 }
             });
         });
     }
 
-    fn flush_outbound(self: &Arc<Self>, turn: Outbound) {
+    fn flush_outbound(self: &Arc<Self>, batch: Outbound) {
         // Send first, because other nodes are waiting for the frames.
-        turn.frames.into_iter().for_each(|frame| self.send_frame(frame));
-        if turn.with_data {
-            let commit_leader = self.group_commit.wrote_here(&turn.written);
-            commit_leader.into_iter().for_each(|commit_leader| self.sync_soon(commit_leader));
-        } else {
-            self.group_commit.wrote(&turn.written);
+        for frame in batch.frames {
+            self.send_frame(frame);
         }
-        for (token, done) in turn.done {
+
+        if batch.with_data {
+            if let Some(commit_leader) = self.group_commit.wrote_here(&batch.written) {
+                self.sync_soon(commit_leader);
+            }
+        } else {
+            self.group_commit.wrote(&batch.written);
+        }
+
+        for (token, done) in batch.done {
             self.completions.complete(token, done);
         }
-        if turn.moved {
+        if batch.moved {
             self.signals.moved.notify_waiters();
         }
     }
@@ -130,16 +140,18 @@ impl Cluster {
         // Outside an async runtime, return and drop `commit_leader`, which passes the duty to sync to the
         // dedicated log thread.
         let Ok(runtime) = Handle::try_current() else { return };
+
         let cluster = Arc::clone(self);
         runtime.spawn(async move {
             let mut commit_leader = Some(commit_leader);
-            while let Some(now) = commit_leader {
+            while let Some(leader) = commit_leader {
                 gather(|| cluster.store.visible()).await;
+
                 // While `gather` was yielding, the tasks that write to peer connections were collecting
                 // messages too. Yield once more to let them send first, so that the followers sync in
                 // parallel with this node.
                 tokio::task::yield_now().await;
-                commit_leader = now.lead(&cluster.store, &mut |committed| cluster.committed(&committed));
+                commit_leader = leader.lead(&cluster.store, &mut |committed| cluster.committed(&committed));
             }
         });
     }
@@ -151,30 +163,34 @@ impl Cluster {
 }
 
 impl Outbound {
-    fn of(me: StoreId, with_data: bool) -> Outbound {
+    fn new(me: StoreId, with_data: bool) -> Outbound {
         Outbound { me, with_data, frames: Vec::new(), written: Vec::new(), done: Vec::new(), moved: false }
     }
 
+    /// Encodes the messages into the frames for their nodes, and sends the frames that have become full.
     fn send(&mut self, cluster: &Cluster, shard: ShardId, sends: &[Send]) {
-        let mut last: Option<(&Send, usize, std::ops::Range<usize>)> = None;
+        // The previous message, the index of its frame, and its position in that frame.
+        let mut previous: Option<(&Send, usize, std::ops::Range<usize>)> = None;
         for send in sends {
             cluster.exchanges.note_message(shard, &send.message.message);
-            let at = self.frame(send.to, self.lane(shard, send));
-            let same = last.take().filter(|(before, _, _)| is_same_write(before, send));
-            let range = match same {
+
+            let frame_index = self.frame(send.to, self.lane(shard, send));
+            let already_encoded = previous.take().filter(|(before, _, _)| is_same_write(before, send));
+            let range = match already_encoded {
                 // All followers get the same write, so encode it only once.
-                Some((_, from, range)) => self.copy(from, range, at),
+                Some((_, from, range)) => self.copy(from, range, frame_index),
                 None => {
-                    let Some(frame) = self.frames.get_mut(at) else { return };
+                    let Some(frame) = self.frames.get_mut(frame_index) else { return };
                     let start = frame.bytes.len();
                     wire::push(shard, &send.message, &mut frame.bytes);
                     start..frame.bytes.len()
                 }
             };
-            last = Some((send, at, range));
-            if self.frames.get(at).is_some_and(|frame| frame.bytes.len() >= FRAME_BYTES) {
-                cluster.send_frame(self.frames.remove(at));
-                last = None;
+            previous = Some((send, frame_index, range));
+
+            if self.frames.get(frame_index).is_some_and(|frame| frame.bytes.len() >= FRAME_BYTES) {
+                cluster.send_frame(self.frames.remove(frame_index));
+                previous = None;
             }
         }
     }
@@ -197,19 +213,22 @@ impl Outbound {
     /// node uses the lane of the first message.
     fn frame(&mut self, to: StoreId, lane: Lane) -> usize {
         let is_data = |lane: Lane| lane != Lane::Control;
-        let goes = |frame: &Frame| frame.to == to && is_data(frame.lane) == is_data(lane);
-        self.frames.iter().position(goes).unwrap_or_else(|| {
-            self.frames.push(Frame { to, lane, bytes: Vec::new() });
-            self.frames.len() - 1
-        })
+        let fits = |frame: &Frame| frame.to == to && is_data(frame.lane) == is_data(lane);
+        if let Some(index) = self.frames.iter().position(fits) {
+            return index;
+        }
+
+        self.frames.push(Frame { to, lane, bytes: Vec::new() });
+        self.frames.len() - 1
     }
 
+    /// Appends `range` of the frame `from` to the frame `to`, and returns its position there.
     fn copy(&mut self, from: usize, range: std::ops::Range<usize>, to: usize) -> std::ops::Range<usize> {
         let Ok([source, frame]) = self.frames.get_disjoint_mut([from, to]) else { return range };
+
+        let encoded = source.bytes.get(range).expect("the message was encoded into this frame");
         let start = frame.bytes.len();
-        frame
-            .bytes
-            .extend_from_slice(source.bytes.get(range).expect("the message was encoded into this frame"));
+        frame.bytes.extend_from_slice(encoded);
         start..frame.bytes.len()
     }
 }
@@ -225,13 +244,17 @@ pub(crate) fn with_data(shard: ShardId) -> Lane {
 fn is_same_write(one: &Send, other: &Send) -> bool {
     let (
         Message::Write { item, commit_index, .. },
-        Message::Write { item: of_other, commit_index: at_other, .. },
+        Message::Write { item: other_item, commit_index: other_commit_index, .. },
     ) = (&one.message.message, &other.message.message)
     else {
         return false;
     };
+
     // Comparing op ids (epoch and serial number) suffices, because one is never reused for another log entry.
-    let is_same_item = item.op == of_other.op && commit_index == at_other && one.to != other.to;
-    let (payload, of_other) = (&one.message.payload, &other.message.payload);
-    is_same_item && std::ptr::eq(payload.as_ptr(), of_other.as_ptr()) && payload.len() == of_other.len()
+    let is_same_item = item.op == other_item.op && commit_index == other_commit_index && one.to != other.to;
+    let payload = &one.message.payload;
+    let other_payload = &other.message.payload;
+    is_same_item
+        && std::ptr::eq(payload.as_ptr(), other_payload.as_ptr())
+        && payload.len() == other_payload.len()
 }

@@ -68,10 +68,11 @@ pub struct DecisionCount {
 impl PlannerStatus {
     pub(super) fn of(map: &Map, busy_permille: u64) -> PlannerStatus {
         let running = map.decisions.running.iter().map(|decision| describe(map, decision, "running"));
-        let ended =
-            map.decisions.ended.iter().map(|(decision, is_done)| {
-                describe(map, decision, if *is_done { "done" } else { "abandoned" })
-            });
+        let ended = map.decisions.ended.iter().map(|(decision, is_done)| {
+            let state = if *is_done { "done" } else { "abandoned" };
+            describe(map, decision, state)
+        });
+
         let completed = map.decisions.completed.iter().flat_map(|(action, counts)| {
             counts.iter().map(|(reason, &count)| DecisionCount {
                 action: action.clone(),
@@ -79,6 +80,7 @@ impl PlannerStatus {
                 count,
             })
         });
+
         let overloaded = map.decisions.obstacles.iter().map(|(first, obstacle)| {
             let (obstacle, advice) = obstacle.describe();
             OverloadedGroup {
@@ -88,6 +90,7 @@ impl PlannerStatus {
                 advice,
             }
         });
+
         PlannerStatus {
             overloaded: overloaded.collect(),
             busy: busy_permille as f64 / 1000.0,
@@ -103,6 +106,7 @@ fn describe(map: &Map, decision: &Decision, state: &'static str) -> DecisionStat
         Action::MoveLeader(to) => map.nodes.get(&to).map(|row| row.info.name.clone()),
         Action::Split(_) | Action::Merge => None,
     };
+
     DecisionStatus {
         time: decision.at_ms,
         group: format!("{namespace}/{}", decision.shards()),

@@ -50,7 +50,9 @@ impl DeliveredToReplicas {
         if held.0 != epoch {
             *held = (epoch, now);
         }
-        now.0.saturating_sub(held.1.0) >= CLOCKS_WITHIN_MICROS
+
+        let (_, since) = *held;
+        now.0.saturating_sub(since.0) >= CLOCKS_WITHIN_MICROS
     }
 }
 
@@ -59,57 +61,68 @@ impl Cluster {
     pub(super) fn follow(self: &Arc<Self>) -> bool {
         // Serialise the calls and read the map under the lock, so that no replica sees an older map after a
         // newer one.
-        let _one = self.following.lock();
+        let _following = self.following.lock();
         let map = self.control.map();
+
         // A replica that this map nominates must refuse writes at once, before the settings have been stored.
         for (id, row) in &map.namespaces {
             self.table.set_access(*id, row.settings.link());
         }
-        let mut more = self.namespaces_differ(&map);
-        if !more {
+
+        let mut has_work = self.namespaces_differ(&map);
+        if !has_work {
             self.control.report(&Report::Applied { version: map.version, is_awaited: false });
         }
-        more |= map.functions.version > self.stored.functions.load(Relaxed);
-        more |= map.users.version > self.stored.users.load(Relaxed);
-        more |= map.finalizing > self.stored.cluster.load(Relaxed);
-        more |= self.unwritten_peers(&map).is_some();
+
+        has_work |= map.functions.version > self.stored.functions.load(Relaxed);
+        has_work |= map.users.version > self.stored.users.load(Relaxed);
+        has_work |= map.finalizing > self.stored.cluster.load(Relaxed);
+        has_work |= self.unwritten_peers(&map).is_some();
+
         match self.standalone.replication_mode() {
-            _ if self.control.is_diverged() || self.control.is_displaced() => return more,
-            ReplicationMode::Unknown => return more || map.is_founded(),
-            ReplicationMode::Standalone => return more | !self.run_standalone(&map),
+            _ if self.control.is_diverged() || self.control.is_displaced() => return has_work,
+            ReplicationMode::Unknown => return has_work || map.is_founded(),
+            ReplicationMode::Standalone => return has_work | !self.run_standalone(&map),
             ReplicationMode::Replicated => {}
         }
+
         for (shard, row) in &map.groups {
             let group = group_of(*shard, row);
-            let is_here = self.has_replica(group);
-            let wanted = row.has_replica_on(self.me);
-            if is_here && wanted {
+            let is_open = self.has_replica(group);
+            let is_wanted = row.has_replica_on(self.me);
+            if is_open && is_wanted {
                 self.deliver_changes(*shard, row);
             }
-            more |=
-                is_here != wanted || (!wanted && self.replicas.departed.lock().get(shard) != Some(&group));
+
+            has_work |= is_open != is_wanted
+                || (!is_wanted && self.replicas.departed.lock().get(shard) != Some(&group));
         }
-        more
+        has_work
     }
 
     /// Installs namespaces and opens and closes replicas as the map requires. Blocks.
     pub(super) fn apply_map_blocking(self: &Arc<Self>, local: &LocalStore, map: &Map) -> Result<()> {
         reach!("map/being-applied");
         self.write_known_peers(map);
+
         if self.control.is_displaced() {
             self.standalone.end();
         }
         if self.control.is_diverged() || self.control.is_displaced() {
             // This node holds committed data that the other nodes lack. Close the replicas and leave the data
             // untouched until an operator has decided what to do.
-            self.open_shards().into_iter().for_each(|shard| self.close_replica(shard));
+            for shard in self.open_shards() {
+                self.close_replica(shard);
+            }
             return Ok(());
         }
+
         self.install_all(local, map)?;
         if let Some(map) = self.map_if_replicated(local, map)? {
             self.install_all(local, &map)?;
             self.open_and_close(&map)?;
         }
+
         self.follow();
         Ok(())
     }
@@ -118,8 +131,10 @@ impl Cluster {
     fn unwritten_peers(&self, map: &Map) -> Option<Vec<String>> {
         let others = map.addresses().into_iter().filter(|(store, _)| *store != self.me);
         let addresses: Vec<String> = others.map(|(_, address)| address).collect();
-        (map.nodes.contains_key(&self.me) && self.checks.known_peers.lock().as_ref() != Some(&addresses))
-            .then_some(addresses)
+
+        let is_member = map.nodes.contains_key(&self.me);
+        let is_unwritten = is_member && self.checks.known_peers.lock().as_ref() != Some(&addresses);
+        is_unwritten.then_some(addresses)
     }
 
     fn write_known_peers(&self, map: &Map) {
@@ -132,13 +147,16 @@ impl Cluster {
         }
     }
 
+    /// Stores the cluster version, namespaces, function libraries and users of the map.
     fn install_all(&self, local: &LocalStore, map: &Map) -> Result<()> {
         // Store the cluster version first, so that earlier releases refuse to open the store before it holds
         // anything that they do not understand.
         local.store_version(map.finalizing)?;
         self.stored.cluster.fetch_max(map.finalizing, Relaxed);
         self.control.report(&Report::StoredVersion(local.version()));
+
         let is_awaited = self.namespaces_differ(map);
+
         // Install replacements first, so that each takes the place of its predecessor atomically.
         let may_replace = |row: &NamespaceRow| !row.dropped && replaces_namesake(&row.name, &row.settings);
         let (replacements, others): (Vec<_>, Vec<_>) =
@@ -148,9 +166,12 @@ impl Cluster {
                 install(local, *id, row)?;
             }
         }
+
         self.control.report(&Report::Applied { version: map.version, is_awaited });
+
         local.follow_libraries(&map.functions)?;
         self.stored.functions.fetch_max(map.functions.version, Relaxed);
+
         local.follow_users(&map.users)?;
         self.stored.users.fetch_max(map.users.version, Relaxed);
         Ok(())
@@ -164,7 +185,7 @@ impl Cluster {
     fn namespace_differs(&self, id: u16, row: &NamespaceRow) -> bool {
         let known = self.table.get(id).filter(|known| !known.is_dropped());
         match known {
-            Some(here) if !row.dropped => !here.is_described_by(&row.name, &row.settings),
+            Some(known) if !row.dropped => !known.is_described_by(&row.name, &row.settings),
             Some(_) => true,
             None => !row.dropped,
         }
@@ -177,36 +198,43 @@ impl Cluster {
         // replica knows of it before it leads the sealed epoch.
         let is_sealed = row.sealed_in.is_some();
         let mut delivered = self.replicas.delivered.lock();
-        let is_news =
+        let has_seal_changed =
             if is_sealed { delivered.sealed.insert(shard) } else { delivered.sealed.remove(&shard) };
         drop(delivered);
-        if is_news {
+
+        if has_seal_changed {
             self.with_replica(shard, |replica, _, out| replica.set_sealed(is_sealed, out));
         }
-        let Some(last) = row.nomination.as_ref().filter(|last| last.manager == self.me) else {
+
+        let Some(nomination) = row.nomination.as_ref().filter(|nomination| nomination.manager == self.me)
+        else {
             self.replicas.delivered.lock().held.remove(&shard);
             return;
         };
-        let (nominate, learners) = {
+
+        let (is_nomination_due, has_new_learners) = {
             let mut delivered = self.replicas.delivered.lock();
-            let is_new = delivered.nominated.get(&shard).is_none_or(|before| *before < last.epoch);
-            let nominate = is_new && (self.control.knows_clocks() || delivered.has_waited(shard, last.epoch));
-            if nominate {
-                delivered.nominated.insert(shard, last.epoch);
+            let is_new = delivered.nominated.get(&shard).is_none_or(|before| *before < nomination.epoch);
+            let is_nomination_due =
+                is_new && (self.control.knows_clocks() || delivered.has_waited(shard, nomination.epoch));
+            if is_nomination_due {
+                delivered.nominated.insert(shard, nomination.epoch);
                 delivered.held.remove(&shard);
             }
-            let known = (last.epoch, row.learners.clone());
-            let learners = last.led && delivered.learners.get(&shard) != Some(&known);
-            if learners {
-                delivered.learners.insert(shard, known);
+
+            let current = (nomination.epoch, row.learners.clone());
+            let has_new_learners = nomination.led && delivered.learners.get(&shard) != Some(&current);
+            if has_new_learners {
+                delivered.learners.insert(shard, current);
             }
-            (nominate, learners)
+            (is_nomination_due, has_new_learners)
         };
-        if nominate {
-            let membership = last.membership.clone();
-            self.step(shard, ReplicaInput::Nominate { epoch: last.epoch, membership });
+
+        if is_nomination_due {
+            let membership = nomination.membership.clone();
+            self.step(shard, ReplicaInput::Nominate { epoch: nomination.epoch, membership });
         }
-        if learners {
+        if has_new_learners {
             self.step(shard, ReplicaInput::Learners(row.learners.clone()));
         }
     }
@@ -220,15 +248,17 @@ impl Cluster {
 
 /// Creates, changes or drops a namespace according to the map.
 fn install(local: &LocalStore, id: u16, row: &NamespaceRow) -> Result<()> {
-    let _one = local.changing_namespaces.lock();
+    let _changing = local.changing_namespaces.lock();
     if row.dropped {
         return local.remove(id);
     }
-    let before = local.namespaces.named(row.name.as_bytes()).map(|before| before.id());
-    if let Some(before) =
-        before.filter(|before| replaces_namesake(&row.name, &row.settings) && before.id() < id)
+
+    let namesake = local.namespaces.named(row.name.as_bytes()).map(|namesake| namesake.id());
+    if let Some(namesake) = namesake
+        && replaces_namesake(&row.name, &row.settings)
+        && namesake.id() < id
     {
-        return local.replace(before.id(), id, &row.name, &row.settings).map(drop);
+        return local.replace(namesake.id(), id, &row.name, &row.settings).map(drop);
     }
     local.install(id, &row.name, &row.settings).map(drop)
 }

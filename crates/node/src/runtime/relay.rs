@@ -30,7 +30,8 @@ pub(super) struct Relayed {
 impl Relayed {
     pub(super) fn decode(body: &Bytes) -> Option<Relayed> {
         let mut rest = body.strip_prefix(&[RELAYED])?;
-        let (origin, target) = (StoreId(rest.try_get_u64_le().ok()?), StoreId(rest.try_get_u64_le().ok()?));
+        let origin = StoreId(rest.try_get_u64_le().ok()?);
+        let target = StoreId(rest.try_get_u64_le().ok()?);
         let within = Duration::from_millis(rest.try_get_u32_le().ok()?.into());
         Some(Relayed { origin, target, within, request: body.slice_ref(rest) })
     }
@@ -46,10 +47,12 @@ impl Relayed {
 }
 
 impl Cluster {
+    /// Updates the third nodes through which this node reaches those that it has no connection to.
     pub(super) fn choose_relays(&self, map: &Map) {
         let reaches =
             |store: &StoreId| *store == self.me || map.has_left(*store) || self.transport.is_up(*store);
         let needs_none = map.nodes.keys().all(reaches) || is_mutated!("no-relays");
+
         let relays = if needs_none { Default::default() } else { self.control.relays() };
         *self.checks.relays.lock() = relays;
     }
@@ -65,9 +68,11 @@ impl Cluster {
         let call = |to, body| self.transport.call(to, with_data(shard), Channel::Forward, body, within);
         let direct = call(target, request.clone()).await;
         let Err(CallError::NotSent(_)) = direct else { return direct };
+
         let Some(relay) = self.checks.relays.lock().get(&target).copied() else { return direct };
         reach!("call/relayed");
-        match call(relay, Relayed { origin: self.me, target, within, request }.encode()).await {
+        let body = Relayed { origin: self.me, target, within, request }.encode();
+        match call(relay, body).await {
             Err(CallError::Refused(reason)) if reason == LOST => Err(CallError::Lost(reason)),
             relayed => relayed,
         }

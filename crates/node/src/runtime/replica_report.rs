@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Cluster {
+    /// Reports the state of the replicas and of the available namespaces to the control plane.
     pub(super) fn report_replicas(&self, map: &Map) {
         let mut report = ReplicaReport { shard_bytes: self.shard_sizes(), ..ReplicaReport::default() };
         for shard in self.open_shards() {
@@ -21,21 +22,26 @@ impl Cluster {
                 add_replica(&mut report, replica, row);
             }
         }
+
         report.damaged_shards = self.damaged_shards(map);
         report.damaged =
             report.damaged_shards.iter().filter_map(|shard| Some(map.group_of(*shard)?.0.first)).collect();
         report.is_stopping = self.checks.is_stop_announced.load(Relaxed);
+
         let is_full = matches!(*self.halt.lock(), Some(Halt::DiskFull(_)));
         report.is_full = is_full && self.replicas.halted.lock().is_empty();
         report.is_exhausted = is_full && !report.is_full;
         report.without_space_for_copy = self.replicas.refused_copies.lock().keys().copied().collect();
         report.receiving.extend(&report.without_space_for_copy);
+
         let is_member =
             |shard: &ShardId| map.groups.get(shard).is_some_and(|row| row.members().contains(self.me));
         self.control.report(&Report::Behind(report.receiving.iter().any(is_member)));
+
         // The planner avoids such a replica as a leader.
         report.receiving.extend(self.paused_replicas());
         self.control.report(&Report::Replicas(report));
+
         let mut available = self.available.report();
         if !self.store.damage().is_empty() {
             let is_damaged = |id: &u16| {
@@ -82,14 +88,24 @@ impl Cluster {
 
 fn add_replica(report: &mut ReplicaReport, replica: &ShardReplica, row: &GroupRow) {
     let shard = replica.shard();
-    report.rebuilding.extend(replica.is_rebuilding().then_some(shard));
-    report.receiving.extend(replica.is_behind().then_some(shard));
+    if replica.is_rebuilding() {
+        report.rebuilding.insert(shard);
+    }
+    if replica.is_behind() {
+        report.receiving.insert(shard);
+    }
     if replica.leads() {
         report.lagging.extend(row.acting().as_slice().iter().filter(|store| !replica.is_caught_up(**store)));
     }
+
     for sending in replica.transfers() {
         let millis = boot_time::now().micros_since(sending.began) / 1000;
-        let (to, sent_bytes, total_bytes) = (sending.to, sending.sent_bytes, sending.total_bytes);
-        report.transfers.push(Transfer { shard, to, sent_bytes, total_bytes, millis });
+        report.transfers.push(Transfer {
+            shard,
+            to: sending.to,
+            sent_bytes: sending.sent_bytes,
+            total_bytes: sending.total_bytes,
+            millis,
+        });
     }
 }

@@ -30,6 +30,7 @@ impl Cluster {
                         {
                             namespace.note_written(message.payload.len());
                         }
+
                         self.step(shard, ReplicaInput::Message { from, message });
                     }
                     Err(expected) => {
@@ -39,6 +40,7 @@ impl Cluster {
                 }
             }
         };
+
         match lane {
             Lane::Data(_) if body.len() < SYNCED_HERE_BYTES_MAX => self.with_outbound_data(step_all),
             _ => self.with_outbound(step_all),
@@ -60,12 +62,14 @@ impl Cluster {
     ) -> Option<T> {
         let (first, local_shard) = self.table.first_of_group(shard)?;
         let mut out = Outbox::default();
+
         let answer = {
             let mut writer = local_shard.latch();
             let replica =
                 writer.replica.as_deref_mut().filter(|replica| replica.group().shards.contains(shard))?;
             replica.contain(&mut out, |replica, out| work(replica, boot_time::now(), out))
         };
+
         self.execute_effects(first, out);
         answer.ok()
     }
@@ -73,7 +77,11 @@ impl Cluster {
     /// Runs `work` under the latch on each replica that leads. It must not step the replica.
     pub(crate) fn for_each_leader(&self, mut work: impl FnMut(&mut ShardReplica)) {
         for shard in self.open_shards().into_iter().filter_map(|shard| self.table.shard(shard)) {
-            shard.latch().replica.as_deref_mut().filter(|replica| replica.leads()).map(&mut work);
+            if let Some(replica) = shard.latch().replica.as_deref_mut()
+                && replica.leads()
+            {
+                work(replica);
+            }
         }
     }
 
@@ -101,21 +109,29 @@ impl Cluster {
         if let Some(trees) = &out.trees {
             self.publish_trees(shard, trees);
         }
+
         let moved = out.capacity || out.led || out.deposed || out.visible.is_some();
         self.want(shard, &out.sends, out.written, out.done, moved);
         for job in out.jobs {
-            self.begin(shard, job);
+            self.submit_job(shard, job);
         }
+
         for report in out.reports {
-            self.control.report(&match report {
+            let report = match report {
                 ControlReport::Led { epoch } => Report::Led { shard, epoch },
                 ControlReport::Sealed { epoch } => Report::Sealed { shard, epoch },
                 ControlReport::Wants { above, why } => Report::Wants { shard, above, why },
                 ControlReport::LeaderMissing { epoch, at } => Report::LeaderMissing { shard, epoch, at },
-            });
+            };
+            self.control.report(&report);
         }
-        out.alarms.into_iter().for_each(|alarm| self.log_alarm(shard, alarm));
-        if let Some(applied) = out.forgotten.filter(|_| !self.control.is_diverged()) {
+
+        for alarm in out.alarms {
+            self.log_alarm(shard, alarm);
+        }
+        if let Some(applied) = out.forgotten
+            && !self.control.is_diverged()
+        {
             let name = self.name_of_shard(shard);
             tracing::warn!(
                 shard = name,
@@ -123,6 +139,7 @@ impl Cluster {
             );
             self.control.mark_diverged();
         }
+
         if out.unlocked || out.deposed {
             self.signals.unlocked.notify_waiters();
         }
@@ -131,6 +148,7 @@ impl Cluster {
             self.led.add(shard);
             self.notify_unreachable(shard);
         }
+
         if let Some(last_write) = out.failed {
             self.note_failure(shard, last_write);
         }
@@ -149,10 +167,9 @@ impl Cluster {
     /// Makes a replica's trees the current ones of the shards from `first` on, for readers that hold no latch.
     pub(super) fn publish_trees(&self, first: ShardId, trees: &Trees) {
         for (index, tree) in (first.index..).zip(trees.as_slice()) {
-            self.table
-                .shard(ShardId { index, ..first })
-                .into_iter()
-                .for_each(|shard| shard.tree.replace(tree));
+            if let Some(shard) = self.table.shard(ShardId { index, ..first }) {
+                shard.tree.replace(tree);
+            }
         }
     }
 
@@ -179,22 +196,25 @@ impl Cluster {
     }
 
     /// Submits a job to the thread pool. Its result is fed back to the replica as an input.
-    fn begin(self: &Arc<Self>, shard: ShardId, job: Job) {
+    fn submit_job(self: &Arc<Self>, shard: ShardId, job: Job) {
         let cluster = Arc::clone(self);
+
         let is_optional = job.sends_replica_to().is_some_and(|to| self.serves_without(shard, to));
         let rate = if is_optional { self.operations.rates().transfer } else { 0 };
+
         let work = move |job: Job| {
             let done = job.run(&cluster.store);
             let pause = pause_after(done.read_bytes(), rate);
             cluster.step(shard, ReplicaInput::JobDone(Box::new(done)));
             cluster.paced_jobs.pause(pause);
         };
-        let refused = match rate {
+
+        let submitted = match rate {
             _ if is_optional && self.operations.are_transfers_paused() => Err(job),
             0 => self.jobs.run(job, work),
             _ => self.paced_jobs.run(job, work),
         };
-        if let Err(job) = refused {
+        if let Err(job) = submitted {
             // Report the refusal later. The replica would resubmit the job immediately and be refused again,
             // recursing without end.
             self.replicas.refused_jobs.lock().push((shard, Box::new(job.refuse())));
@@ -202,14 +222,13 @@ impl Cluster {
     }
 
     /// Returns whether a group has a leader and a majority without `store`. Otherwise clients wait for its transfer.
-    fn serves_without(&self, shard: ShardId, store: kvorum_sync::StoreId) -> bool {
-        self.control.map().groups.get(&shard).is_some_and(|row| {
-            let others = row.acting().as_slice().iter().copied().filter(|other| *other != store);
-            row.is_led()
-                && row
-                    .acting()
-                    .is_majority(others.filter(|other| *other == self.me || self.transport.is_up(*other)))
-        })
+    fn serves_without(&self, shard: ShardId, store: StoreId) -> bool {
+        let map = self.control.map();
+        let Some(row) = map.groups.get(&shard) else { return false };
+
+        let is_reachable = |other: &StoreId| *other == self.me || self.transport.is_up(*other);
+        let others = row.acting().as_slice().iter().copied().filter(|other| *other != store);
+        row.is_led() && row.acting().is_majority(others.filter(is_reachable))
     }
 
     /// Notifies replicas whose jobs were refused.

@@ -42,18 +42,20 @@ pub(crate) fn store_id(id: [u8; 16]) -> StoreId {
 /// join this cluster.
 fn inspect_store(local: &LocalStore, settings: &ClusterSettings) -> Result<(bool, bool)> {
     refuse_removed(local)?;
-    let begun = kvorum_control::has_cluster_state(&local.store)?;
-    let own = [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE];
-    let has_trees = local.store.tree_names().iter().any(|name| !own.contains(&&**name));
+    let has_cluster_state = kvorum_control::has_cluster_state(&local.store)?;
+
+    let internal_trees = [SYSTEM_TREE, CONTROL_TREE, HINTS_TREE];
+    let has_trees = local.store.tree_names().iter().any(|name| !internal_trees.contains(&&**name));
     // Users count as data, because they would conflict with the cluster's users.
     let has_data = has_trees || !local.users.newest(None).is_untouched();
-    if !begun && has_data && matches!(settings.bootstrap, Bootstrap::Join(_)) {
+
+    if !has_cluster_state && has_data && matches!(settings.bootstrap, Bootstrap::Join(_)) {
         return Err(Error::Invalid(format!(
             "{} has data, so it cannot join other nodes: start it by itself with --peer and let them join, or start with an empty directory, which leaves this data out of the cluster",
             local.settings.data_dir.display()
         )));
     }
-    Ok((begun, has_data))
+    Ok((has_cluster_state, has_data))
 }
 
 /// Returns the number of data lanes: one per thread, so that requests and their replies involve no other
@@ -87,11 +89,15 @@ impl Cluster {
         synced_at_open: u64,
         answering: impl NodeHandler,
     ) -> Result<Arc<Cluster>> {
-        let (begun, has_data) = inspect_store(local, settings)?;
-        let is_empty = !begun && !has_data;
-        let (me, mut random) = (store_id(local.store_id), [0; 16]);
+        let (has_cluster_state, has_data) = inspect_store(local, settings)?;
+        let is_empty = !has_cluster_state && !has_data;
+
+        let me = store_id(local.store_id);
+        let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| failed("no random bytes", &io::Error::other(error)))?;
         let boot = u128::from_le_bytes(random) as u64;
+        let seed = (u128::from_le_bytes(random) >> 64) as u64;
+
         let inbound = Arc::new(Inbound::new(me, answering));
         let identity = Identity {
             store: me,
@@ -101,21 +107,25 @@ impl Cluster {
             map_version: 0,
             life: boot,
         };
-        let transport = transport_settings(settings, (u128::from_le_bytes(random) >> 64) as u64);
+        let transport = transport_settings(settings, seed);
         let socket = settings.listener.socket().map_err(|error| failed("the listener for peers", &error))?;
         let transport = Transport::start(transport, socket, identity.clone(), Arc::clone(&inbound) as _)
             .map_err(|error| Error::Invalid(error.to_string()))?;
+
         let stopped = watch::Sender::new(false);
         let control_links = ControlLinks::new(transport.clone(), identity);
-        let parts = control_parts(local, settings, control_links, begun, is_empty, boot, synced_at_open);
+        let parts =
+            control_parts(local, settings, control_links, has_cluster_state, is_empty, boot, synced_at_open);
         let started = start_control(parts, transport.control_thread(), stopped.subscribe());
         let (control, control_ended) = started.map_err(|error| {
             transport.stop();
             refused_start(local, &error)
         })?;
+
         let cluster = Cluster::assemble(local, host, transport, control, stopped, control_ended)?;
         inbound.open(&cluster);
-        cluster.start_threads(local, inbound.answering.recover_transactions(Arc::clone(&cluster)))?;
+        let recovery = inbound.answering.recover_transactions(Arc::clone(&cluster));
+        cluster.start_threads(local, recovery)?;
         Ok(cluster)
     }
 
@@ -172,18 +182,24 @@ impl Cluster {
             let store = cluster.store.clone();
             cluster.group_commit.run(&store, &mut |committed| cluster.committed(&committed));
         };
+
         let runtime = own_runtime()?;
-        let (cluster, local) = (Arc::clone(self), Arc::downgrade(local));
+        let cluster = Arc::clone(self);
+        let local = Arc::downgrade(local);
         runtime.spawn(recovery);
         let event_loop = move || runtime.block_on(event_loop::run(cluster, local));
+
         let runtime = own_runtime()?;
-        let (available, mut stopped) = (Arc::clone(&self.available), self.stopped.subscribe());
-        let (handle, settling, store) =
-            (runtime.handle().clone(), Arc::clone(&self.available), self.store.clone());
+        let available = Arc::clone(&self.available);
+        let mut stopped = self.stopped.subscribe();
+        let handle = runtime.handle().clone();
+        let settling = Arc::clone(&self.available);
+        let store = self.store.clone();
         let settle = move || {
             let _tasks = handle.enter();
             settling.run_durable_replies(&store);
         };
+
         // Use a separate thread from the replicas, because comparing replicas reads a lot of data.
         let repair = move || {
             runtime.block_on(async move {
@@ -196,6 +212,7 @@ impl Cluster {
                 }
             });
         };
+
         let threads = [
             spawn("log", group_commit)?,
             spawn("shards", event_loop)?,
@@ -206,11 +223,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// Handles the outcome of a group commit.
     pub(super) fn committed(self: &Arc<Self>, committed: &Committed<'_>) {
         match committed {
             Committed::Durable(shards, synced) => {
                 self.with_outbound(|| {
-                    shards.iter().for_each(|shard| self.step(*shard, ReplicaInput::Durable(*synced)));
+                    for shard in *shards {
+                        self.step(*shard, ReplicaInput::Durable(*synced));
+                    }
                 });
             }
             Committed::Failed(kvorum_engine::Error::Closed) => self.group_commit.stop(),
@@ -225,15 +245,18 @@ impl Cluster {
         if self.stopped.send_replace(true) {
             return;
         }
+
         if !OWN_THREAD.get() {
             // Let the control plane shut down before its thread is stopped.
             let _ = self.control_ended.lock().recv();
         }
+
         self.transport.stop();
         self.group_commit.stop();
         self.available.stop();
         self.jobs.stop();
         self.paced_jobs.stop();
+
         let threads = std::mem::take(&mut *self.threads.lock());
         if !OWN_THREAD.get() {
             for thread in threads {
@@ -247,8 +270,10 @@ impl Cluster {
 fn refuse_removed(local: &LocalStore) -> Result<()> {
     let removed = kvorum_control::was_removed(&local.store)
         .map_err(|error| failed("reading its cluster membership", &error))?;
+    let Some(why) = removed else { return Ok(()) };
+
     let folder = local.settings.data_dir.display();
-    removed.map_or(Ok(()), |why| Err(Error::Invalid(format!("{folder}: {why}"))))
+    Err(Error::Invalid(format!("{folder}: {why}")))
 }
 
 fn tls(files: &PeerTls) -> TlsSettings {
@@ -263,18 +288,20 @@ fn replica_config(local: &LocalStore) -> ReplicaConfig {
     if local.settings.stress {
         // With these small limits, a replica that is down for a few seconds needs a file transfer in many
         // pieces.
-        (config.core.retain_items, config.core.small_gap_items) = (8, 16);
-        (config.tombstone_micros, config.piece_bytes) = (1_000_000, 8 << 10);
+        config.core.retain_items = 8;
+        config.core.small_gap_items = 16;
+        config.tombstone_micros = 1_000_000;
+        config.piece_bytes = 8 << 10;
     }
     config
 }
 
 /// Chooses the bootstrap mode. A new store that finds a file of known peers is the replacement for a damaged
 /// or rolled-back store, so it must rejoin those peers and never create a cluster of its own.
-fn bootstrap(local: &LocalStore, settings: &ClusterSettings, begun: bool) -> ControlBootstrap {
+fn bootstrap(local: &LocalStore, settings: &ClusterSettings, has_cluster_state: bool) -> ControlBootstrap {
     let peers = super::known_peers::read(&*local.fs, &local.settings.data_dir, settings);
     match &settings.bootstrap {
-        _ if !begun && !peers.is_empty() => ControlBootstrap::Rejoin(peers),
+        _ if !has_cluster_state && !peers.is_empty() => ControlBootstrap::Rejoin(peers),
         Bootstrap::Alone => ControlBootstrap::Alone,
         Bootstrap::Peers(peers) => ControlBootstrap::Peers(peers.clone()),
         Bootstrap::Join(address) => ControlBootstrap::Join(address.clone()),
@@ -295,15 +322,16 @@ fn control_parts(
     local: &LocalStore,
     settings: &ClusterSettings,
     control_links: ControlLinks,
-    begun: bool,
+    has_cluster_state: bool,
     is_empty: bool,
     boot: u64,
     synced_at_open: u64,
 ) -> ControlParts {
     // Only an empty store takes the configured number of shards; existing data keeps its layout.
-    let bootstrap = bootstrap(local, settings, begun);
+    let bootstrap = bootstrap(local, settings, has_cluster_state);
     let is_founder = is_empty && matches!(bootstrap, ControlBootstrap::Alone | ControlBootstrap::Peers(_));
     let namespaces = founding_rows(&local.namespaces, is_founder.then_some(local.settings.database_shards));
+
     let info = NodeInfo {
         name: settings.name.clone(),
         peer: settings.advertise.clone().unwrap_or_else(|| settings.listener.address().to_string()),
@@ -316,6 +344,7 @@ fn control_parts(
         founding_version: local.founding_version,
         ..NodeInfo::default()
     };
+
     ControlParts {
         store: local.store.clone(),
         links: Arc::new(control_links),
@@ -326,7 +355,7 @@ fn control_parts(
         info,
         bootstrap,
         is_empty,
-        has_own_data: !begun && !is_empty,
+        has_own_data: !has_cluster_state && !is_empty,
         sentinel: settings.sentinel.clone(),
         resp_replica: settings.resp_replica.clone(),
         synced_at_open,
@@ -349,6 +378,7 @@ fn start_control(
 ) -> io::Result<(Control, mpsc::Receiver<()>)> {
     let (sender, started) = mpsc::channel();
     let (running, ended) = mpsc::channel();
+
     thread.spawn(async move {
         OWN_THREAD.set(true);
         // This sender is dropped with the task, which signals that the control plane has stopped, even if the
@@ -361,10 +391,12 @@ fn start_control(
                 return;
             }
         };
+
         let _ = sender.send(Ok(control.clone()));
         let _ = stopped.wait_for(|stopped| *stopped).await;
         control.shutdown().await;
     });
+
     let control = started.recv().unwrap_or_else(|_| Err(io::Error::other("its thread ended")));
     Ok((control?, ended))
 }

@@ -251,14 +251,17 @@ impl Cluster {
         let control = self.control.status();
         let name = |store: StoreId| name_of(&map, store);
         let health = self.control.health();
+
         let mut serving = self.writable(&control);
         serving
             .extend(health.full.iter().filter(|store| **store == self.me || self.transport.is_up(**store)));
         serving.extend(self.checks.relays.lock().keys());
+
         let mut nodes = self.nodes_of(&map, &control, &health);
         nodes.retain(|node| node.state != state_word(NodeState::Left));
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let of_group = |(first, row): (&ShardId, &GroupRow)| {
+
+        let group_status = |(first, row): (&ShardId, &GroupRow)| {
             GroupStatus::new(row, self.shard_status(&map, &serving, &health, *first, row))
         };
         ClusterStatus {
@@ -295,22 +298,25 @@ impl Cluster {
             halted: self.halt.lock().as_ref().map(|halt| halt.reason().to_owned()),
             nodes,
             shards: Vec::new(),
-            groups: map.groups.iter().map(of_group).collect(),
+            groups: map.groups.iter().map(group_status).collect(),
             planner: PlannerStatus::of(&map, self.checks.load_meter.lock().busy_permille),
             upgrade: self.control.upgrade(),
         }
     }
 
+    /// Returns the value of [`ClusterStatus::catching_up`], and remembers when this node has caught up.
     fn catching_up(&self) -> Option<usize> {
         if !self.checks.has_caught_up.load(Relaxed) && self.control.holds_only_copy() {
             return Some(0);
         }
+
         if self.checks.has_caught_up.load(Relaxed)
             || self.standalone.replication_mode() == ReplicationMode::Standalone
         {
             self.checks.has_caught_up.store(true, Relaxed);
             return None;
         }
+
         let missing = self.control.catching_up();
         self.checks.has_caught_up.store(missing.is_none(), Relaxed);
         missing
@@ -318,16 +324,19 @@ impl Cluster {
 
     /// Returns the problems that the other reachable nodes report about themselves.
     pub(crate) fn problems_of_others(&self) -> Vec<Problem> {
-        let of = |(store, node): (&StoreId, &kvorum_control::NodeStatus)| {
-            let is_heard = *store != self.me && self.transport.is_up(*store);
+        let problems_of = |(store, node): (&StoreId, &kvorum_control::NodeStatus)| {
+            if *store == self.me || !self.transport.is_up(*store) {
+                return Vec::new();
+            }
+
             let with_name = |problem: &Problem| Problem {
                 node: Some(node.name.clone()),
                 text: format!("{}: {}", node.name, problem.text),
                 ..problem.clone()
             };
-            node.problems.iter().filter(|_| is_heard).map(with_name).collect::<Vec<_>>()
+            node.problems.iter().map(with_name).collect::<Vec<_>>()
         };
-        self.control.status().nodes.iter().flat_map(of).collect()
+        self.control.status().nodes.iter().flat_map(problems_of).collect()
     }
 
     fn others_diverged(&self, control: &ControlStatus) -> Vec<String> {
@@ -358,24 +367,26 @@ impl Cluster {
     }
 
     fn nodes_of(&self, map: &Map, control: &ControlStatus, health: &Health) -> Vec<NodeStatus> {
-        let (mut kept, mut managed) = (BTreeMap::new(), BTreeMap::new());
+        let mut stored_shards = BTreeMap::new();
+        let mut led_shards = BTreeMap::new();
         for (shard, row) in &map.groups {
-            let complete = row
-                .acting()
-                .as_slice()
-                .iter()
-                .filter(|store| !health.incomplete.contains(&(*shard, **store)));
-            complete.for_each(|store| *kept.entry(*store).or_insert(0) += usize::from(row.shards));
-            row.manager()
-                .into_iter()
-                .for_each(|(_, store)| *managed.entry(store).or_insert(0) += usize::from(row.shards));
+            for store in row.acting().as_slice() {
+                if !health.incomplete.contains(&(*shard, *store)) {
+                    *stored_shards.entry(*store).or_insert(0) += usize::from(row.shards);
+                }
+            }
+            if let Some((_, store)) = row.manager() {
+                *led_shards.entry(store).or_insert(0) += usize::from(row.shards);
+            }
         }
+
         let clocks = self.control.clocks();
-        let wrong = clocks.off();
+        let wrong_clocks = clocks.off();
         let leaving = |store: &StoreId| {
             let Leaving { shards, slots, waits, .. } = control.nodes.get(store)?.leaving.clone()?;
             Some(LeavingStatus { shards, slots, waits })
         };
+
         let writable = self.writable(control);
         let reachable = |store: StoreId| store == self.me || self.transport.is_up(store);
         let state = |store: StoreId, state| match state {
@@ -383,6 +394,7 @@ impl Cluster {
             NodeState::Up if !writable.contains(&store) => READ_ONLY,
             other => state_word(other),
         };
+
         let node = |(store, row): (&StoreId, &NodeRow)| NodeStatus {
             id: id(*store),
             name: row.info.name.clone(),
@@ -395,9 +407,9 @@ impl Cluster {
             votes: map.voters.contains(store),
             reachable: reachable(*store),
             clock_ahead_ms: clocks.ahead_ms.get(store).copied(),
-            clock_wrong: wrong.contains(store),
-            members: kept.get(store).copied().unwrap_or(0),
-            leads: managed.get(store).copied().unwrap_or(0),
+            clock_wrong: wrong_clocks.contains(store),
+            members: stored_shards.get(store).copied().unwrap_or(0),
+            leads: led_shards.get(store).copied().unwrap_or(0),
             leaving: leaving(store),
         };
         map.nodes.iter().map(node).collect()
@@ -413,16 +425,20 @@ impl Cluster {
     ) -> ShardStatus {
         let names = |stores: &[StoreId]| stores.iter().map(|store| name_of(map, *store)).collect();
         let namespace = map.namespaces.get(&shard.namespace);
-        let (acting, here) = (row.acting(), self.replica_status(shard));
-        let counts =
+
+        let acting = row.acting();
+        let local_replica = self.replica_status(shard);
+        let is_usable =
             |store: &&StoreId| serving.contains(store) && !health.incomplete.contains(&(shard, **store));
-        let replicas = acting.as_slice().iter().filter(counts).count();
+        let replicas = acting.as_slice().iter().filter(is_usable).count();
+
         let leads = |store: StoreId| {
-            let role = here.as_ref().map(|replica| replica.role);
+            let role = local_replica.as_ref().map(|replica| replica.role);
             // The local replica is more up to date than the map, especially after a restart of all nodes.
-            let is_heard = if store == self.me { role == Some("leader") } else { role != Some("alone") };
-            is_heard && serving.contains(&store) || self.checks.relays.lock().contains_key(&store)
+            let seems_to_lead = if store == self.me { role == Some("leader") } else { role != Some("alone") };
+            (seems_to_lead && serving.contains(&store)) || self.checks.relays.lock().contains_key(&store)
         };
+
         ShardStatus {
             namespace: namespace.map(|row| row.name.clone()).unwrap_or_default(),
             index: shard.index,
@@ -437,7 +453,7 @@ impl Cluster {
             is_damaged: health.damaged.contains(&shard),
             wanted: map.wanted(shard.namespace),
             learners: names(row.learners.as_slice()),
-            here,
+            here: local_replica,
         }
     }
 
@@ -456,16 +472,14 @@ impl Cluster {
 fn transfer_status(map: &Map, from: StoreId, transfer: &Transfer) -> TransferStatus {
     let Transfer { shard, to, sent_bytes, total_bytes, millis } = *transfer;
     let left_bytes = total_bytes.saturating_sub(sent_bytes);
+    let left_millis = left_bytes.saturating_mul(millis).checked_div(sent_bytes);
     TransferStatus {
         shard: map.group_name(shard),
         from: name_of(map, from),
         to: name_of(map, to),
         sent_bytes,
         left_bytes,
-        left_seconds: left_bytes
-            .saturating_mul(millis)
-            .checked_div(sent_bytes)
-            .map(|millis| millis.div_ceil(1000)),
+        left_seconds: left_millis.map(|millis| millis.div_ceil(1000)),
     }
 }
 

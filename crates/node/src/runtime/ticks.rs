@@ -10,7 +10,7 @@ use tokio::time::MissedTickBehavior;
 
 /// The tick interval of a busy group: half of the protocol's shortest timeout. Each tick may send the commit
 /// index to the followers, which costs as much as a few commands.
-const EVERY: Duration = Duration::from_millis(10);
+const TICK_EVERY: Duration = Duration::from_millis(10);
 
 /// The set of groups that are not idle.
 #[derive(Default)]
@@ -26,6 +26,7 @@ impl Ticks {
         let was_empty = busy.is_empty();
         busy.insert(shard);
         drop(busy);
+
         if was_empty {
             self.woken.notify_one();
         }
@@ -33,17 +34,20 @@ impl Ticks {
 
     /// Ticks the busy groups forever. `tick` must remove the groups that have become idle from the list.
     pub(crate) async fn run(&self, mut tick: impl FnMut(&mut Vec<ShardId>)) {
-        let mut interval = tokio::time::interval(EVERY);
+        let mut interval = tokio::time::interval(TICK_EVERY);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut shards = Vec::new();
+
         loop {
             while self.busy.lock().is_empty() {
                 self.woken.notified().await;
             }
             interval.tick().await;
+
             shards.clear();
             // Empty the set before ticking, so that a group that becomes busy again meanwhile is not lost.
             shards.extend(std::mem::take(&mut *self.busy.lock()));
+
             tick(&mut shards);
             self.busy.lock().extend(shards.drain(..));
         }
@@ -76,7 +80,7 @@ mod tests {
             });
             tokio::select! {
                 () = run => {}
-                () = tokio::time::sleep(EVERY * 5) => {}
+                () = tokio::time::sleep(TICK_EVERY * 5) => {}
             }
         });
         let ticked = ticked.into_inner();

@@ -13,19 +13,23 @@ impl Cluster {
     pub(super) fn invalidate_for_unreached_writers(&self, map: &Map) {
         let is_unreachable = |store| store != self.me && !self.transport.is_up(store);
         let is_any_unreachable = map.addresses().into_iter().any(|(store, _)| is_unreachable(store));
-        let (mut last, now) = (self.checks.unreached_writers.lock(), super::now());
+
+        let mut last = self.checks.unreached_writers.lock();
+        let now = super::now();
+
         // If the cluster map has changed, an unreachable node may have been a leader, and accepted writes, in
         // a version of the map that this node never saw.
         let may_have_led =
             (is_any_unreachable || last.was_any_unreachable) && map.version != last.map_version;
-        let leads =
+        let is_any_leading =
             || map.groups.values().filter_map(GroupRow::manager).any(|(_, store)| is_unreachable(store));
-        if may_have_led
-            || is_any_unreachable && now.micros_since(last.invalidated) >= INVALIDATE_EVERY_MICROS && leads()
-        {
+        let is_due = || now.micros_since(last.invalidated) >= INVALIDATE_EVERY_MICROS;
+        if may_have_led || (is_any_unreachable && is_due() && is_any_leading()) {
             self.pubsub.invalidate_client_caches();
             last.invalidated = now;
         }
-        (last.was_any_unreachable, last.map_version) = (is_any_unreachable, map.version);
+
+        last.was_any_unreachable = is_any_unreachable;
+        last.map_version = map.version;
     }
 }
