@@ -105,14 +105,17 @@ impl Node {
     /// Like [`Node::open`], but with the given file system, clock and seed.
     pub fn open_with(settings: NodeSettings, parts: NodeParts) -> Result<Node> {
         rejoin::resume(&*parts.storage.fs, &settings)?;
+
         let Some(replacement) = Replacement::of(&*parts.storage.fs, &settings) else {
             return Node::open_once(settings, parts);
         };
+
         replacement.resume()?;
         match Node::open_once(settings.clone(), parts.clone()) {
             Err(Error::Unusable(why)) => replacement.run(&why)?,
             opened => return opened,
         }
+
         Node::open_once(settings, parts)
     }
 
@@ -120,6 +123,7 @@ impl Node {
         let fs = &parts.storage.fs;
         backup::refuse_backup(&**fs, &settings.data_dir)?;
         backup::refuse_unfinished(&**fs, &settings.data_dir)?;
+
         let timings = Timings::default();
         let storage = timings.measured(parts.storage.clone(), &settings);
         let store = match Store::open(&settings.data_dir, store_settings(&settings, &parts), storage) {
@@ -128,6 +132,7 @@ impl Node {
             }
             opened => opened?,
         };
+
         Node::start(settings, parts, store.clone(), timings).map_err(|error| {
             let error = if store.damage().is_empty() { error } else { Error::Unusable(error.to_string()) };
             // Close the store explicitly: other handles may outlive this call, and the directory is about to
@@ -138,14 +143,18 @@ impl Node {
     }
 
     fn start(settings: NodeSettings, parts: NodeParts, store: Store, timings: Timings) -> Result<Node> {
-        let (fs, clock, synced_at_open) = (&parts.storage.fs, &parts.storage.clock, store.synced());
+        let fs = &parts.storage.fs;
+        let clock = &parts.storage.clock;
+        let synced_at_open = store.synced();
         let saves = CheckpointTracker::open(Arc::clone(fs), &settings.data_dir, Arc::clone(clock))?;
+
         if settings.cluster.is_none() && control::has_cluster_state(&store)? {
             return Err(Error::Invalid(format!(
                 "{} belongs to a cluster: start it with --peer and its previous options",
                 settings.data_dir.display()
             )));
         }
+
         let background_threads = parts.background_threads;
         let local = Arc::new(LocalStore::open(settings, store, parts, timings)?);
         let inner = Arc::new(Inner {
@@ -182,6 +191,7 @@ impl Node {
             open_reads: OpenReads::default(),
             cluster: OnceLock::new(),
         });
+
         if let Some(cluster) = &inner.settings.cluster {
             let started =
                 Cluster::start(&inner.local, &inner.host, cluster, synced_at_open, Arc::downgrade(&inner))?;
@@ -191,6 +201,7 @@ impl Node {
             }));
             let _ = inner.cluster.set(started);
         }
+
         if background_threads {
             inner.start_workers()?;
         }
@@ -217,6 +228,7 @@ impl Node {
     pub async fn cluster_until(&self, mut condition: impl FnMut(&ClusterStatus) -> bool) {
         let Some(cluster) = self.inner.cluster.get() else { return };
         let mut changes = cluster.control.changes();
+
         while !condition(&cluster.summary().with_shards()) {
             // Poll as well, because the reachability of nodes changes without a change of the cluster map.
             if let Ok(Err(_)) = tokio::time::timeout(CHECK_EVERY, changes.changed()).await {
@@ -311,20 +323,23 @@ impl Node {
             session.resume(Fetched::default());
             return Progress { elsewhere: true, ..Progress::default() };
         };
+
         let rules = session.rules.clone();
         let local = &self.inner.local;
         let request_id = session.request_id.clone();
-        let first = replies.len();
+        let first_reply = replies.len();
 
         let requests = &*self.in_copies(session, requests);
         let progress = match RestrictedRequests::of(rules.as_ref(), requests) {
-            Some(bound) => execute(local, session, &bound.requests(requests), replies, &guard),
+            Some(restricted) => execute(local, session, &restricted.requests(requests), replies, &guard),
             None => execute(local, session, requests, replies, &guard),
         };
-        let Some(from) = self.repeat_from(session, requests, &replies[first..]) else { return progress };
+        let Some(from) = self.repeat_from(session, requests, &replies[first_reply..]) else {
+            return progress;
+        };
 
         // The caller passes the remaining requests again, which then run in the copy.
-        replies.truncate(first + from);
+        replies.truncate(first_reply + from);
         session.rewind(request_id, &requests[..from]);
         Progress { executed: from, commit: progress.commit, ..Progress::default() }
     }
@@ -351,20 +366,16 @@ impl Node {
         requests: &[Request<'_>],
         watched: &Watched,
     ) -> Step<Transaction> {
-        let guard = self.inner.standalone();
-        match guard {
-            Some(guard) => {
-                let rules = session.rules.clone();
-                let bound = RestrictedRequests::of(rules.as_ref(), requests);
-                let bound = bound.as_ref().map(|bound| bound.requests(requests));
-                let requests = bound.as_deref().unwrap_or(requests);
-                transaction::transaction(&self.inner.local, session, requests, watched, &guard)
-            }
-            None => {
-                session.resume(Fetched::default());
-                Step::Elsewhere
-            }
-        }
+        let Some(guard) = self.inner.standalone() else {
+            session.resume(Fetched::default());
+            return Step::Elsewhere;
+        };
+
+        let rules = session.rules.clone();
+        let restricted = RestrictedRequests::of(rules.as_ref(), requests);
+        let restricted = restricted.as_ref().map(|restricted| restricted.requests(requests));
+        let requests = restricted.as_deref().unwrap_or(requests);
+        transaction::transaction(&self.inner.local, session, requests, watched, &guard)
     }
 
     /// Adds `keys` to `watched` with their current versions, in standalone mode and without blocking on the
@@ -376,15 +387,13 @@ impl Node {
         keys: &[&[u8]],
         watched: &mut Watched,
     ) -> Step<Result<()>> {
-        let namespace_entry = self.inner.namespaces.get(namespace.id());
-        let Some(guard) = self
-            .inner
-            .standalone()
-            .filter(|guard| namespace_entry.is_none_or(|namespace_entry| guard.covers(namespace_entry)))
-        else {
+        let entry = self.inner.namespaces.get(namespace.id());
+        let guard = self.inner.standalone().filter(|guard| entry.is_none_or(|entry| guard.covers(entry)));
+        let Some(guard) = guard else {
             session.resume(Fetched::default());
             return Step::Elsewhere;
         };
+
         match transaction::watch(&self.inner.local, session, namespace, keys, watched, &guard).transpose() {
             Some(Ok(prefetch)) => Step::Blocked(prefetch),
             Some(Err(error)) => Step::Done(Err(error)),
@@ -422,7 +431,9 @@ impl Node {
 
     /// Reports to the other nodes that this one will soon shut down, so that none of them stops in reliance on it.
     pub fn announce_stop(&self) {
-        self.inner.cluster.get().inspect(|cluster| cluster.announce_stop());
+        if let Some(cluster) = self.inner.cluster.get() {
+            cluster.announce_stop();
+        }
     }
 
     /// Flushes the memtables. Blocks.
@@ -437,16 +448,19 @@ impl Node {
             cluster.drain();
             cluster.stop();
         }
+
         self.inner.upkeep.stop();
         self.inner.sweeper.stop();
         self.inner.watcher.stop();
         self.inner.scrubber.stop();
         self.inner.indexer.stop();
+
         let inner = &*self.inner;
         let mut batch = Batch::new();
         inner.system.put_time(&mut batch, inner.time.now());
         inner.system.put_stamp_bound(&mut batch, inner.hybrid.tight_bound());
         inner.write_with_retry(&batch, Durability::Synced)?.wait()?;
+
         Ok(inner.store.close()?)
     }
 

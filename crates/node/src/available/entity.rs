@@ -51,16 +51,20 @@ impl Entity {
         if let Some(service) = self.service() {
             return self.get_of_cluster(service, id, quorum).await;
         }
+
         quorum.check(NODES)?;
         let Some(tree) = self.tree(id) else { return Ok(None) };
+
         let cached = with_user_key(id, |key| tree.get_cached(key, &View::newest()))?;
         let found = match cached {
             Cached::Ready(found) => found,
             Cached::WouldRead => {
-                let (tree, key) = (tree.clone(), user_key(id));
+                let tree = tree.clone();
+                let key = user_key(id);
                 blocking(move || Ok(tree.get(&key, &View::newest())?)).await?
             }
         };
+
         let Some(found) = found else { return Ok(None) };
         let (entry, depends_on) = if found.expires_at.is_some() {
             let entity = self.clone();
@@ -68,6 +72,7 @@ impl Entity {
         } else {
             self.entry(found)?
         };
+
         self.settle(depends_on).await?;
         Ok(entry)
     }
@@ -91,7 +96,9 @@ impl Entity {
         if self.node.inner.cluster.get().is_some_and(|cluster| cluster.control.is_displaced()) {
             return Err(Error::TryAgain("another cluster has a node at this address".to_owned()));
         }
-        let (node, start) = (self.node.clone(), user_key(start));
+
+        let node = self.node.clone();
+        let start = user_key(start);
         let end = end.map_or_else(|| USER_KEYS_END.to_vec(), user_key);
         let sources = blocking(move || Sources::open(&node, &start, &end)).await?;
         Ok(self.ranging(Source::Node(sources)))
@@ -108,11 +115,14 @@ impl Entity {
             quorum.check(NODES)?;
             return self.range(start, end).await;
         };
+
         let namespace = NamespaceId::ENTITY.id();
         let copies = copies(&self.node, service, namespace, quorum)?;
-        let (from, end) = (Bytes::copy_from_slice(start), end.map(Bytes::copy_from_slice));
+        let from = Bytes::copy_from_slice(start);
+        let end = end.map(Bytes::copy_from_slice);
         let range = KeyRange { namespace, from, is_first: true, end, keys: None };
         let mut merged = MergedRange::begin(&self.node.inner.host, service, copies, range);
+
         let ahead = merged.next().await?.into_iter();
         let source = (ahead.len() > 0).then_some(Source::Cluster(merged));
         Ok(Range { entity: self.clone(), source, ahead })
@@ -143,7 +153,8 @@ impl Entity {
 
     async fn write(&self, id: &[u8], value: Option<&[u8]>, quorum: Quorum) -> Result<u64> {
         kvorum_catalog::reach!("path/entity");
-        let (inner, service) = (&*self.node.inner, self.service());
+        let inner = &*self.node.inner;
+        let service = self.service();
         if !self.node.is_writable(NamespaceId::ENTITY) {
             return Err(Error::Standby("This cluster is not the primary.".to_owned()));
         }
@@ -155,7 +166,9 @@ impl Entity {
                 None
             }
         };
-        if let (Some(value), Some(namespace_entry)) = (value, inner.namespaces.get(NamespaceId::ENTITY.id()))
+
+        if let Some(value) = value
+            && let Some(namespace_entry) = inner.namespaces.get(NamespaceId::ENTITY.id())
         {
             namespace_entry.take_space((id.len() + value.len()) as u64)?;
         }
@@ -165,15 +178,18 @@ impl Entity {
                 "key of {length} bytes is over the limit of {USER_KEY_BYTES_MAX}"
             )));
         }
+
         if !inner.has_trees(NamespaceId::ENTITY) {
             self.prepare(Work::Trees(NamespaceId::ENTITY)).await?;
         }
         if !inner.hybrid.is_bounded(inner.time.now()) {
             self.prepare(Work::StampBound).await?;
         }
+
         if let Some((service, copies)) = of_cluster {
             return self.write_of_cluster(service, id, value, quorum, copies).await;
         }
+
         let mut waited = Duration::ZERO;
         loop {
             match self.write_now(id, value) {
@@ -201,10 +217,12 @@ impl Entity {
         quorum: Quorum,
     ) -> Result<Option<Entry>> {
         let (ack, from) = copies(&self.node, service, NamespaceId::ENTITY.id(), quorum)?;
-        let (namespace, key) = (NamespaceId::ENTITY.id(), Bytes::copy_from_slice(id));
-        let wanted =
+        let namespace = NamespaceId::ENTITY.id();
+        let key = Bytes::copy_from_slice(id);
+        let request =
             ClientRequest { namespace, key, operation: Operation::Read { from }, ack, durability: None };
-        match service.coordinate(wanted).await? {
+
+        match service.coordinate(request).await? {
             Outcome::Read(found) => {
                 let inner = &*self.node.inner;
                 let now = inner.hybrid.expiry_ms(inner.time.now());
@@ -225,45 +243,55 @@ impl Entity {
         (ack, from): (u8, u8),
     ) -> Result<u64> {
         let inner = &*self.node.inner;
-        let (length, limit) = (value.map_or(0, <[u8]>::len) as u64, inner.limits.value_bytes_max);
+        let length = value.map_or(0, <[u8]>::len) as u64;
+        let limit = inner.limits.value_bytes_max;
         if length > limit {
             return Err(Error::TooLarge(format!(
                 "value of {length} bytes is over the limit of {limit} (max_value)"
             )));
         }
-        let (key, value) = (Bytes::copy_from_slice(id), value.map(Bytes::copy_from_slice));
+
+        let key = Bytes::copy_from_slice(id);
+        let value = value.map(Bytes::copy_from_slice);
         let namespace = NamespaceId::ENTITY.id();
+
         // `base` is the version that this write is based on. Entries found to be newer than it are concurrent
         // writes.
         let base = service.base(namespace, id, ack, from).await?;
         let from = stored_from(&self.node, NamespaceId::ENTITY, quorum, from);
-        for left in (0..TRIES).rev() {
+
+        for tries_left in (0..TRIES).rev() {
             if !inner.hybrid.is_bounded(inner.time.now()) {
                 self.prepare(Work::StampBound).await?;
             }
+
             let version = inner.hybrid.stamp(inner.time.now());
             let value = value.clone();
             let entry =
                 kvorum_leaderless::Entry { version, value, expires_at: None, from, shadow: false, base };
-            let (key, operation) = (key.clone(), Operation::Write(entry));
-            let wanted = ClientRequest { namespace, key, operation, ack, durability: None };
-            if matches!(service.coordinate(wanted).await?, Outcome::Written { newer: Some(_) }) && left > 0 {
-                continue;
+            let operation = Operation::Write(entry);
+            let request = ClientRequest { namespace, key: key.clone(), operation, ack, durability: None };
+
+            let has_newer = matches!(service.coordinate(request).await?, Outcome::Written { newer: Some(_) });
+            if !has_newer || tries_left == 0 {
+                return Ok(version);
             }
-            return Ok(version);
         }
         Err(Error::Storage("a write was never attempted".into()))
     }
 
+    /// Writes to this node's store without waiting, and returns the version and the commit to wait for.
     fn write_now(&self, id: &[u8], value: Option<&[u8]>) -> Result<(u64, Commit)> {
         let inner = &*self.node.inner;
         let shard = shard_of(NamespaceId::ENTITY, id);
         let (Some(local_shard), Some(tree)) = (inner.shard(shard), inner.tree(shard)) else {
             return Err(Error::Storage(format!("{} has no trees", inner.settings.entity_namespace)));
         };
+
         let durability = inner.durability_of(NamespaceId::ENTITY, self.node.durability());
         let attributes = Attributes { expires_at: None, tag: inner.default_copies(NamespaceId::ENTITY) };
         let mut batch = Batch::new();
+
         // Assign the version and write under the shard's latch, so that no older version of a key is written
         // after a newer one.
         let mut writer = local_shard.latch();
@@ -273,16 +301,19 @@ impl Entity {
             Some(value) => batch.put(tree, key, version, value, attributes),
             None => batch.delete(tree, key, version, attributes),
         });
+
         let sequence = inner.store.write(&batch, durability)?.sequence();
         drop(writer);
         Ok((version, Commit::new(&self.node.inner.store, sequence, durability)))
     }
 
+    /// Runs the blocking work that a write needs first.
     async fn prepare(&self, work: Work) -> Result<()> {
         let prefetch = Prefetch::new(&self.node.inner.local, work, Fetched::default());
         blocking(move || prefetch.run().error.map_or(Ok(()), Err)).await
     }
 
+    /// Waits until the writes up to `depends_on` are as durable as the namespace requires.
     async fn settle(&self, depends_on: Sequence) -> Result<()> {
         let durability = self.node.inner.durability_of(NamespaceId::ENTITY, self.node.durability());
         match commit(&self.node.inner, depends_on, durability) {
@@ -312,12 +343,14 @@ impl Range {
         if let Some(entry) = self.ahead.next() {
             return Some(Ok(entry));
         }
+
         let piece = match self.source.take()? {
             Source::Node(sources) => self.piece_of_node(sources).await,
             Source::Cluster(mut merged) => merged.next().await.inspect(|entries| {
                 self.source = (!entries.is_empty()).then_some(Source::Cluster(merged));
             }),
         };
+
         match piece {
             Ok(entries) => self.ahead = entries.into_iter(),
             Err(error) => {
@@ -351,6 +384,7 @@ impl Sources {
         let inner = &*node.inner;
         let snapshot = inner.store.snapshot();
         let mut heads = Vec::new();
+
         if start < end {
             for (_, tree) in inner.trees(NamespaceId::ENTITY) {
                 let bounds = (Bound::Included(start), Bound::Excluded(end));
@@ -368,6 +402,7 @@ impl Sources {
         let mut entries = Vec::new();
         let mut bytes = 0;
         let mut depends_on = self.depends_on;
+
         while entries.len() < AHEAD_ENTRIES_MAX && bytes < AHEAD_BYTES_MAX {
             let Some((key, found)) = self.next()? else { return Ok((entries, None, depends_on)) };
             let (entry, dependencies) = entity.entry(found)?;
@@ -383,8 +418,9 @@ impl Sources {
     /// Removes and returns the entry with the smallest key.
     fn next(&mut self) -> Result<Option<(Bytes, Found)>> {
         let smallest = self.heads.iter().enumerate().min_by(|(_, one), (_, other)| one.0.cmp(&other.0));
-        let Some((at, _)) = smallest else { return Ok(None) };
-        let (key, found, mut range) = self.heads.swap_remove(at);
+        let Some((index, _)) = smallest else { return Ok(None) };
+
+        let (key, found, mut range) = self.heads.swap_remove(index);
         if let Some(entry) = range.next() {
             let (key, found) = entry?;
             self.heads.push((key, found, range));

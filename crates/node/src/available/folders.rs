@@ -31,11 +31,13 @@ pub(crate) async fn folders(
     } else {
         KEYS_BEFORE_A_FOLDER
     };
+
     let mut page = FolderPage { next: Some(query.start()), ..FolderPage::default() };
     while let Some(from) = page.next.take() {
         if end.as_ref().is_some_and(|end| from >= *end) {
             break;
         }
+
         let range =
             KeyRange { namespace: namespace.id(), from, is_first: true, end: end.clone(), keys: Some(keys) };
         let merged = MergedRange::begin(&node.inner.host, service, copies, range);
@@ -58,6 +60,7 @@ async fn add_until_folder(
         if piece.is_empty() {
             return Ok(false);
         }
+
         for (key, value) in piece {
             page.looked_at += 1;
             if value.is_none() {
@@ -67,9 +70,12 @@ async fn add_until_folder(
                 }
                 continue;
             }
+
             let entry = query.entry(&key, None);
-            let (end, is_folder) = (entry.end(), matches!(entry, FolderEntry::Folder(_)));
+            let end = entry.end();
+            let is_folder = matches!(entry, FolderEntry::Folder(_));
             page.entries.push(entry);
+
             let is_full = page.entries.len() >= query.entries_max as usize;
             if is_full || is_folder {
                 page.next = end;

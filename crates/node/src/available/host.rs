@@ -54,9 +54,12 @@ impl Host for LocalHost {
 
     fn trees(self: Arc<Self>, namespace: NamespaceId) -> Result<Vec<Tree>> {
         if !self.0.has_trees(namespace) {
-            let made = Prefetch::new(&self.0, Work::Trees(namespace), Fetched::default()).run();
-            made.error.map_or(Ok(()), Err)?;
+            let prepared = Prefetch::new(&self.0, Work::Trees(namespace), Fetched::default()).run();
+            if let Some(error) = prepared.error {
+                return Err(error);
+            }
         }
+
         Ok(self.0.trees(namespace).map(|(_, tree)| tree.clone()).collect())
     }
 

@@ -43,6 +43,7 @@ pub(crate) async fn keyspace(
         Ok(copies) => Keys { node, service, namespace, copies },
         Err(error) => return error.reply(),
     };
+
     let done = match kind {
         Keyspace::Scan => keys.scan(request).await,
         Keyspace::Keys => keys.all(request.args.at(1)).await,
@@ -58,11 +59,12 @@ pub(crate) async fn keyspace(
 impl Keys<'_> {
     /// Starts a merged read of the keys with `prefix`, beginning at `from` if `is_first` and otherwise after
     /// it.
-    fn read(&self, from: Bytes, is_first: bool, prefix: &[u8], most: u16) -> MergedRange {
+    fn read(&self, from: Bytes, is_first: bool, prefix: &[u8], page_keys: u16) -> MergedRange {
         let (from, is_first) =
             if prefix > &from[..] { (Bytes::copy_from_slice(prefix), true) } else { (from, is_first) };
+
         let end = end_of_prefix(prefix).map(Bytes::from);
-        let range = KeyRange { namespace: self.namespace, from, is_first, end, keys: Some(most) };
+        let range = KeyRange { namespace: self.namespace, from, is_first, end, keys: Some(page_keys) };
         MergedRange::begin(&self.node.inner.host, self.service, self.copies, range)
     }
 
@@ -75,21 +77,32 @@ impl Keys<'_> {
         if !is_first && !VisibleKeys::of(&self.node.inner.scripts.guards, request)?.contains(&from) {
             return Err(ErrorReply::new("ERR invalid cursor"));
         }
+
         let count = options.count.min(SCAN_COUNT_MAX) as usize;
         let prefix = options.pattern.map(literal_prefix).unwrap_or_default();
-        let most = count.clamp(PAGE_KEYS_MIN.into(), KEYS_MAX.into()) as u16;
-        let mut merged = self.read(from, is_first, &prefix, most);
-        let (mut keys, mut there, mut gone, mut bytes) = (Vec::new(), 0, 0, 0);
+        let page_keys = count.clamp(PAGE_KEYS_MIN.into(), KEYS_MAX.into()) as u16;
+        let mut merged = self.read(from, is_first, &prefix, page_keys);
+
+        let mut keys = Vec::new();
+        let mut live = 0;
+        let mut gone = 0;
+        let mut bytes = 0;
         let mut cursor = 0;
         'page: loop {
             let piece = merged.next_keys().await.map_err(|error| error.error_reply())?;
             if piece.is_empty() {
                 break;
             }
+
             for (key, value) in piece {
                 bytes += key.len();
-                (there, gone) = if value.is_some() { (there + 1, gone) } else { (there, gone + 1) };
-                let is_full = there >= count || gone >= GONE_MAX || bytes >= SCAN_BYTES_MAX;
+                if value.is_some() {
+                    live += 1;
+                } else {
+                    gone += 1;
+                }
+
+                let is_full = live >= count || gone >= GONE_MAX || bytes >= SCAN_BYTES_MAX;
                 if is_full {
                     cursor = self.service.cursor(self.namespace, &key);
                 }
@@ -101,14 +114,15 @@ impl Keys<'_> {
                 }
             }
         }
+
         Ok(Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys)]))
     }
 
-    /// Calls `each` with every live key of the range until it returns `false`.
-    async fn each(
+    /// Calls `visit` with every live key of the range until it returns `false`.
+    async fn visit_keys(
         &self,
         mut merged: MergedRange,
-        mut each: impl FnMut(Bytes) -> bool,
+        mut visit: impl FnMut(Bytes) -> bool,
     ) -> Result<(), ErrorReply> {
         loop {
             let piece = merged.next_keys().await.map_err(|error| error.error_reply())?;
@@ -116,7 +130,7 @@ impl Keys<'_> {
                 return Ok(());
             }
             for (key, value) in piece {
-                if value.is_some() && !each(key) {
+                if value.is_some() && !visit(key) {
                     return Ok(());
                 }
             }
@@ -132,14 +146,15 @@ impl Keys<'_> {
             }
             true
         };
-        self.each(merged, take).await?;
+
+        self.visit_keys(merged, take).await?;
         Ok(Reply::Array(keys))
     }
 
     async fn count(&self) -> Done {
         let mut count = 0;
         let merged = self.read(Bytes::new(), true, b"", KEYS_MAX);
-        self.each(merged, |_| {
+        self.visit_keys(merged, |_| {
             count += 1;
             true
         })
@@ -149,24 +164,26 @@ impl Keys<'_> {
 
     /// Picks a random key on a random node, and returns the first live key at or after it, wrapping around.
     async fn random(&self) -> Done {
-        let mut dice = fastrand::Rng::with_seed(self.node.inner.cursors.lock().draw());
-        let order = self.service.placement();
-        let context = RequestContext::internal(self.namespace, &order);
-        let mut stores: Vec<_> = order.stores().collect();
-        dice.shuffle(&mut stores);
+        let mut rng = fastrand::Rng::with_seed(self.node.inner.cursors.lock().draw());
+        let placement = self.service.placement();
+        let context = RequestContext::internal(self.namespace, &placement);
+        let mut stores: Vec<_> = placement.stores().collect();
+        rng.shuffle(&mut stores);
+
         let mut drawn = Bytes::new();
         for store in stores {
             let answer =
-                self.service.ask(&context, store, ReplicaRequest::RandomKey { seed: dice.u64(..) }).await;
+                self.service.ask(&context, store, ReplicaRequest::RandomKey { seed: rng.u64(..) }).await;
             if let Some(ReplicaResponse::Key(Some(key))) = answer {
                 drawn = key;
                 break;
             }
         }
+
         for from in [drawn, Bytes::new()] {
             let mut found = None;
             let merged = self.read(from, true, b"", PAGE_KEYS_MIN);
-            self.each(merged, |key| {
+            self.visit_keys(merged, |key| {
                 found = Some(key);
                 false
             })

@@ -42,19 +42,23 @@ pub(crate) async fn serve(
     requests: &[Request<'_>],
 ) -> Vec<Reply> {
     let mut replies = Vec::with_capacity(requests.len());
-    let mut length = ReplySizeCounter::default();
-    while let Some(first) = requests.get(replies.len()).filter(|_| !length.is_enough(&replies)) {
-        let asked = match QuorumRequest::of(node, service, consistency, first.namespace) {
-            Ok(asked) => asked,
+    let mut reply_size = ReplySizeCounter::default();
+
+    while let Some(first) = requests.get(replies.len())
+        && !reply_size.is_enough(&replies)
+    {
+        let quorum = match QuorumRequest::of(node, service, consistency, first.namespace) {
+            Ok(quorum) => quorum,
             Err(error) => {
                 replies.push(error.reply());
                 continue;
             }
         };
+
         let rest = requests.get(replies.len()..).expect_or_default();
-        let round = rest.get(..apart(rest)).unwrap_or(rest);
+        let round = rest.get(..concurrent_count(rest)).unwrap_or(rest);
         let running: Vec<Boxed<'_, Reply>> =
-            round.iter().map(|request| -> Boxed<'_, Reply> { Box::pin(asked.run(request)) }).collect();
+            round.iter().map(|request| -> Boxed<'_, Reply> { Box::pin(quorum.run(request)) }).collect();
         replies.extend(join(running).await);
     }
     replies
@@ -62,7 +66,7 @@ pub(crate) async fn serve(
 
 /// Returns the number of leading requests that can run concurrently: those in one namespace with disjoint
 /// keys.
-fn apart(requests: &[Request<'_>]) -> usize {
+fn concurrent_count(requests: &[Request<'_>]) -> usize {
     let mut seen: HashSet<&[u8]> = HashSet::new();
     let namespace = requests.first().map(|request| request.namespace);
     for (count, request) in requests.iter().enumerate().take(AT_ONCE_MAX) {
@@ -114,6 +118,7 @@ impl<'n> QuorumRequest<'n> {
                 Err(ErrorReply::new(format!("ERR {name} is a connection command, not a data command")))
             }
         };
+
         kvorum_catalog::reach!("path/available");
         self.node.inner.mutation.apply(ExecutionPath::Available, done.unwrap_or_else(Reply::Error))
     }
@@ -124,9 +129,10 @@ impl<'n> QuorumRequest<'n> {
         let mut has_written = false;
         let done = self.try_execute(run, request, &mut has_written).await;
         // A conflict is a definite outcome: the write lost against a newer version.
-        done.map_err(
-            |error| if has_written && error.code() != Code::Conflict { unknown(&error) } else { error },
-        )
+        match done {
+            Err(error) if has_written && error.code() != Code::Conflict => Err(unknown(&error)),
+            done => done,
+        }
     }
 
     async fn try_execute(
@@ -136,19 +142,24 @@ impl<'n> QuorumRequest<'n> {
         has_written: &mut bool,
     ) -> Result<Reply, ErrorReply> {
         let inner = &*self.node.inner;
-        let (mut left, mut bases) = (TRIES, HashMap::new());
+        let mut tries_left = TRIES;
+        let mut bases = HashMap::new();
+
         loop {
             let (reply, writes) = self.evaluate_reading(run, request, &mut bases).await?;
+
             // The reads may have advanced the clock, so its bound is checked after the writes have their versions.
             if !writes.is_empty() && !inner.hybrid.is_bounded(inner.time.now()) {
                 let node = self.node.clone();
                 let raised = blocking(move || node.inner.raise_stamp_bound()).await;
                 raised.map_err(|error| error.error_reply())?;
             }
-            left -= 1;
+
+            tries_left -= 1;
             *has_written |= !writes.is_empty();
             // If a replica had a newer version, the reply may be different, so execute the command again.
-            if self.write(writes).await? || left == 0 {
+            let is_newest = self.write(writes).await?;
+            if is_newest || tries_left == 0 {
                 return Ok(reply);
             }
         }
@@ -165,16 +176,20 @@ impl<'n> QuorumRequest<'n> {
         let mut known = HashMap::new();
         let namespace_entry = self.node.inner.namespaces.get(self.namespace.id());
         let keeps_siblings = namespace_entry.is_some_and(|namespace_entry| namespace_entry.keeps_siblings());
+
         if keeps_siblings && request.spec.is_write() {
             self.read(request, &mut known).await?;
         }
+
         loop {
             match self.evaluate(run, request, &known) {
                 Ok((reply, mut writes)) => {
-                    for (key, entry) in writes.iter_mut().filter(|_| keeps_siblings) {
-                        let seen = known.get(&key[..]).and_then(Option::as_ref);
-                        let seen = seen.map_or(0, |seen: &Entry| seen.version);
-                        entry.base = Some(*bases.entry(key.clone()).or_insert(seen));
+                    if keeps_siblings {
+                        for (key, entry) in &mut writes {
+                            let seen = known.get(&key[..]).and_then(Option::as_ref);
+                            let seen_version = seen.map_or(0, |seen: &Entry| seen.version);
+                            entry.base = Some(*bases.entry(key.clone()).or_insert(seen_version));
+                        }
                     }
                     return Ok((reply, writes));
                 }
@@ -184,6 +199,7 @@ impl<'n> QuorumRequest<'n> {
         }
     }
 
+    /// Evaluates a command on the `known` entries, and returns its reply and the entries to write.
     fn evaluate(
         self,
         run: DataFn,
@@ -193,6 +209,7 @@ impl<'n> QuorumRequest<'n> {
         let inner = &*self.node.inner;
         let now_ms = inner.hybrid.expiry_ms(inner.time.now());
         let stamp = LazyCell::new(|| inner.hybrid.stamp(inner.time.now()));
+
         let record = |entry: &Entry| {
             let Entry { version, expires_at, .. } = *entry;
             Some(Record { version, value: entry.value.clone()?, expires_at, value_type: ValueType::String })
@@ -203,8 +220,10 @@ impl<'n> QuorumRequest<'n> {
             next_version: &|| *stamp,
             accesses: &|key| inner.accesses.of(inner.time.now(), self.namespace, key),
         };
+
         let mut effects = Effects::new();
         let reply = inner.evaluate(run, request, &view, now_ms, None, &mut effects)?;
+
         let entry = |effect: &Effect<'_>| {
             let (value, expires_at) = match effect {
                 Effect::Put { value, expires_at, .. } => (Some(value.to_bytes()), *expires_at),
@@ -238,24 +257,29 @@ impl<'n> QuorumRequest<'n> {
                 request.spec.name
             )));
         }
-        let one = |key: &'r [u8]| -> Boxed<'_, _> {
+
+        let read_key = |key: &'r [u8]| -> Boxed<'_, _> {
             let read = Operation::Read { from: self.from };
             Box::pin(async move { (key, self.coordinate(Bytes::copy_from_slice(key), read).await) })
         };
+
         let inner = &*self.node.inner;
-        let (mut bytes, bytes_max) = (0, inner.limits.reply_bytes_max);
+        let mut bytes = 0;
+        let bytes_max = inner.limits.reply_bytes_max;
         let now_ms = inner.hybrid.expiry_ms(inner.time.now());
-        for (key, outcome) in join(keys.into_iter().map(one).collect()).await {
+        for (key, outcome) in join(keys.into_iter().map(read_key).collect()).await {
             let entry = match outcome {
                 Ok(Outcome::Read(entry)) => entry,
                 Ok(_) => return Err(ErrorReply::new("ERR a read got the response of a write")),
                 Err(error) => return Err(error.error_reply()),
             };
+
             let value = entry.as_ref().and_then(|entry| entry.value.as_ref());
             bytes += value.map_or(0, |value| value.len() as u64);
             if bytes > bytes_max {
                 return Err(ErrorReply::long_reply(bytes_max));
             }
+
             if let Some(Entry { version, expires_at, value: Some(_), .. }) = entry
                 && expired_since(expires_at, now_ms).is_some()
             {
@@ -268,15 +292,16 @@ impl<'n> QuorumRequest<'n> {
 
     /// Writes the entries. Returns `false` if a replica reported a newer version of any of them.
     async fn write(self, writes: Vec<(Bytes, Entry)>) -> Result<bool, ErrorReply> {
-        let mut newest = true;
-        let one = |(key, entry)| -> Boxed<'_, _> {
+        let mut is_newest = true;
+        let write_entry = |(key, entry)| -> Boxed<'_, _> {
             Box::pin(async move { self.coordinate(key, Operation::Write(entry)).await })
         };
-        for outcome in join(writes.into_iter().map(one).collect()).await {
+
+        for outcome in join(writes.into_iter().map(write_entry).collect()).await {
             let outcome = outcome.map_err(|error| error.error_reply())?;
-            newest &= !matches!(outcome, Outcome::Written { newer: Some(_) });
+            is_newest &= !matches!(outcome, Outcome::Written { newer: Some(_) });
         }
-        Ok(newest)
+        Ok(is_newest)
     }
 
     /// `CONFLICTS key`: returns the values that were written concurrently with the newest one and lost,
@@ -292,9 +317,9 @@ impl<'n> QuorumRequest<'n> {
     }
 
     async fn coordinate(self, key: Bytes, operation: Operation) -> Result<Outcome> {
-        let (namespace, durability) = (self.namespace.id(), self.durability);
-        let wanted = ClientRequest { namespace, key, operation, ack: self.ack, durability };
-        self.service.coordinate(wanted).await
+        let namespace = self.namespace.id();
+        let request = ClientRequest { namespace, key, operation, ack: self.ack, durability: self.durability };
+        self.service.coordinate(request).await
     }
 }
 
@@ -316,12 +341,14 @@ pub(crate) fn copies(
         // This node has no cluster map yet, and so no replicas to ask.
         return Err(Error::TooFew { at_most: 0, wanted: quorum.ack.unwrap_or(1) });
     }
+
     let namespace_entry = node.inner.namespaces.get(namespace);
-    let (ack, from) = quorum
-        .resolve(nodes, namespace_entry.and_then(|namespace_entry| namespace_entry.settings().replication))?;
+    let replication = namespace_entry.and_then(|namespace_entry| namespace_entry.settings().replication);
+    let (ack, from) = quorum.resolve(nodes, replication)?;
+
     let copies = |number: u32| u8::try_from(number).ok().filter(|copies| *copies <= COPIES_MAX);
-    let most = || Error::Invalid(format!("from is {from}, but the maximum is {COPIES_MAX}"));
-    Ok((copies(ack).ok_or_else(most)?, copies(from).ok_or_else(most)?))
+    let too_many = || Error::Invalid(format!("from is {from}, but the maximum is {COPIES_MAX}"));
+    Ok((copies(ack).ok_or_else(too_many)?, copies(from).ok_or_else(too_many)?))
 }
 
 /// Returns the replica count (`from`) to store with an entry. It exceeds the effective `from` if the client
@@ -345,6 +372,9 @@ mod tests {
         ];
         let requests: Vec<Request<'_>> =
             lines.iter().map(|words| Request::resolve(NamespaceId::ENTITY, words).unwrap()).collect();
-        assert_eq!((apart(&requests), apart(&requests[3..]), apart(&requests[4..])), (3, 2, 1));
+        assert_eq!(
+            (concurrent_count(&requests), concurrent_count(&requests[3..]), concurrent_count(&requests[4..])),
+            (3, 2, 1)
+        );
     }
 }

@@ -55,14 +55,17 @@ impl Namespaces {
             return Err(Error::Exists(name.to_owned()));
         }
         self.node.inner.namespaces.check_capacity(settings.shards)?;
+
         let change = Change::CreateNamespace { name: name.to_owned(), settings };
         let id = match agree(control, change).await? {
             Applied::Namespace(id) => id,
             _ => return Err(Error::Exists(name.to_owned())),
         };
+
         self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
-        let made = self.node.inner.namespaces.get(id);
-        made.map(info)
+        let created = self.node.inner.namespaces.get(id);
+        created
+            .map(info)
             .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
     }
 
@@ -82,6 +85,7 @@ impl Namespaces {
         if !also_used && is_used(&control.map()) {
             return Err(Error::NotNow(used_database(name)));
         }
+
         let change = |_, old: &NamespaceSettings| {
             let settings = settings.clone().unwrap_or_else(|| old.clone().after_drop(link.clone()));
             Ok(Change::NewDatabase { name: name.to_owned(), settings, also_used })
@@ -89,10 +93,12 @@ impl Namespaces {
         let (_, before, Applied::Namespace(id)) = self.agree_by_name(control, name, change).await? else {
             return Err(Error::Unknown(format!("the control plane returned no result for {name}")));
         };
+
         let behind = self.follow(control, id, |map| map.namespaces.contains_key(&id)).await?;
         check_stopped(&before, name, &behind)?;
-        let made = self.node.inner.namespaces.get(id);
-        made.map(info)
+        let created = self.node.inner.namespaces.get(id);
+        created
+            .map(info)
             .ok_or_else(|| Error::Unknown(format!("{name} was created, but this node does not know it yet")))
     }
 
@@ -110,11 +116,13 @@ impl Namespaces {
             Ok(Change::SetNamespace { id, changes: changes.clone() })
         };
         let (id, ..) = self.agree_by_name(control, name, change).await?;
+
         let is_set = |map: &Map| {
             let row = map.namespaces.get(&id);
             row.is_none_or(|row| row.settings.with(&changes).ok().as_ref() == Some(&row.settings))
         };
         self.follow(control, id, is_set).await?;
+
         let known = self.node.inner.namespaces.get(id);
         known
             .map(info)
@@ -144,12 +152,14 @@ impl Namespaces {
                 .namespace(name)
                 .and_then(|id| Some((id, before.namespaces.get(&id)?.settings.clone())));
             let (id, settings) = found.ok_or_else(|| Error::NoNamespace(name.to_owned()))?;
+
             let mut change = derive(id, &settings)?;
             let is_conditional = Feature::ConditionalChanges.is_in(before.cluster_version());
             if is_conditional {
                 change =
                     Change::IfUnchanged { id, name: name.to_owned(), settings, change: Box::new(change) };
             }
+
             match agree(control, change).await {
                 Ok(Applied::Outdated) if is_conditional => self.refresh_for_change().await?,
                 Err(refusal @ Error::Invalid(_)) if !is_conditional => {
@@ -163,26 +173,28 @@ impl Namespaces {
         }
     }
 
-    /// Waits until this node's map satisfies `is_so` and its namespace table matches the map, and then
+    /// Waits until this node's map satisfies `has_change` and its namespace table matches the map, and then
     /// for the other running nodes, because the client's next command may reach any of them. Returns the nodes
     /// that have not confirmed the change.
     pub(super) async fn follow(
         &self,
         control: &Control,
         id: u16,
-        mut is_so: impl FnMut(&Map) -> bool,
+        mut has_change: impl FnMut(&Map) -> bool,
     ) -> Result<Vec<StoreId>> {
         let follow = async {
             let mut maps = control.changes();
             // An error means that the node is shutting down, in which case the timeout expires.
-            let _ = maps.wait_for(|map| is_so(map)).await;
-            let mut looks = tokio::time::interval(CHECK_EVERY);
+            let _ = maps.wait_for(|map| has_change(map)).await;
+            let mut interval = tokio::time::interval(CHECK_EVERY);
             while !self.matches_map(&control.map(), id) {
-                looks.tick().await;
+                interval.tick().await;
             }
         };
+
         let late = |_| Error::Unknown("the change was made, but this node has not applied it yet".to_owned());
         tokio::time::timeout(FOLLOW_WITHIN, follow).await.map_err(late)?;
+
         let version = control.map().version;
         let others = async {
             while control.nodes_behind(version).into_iter().any(|store| control.takes_writes(store)) {
@@ -198,7 +210,7 @@ impl Namespaces {
         let known = self.node.inner.namespaces.get(id).filter(|known| !known.is_dropped());
         match (map.namespaces.get(&id).filter(|row| !row.dropped), known) {
             (Some(row), Some(known)) => row.settings == known.settings() && row.name == known.name(),
-            (row, here) => row.is_none() && here.is_none(),
+            (row, known) => row.is_none() && known.is_none(),
         }
     }
 }
@@ -213,6 +225,7 @@ fn check_stopped(before: &Map, name: &str, behind: &[StoreId]) -> Result<()> {
     if !groups.any(|(_, row)| may_serve(row.acting())) {
         return Ok(());
     }
+
     let names: Vec<&str> =
         behind.iter().filter_map(|store| Some(&*before.nodes.get(store)?.info.name)).collect();
     Err(Error::Unknown(format!(

@@ -31,6 +31,7 @@ impl Inner {
         self.system.skip_epochs_upto(above);
         let epoch = self.system.next_epoch(&mut batch)?;
         self.store.write_reserved(&batch, Durability::Synced)?.wait()?;
+
         let _guard = self.standalone().ok_or_else(not_yet)?;
         for shard in ShardId::all_of(id).filter_map(|shard| self.namespaces.shard(shard)) {
             shard.latch().skip_to_epoch(epoch);
@@ -47,7 +48,12 @@ impl Namespaces {
             let map = inner.cluster.get()?.control.map();
             map.groups_of(id.id()).map(|(_, row)| row.register.epoch().get().into()).max()
         };
-        inner.standalone_epochs(id).map_or_else(in_map, |epochs| epochs.into_iter().max()).unwrap_or(0)
+
+        let highest = match inner.standalone_epochs(id) {
+            Some(epochs) => epochs.into_iter().max(),
+            None => in_map(),
+        };
+        highest.unwrap_or(0)
     }
 
     /// Makes all further writes of a namespace that is in use get epochs above `least`. An epoch that must rise for that
@@ -59,6 +65,7 @@ impl Namespaces {
             .filter(|above| u64::from(*above) < EPOCH_MAX / 8 * 7);
         let above =
             above.and_then(Epoch::new).ok_or_else(|| Error::Invalid(format!("epoch {least} is too high")))?;
+
         let node = self.node.clone();
         match node.inner.standalone_epochs(id) {
             Some(epochs) if epochs.iter().all(|epoch| *epoch > least) => return Ok(()),
@@ -67,10 +74,14 @@ impl Namespaces {
             }
             None => {}
         }
+
         let control = &node.inner.cluster.get().ok_or_else(not_yet)?.control;
         let is_high = |row: &GroupRow| u64::from(row.register.epoch().get()) > least;
         let nominate = |shard, row: &GroupRow| {
-            let (last, manager) = row.manager().filter(|_| row.is_led() && !is_high(row))?;
+            let (last, manager) = row.manager()?;
+            if !row.is_led() || is_high(row) {
+                return None;
+            }
             Some(Change::Nominate {
                 shard,
                 last,
@@ -80,6 +91,7 @@ impl Namespaces {
                 why: LeaderChange::Transfer,
             })
         };
+
         let changes: Vec<_> = control
             .map()
             .groups_of(id.id())
@@ -88,11 +100,12 @@ impl Namespaces {
         for change in changes {
             agree(control, change).await?;
         }
+
         let is_done = |map: &Map| {
             map.groups_of(id.id()).map(|(_, row)| row.is_led() && is_high(row)).min() == Some(true)
         };
         let mut maps = control.changes();
         let done = tokio::time::timeout(LED_WITHIN, maps.wait_for(|map| is_done(map))).await;
-        done.ok().and_then(|done| done.ok().map(drop)).ok_or_else(not_yet)
+        if matches!(done, Ok(Ok(_))) { Ok(()) } else { Err(not_yet()) }
     }
 }

@@ -38,6 +38,7 @@ impl Node {
         let owner = self.storable_owner(owner);
         let loaded = blocking(move || Ok(load(text, owner))).await;
         let (name, library) = loaded.map_err(|error| error.error_reply())??;
+
         let change = FunctionsChange::Load { name: name.clone(), library, replaces };
         self.change_libraries(change, sent_to).await.map(|()| name)
     }
@@ -123,6 +124,7 @@ impl Node {
             if let Some(cluster) = self.inner.cluster.get() {
                 return self.agree_on_libraries(&cluster.control, change, sent_to).await;
             }
+
             let node = self.clone();
             let changed = blocking(move || node.inner.change_libraries(&change)).await;
             changed.map_err(|error| error.error_reply())
@@ -153,6 +155,7 @@ impl Node {
             }
             Err(ControlError::Unknown(text)) => return Err(Error::Unknown(text).error_reply()),
         };
+
         let follow = async {
             let mut maps = control.changes();
             let map_version = match maps.wait_for(|map| map.functions.version >= version).await {
@@ -160,11 +163,13 @@ impl Node {
                 // The node is shutting down.
                 Err(_) => return,
             };
-            let mut looks = tokio::time::interval(CHECK_EVERY);
+
+            let mut interval = tokio::time::interval(CHECK_EVERY);
             while !control.all_have_map_version(map_version) {
-                looks.tick().await;
+                interval.tick().await;
             }
         };
+
         // The change is committed. A node that does not respond now will learn of it before it leads any
         // shard.
         let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
@@ -179,6 +184,7 @@ fn load(text: Bytes, owner: Option<String>) -> Result<(String, LibraryRow), Erro
         let text = format!("ERR the library is over the limit of {LIBRARIES_BYTES_MAX} bytes");
         return Err(ErrorReply::new(text).because_of(kvorum_model::Cause::TooLarge));
     }
+
     let library = FunctionLibrary::new(text)?;
     let functions = Interpreter::new(LuaLimits::default()).functions(&library)?;
     let functions = functions.into_iter().map(row_of).collect();

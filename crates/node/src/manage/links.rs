@@ -76,9 +76,8 @@ impl Node {
 
     /// Returns whether this node runs the tasks of which a cluster needs one: it is alone, or leads the control plane.
     pub fn runs_cluster_tasks(&self) -> bool {
-        self.cluster_summary().is_none_or(|status| {
-            status.nodes.iter().any(|row| row.id == status.me && status.control.as_ref() == Some(&row.name))
-        })
+        let Some(status) = self.cluster_summary() else { return true };
+        status.nodes.iter().any(|row| row.id == status.me && status.control.as_ref() == Some(&row.name))
     }
 }
 
@@ -102,10 +101,12 @@ impl Namespaces {
         if (latest.id, latest.settings.link()) != (info.id, info.settings.link()) {
             return Err(changed_meanwhile(info));
         }
+
         let history = (latest.settings.history_ms == 0 && history_ms > 0)
             .then_some(NamespaceChange::HistoryMs(history_ms));
         let changes = history.into_iter().chain([NamespaceChange::Link(link.clone().into())]).collect();
         let stored = self.set_unless_replaced(&info.name, Some(info.id.id()), changes).await?.settings;
+
         // A higher revision means that the new role has already taken its next step.
         let has_lost = stored.link().revision == link.revision && *stored.link() != link;
         if has_lost { Err(changed_meanwhile(info)) } else { Ok(()) }
@@ -115,8 +116,10 @@ impl Namespaces {
     /// of either has changed.
     pub async fn replace(&self, old: &NamespaceInfo, new: &NamespaceInfo, link: Link) -> Result<()> {
         let revisions = [old, new].map(|info| info.settings.link().revision);
+        let revision = revisions[0].max(revisions[1]) + 1;
         let first_id = old.settings.link().first_id.or(Some(old.id.id()));
-        let link = Some(Box::new(Link { revision: revisions[0].max(revisions[1]) + 1, first_id, ..link }));
+        let link = Some(Box::new(Link { revision, first_id, ..link }));
+
         let NamespaceSettings { shards, groups, .. } = new.settings;
         let inherit = move |old: &NamespaceSettings| NamespaceSettings {
             shards,
@@ -124,8 +127,11 @@ impl Namespaces {
             link: link.clone(),
             ..old.clone()
         };
+
         let name = self.latest(old.id).await?.name;
-        let (id, by, node) = (old.id.id(), new.id.id(), self.node.clone());
+        let id = old.id.id();
+        let by = new.id.id();
+        let node = self.node.clone();
         match self.node.inner.cluster.get() {
             Some(cluster) => {
                 let change = |_, old: &NamespaceSettings| {
@@ -139,9 +145,8 @@ impl Namespaces {
 
     /// Returns whether the nodes that may have an older map are too few to be a majority of a namespace's replicas.
     pub fn is_map_known_to_replicas(&self, settings: &NamespaceSettings) -> bool {
-        self.node.inner.cluster.get().is_none_or(|cluster| {
-            let behind = cluster.control.nodes_behind(cluster.control.map().version);
-            behind.len() <= settings.replication.map_or(1, |copies| usize::from(copies) / 2)
-        })
+        let Some(cluster) = self.node.inner.cluster.get() else { return true };
+        let behind = cluster.control.nodes_behind(cluster.control.map().version);
+        behind.len() <= settings.replication.map_or(1, |copies| usize::from(copies) / 2)
     }
 }

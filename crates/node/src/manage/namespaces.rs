@@ -38,14 +38,16 @@ impl Node {
         namespace: NamespaceId,
         asked: &Consistency,
     ) -> Result<EffectiveConsistency> {
-        let kept = self.inner.namespaces.get(namespace.id()).filter(|kept| !kept.is_dropped());
-        let kept =
-            kept.ok_or_else(|| Error::NoNamespace(format!("with the id {} any more", namespace.id())))?;
-        let settings = kept.settings();
+        let entry = self.inner.namespaces.get(namespace.id()).filter(|entry| !entry.is_dropped());
+        let entry =
+            entry.ok_or_else(|| Error::NoNamespace(format!("with the id {} any more", namespace.id())))?;
+        let settings = entry.settings();
+
         // Validate the quorum in strong namespaces too, because the connection may switch to an available
         // one.
         let nodes = self.inner.cluster.get().map_or(NODES, |cluster| cluster.available.nodes().max(NODES));
         let quorum = Quorum { ack: asked.ack, from: asked.from }.resolve(nodes, settings.replication)?;
+
         let (read, quorum) = match namespace.mode() {
             Mode::Strong => (Some(asked.read.unwrap_or(settings.read)), None),
             Mode::Available => (None, Some(quorum)),
@@ -53,7 +55,7 @@ impl Node {
         Ok(EffectiveConsistency {
             read,
             quorum,
-            durability: kept.durability(asked.durability, self.durability()),
+            durability: entry.durability(asked.durability, self.durability()),
         })
     }
 }
@@ -109,14 +111,18 @@ impl Namespaces {
 
     async fn store_new(&self, name: &str, mut settings: NamespaceSettings) -> Result<NamespaceInfo> {
         // A standby holds the same keys as its source.
-        if !self.is_follower {
-            settings.expiry_held_since = settings.expiry_held_since.map(|_| self.node.now_ms());
+        if let Some(since) = &mut settings.expiry_held_since
+            && !self.is_follower
+        {
+            *since = self.node.now_ms();
         }
         settings.check()?;
+
         if name.bytes().all(|byte| byte.is_ascii_digit()) && !name.is_empty() {
             self.check_is_not_followed(name)?;
             return self.create_database(name, settings).await;
         }
+
         check_name(name)?;
         self.add(name, settings).await
     }
@@ -126,7 +132,9 @@ impl Namespaces {
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_new(&cluster.control, name, settings).await;
         }
-        let (node, name) = (self.node.clone(), name.to_owned());
+
+        let node = self.node.clone();
+        let name = name.to_owned();
         blocking(move || node.inner.create_namespace(&name, &settings)).await
     }
 
@@ -164,6 +172,7 @@ impl Namespaces {
         self.refresh_for_change().await?;
         let sets_history = changes.iter().any(|change| matches!(change, NamespaceChange::HistoryMs(_)));
         let had_history = self.get(name.as_bytes()).is_some_and(|info| info.settings.history_ms > 0);
+
         let info = self.store_changes(name, expected_id, changes).await?;
         if sets_history { self.follow_history(info, had_history).await } else { Ok(info) }
     }
@@ -181,10 +190,13 @@ impl Namespaces {
                 *since = self.node.now_ms();
             }
         }
+
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_settings(&cluster.control, name, expected_id, changes).await;
         }
-        let (node, name) = (self.node.clone(), name.to_owned());
+
+        let node = self.node.clone();
+        let name = name.to_owned();
         blocking(move || node.inner.change_namespace(&name, expected_id, &changes)).await
     }
 
@@ -195,9 +207,12 @@ impl Namespaces {
     pub fn add_databases(&self, numbers: Range<u16>) -> Boxed<'_, Result<()>> {
         Box::pin(async move {
             let shards = self.node.settings().database_shards;
-            for name in
-                numbers.map(|number| number.to_string()).filter(|name| self.get(name.as_bytes()).is_none())
-            {
+            for number in numbers {
+                let name = number.to_string();
+                if self.get(name.as_bytes()).is_some() {
+                    continue;
+                }
+
                 self.refresh_for_change().await?;
                 Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
                 let settings = NamespaceSettings { shards, ..NamespaceSettings::new(Mode::Strong) };
@@ -227,6 +242,7 @@ impl Namespaces {
         if settings.mode != Mode::Strong {
             return Err(Error::Invalid(format!("{name} is a numbered database, which must be strong")));
         }
+
         if self.get(name.as_bytes()).is_none() {
             Feature::MoreDatabases.check(self.node.inner.cluster_version())?;
             return self.add(name, settings).await;
@@ -234,6 +250,7 @@ impl Namespaces {
         if self.get(name.as_bytes()).is_some_and(|info| info.settings == settings) {
             return Err(Error::Exists(name.to_owned()));
         }
+
         self.recreate_database(name, Some(settings)).await
     }
 
@@ -247,10 +264,13 @@ impl Namespaces {
         let link = self
             .get(name.as_bytes())
             .and_then(|old| self.with_link_to_cluster(NamespaceSettings { link: None, ..old.settings }).link);
+
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_database(&cluster.control, name, settings, link).await;
         }
-        let (node, name) = (self.node.clone(), name.to_owned());
+
+        let node = self.node.clone();
+        let name = name.to_owned();
         blocking(move || node.inner.create_database(&name, settings, link)).await
     }
 
@@ -276,9 +296,11 @@ impl Namespaces {
             self.await_first_role(emptied.id).await;
             return Ok(());
         }
+
         if let Some(cluster) = self.node.inner.cluster.get() {
             return self.agree_on_drop(&cluster.control, name).await;
         }
+
         let node = self.node.clone();
         let name = name.to_owned();
         blocking(move || node.inner.drop_namespace(&name)).await
