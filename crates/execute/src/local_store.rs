@@ -115,12 +115,14 @@ impl LocalStore {
         let clock = parts.storage.clock;
         let (system, mut found) = System::open(&store)?;
         let time = Time::new(Arc::clone(&clock), settings.max_clock_skew_ms, &found);
+
         let is_new = found.store_id.is_none();
         let store_id = found.store_id.unwrap_or(parts.seed.to_le_bytes());
         // In a cluster the map defines the databases' shards, including at bootstrap.
         let database_shards = settings.cluster.is_none().then_some(settings.database_shards);
         let epoch =
             system.begin(&store, &mut found, store_id, &settings.entity_namespace, database_shards)?;
+
         let local = LocalStore {
             accesses: AccessSampler::new(time.now()),
             timings,
@@ -166,12 +168,14 @@ impl LocalStore {
             store_id,
             epoch,
         };
+
         // Only a new store without a cluster records its cluster version here. In a cluster the store takes
         // the version from the cluster map, which may be lower than `founding_version`.
         if is_new && local.settings.cluster.is_none() {
             local.store_version(local.founding_version)?;
         }
         local.raise_format();
+
         local.timings.expired.follow(&local.namespaces);
         for namespace in local.namespaces.all() {
             local.cursors.lock().describe(namespace.id().id(), &namespace.settings());
@@ -192,6 +196,7 @@ impl LocalStore {
             let mut batch = Batch::new();
             self.system.put_version(&mut batch, version);
             self.write_with_retry(&batch, Durability::Synced)?.wait()?;
+
             self.version.fetch_max(version, Relaxed);
             self.cursors.lock().raise_version(version);
             self.raise_format();
@@ -254,10 +259,10 @@ impl LocalStore {
 
     /// Updates the memory accounting after the sorted set caches or the table of last uses have grown.
     pub(crate) fn lend_ranks(&self) {
-        let others = self.lent_bytes.load(Relaxed)
+        let other_bytes = self.lent_bytes.load(Relaxed)
             + self.long_command_bytes.load(Relaxed)
             + self.memory_excess.bytes();
-        self.store.lend_memory(others + self.ranks.bytes() + self.namespaces.last_uses.bytes());
+        self.store.lend_memory(other_bytes + self.ranks.bytes() + self.namespaces.last_uses.bytes());
     }
 
     /// Raises the data directory's format to support collections stored with one entry per element. Releases
@@ -293,9 +298,9 @@ impl LocalStore {
 
     /// Returns the number of copies that an entry of an available namespace should have by default.
     pub fn default_copies(&self, namespace: NamespaceId) -> u8 {
-        default_copies(
-            self.namespaces.get(namespace.id()).and_then(|namespace| namespace.settings().replication),
-        )
+        let replication =
+            self.namespaces.get(namespace.id()).and_then(|namespace| namespace.settings().replication);
+        default_copies(replication)
     }
 
     /// Returns a namespace's durability class for connections that did not choose one.
@@ -324,9 +329,11 @@ impl LocalStore {
         if let Some(sequence) = self.time.recorded_at_sequence(expires_at) {
             return Ok(sequence);
         }
+
         let mut batch = Batch::new();
         self.system.put_time(&mut batch, now_ms);
         let sequence = self.write_with_retry(&batch, durability)?.sequence();
+
         self.time.note(now_ms, sequence);
         Ok(sequence)
     }
@@ -335,6 +342,7 @@ impl LocalStore {
     pub fn persist_clock_history(&self) -> Result<()> {
         // Reading this time brings the history up to date.
         self.time.trusted();
+
         if let Some(clock) = self.time.state_to_persist() {
             let mut batch = Batch::new();
             self.system.put_clock(&mut batch, &clock);
@@ -345,16 +353,17 @@ impl LocalStore {
         Ok(())
     }
 
+    /// Raises the stored timestamp bound of the hybrid clock, if necessary. Blocks.
     pub fn raise_stamp_bound(&self) -> Result<()> {
-        self.hybrid.raise(self.time.now(), |bound| self.keep_stamp_bound(bound))
+        self.hybrid.raise(self.time.now(), |bound| self.store_stamp_bound(bound))
     }
 
     /// Lowers the stored timestamp bound after the hybrid clock was set back.
     pub fn lower_stamp_bound(&self) -> Result<()> {
-        self.hybrid.lower(self.time.now(), |bound| self.keep_stamp_bound(bound))
+        self.hybrid.lower(self.time.now(), |bound| self.store_stamp_bound(bound))
     }
 
-    fn keep_stamp_bound(&self, bound: u64) -> Result<()> {
+    fn store_stamp_bound(&self, bound: u64) -> Result<()> {
         let mut batch = Batch::new();
         self.system.put_stamp_bound(&mut batch, bound);
         Ok(self.write_with_retry(&batch, Durability::Synced)?.wait()?)
@@ -435,6 +444,7 @@ pub fn store_settings(settings: &NodeSettings, parts: &NodeParts) -> Settings {
     store.background_bytes_per_second = settings.background_bytes_per_second;
     store.open_files_max = settings.open_files_max.unwrap_or(store.open_files_max);
     store.disk_reserve_bytes = reserve_bytes(&*parts.storage.fs, &settings.data_dir);
+
     // A segment is freed only as a whole, so it should not be larger than the write buffers.
     store.wal_segment_bytes = (settings.memory_bytes / 4).clamp(1 << 20, 64 << 20);
     store.wal_dir = settings.wal_dir.clone();

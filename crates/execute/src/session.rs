@@ -66,7 +66,7 @@ pub struct Session {
     pub lost_answer: Arc<AtomicBool>,
     /// The total wait times of the connection's requests, and the part that [`Session::waited`] has reported.
     pub waits: Arc<Waits>,
-    told: Waited,
+    reported_waits: Waited,
 }
 
 /// The state that routing keeps for requests whose replies have not all been returned.
@@ -127,15 +127,16 @@ impl Session {
 
     /// Returns the wait times of `Node::serve` and related methods since the last call.
     pub fn waited(&mut self) -> Waited {
-        self.waits.since(&mut self.told)
+        self.waits.since(&mut self.reported_waits)
     }
 
-    /// Forgets the progress of the requests after `kept`, which will run again. `request_id` is the idempotency key
-    /// that the session had before `kept`.
-    pub fn rewind(&mut self, request_id: Option<Bytes>, kept: &[Request<'_>]) {
-        if !kept.iter().any(|request| request.spec.is_write()) {
+    /// Forgets the progress of the requests after `retained`, which will run again. `request_id` is the idempotency key
+    /// that the session had before `retained`.
+    pub fn rewind(&mut self, request_id: Option<Bytes>, retained: &[Request<'_>]) {
+        if !retained.iter().any(|request| request.spec.is_write()) {
             self.request_id = request_id;
         }
+
         self.fetched = Fetched::default();
         self.chunk_progress = None;
         self.partial_replies = None;
@@ -252,7 +253,8 @@ impl Watched {
 
     /// Adds a key. If it is already watched, the first watch is kept, because the key may have changed since.
     pub fn add(&mut self, namespace: NamespaceId, key: &[u8], watch: Watch) {
-        if !self.keys.iter().any(|(of, known, _)| *of == namespace && *known == key) {
+        let is_watched = self.keys.iter().any(|(id, watched, _)| *id == namespace && *watched == key);
+        if !is_watched {
             self.keys.push((namespace, Bytes::copy_from_slice(key), watch));
         }
     }

@@ -53,9 +53,14 @@ impl Candidates {
     pub(crate) fn next(&self, set: Set<'_>, now_ms: u64) -> Next {
         let mut pools = self.0.lock();
         pools.retain(|pool| now_ms.abs_diff(pool.read_ms) <= FRESH_MS);
+
         if let Some(pool) = pools.iter_mut().find(|pool| pool.is_of(set)) {
-            return pool.keys.pop().map_or(Next::Read(pool.members), Next::Key);
+            return match pool.keys.pop() {
+                Some(key) => Next::Key(key),
+                None => Next::Read(pool.members),
+            };
         }
+
         pool_of(&mut pools, set, now_ms);
         Next::NoRecentPop
     }
@@ -63,7 +68,8 @@ impl Candidates {
     /// Caches members of `set` that were just read, for later random pops to use.
     pub(crate) fn keep(&self, set: Set<'_>, now_ms: u64, keys: Vec<TreeKey>) {
         if let Some(pool) = pool_of(&mut self.0.lock(), set, now_ms) {
-            (pool.read_ms, pool.members) = (now_ms, (pool.members * 2).min(MEMBERS_MAX));
+            pool.read_ms = now_ms;
+            pool.members = (pool.members * 2).min(MEMBERS_MAX);
             pool.keys.extend(keys);
             pool.keys.truncate(KEPT_MEMBERS_MAX);
         }
@@ -74,7 +80,8 @@ impl Candidates {
 /// if there is none and the limit on pools allows it.
 fn pool_of<'p>(pools: &'p mut Vec<Pool>, set: Set<'_>, now_ms: u64) -> Option<&'p mut Pool> {
     if pools.len() < SETS_MAX && !pools.iter().any(|pool| pool.is_of(set)) {
-        let (tree, prefix) = (set.0, set.1.into());
+        let tree = set.0;
+        let prefix = set.1.into();
         pools.push(Pool { tree, prefix, read_ms: now_ms, members: MEMBERS_MIN, keys: Vec::new() });
     }
     pools.iter_mut().find(|pool| pool.is_of(set))

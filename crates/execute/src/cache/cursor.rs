@@ -100,6 +100,7 @@ impl Cursor {
             // The cursor may be one of another layout, in which its shard has other keys.
             0
         };
+
         ScanPosition { shard, after: key }
     }
 

@@ -50,12 +50,12 @@ pub(crate) struct Counted {
 /// The counts of all trees of a node.
 pub struct KeyCounts {
     /// Each count is locked while it is updated, so that concurrent commands do not all read the whole tree.
-    trees: Mutex<HashMap<TreeId, Kept>>,
+    trees: Mutex<HashMap<TreeId, CacheEntry>>,
     expiries_max: u64,
 }
 
 #[derive(Default)]
-struct Kept {
+struct CacheEntry {
     count: Arc<Mutex<Option<TreeCount>>>,
     /// The number of expiry times that the count may have.
     expiries_max: u64,
@@ -107,12 +107,12 @@ impl KeyCounts {
     pub(crate) fn count(&self, tree: &Tree, snapshot: &Snapshot, now_ms: u64) -> Result<Counted> {
         let mark = tree.change_mark(snapshot);
         let estimate = keys_estimate(tree);
-        let place = self.place_of(tree.id(), estimate);
-        let kept = if tree.may_wait() { Some(place.lock()) } else { place.try_lock() };
-        let mut kept = kept.ok_or(kvorum_engine::Error::WouldRead)?;
+        let slot = self.place_of(tree.id(), estimate);
+        let cached = if tree.may_wait() { Some(slot.lock()) } else { slot.try_lock() };
+        let mut cached = cached.ok_or(kvorum_engine::Error::WouldRead)?;
 
         let changed_max = (estimate / LOOKUP_COST).clamp(CHANGED_MIN, CHANGED_MAX) as usize;
-        if let Some(count) = &mut *kept
+        if let Some(count) = &mut *cached
             && count.update(tree, snapshot, now_ms, changed_max)?
         {
             return Ok(self.result(tree.id(), count, mark, now_ms));
@@ -120,7 +120,7 @@ impl KeyCounts {
 
         let expiries_max = self.reserve(tree.id(), estimate / KEYS_PER_EXPIRY);
         let count = TreeCount::read(tree, snapshot, now_ms, expiries_max as usize)?;
-        Ok(self.result(tree.id(), kept.insert(count), mark, now_ms))
+        Ok(self.result(tree.id(), cached.insert(count), mark, now_ms))
     }
 
     /// Returns a count at the time `now_ms`, and keeps that result for [`KeyCounts::recent`].
@@ -128,8 +128,8 @@ impl KeyCounts {
         let counted = count.at(now_ms);
         let next_expiry = count.expiring.range(now_ms..).next().map_or(count.until_ms, |(time, _)| *time);
 
-        if let Some(kept) = self.trees.lock().get_mut(&tree) {
-            kept.recent = mark.map(|mark| RecentCount { mark, times: now_ms..=next_expiry, counted });
+        if let Some(entry) = self.trees.lock().get_mut(&tree) {
+            entry.recent = mark.map(|mark| RecentCount { mark, times: now_ms..=next_expiry, counted });
         }
         counted
     }
@@ -137,28 +137,28 @@ impl KeyCounts {
     /// Returns the place for the count of a tree with about this many keys, and keeps it for a while.
     fn place_of(&self, tree: TreeId, keys: u64) -> Arc<Mutex<Option<TreeCount>>> {
         let mut trees = self.trees.lock();
-        let kept = trees.entry(tree).or_default();
-        kept.seconds_left =
+        let entry = trees.entry(tree).or_default();
+        entry.seconds_left =
             if keys < LARGE_TREE_KEYS { SMALL_UNUSED_SECONDS_MAX } else { UNUSED_SECONDS_MAX };
-        Arc::clone(&kept.count)
+        Arc::clone(&entry.count)
     }
 
     /// Returns how many of the `wanted` expiry times the count of a tree may have.
     fn reserve(&self, tree: TreeId, wanted: u64) -> u64 {
         let mut trees = self.trees.lock();
-        let free = self.expiries_max.saturating_sub(trees.values().map(|kept| kept.expiries_max).sum());
-        let kept = trees.entry(tree).or_default();
+        let free = self.expiries_max.saturating_sub(trees.values().map(|entry| entry.expiries_max).sum());
+        let entry = trees.entry(tree).or_default();
         // The first tree must leave room for the other shards of its namespace.
-        kept.expiries_max = kept.expiries_max.max(wanted.min(free / 16));
-        kept.expiries_max
+        entry.expiries_max = entry.expiries_max.max(wanted.min(free / 16));
+        entry.expiries_max
     }
 
     /// Drops the counts that are no longer asked for. Called once a second.
     pub fn forget_unused(&self) {
-        self.trees.lock().retain(|_, kept| {
-            let is_kept = kept.seconds_left > 0;
-            kept.seconds_left = kept.seconds_left.saturating_sub(1);
-            kept.recent = None;
+        self.trees.lock().retain(|_, entry| {
+            let is_kept = entry.seconds_left > 0;
+            entry.seconds_left = entry.seconds_left.saturating_sub(1);
+            entry.recent = None;
             is_kept
         });
     }
@@ -204,6 +204,7 @@ impl TreeCount {
         if !self.covers(now_ms) {
             return Ok(false);
         }
+
         let baseline = tree.baseline(snapshot);
         let Some(changed) =
             tree.changed_keys(&[KeyKind::User as u8], &self.baseline, snapshot, changed_max)?
@@ -225,8 +226,13 @@ impl TreeCount {
 
         self.baseline = baseline;
         self.forget_before(now_ms.saturating_sub(PASSED_MS));
-        removed.into_iter().for_each(|expiry| self.remove(expiry));
-        added.into_iter().for_each(|expiry| self.add(expiry));
+        for expiry in removed {
+            self.remove(expiry);
+        }
+        for expiry in added {
+            self.add(expiry);
+        }
+
         Ok(self.covers(now_ms))
     }
 

@@ -49,24 +49,26 @@ impl ExpiredKeys {
 
     /// Records that a read found this entry of a user key expired.
     pub fn found(&self, shard: ShardId, key: &[u8], version: Version) {
-        let all = self.remembered.get_or_init(|| (0..REMEMBERED).map(|_| AtomicU64::new(0)).collect());
+        let table = self.remembered.get_or_init(|| (0..REMEMBERED).map(|_| AtomicU64::new(0)).collect());
         let digest = digest(shard, key, version);
-        let places = places(all, digest);
+        let places = places(table, digest);
         if places.iter().any(|place| place.load(Relaxed) == digest) {
             return;
         }
+
         let free = places.iter().find(|place| place.load(Relaxed) == 0);
         // If no slot is free, evict another digest. The expired key that it stood for may then be counted
         // twice.
         if let Some(place) = free.or_else(|| places.get((digest >> 32) as usize % PLACES)) {
             place.store(digest, Relaxed);
         }
+
         self.add(shard.namespace, 1);
     }
 
     /// Returns whether a read has counted the entry, and forgets it because it is being removed.
     fn was_found(&self, digest: u64) -> bool {
-        let places = self.remembered.get().map(|all| places(all, digest)).unwrap_or_default();
+        let places = self.remembered.get().map(|table| places(table, digest)).unwrap_or_default();
         places.iter().any(|place| place.compare_exchange(digest, 0, Relaxed, Relaxed).is_ok())
     }
 
@@ -99,14 +101,15 @@ impl ExpiredKeys {
     }
 }
 
-fn places(all: &[AtomicU64], digest: u64) -> &[AtomicU64] {
+/// Returns the slots of the table in which this digest may be stored.
+fn places(table: &[AtomicU64], digest: u64) -> &[AtomicU64] {
     let first = digest as usize % (REMEMBERED / PLACES) * PLACES;
-    debug_assert!(first + PLACES <= all.len(), "the bucket is within the table");
-    all.get(first..first + PLACES).unwrap_or_default()
+    debug_assert!(first + PLACES <= table.len(), "the bucket is within the table");
+    table.get(first..first + PLACES).unwrap_or_default()
 }
 
 impl ExpiryListener for ExpiredKeys {
-    fn expired(&self, tree: &str, entries: u64, some: &[(Bytes, Version)]) {
+    fn expired(&self, tree: &str, entries: u64, sample: &[(Bytes, Version)]) {
         let Some(shard) = shard_of_tree(tree) else { return };
         let is_new = |(key, version): &&(Bytes, Version)| match key.split_first() {
             Some((kind, key)) => {
@@ -114,15 +117,19 @@ impl ExpiryListener for ExpiredKeys {
             }
             None => false,
         };
-        let new: Vec<_> = some.iter().filter(is_new).collect();
+        let new: Vec<_> = sample.iter().filter(is_new).collect();
+
         let looked_up = new.iter().step_by(new.len().div_ceil(LOOKED_UP_MAX).max(1));
-        let (mut all, mut expired) = (0_u64, 0_u64);
+        let mut checked = 0_u64;
+        let mut expired = 0_u64;
         for (key, version) in looked_up {
-            all += 1;
+            checked += 1;
             expired += u64::from(!self.is_overwritten(shard, key, *version));
         }
-        let part = new.len() as f64 / some.len().max(1) as f64 * expired as f64 / all.max(1) as f64;
-        let keys = (entries as f64 * part).round() as u64;
+
+        let new_share = new.len() as f64 / sample.len().max(1) as f64;
+        let counted_share = new_share * expired as f64 / checked.max(1) as f64;
+        let keys = (entries as f64 * counted_share).round() as u64;
         if keys > 0 {
             self.add(shard.namespace, keys);
         }

@@ -42,14 +42,17 @@ impl Lags {
     pub fn look(&self, now: Duration, members: &[LagSample]) {
         let mut state = self.0.lock();
         let before = std::mem::take(&mut *state);
+
         for LagSample { shard, store, is_caught_up, lacks } in members {
             let since = before.behind.get(&(*shard, *store)).copied().unwrap_or(now);
             let lag = if *is_caught_up { Duration::ZERO } else { now.saturating_sub(since) };
             if !is_caught_up {
                 state.behind.insert((*shard, *store), since);
             }
+
             let (time, items) = state.worst.entry((shard.namespace, *store)).or_default();
-            (*time, *items) = (lag.max(*time), (*items).max(*lacks));
+            *time = lag.max(*time);
+            *items = (*items).max(*lacks);
         }
     }
 }

@@ -21,8 +21,8 @@ impl RunningSyncs {
 
     fn end(&self, begun: Duration) {
         let mut running = self.0.lock();
-        if let Some(at) = running.iter().position(|other| *other == begun) {
-            running.swap_remove(at);
+        if let Some(index) = running.iter().position(|other| *other == begun) {
+            running.swap_remove(index);
         }
     }
 }

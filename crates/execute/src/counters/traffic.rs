@@ -67,14 +67,16 @@ impl Totals {
 
     /// Returns the number of commands that crossed the boundary before each shard, omitting zeros.
     pub fn crossings(&self) -> Vec<(ShardId, u64)> {
-        let (mut all, mut count) = (Vec::new(), 0);
+        let mut crossings = Vec::new();
+        let mut count = 0;
         for ((from, step), to) in self.crossing_steps.iter().zip(self.crossing_steps.keys().skip(1)) {
             count += step;
             if count > 0 {
-                all.extend((from.index..to.index).map(|index| (ShardId { index, ..*from }, count as u64)));
+                crossings
+                    .extend((from.index..to.index).map(|index| (ShardId { index, ..*from }, count as u64)));
             }
         }
-        all
+        crossings
     }
 }
 
@@ -96,7 +98,9 @@ impl Traffic {
         {
             for requests in requests.chunk_by(|one, next| one.namespace == next.namespace) {
                 let namespace = requests.first().and_then(|first| table.get(first.namespace.id()));
-                if let Some(namespace) = namespace.filter(|namespace| namespace.id().mode() == Mode::Strong) {
+                if let Some(namespace) = namespace
+                    && namespace.id().mode() == Mode::Strong
+                {
                     self.record(namespace.id(), requests, unit, namespace.settings().unordered_pipelines);
                 }
             }
@@ -113,22 +117,29 @@ impl Traffic {
                 (is_ordered, &[][..])
             }
         };
-        let watched = watched.iter().filter(|(of, ..)| *of == namespace).take(KEYS_MAX);
+
+        let watched = watched.iter().filter(|(id, ..)| *id == namespace).take(KEYS_MAX);
         let mut whole = watched.map(|(_, key, _)| range_of(key)).reduce(ShardRange::join);
-        let (mut totals, mut commands) = (self.0.lock(), 0);
+
+        let mut totals = self.0.lock();
+        let mut commands = 0;
         for Request { spec, args, .. } in requests {
             let mut ranges = spec.keys_of(*args).take(KEYS_MAX).map(range_of);
             // A script without declared keys is sent to the shard of the empty key.
             let Some(first) = ranges.next().or_else(|| spec.runs_scripts().then(|| range_of(b""))) else {
                 continue;
             };
+
             *totals.commands.entry(first.first).or_default() += SAMPLE_EVERY;
             let used = ranges.fold(first, ShardRange::join);
-            (whole, commands) = (Some(whole.map_or(used, |whole| whole.join(used))), commands + 1);
+            whole = Some(whole.map_or(used, |whole| whole.join(used)));
+            commands += 1;
+
             if !is_atomic && !spec.runs_scripts() {
                 totals.add_crossing(Some(used), 1);
             }
         }
+
         if is_atomic {
             totals.add_crossing(whole, commands);
             if let (Unit::Pipeline { .. }, Some(ShardRange { first, count: 2.. })) = (unit, whole) {
@@ -175,7 +186,9 @@ pub(crate) struct ScriptSample<'t> {
 impl ScriptSample<'_> {
     /// Records that the script has used `key`.
     pub(crate) fn add(&self, key: &[u8]) {
-        self.shards.set(self.shards.get().map(|shards| shards.join(shard_of(self.namespace, key).into())));
+        if let Some(shards) = self.shards.get() {
+            self.shards.set(Some(shards.join(shard_of(self.namespace, key).into())));
+        }
     }
 
     /// Counts the script. A run that has to be repeated must not call this.

@@ -32,6 +32,7 @@ impl Unacknowledged {
         if self.0.len() >= NAMES_MAX {
             self.0.clear();
         }
+
         let names = before.rows.keys().chain(after.rows.keys());
         let changed = names.filter(|name| before.rows.get(*name) != after.rows.get(*name));
         self.0.extend(changed.map(|name| xxh3_64(name.as_bytes())));
@@ -54,9 +55,11 @@ impl Unacknowledged {
                 libraries.iter().map(|(name, library)| (name, Some(library))).collect()
             }
         };
+
         if results.iter().any(|(name, library)| current.rows.get(*name) != *library) {
             return false;
         }
+
         let mut is_first = true;
         for (name, _) in results {
             is_first &= self.0.remove(&xxh3_64(name.as_bytes()));

@@ -18,7 +18,7 @@ pub struct Functions {
     /// Serialises changes to the function libraries.
     changing: Mutex<()>,
     /// The version of the function libraries that is persisted in the store.
-    noted: AtomicU64,
+    stored_version: AtomicU64,
     /// Set on a node of a cluster, where the cluster map is the source of truth.
     agreed: OnceLock<NewerLibraries>,
     unacknowledged: Mutex<Unacknowledged>,
@@ -46,11 +46,13 @@ impl LibrarySnapshot {
                     continue;
                 }
             };
+
             for function in &row.functions {
                 let found = (Arc::clone(&library), function.name.as_str().into());
                 functions.insert(function.name.to_ascii_lowercase(), found);
             }
         }
+
         LibrarySnapshot { libraries, functions }
     }
 
@@ -62,10 +64,10 @@ impl LibrarySnapshot {
 impl Functions {
     /// Creates the cache from the libraries in the store.
     pub(crate) fn new(libraries: Libraries) -> Functions {
-        let noted = AtomicU64::new(libraries.version);
+        let stored_version = AtomicU64::new(libraries.version);
         Functions {
             known: RwLock::new(Arc::new(LibrarySnapshot::of(libraries))),
-            noted,
+            stored_version,
             ..Functions::default()
         }
     }
@@ -78,11 +80,13 @@ impl Functions {
     /// Returns the newest libraries that this node knows.
     pub fn newest(&self) -> Arc<LibrarySnapshot> {
         let known = Arc::clone(&self.known.read());
+
         // Keep the cached libraries unless the cluster map has newer ones. Just after a start, the map may be
         // older than the libraries loaded from the store.
         let Some(agreed) = self.agreed.get().and_then(|newer| newer(known.libraries.version)) else {
             return known;
         };
+
         let mut known = self.known.write();
         if agreed.version > known.libraries.version {
             self.unacknowledged.lock().add_differences(&known.libraries, &agreed);
@@ -109,9 +113,10 @@ impl Functions {
         &self,
         make: impl FnOnce(&Libraries) -> kvorum_catalog::Result<Libraries>,
     ) -> kvorum_catalog::Result<()> {
-        let _one = self.changing.lock();
+        let _changing = self.changing.lock();
         let known = Arc::clone(&self.known.read());
         let libraries = make(&known.libraries)?;
+
         self.note(libraries.version);
         *self.known.write() = Arc::new(LibrarySnapshot::of(libraries));
         Ok(())
@@ -119,10 +124,11 @@ impl Functions {
 
     /// Returns whether this version or a newer one is persisted in the store.
     pub(crate) fn is_stored(&self, version: u64) -> bool {
-        self.noted.load(Relaxed) >= version
+        self.stored_version.load(Relaxed) >= version
     }
 
+    /// Records that this version is persisted in the store.
     pub(super) fn note(&self, version: u64) {
-        self.noted.fetch_max(version, Relaxed);
+        self.stored_version.fetch_max(version, Relaxed);
     }
 }

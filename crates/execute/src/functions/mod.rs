@@ -27,6 +27,7 @@ impl LocalStore {
         if self.scripts.functions.is_stored(map.version) {
             return Ok(());
         }
+
         // Refresh the cache now, so that it notices the deletion of a library that no client has used here.
         self.scripts.functions.newest();
         self.store_libraries(map)?;

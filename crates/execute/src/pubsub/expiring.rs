@@ -19,13 +19,16 @@ impl LocalStore {
     /// The caller deletes them. Notifications cannot wait until the clock is trusted, which takes an hour after each
     /// boot, so this leaves out only the keys that a step of the clock has made expire. A later scan finds those.
     pub fn expired_keys(&self, led: LedShards<'_>) -> Result<Vec<(NamespaceId, Bytes)>> {
-        let (pubsub, now_ms) = (&self.pubsub, self.time.now());
+        let pubsub = &self.pubsub;
+        let now_ms = self.time.now();
         if !pubsub.due.is_scope_fresh(now_ms) && !self.refresh_expiring(led, now_ms)? {
             return Ok(Vec::new());
         }
-        let named =
+
+        let with_namespace_id =
             |(name, key): (Arc<str>, Bytes)| Some((self.namespaces.named(name.as_bytes())?.id(), key));
-        Ok(pubsub.due.take(now_ms, &self.time.skipped()).into_iter().filter_map(named).collect())
+        let expired = pubsub.due.take(now_ms, &self.time.skipped());
+        Ok(expired.into_iter().filter_map(with_namespace_id).collect())
     }
 
     /// Scans the keys again if the queue is incomplete. Returns `false` if no namespace needs tracking.
@@ -41,12 +44,14 @@ impl LocalStore {
                     .events_of(*id)
                     .is_some_and(|(_, events)| pubsub.is_cached() || reports_expiry(events))
         };
+
         let namespaces: Vec<_> =
             self.namespaces.all().map(|namespace| namespace.id()).filter(is_tracked).collect();
         if namespaces.is_empty() {
             pubsub.due.clear();
             return Ok(false);
         }
+
         let scope = Scope { namespaces, led: led() };
         if !pubsub.due.is_complete(&scope, now_ms) {
             self.read_expiring(&scope, now_ms)?;
@@ -54,25 +59,31 @@ impl LocalStore {
         Ok(true)
     }
 
+    /// Scans the keys in `scope`, and adds those that have an expiry time to the queue.
     fn read_expiring(&self, scope: &Scope, now_ms: u64) -> Result<()> {
         let due = &self.pubsub.due;
         due.begin(scope, now_ms);
+
         let skipped = self.time.skipped();
         let snapshot = self.store.snapshot();
+
         for namespace in &scope.namespaces {
             let Some((name, events)) = self.pubsub.events_of(*namespace) else { continue };
             let tracks_all_types = self.pubsub.is_cached() || events.reports_expired_keys();
             let is_led =
                 |index: u16| scope.led.as_ref().is_none_or(|led| led.contains(&(name.to_string(), index)));
+
             for (_, tree) in self.trees(*namespace).filter(|(shard, _)| is_led(shard.index)) {
-                let all = &user_key(b"")[..]..USER_KEYS_END;
-                for entry in tree.range(all, &View::newest().of(&snapshot), Direction::Forward)?.keys_only() {
+                let user_keys = &user_key(b"")[..]..USER_KEYS_END;
+                for entry in
+                    tree.range(user_keys, &View::newest().of(&snapshot), Direction::Forward)?.keys_only()
+                {
                     let (key, found) = entry?;
-                    if let (FoundKind::Value, Some(at)) = (found.kind, found.expires_at)
+                    if let (FoundKind::Value, Some(expires_at)) = (found.kind, found.expires_at)
                         && (tracks_all_types || ValueType::from_tag(found.tag) == ValueType::Hash)
-                        && !skipped.contains(&at)
+                        && !skipped.contains(&expires_at)
                     {
-                        due.add(&name, key.get(1..).expect_or_default(), at);
+                        due.add(&name, key.get(1..).expect_or_default(), expires_at);
                     }
                 }
             }

@@ -61,18 +61,20 @@ struct QueueState {
 
 impl ExpiryQueue {
     pub(super) fn add(&self, database: &Arc<str>, key: &[u8], expires_at: u64) {
-        let mut known = self.0.lock();
-        if expires_at >= known.until && known.read_at > 0 {
+        let mut state = self.0.lock();
+        if expires_at >= state.until && state.read_at > 0 {
             return;
         }
-        if known.keys.insert((expires_at, Arc::clone(database), Bytes::copy_from_slice(key))) {
-            known.bytes += key.len() + KEY_OVERHEAD_BYTES;
+
+        if state.keys.insert((expires_at, Arc::clone(database), Bytes::copy_from_slice(key))) {
+            state.bytes += key.len() + KEY_OVERHEAD_BYTES;
         }
-        while known.bytes > KEYS_BYTES_MAX
-            && let Some((at, _, key)) = known.keys.pop_last()
+
+        while state.bytes > KEYS_BYTES_MAX
+            && let Some((dropped_expiry, _, key)) = state.keys.pop_last()
         {
-            known.bytes -= key.len() + KEY_OVERHEAD_BYTES;
-            known.until = at;
+            state.bytes -= key.len() + KEY_OVERHEAD_BYTES;
+            state.until = dropped_expiry;
         }
     }
 
@@ -95,31 +97,38 @@ impl ExpiryQueue {
     /// Returns whether the last scan for expiring keys is still valid for the namespaces and shards in
     /// `scope`.
     pub(super) fn is_complete(&self, scope: &Scope, now_ms: u64) -> bool {
-        let mut known = self.0.lock();
-        let was_set_back = now_ms < known.checked_at.max(known.read_at);
-        known.checked_at = now_ms;
-        let is_fresh = !was_set_back && known.read_at > 0 && known.read_at + GOOD_FOR_MS > now_ms;
-        is_fresh && known.until > now_ms + AHEAD_MS && known.scope == *scope
+        let mut state = self.0.lock();
+        let was_set_back = now_ms < state.checked_at.max(state.read_at);
+        state.checked_at = now_ms;
+
+        let is_fresh = !was_set_back && state.read_at > 0 && state.read_at + GOOD_FOR_MS > now_ms;
+        is_fresh && state.until > now_ms + AHEAD_MS && state.scope == *scope
     }
 
     /// Records the start of a scan. Keys written in the meantime are added by the writes
     /// themselves.
     pub(super) fn begin(&self, scope: &Scope, now_ms: u64) {
-        let mut known = self.0.lock();
-        (known.until, known.read_at, known.scope) = (u64::MAX, now_ms.max(1), scope.clone());
+        let mut state = self.0.lock();
+        state.until = u64::MAX;
+        state.read_at = now_ms.max(1);
+        state.scope = scope.clone();
     }
 
     /// Removes and returns expired keys, up to a limit. Those with a `skipped` expiry time are only removed.
     pub(super) fn take(&self, now_ms: u64, skipped: &Range<u64>) -> Vec<(Arc<str>, Bytes)> {
-        let mut known = self.0.lock();
+        let mut state = self.0.lock();
         let mut taken = Vec::new();
-        while taken.len() < AT_ONCE && known.keys.first().is_some_and(|(at, _, _)| *at < now_ms) {
-            let Some((at, database, key)) = known.keys.pop_first() else { break };
-            known.bytes -= key.len() + KEY_OVERHEAD_BYTES;
-            if !skipped.contains(&at) {
+
+        while taken.len() < AT_ONCE
+            && state.keys.first().is_some_and(|(expires_at, _, _)| *expires_at < now_ms)
+        {
+            let Some((expires_at, database, key)) = state.keys.pop_first() else { break };
+            state.bytes -= key.len() + KEY_OVERHEAD_BYTES;
+            if !skipped.contains(&expires_at) {
                 taken.push((database, key));
             }
         }
+
         taken
     }
 }

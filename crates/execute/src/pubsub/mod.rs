@@ -105,11 +105,13 @@ impl PubSub {
     /// Adds a subscription for the subscriber with this id.
     pub fn subscribe(&self, topic: Topic, name: &Bytes, id: u64, subscriber: Arc<dyn Subscriber>) {
         let mut subscriptions = self.subscriptions.write();
-        let of_name = subscriptions.own.of_mut(topic).entry(name.clone()).or_default();
-        if of_name.insert(id, subscriber).is_none() {
-            self.propagation.change(topic, name, of_name.len() == 1 && !topic.is_internal());
+        let subscribers = subscriptions.own.of_mut(topic).entry(name.clone()).or_default();
+        if subscribers.insert(id, subscriber).is_none() {
+            let is_new_name = subscribers.len() == 1 && !topic.is_internal();
+            self.propagation.change(topic, name, is_new_name);
         }
         drop(subscriptions);
+
         if topic.is_internal() {
             self.review();
         }
@@ -119,14 +121,16 @@ impl PubSub {
     pub fn unsubscribe(&self, topic: Topic, name: &Bytes, id: u64) {
         let mut subscriptions = self.subscriptions.write();
         let names = subscriptions.own.of_mut(topic);
-        let Some(of_name) = names.get_mut(name) else { return };
-        if of_name.remove(&id).is_some() {
-            if of_name.is_empty() {
+        let Some(subscribers) = names.get_mut(name) else { return };
+
+        if subscribers.remove(&id).is_some() {
+            if subscribers.is_empty() {
                 names.remove(name);
             }
             self.propagation.change(topic, name, false);
         }
         drop(subscriptions);
+
         if topic.is_internal() {
             self.review();
         }
@@ -140,18 +144,19 @@ impl PubSub {
     /// Returns the number of subscriptions on all nodes that would receive a message.
     pub fn receivers(&self, publication: &Publication) -> i64 {
         let subscriptions = self.subscriptions.read();
-        let own: usize = subscriptions.own.reached_by(publication).map(|(_, of_name)| of_name.len()).sum();
+        let local: usize =
+            subscriptions.own.reached_by(publication).map(|(_, subscribers)| subscribers.len()).sum();
         let others = subscriptions.within_reach().map(|(_, other)| other.receivers(publication)).sum::<u64>();
-        i64::try_from(own as u64 + others).unwrap_or(i64::MAX)
+        i64::try_from(local as u64 + others).unwrap_or(i64::MAX)
     }
 
     /// Returns the number of subscribers of a name on all nodes.
     pub fn subscribers(&self, topic: Topic, name: &[u8]) -> i64 {
         let subscriptions = self.subscriptions.read();
-        let own = subscriptions.own.of(topic).get(name).map_or(0, HashMap::len);
+        let local = subscriptions.own.of(topic).get(name).map_or(0, HashMap::len);
         let others = subscriptions.within_reach();
         let others = others.filter_map(|(_, other)| other.names.of(topic).get(name)).sum::<u64>();
-        i64::try_from(own as u64 + others).unwrap_or(i64::MAX)
+        i64::try_from(local as u64 + others).unwrap_or(i64::MAX)
     }
 
     /// Returns the number of subscribers of a name on this node.
@@ -177,7 +182,9 @@ impl PubSub {
         let subscriptions = self.subscriptions.read();
         let of_topic = |topic| {
             let names = subscriptions.own.of(topic).iter();
-            names.flat_map(move |(name, of_name)| of_name.keys().map(move |id| (topic, name.clone(), *id)))
+            names.flat_map(move |(name, subscribers)| {
+                subscribers.keys().map(move |id| (topic, name.clone(), *id))
+            })
         };
         [Topic::Channel, Topic::Pattern, Topic::ShardChannel].into_iter().flat_map(of_topic).collect()
     }
@@ -208,13 +215,16 @@ impl PubSub {
     ) {
         let subscriptions = self.subscriptions.read();
         let mut encoded = None;
+
         for (store, other) in subscriptions.within_reach() {
             if Some(*store) == except || other.names.reached_by(publication).next().is_none() {
                 continue;
             }
+
             let body = encoded.get_or_insert_with(|| wire::encode_message(publication)).clone();
             let lane = Lane::Data((xxh3_64(&publication.channel) % LANES) as u8);
             let message = Message { lane, body };
+
             if publication.audience != Audience::Caches {
                 let send = |message| _ = self.send_counted(*store, message, &send);
                 self.propagation.send_after_subscriptions(*store, message, send);
@@ -258,6 +268,7 @@ impl PubSub {
     /// Stores a part of another node's list of subscriptions.
     pub fn receive_list(&self, from: StoreId, body: Bytes) -> Result<Bytes, String> {
         let list = List::decode(body).map_err(|bad| format!("a list of subscriptions lacks {}", bad.0))?;
+
         let mut subscriptions = self.subscriptions.write();
         let other = subscriptions.others.entry(from).or_default();
         if list.is_first {
@@ -265,6 +276,7 @@ impl PubSub {
         } else if other.list != list.number {
             return Err("the first part of the list is missing".into());
         }
+
         for (topic, name, subscribers) in list.entries {
             let names = other.names.of_mut(topic);
             if subscribers == 0 {
@@ -274,6 +286,7 @@ impl PubSub {
             }
         }
         drop(subscriptions);
+
         self.review();
         Ok(Bytes::new())
     }
@@ -290,9 +303,11 @@ impl PubSub {
         if let Some(other) = subscriptions.others.get_mut(&store) {
             other.is_up = up;
         }
+
         let lost = self.propagation.reach(store, up, subscriptions.own.all());
         self.lost.fetch_add(lost as u64, Relaxed);
         drop(subscriptions);
+
         self.review();
         // Invalidations from `store` may have been lost along with its connection, so the caches of this
         // node's clients may be out of date.
@@ -301,7 +316,7 @@ impl PubSub {
 
     /// Resolves when there may be changes to send to other nodes.
     pub async fn pending_changes(&self) {
-        self.propagation.some().await;
+        self.propagation.pending_changes().await;
     }
 
     /// Lets subscription updates be sent again to the nodes that have refused one.
@@ -326,6 +341,7 @@ impl PubSub {
     ) {
         let send = |message| _ = self.send_counted(part.to, message, &send);
         self.propagation.done(part, is_confirmed, self.subscriptions.read().own.all(), send);
+
         if part.is_first && is_confirmed {
             // The other node has only now learned of this node's subscriptions, so it sent no invalidations
             // for earlier writes.
@@ -341,8 +357,10 @@ impl Subscriptions {
 
     fn deliver(&self, publication: Publication) {
         let publication = Arc::new(publication);
-        for (pattern, of_name) in self.own.reached_by(&publication) {
-            of_name.values().for_each(|subscriber| subscriber.deliver(&publication, pattern));
+        for (pattern, subscribers) in self.own.reached_by(&publication) {
+            for subscriber in subscribers.values() {
+                subscriber.deliver(&publication, pattern);
+            }
         }
     }
 }

@@ -80,12 +80,14 @@ impl<T> Names<T> {
             Audience::ShardChannel => (Topic::ShardChannel, publication.channel.as_ref()),
             Audience::Caches => (Topic::Written, &b""[..]),
         };
-        let own = self.of(topic).get(name).map(|known| (None, known));
-        let awaited = (topic == Topic::Written).then(|| self.of(Topic::Awaited).get(name)).flatten();
-        let own = own.into_iter().chain(awaited.map(|known| (None, known)));
+
+        let exact = self.of(topic).get(name).map(|value| (None, value));
+        let awaited = if topic == Topic::Written { self.of(Topic::Awaited).get(name) } else { None };
+        let exact = exact.into_iter().chain(awaited.map(|value| (None, value)));
+
         let patterns = (topic == Topic::Channel).then(|| self.of(Topic::Pattern));
         let is_match = |pattern: &Bytes| glob_match(pattern, &publication.channel, Case::Exact);
         let matching = patterns.into_iter().flatten().filter(move |(pattern, _)| is_match(pattern));
-        own.chain(matching.map(|(pattern, known)| (Some(pattern), known)))
+        exact.chain(matching.map(|(pattern, value)| (Some(pattern), value)))
     }
 }

@@ -30,7 +30,12 @@ impl PubSub {
         let namespaces = self.enabled.namespaces.read();
         let (name, own) = namespaces.get(&id.id())?;
         let shared = id.number().and_then(|_| namespaces.get(&self.enabled.zero.load(Relaxed)));
-        Some((Arc::clone(name), shared.map_or(*own, |(_, shared)| own.with(*shared))))
+
+        let events = match shared {
+            Some((_, shared)) => own.with(*shared),
+            None => *own,
+        };
+        Some((Arc::clone(name), events))
     }
 
     /// Returns the notifications that a command in this namespace has to publish. `changes` is whether it
@@ -42,6 +47,7 @@ impl PubSub {
         if !wanted.load(Relaxed) {
             return None;
         }
+
         let is_cached = self.enabled.is_cached.load(Relaxed);
         let is_awaited = self.enabled.is_awaited.load(Relaxed);
         let is_wanted = |classes: EventClasses| is_cached || is_awaited || classes.is_on();
@@ -56,13 +62,14 @@ impl PubSub {
 
     /// Tracks the expiry times of writes that another node has evaluated, in case that node stops.
     pub fn track_expiries(&self, id: NamespaceId, effects: &[kvorum_model::Effect<'_>]) {
-        let notices = self
-            .notices(id, true)
-            .filter(|notices| notices.is_cached || notices.classes.reports_expired_keys());
-        let Some(notices) = notices else { return };
+        let Some(notices) = self.notices(id, true) else { return };
+        if !notices.is_cached && !notices.classes.reports_expired_keys() {
+            return;
+        }
+
         for effect in effects {
-            if let kvorum_model::Effect::Put { expires_at: Some(at), .. } = effect {
-                self.due.add(&notices.database, effect.key(), *at);
+            if let kvorum_model::Effect::Put { expires_at: Some(expires_at), .. } = effect {
+                self.due.add(&notices.database, effect.key(), *expires_at);
             }
         }
     }
@@ -97,16 +104,18 @@ impl PubSub {
     /// or settings.
     pub(super) fn review(&self) {
         // Serialised, so that the last call, which sees the newest state, determines the result.
-        let _one = self.enabled.reviewing.lock();
+        let _reviewing = self.enabled.reviewing.lock();
+
         let is_cached = self.subscribers(Topic::Written, b"") > 0;
         let is_awaited = self.subscribers(Topic::Awaited, b"") > 0;
         let has_notifications = self.enabled.namespaces.read().values().any(|(_, events)| events.is_on());
         let is_missed = self.enabled.namespaces.read().values().any(|(_, events)| events.reports_misses());
+
         self.enabled.is_missed.store(is_missed, Relaxed);
         let was_cached = self.enabled.is_cached.swap(is_cached, Relaxed);
         let was_awaited = self.enabled.is_awaited.swap(is_awaited, Relaxed);
         self.enabled.is_any.store(is_cached || is_awaited || has_notifications, Relaxed);
-        if is_cached && !was_cached || is_awaited && !was_awaited {
+        if (is_cached && !was_cached) || (is_awaited && !was_awaited) {
             self.enabled.audience_changes.fetch_add(1, Release);
         }
 

@@ -27,9 +27,9 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 pub(super) struct Propagation {
     state: Mutex<PropagationState>,
     /// Notified when there are changes to send.
-    some: Notify,
+    has_changes: Notify,
     /// Notified when a peer has confirmed changes or become unreachable.
-    told: Notify,
+    peer_progress: Notify,
 }
 
 #[derive(Default)]
@@ -54,10 +54,10 @@ struct Peer {
     /// The peer has confirmed all subscription changes up to this number.
     knows: u64,
     /// Whether a subscription update is in flight to the peer. The next one is sent after its confirmation.
-    is_asked: bool,
+    is_update_in_flight: bool,
     /// Set from the peer's refusal of a subscription update until the next retry. No subscriber waits for
     /// such a peer: nodes of earlier releases refuse every update.
-    is_resting: bool,
+    has_refused: bool,
     held: HeldMessages,
 }
 
@@ -88,11 +88,13 @@ impl Propagation {
         if is_new_name {
             state.last_new_name = state.changes;
         }
+
         for peer in state.peers.values_mut() {
             peer.unknown.insert((topic, name.clone()));
         }
+
         if !state.peers.is_empty() {
-            self.some.notify_one();
+            self.has_changes.notify_one();
         }
     }
 
@@ -107,6 +109,7 @@ impl Propagation {
     ) -> usize {
         let mut state = self.state.lock();
         let mut held = state.peers.remove(&store).map(|peer| peer.held).unwrap_or_default();
+
         if up {
             state.lists += 1;
             let peer = Peer {
@@ -114,15 +117,16 @@ impl Propagation {
                 has_begun: false,
                 unknown: all.map(|(topic, name)| (topic, name.clone())).collect(),
                 knows: 0,
-                is_asked: false,
-                is_resting: false,
+                is_update_in_flight: false,
+                has_refused: false,
                 held: std::mem::take(&mut held),
             };
             state.peers.insert(store, peer);
-            self.some.notify_one();
+            self.has_changes.notify_one();
         }
+
         drop(state);
-        self.told.notify_waiters();
+        self.peer_progress.notify_waiters();
         held.len()
     }
 
@@ -141,13 +145,15 @@ impl Propagation {
     }
 
     /// Resolves when there may be changes to send.
-    pub(super) async fn some(&self) {
-        self.some.notified().await;
+    pub(super) async fn pending_changes(&self) {
+        self.has_changes.notified().await;
     }
 
     /// Lets subscription updates be sent again to the peers that have refused one.
     pub(super) fn retry_refused(&self) {
-        self.state.lock().peers.values_mut().for_each(|peer| peer.is_resting = false);
+        for peer in self.state.lock().peers.values_mut() {
+            peer.has_refused = false;
+        }
     }
 
     /// Returns the next subscription update for each peer that needs one. `subscribers` returns the current
@@ -155,15 +161,23 @@ impl Propagation {
     pub(super) fn parts(&self, subscribers: impl Fn(Topic, &Bytes) -> u64) -> Vec<ListPart> {
         let mut state = self.state.lock();
         let changes = state.changes;
-        let wanting = state.peers.iter_mut().filter(|(_, peer)| peer.wants_more());
-        let part = |(to, peer): (&StoreId, &mut Peer)| {
-            peer.is_asked = true;
+
+        let mut parts = Vec::new();
+        for (to, peer) in state.peers.iter_mut().filter(|(_, peer)| peer.wants_more()) {
+            peer.is_update_in_flight = true;
+
             let entries = peer.next_entries(&subscribers);
             let list = List { number: peer.list, is_first: !peer.has_begun, entries };
             let knows = peer.unknown.is_empty().then_some(changes);
-            ListPart { to: *to, is_first: list.is_first, body: list.encode(), list: peer.list, knows }
-        };
-        wanting.map(part).collect()
+            parts.push(ListPart {
+                to: *to,
+                is_first: list.is_first,
+                body: list.encode(),
+                list: peer.list,
+                knows,
+            });
+        }
+        parts
     }
 
     /// Handles a peer's reply to a subscription update. After a refusal the whole list is sent again, with
@@ -179,19 +193,25 @@ impl Propagation {
         let PropagationState { lists, peers, .. } = &mut *state;
         // Ignore the reply if this node has meanwhile started to send the peer a new subscription list.
         let Some(peer) = peers.get_mut(&part.to).filter(|peer| peer.list == part.list) else { return };
-        peer.is_asked = false;
+        peer.is_update_in_flight = false;
+
         if is_confirmed {
             peer.has_begun = true;
             peer.knows = peer.knows.max(part.knows.unwrap_or(0));
         } else {
             *lists += 1;
-            (peer.list, peer.has_begun, peer.is_resting) = (*lists, false, true);
+            peer.list = *lists;
+            peer.has_begun = false;
+            peer.has_refused = true;
             peer.unknown = all.map(|(topic, name)| (topic, name.clone())).collect();
         }
+
         // These are sent under the lock, so that no later message overtakes them.
-        peer.held.release(if peer.is_resting { u64::MAX } else { peer.knows }, send);
+        let releases_up_to = if peer.has_refused { u64::MAX } else { peer.knows };
+        peer.held.release(releases_up_to, send);
         drop(state);
-        self.told.notify_waiters();
+
+        self.peer_progress.notify_waiters();
     }
 
     /// Waits until all reachable nodes have confirmed the changes so far, for a limited time.
@@ -199,13 +219,14 @@ impl Propagation {
         let wanted = self.state.lock().changes;
         let known = async {
             loop {
-                let told = self.told.notified();
+                let progress = self.peer_progress.notified();
                 if !self.state.lock().peers.values().any(|peer| peer.lacks(wanted)) {
                     return;
                 }
-                told.await;
+                progress.await;
             }
         };
+
         if tokio::time::timeout(KNOWN_WITHIN, known).await.is_err() {
             tracing::debug!("a reachable node does not know of a new subscriber yet");
         }
@@ -215,11 +236,13 @@ impl Propagation {
 impl Peer {
     /// Returns whether the peer is expected to confirm the change with this number, but has not yet.
     fn lacks(&self, change: u64) -> bool {
-        !self.is_resting && self.knows < change
+        !self.has_refused && self.knows < change
     }
 
+    /// Returns whether a subscription update should be sent to the peer now.
     fn wants_more(&self) -> bool {
-        !self.is_asked && !self.is_resting && (!self.has_begun || !self.unknown.is_empty())
+        let is_behind = !self.has_begun || !self.unknown.is_empty();
+        is_behind && !self.is_update_in_flight && !self.has_refused
     }
 
     /// Moves the channels and patterns whose subscriber counts the peer does not know yet into the next
@@ -232,9 +255,11 @@ impl Peer {
             fits
         };
         let names: Vec<_> = self.unknown.iter().cloned().take_while(has_room).collect();
+
         for name in &names {
             self.unknown.remove(name);
         }
+
         names.into_iter().map(|(topic, name)| (topic, name.clone(), subscribers(topic, &name))).collect()
     }
 }

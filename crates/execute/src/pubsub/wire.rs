@@ -41,6 +41,7 @@ impl List {
         to.put_u8(LIST_VERSION);
         to.put_u64_le(self.number);
         to.put_u8(u8::from(self.is_first));
+
         for (topic, name, subscribers) in &self.entries {
             to.put_u8(*topic as u8);
             to.put_u64_le(*subscribers);
@@ -54,7 +55,9 @@ impl List {
         if from.byte()? != LIST_VERSION {
             return Err(DecodeError("a list of subscriptions"));
         }
-        let (number, is_first) = (from.number()?, from.flag()?);
+
+        let number = from.number()?;
+        let is_first = from.flag()?;
         let mut entries = Vec::new();
         while !from.is_done() {
             let topic = Topic::ALL.get(usize::from(from.byte()?)).copied().ok_or(DecodeError("a topic"))?;
@@ -62,6 +65,7 @@ impl List {
             // Copy the name, so that it does not keep the whole message in memory.
             entries.push((topic, Bytes::copy_from_slice(&from.bytes()?), subscribers));
         }
+
         Ok(List { number, is_first, entries })
     }
 }
@@ -80,6 +84,7 @@ pub fn decode_message(body: &Bytes) -> Result<Publication, DecodeError> {
     if from.byte()? != MESSAGE_VERSION {
         return Err(DecodeError("version 1 of a message"));
     }
+
     let audience = Audience::ALL.get(usize::from(from.byte()?)).copied().ok_or(DecodeError("an audience"))?;
     let channel = from.bytes()?;
     let message = body.get(body.len() - from.left()..).expect_or_default();

@@ -51,13 +51,16 @@ struct ChunkSummary {
 /// order as these numbers.
 fn score_in(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
-    bytes.iter_mut().zip(rest_of(key)).for_each(|(to, from)| *to = *from);
+    for (to, from) in bytes.iter_mut().zip(rest_of(key)) {
+        *to = *from;
+    }
     u64::from_be_bytes(bytes)
 }
 
-/// Returns the number of leading indexes in `0..places` for which `is_before` holds, by binary search.
-fn partition(places: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, places);
+/// Returns the number of leading indexes in `0..len` for which `is_before` holds, by binary search.
+fn partition(len: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    let mut low = 0;
+    let mut high = len;
     while low < high {
         let middle = low.midpoint(high);
         if is_before(middle) {
@@ -100,9 +103,10 @@ pub(crate) struct BucketPosition {
 
 /// Merges each pair of adjacent buckets into one.
 pub(crate) fn halve(buckets: impl IntoIterator<Item = Bucket>) -> Vec<Bucket> {
-    let (mut all, mut halved) = (buckets.into_iter(), Vec::new());
-    while let Some(mut bucket) = all.next() {
-        bucket.count += all.next().map_or(0, |next| next.count);
+    let mut buckets = buckets.into_iter();
+    let mut halved = Vec::new();
+    while let Some(mut bucket) = buckets.next() {
+        bucket.count += buckets.next().map_or(0, |next| next.count);
         halved.push(bucket);
     }
     halved
@@ -111,18 +115,21 @@ pub(crate) fn halve(buckets: impl IntoIterator<Item = Bucket>) -> Vec<Bucket> {
 impl Buckets {
     /// Creates the index from sorted buckets with a target size of `every`. The first bucket is extended to
     /// the start of the set.
-    pub(crate) fn new(mut all: Vec<Bucket>, every: u64) -> Buckets {
-        match all.first_mut() {
+    pub(crate) fn new(mut buckets: Vec<Bucket>, every: u64) -> Buckets {
+        match buckets.first_mut() {
             Some(first) => first.from = Key::default(),
-            None => all.push(Bucket { from: Key::default(), count: 0 }),
+            None => buckets.push(Bucket { from: Key::default(), count: 0 }),
         }
-        let (count, bytes) =
-            (all.iter().map(|bucket| bucket.count).sum(), all.iter().map(Bucket::bytes).sum());
-        let mut chunks = Vec::with_capacity(all.len().div_ceil(CHUNK_BUCKETS_MAX / 2));
-        let mut all = all.into_iter().peekable();
-        while all.peek().is_some() {
-            chunks.push(Chunk::of(all.by_ref().take(CHUNK_BUCKETS_MAX / 2)));
+
+        let count = buckets.iter().map(|bucket| bucket.count).sum();
+        let bytes = buckets.iter().map(Bucket::bytes).sum();
+
+        let mut chunks = Vec::with_capacity(buckets.len().div_ceil(CHUNK_BUCKETS_MAX / 2));
+        let mut buckets = buckets.into_iter().peekable();
+        while buckets.peek().is_some() {
+            chunks.push(Chunk::of(buckets.by_ref().take(CHUNK_BUCKETS_MAX / 2)));
         }
+
         let heads = chunks.iter().map(Chunk::head).collect();
         Buckets { chunks, heads, count, bytes, every }
     }
@@ -132,6 +139,7 @@ impl Buckets {
         if self.every >= every_max {
             return false;
         }
+
         let all = std::mem::take(&mut self.chunks).into_iter().flat_map(Chunk::into_buckets);
         *self = Buckets::new(halve(all), self.every * 2);
         true
@@ -155,13 +163,16 @@ impl Buckets {
     /// Returns the indexes of the chunk and the bucket that contain a key.
     fn index(&self, key: &[u8]) -> (usize, usize) {
         let score = score_in(key);
-        let begins =
-            |at: usize| match self.heads.get(at).map_or(Ordering::Greater, |head| head.score.cmp(&score)) {
-                Ordering::Equal => self.chunks.get(at).is_some_and(|chunk| chunk.begins(0, key)),
-                order => order.is_lt(),
-            };
-        let at = partition(self.heads.len(), begins).saturating_sub(1);
-        (at, self.chunks.get(at).map_or(0, |chunk| chunk.index(score, key)))
+        let starts_by_key = |chunk_index: usize| {
+            let order = self.heads.get(chunk_index).map_or(Ordering::Greater, |head| head.score.cmp(&score));
+            match order {
+                Ordering::Equal => self.chunks.get(chunk_index).is_some_and(|chunk| chunk.begins(0, key)),
+                _ => order.is_lt(),
+            }
+        };
+
+        let chunk_index = partition(self.heads.len(), starts_by_key).saturating_sub(1);
+        (chunk_index, self.chunks.get(chunk_index).map_or(0, |chunk| chunk.index(score, key)))
     }
 
     /// Returns the bucket that contains a key.
@@ -172,29 +183,35 @@ impl Buckets {
     /// Returns the bucket that contains the member with this rank, or the last bucket if the rank is past the
     /// end.
     pub(crate) fn of_rank(&self, rank: u64) -> Option<BucketPosition> {
-        let (mut chunk, mut left) = (0, rank);
-        while let Some(found) = self.heads.get(chunk)
-            && left >= found.count
+        let mut chunk = 0;
+        let mut remaining = rank;
+        while let Some(head) = self.heads.get(chunk)
+            && remaining >= head.count
             && chunk + 1 < self.heads.len()
         {
-            left -= found.count;
+            remaining -= head.count;
             chunk += 1;
         }
-        let (mut bucket, counts) = (0, &self.chunks.get(chunk)?.counts);
-        while let Some(found) = counts.get(bucket)
-            && left >= *found
+
+        let mut bucket = 0;
+        let counts = &self.chunks.get(chunk)?.counts;
+        while let Some(count) = counts.get(bucket)
+            && remaining >= *count
             && bucket + 1 < counts.len()
         {
-            left -= found;
+            remaining -= count;
             bucket += 1;
         }
+
         self.place((chunk, bucket))
     }
 
-    fn place(&self, (at, bucket): (usize, usize)) -> Option<BucketPosition> {
-        let chunk = self.chunks.get(at)?;
-        let to = chunk.froms.get(bucket + 1).or_else(|| self.chunks.get(at + 1)?.froms.front());
-        let before = self.heads.iter().take(at).map(|head| head.count).sum::<u64>()
+    /// Returns the key range and the counts of the bucket with these indexes.
+    fn place(&self, (chunk_index, bucket): (usize, usize)) -> Option<BucketPosition> {
+        let chunk = self.chunks.get(chunk_index)?;
+        let to = chunk.froms.get(bucket + 1).or_else(|| self.chunks.get(chunk_index + 1)?.froms.front());
+
+        let before = self.heads.iter().take(chunk_index).map(|head| head.count).sum::<u64>()
             + chunk.counts.iter().take(bucket).sum::<u64>();
         Some(BucketPosition {
             from: chunk.froms.get(bucket)?.clone(),
@@ -209,44 +226,59 @@ impl Buckets {
     /// means that the index is wrong.
     #[must_use]
     pub(crate) fn change(&mut self, key: &[u8], is_added: bool) -> bool {
-        let (at, bucket) = self.index(key);
-        let found = self.chunks.get_mut(at).and_then(|chunk| chunk.counts.get_mut(bucket));
-        let (Some(found), Some(head)) = (found, self.heads.get_mut(at)) else { return false };
+        let (chunk_index, bucket) = self.index(key);
+        let bucket_count = self.chunks.get_mut(chunk_index).and_then(|chunk| chunk.counts.get_mut(bucket));
+        let (Some(bucket_count), Some(head)) = (bucket_count, self.heads.get_mut(chunk_index)) else {
+            return false;
+        };
+
         if is_added {
-            (*found, head.count, self.count) = (*found + 1, head.count + 1, self.count + 1);
+            *bucket_count += 1;
+            head.count += 1;
+            self.count += 1;
             return true;
         }
-        let Some(left) = found.checked_sub(1) else { return false };
-        (*found, head.count, self.count) = (left, head.count - 1, self.count - 1);
-        if left == 0 {
-            self.remove(at, bucket);
+
+        let Some(remaining) = bucket_count.checked_sub(1) else { return false };
+        *bucket_count = remaining;
+        head.count -= 1;
+        self.count -= 1;
+        if remaining == 0 {
+            self.remove(chunk_index, bucket);
         }
         true
     }
 
     /// Removes an empty bucket. Its range goes to the previous bucket, or to the next one if it was the
     /// first.
-    fn remove(&mut self, at: usize, bucket: usize) {
+    fn remove(&mut self, chunk_index: usize, bucket: usize) {
         let is_only = self.chunks.len() == 1 && self.chunks.iter().all(|chunk| chunk.len() == 1);
-        let Some(chunk) = self.chunks.get_mut(at).filter(|_| !is_only) else { return };
+        if is_only {
+            return;
+        }
+
+        let Some(chunk) = self.chunks.get_mut(chunk_index) else { return };
         if let Some(removed) = chunk.remove(bucket) {
             self.bytes -= removed.bytes();
         }
+
         if chunk.len() == 0 {
-            self.chunks.remove(at);
-            self.heads.remove(at);
+            self.chunks.remove(chunk_index);
+            self.heads.remove(chunk_index);
         }
+
         if let Some(first) = self.chunks.first_mut() {
             self.bytes -= first.rename(0, Key::default());
         }
+
         self.note_first(0);
-        self.note_first(at);
+        self.note_first(chunk_index);
     }
 
     /// Updates the summary of a chunk whose first bucket may have changed.
-    fn note_first(&mut self, at: usize) {
-        let first = self.chunks.get(at).and_then(|chunk| chunk.scores.front());
-        if let (Some(score), Some(head)) = (first, self.heads.get_mut(at)) {
+    fn note_first(&mut self, chunk_index: usize) {
+        let first = self.chunks.get(chunk_index).and_then(|chunk| chunk.scores.front());
+        if let (Some(score), Some(head)) = (first, self.heads.get_mut(chunk_index)) {
             head.score = *score;
         }
     }
@@ -254,52 +286,66 @@ impl Buckets {
     /// Starts a new bucket for a new last member if the last bucket is full, and returns whether it did. A
     /// set that only grows at its end thus never needs recounting.
     pub(crate) fn append(&mut self, key: &[u8]) -> bool {
-        let (every, Some(chunk)) = (self.every, self.chunks.last_mut()) else { return false };
+        let every = self.every;
+        let Some(chunk) = self.chunks.last_mut() else { return false };
         let last = chunk.froms.back().zip(chunk.counts.back());
         if last.is_none_or(|(from, count)| *count < every || **from >= *key) {
             return false;
         }
+
         let bucket = Bucket { from: key.into(), count: 1 };
         self.bytes += bucket.bytes();
         self.count += 1;
         chunk.push(bucket);
-        self.heads.last_mut().into_iter().for_each(|head| head.count += 1);
-        self.cut(self.chunks.len() - 1);
+        if let Some(head) = self.heads.last_mut() {
+            head.count += 1;
+        }
+
+        self.split_if_large(self.chunks.len() - 1);
         true
     }
 
     /// Replaces the bucket that starts at `from` with `parts`, if they have the same total count.
     pub(crate) fn split(&mut self, from: &[u8], parts: Vec<Bucket>) {
-        let (at, bucket) = self.index(from);
-        let Some(chunk) = self.chunks.get_mut(at) else { return };
+        let (chunk_index, bucket) = self.index(from);
+        let Some(chunk) = self.chunks.get_mut(chunk_index) else { return };
+
         let count = parts.iter().map(|part| part.count).sum::<u64>();
         let is_same = chunk.froms.get(bucket).is_some_and(|old| **old == *from)
             && chunk.counts.get(bucket) == Some(&count);
         if parts.len() < 2 || !is_same {
             return;
         }
-        let mut behind = chunk.split_off(bucket + 1);
+
+        let mut tail = chunk.split_off(bucket + 1);
         self.bytes -= chunk.remove(bucket).map_or(0, |old| old.bytes());
         self.bytes += parts.iter().map(Bucket::bytes).sum::<usize>();
-        parts.into_iter().for_each(|part| chunk.push(part));
+        for part in parts {
+            chunk.push(part);
+        }
+
         self.bytes = self.bytes + from.len() - chunk.rename(bucket, from.into());
-        chunk.append(&mut behind);
-        self.cut(at);
+        chunk.append(&mut tail);
+
+        self.split_if_large(chunk_index);
     }
 
     /// Splits a chunk if it has too many buckets.
-    fn cut(&mut self, at: usize) {
-        let Some(chunk) = self.chunks.get_mut(at).filter(|chunk| chunk.len() > CHUNK_BUCKETS_MAX) else {
+    fn split_if_large(&mut self, chunk_index: usize) {
+        let Some(chunk) = self.chunks.get_mut(chunk_index).filter(|chunk| chunk.len() > CHUNK_BUCKETS_MAX)
+        else {
             return;
         };
+
         let mut rest = std::mem::take(chunk);
         let mut parts = Vec::new();
         while rest.len() > 0 {
-            let behind = rest.split_off(rest.len().min(CHUNK_BUCKETS_MAX / 2));
-            parts.push(std::mem::replace(&mut rest, behind));
+            let tail = rest.split_off(rest.len().min(CHUNK_BUCKETS_MAX / 2));
+            parts.push(std::mem::replace(&mut rest, tail));
         }
-        self.heads.splice(at..=at, parts.iter().map(Chunk::head));
-        self.chunks.splice(at..=at, parts);
+
+        self.heads.splice(chunk_index..=chunk_index, parts.iter().map(Chunk::head));
+        self.chunks.splice(chunk_index..=chunk_index, parts);
     }
 }
 
@@ -312,7 +358,9 @@ impl Bucket {
 impl Chunk {
     fn of(buckets: impl Iterator<Item = Bucket>) -> Chunk {
         let mut chunk = Chunk::default();
-        buckets.for_each(|bucket| chunk.push(bucket));
+        for bucket in buckets {
+            chunk.push(bucket);
+        }
         chunk
     }
 
@@ -326,17 +374,19 @@ impl Chunk {
 
     /// Returns the index of the bucket that contains a key with this score.
     fn index(&self, score: u64, key: &[u8]) -> usize {
-        let begins =
-            |at: usize| match self.scores.get(at).map_or(Ordering::Greater, |other| other.cmp(&score)) {
-                Ordering::Equal => self.begins(at, key),
-                order => order.is_lt(),
-            };
-        partition(self.len(), begins).saturating_sub(1)
+        let starts_by_key = |index: usize| {
+            let order = self.scores.get(index).map_or(Ordering::Greater, |other| other.cmp(&score));
+            match order {
+                Ordering::Equal => self.begins(index, key),
+                _ => order.is_lt(),
+            }
+        };
+        partition(self.len(), starts_by_key).saturating_sub(1)
     }
 
-    /// Returns whether the bucket (a key range of the rank index) at index `at` starts at or before `key`.
-    fn begins(&self, at: usize, key: &[u8]) -> bool {
-        self.froms.get(at).is_some_and(|from| **from <= *key)
+    /// Returns whether the bucket (a key range of the rank index) at `index` starts at or before `key`.
+    fn begins(&self, index: usize, key: &[u8]) -> bool {
+        self.froms.get(index).is_some_and(|from| **from <= *key)
     }
 
     fn push(&mut self, Bucket { from, count }: Bucket) {
@@ -345,27 +395,30 @@ impl Chunk {
         self.froms.push_back(from);
     }
 
-    fn remove(&mut self, at: usize) -> Option<Bucket> {
-        self.scores.remove(at)?;
-        Some(Bucket { count: self.counts.remove(at)?, from: self.froms.remove(at)? })
+    fn remove(&mut self, index: usize) -> Option<Bucket> {
+        self.scores.remove(index)?;
+        Some(Bucket { count: self.counts.remove(index)?, from: self.froms.remove(index)? })
     }
 
     /// Changes the start key of a bucket, and returns the length of the old key.
-    fn rename(&mut self, at: usize, to: Key) -> usize {
-        let (Some(from), Some(score)) = (self.froms.get_mut(at), self.scores.get_mut(at)) else { return 0 };
+    fn rename(&mut self, index: usize, to: Key) -> usize {
+        let (Some(from), Some(score)) = (self.froms.get_mut(index), self.scores.get_mut(index)) else {
+            return 0;
+        };
         *score = score_in(&to);
         std::mem::replace(from, to).len()
     }
 
-    fn split_off(&mut self, at: usize) -> Chunk {
-        let (froms, scores) = (self.froms.split_off(at), self.scores.split_off(at));
-        Chunk { froms, scores, counts: self.counts.split_off(at) }
+    fn split_off(&mut self, index: usize) -> Chunk {
+        let froms = self.froms.split_off(index);
+        let scores = self.scores.split_off(index);
+        Chunk { froms, scores, counts: self.counts.split_off(index) }
     }
 
-    fn append(&mut self, behind: &mut Chunk) {
-        self.froms.append(&mut behind.froms);
-        self.scores.append(&mut behind.scores);
-        self.counts.append(&mut behind.counts);
+    fn append(&mut self, tail: &mut Chunk) {
+        self.froms.append(&mut tail.froms);
+        self.scores.append(&mut tail.scores);
+        self.counts.append(&mut tail.counts);
     }
 
     fn into_buckets(self) -> impl Iterator<Item = Bucket> {

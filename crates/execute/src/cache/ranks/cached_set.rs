@@ -88,10 +88,11 @@ impl CachedSet {
 
     /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let of_key = |key: &Option<Key>| key.as_ref().map_or(0, |key| key.len());
+        let last = self.last.as_ref().map_or(0, |key| key.len());
         let log = self.log.as_ref().map_or(0, |log| log.bytes + log.changes.len() * CHANGE_BYTES);
-        let others = of_key(&self.last) + self.empty_ranges.bytes() + self.front.bytes();
-        SET_BYTES + self.owner.len() + others + log + self.buckets.as_ref().map_or(0, Buckets::bytes)
+        let buckets = self.buckets.as_ref().map_or(0, Buckets::bytes);
+
+        SET_BYTES + self.owner.len() + last + self.empty_ranges.bytes() + self.front.bytes() + log + buckets
     }
 
     /// Applies the addition or removal of a member. Returns `false` if the cached data turns out to be
@@ -105,16 +106,22 @@ impl CachedSet {
                 self.log = None;
             }
         }
+
         self.front.change(key, is_added);
         if is_added {
             self.empty_ranges.fill(key);
         }
-        let is_behind = is_added && self.last.as_ref().is_some_and(|last| **last < *key);
-        if is_behind {
+
+        let is_new_last = is_added && self.last.as_ref().is_some_and(|last| **last < *key);
+        if is_new_last {
             self.last = Some(key.into());
         }
+
         let Some(buckets) = &mut self.buckets else { return true };
-        is_behind && buckets.append(key) || buckets.change(key, is_added)
+        if is_new_last && buckets.append(key) {
+            return true;
+        }
+        buckets.change(key, is_added)
     }
 
     /// Replaces the members of a set that is cached whole with a rank index, or halves the rank index unless its
@@ -124,14 +131,18 @@ impl CachedSet {
         let Some((buckets, last)) = self.front.take_as_buckets(every as usize) else {
             return self.buckets.as_mut().is_some_and(|buckets| buckets.thin_out(every_max));
         };
-        (self.buckets, self.last) = (Some(Buckets::new(buckets, every)), last);
+
+        self.buckets = Some(Buckets::new(buckets, every));
+        self.last = last;
         true
     }
 
     /// Records the cost of a read from the tree. Returns the number of members for which the reads so far have made it
     /// worthwhile to load the whole set. Reads count half as much after each attempt, because it may not have helped.
     pub(super) fn note_read(&mut self, cost: u64) -> u64 {
-        self.read_cost += if self.front.all().is_some() { 0 } else { cost };
+        if self.front.all().is_none() {
+            self.read_cost += cost;
+        }
         self.read_cost.unbounded_shr(self.whole_asks)
     }
 
@@ -139,7 +150,8 @@ impl CachedSet {
     /// load all members.
     pub(super) fn begin_log(&mut self, is_whole: bool) {
         if is_whole && self.log.is_none() {
-            (self.read_cost, self.whole_asks) = (0, self.whole_asks.saturating_add(1));
+            self.read_cost = 0;
+            self.whole_asks = self.whole_asks.saturating_add(1);
         }
         self.log.get_or_insert_with(|| Log { from: self.version, ..Log::default() });
     }
@@ -155,15 +167,23 @@ impl CachedSet {
     pub(super) fn learn(&mut self, version: Version, scanned: Scanned) -> bool {
         // A scan that began before this log misses changes. The log stays for the scan that has requested it.
         let Some(log) = self.log.take_if(|log| log.from <= version) else { return true };
+
         match scanned {
-            Scanned::EmptyRange(void) => {
-                self.empty_ranges.add(void);
-                log.added_since(version).for_each(|key| self.empty_ranges.fill(&key));
+            Scanned::EmptyRange(range) => {
+                self.empty_ranges.add(range);
+                for key in log.added_since(version) {
+                    self.empty_ranges.fill(&key);
+                }
             }
             Scanned::Whole { members, low, high, has_long_names } => {
                 self.front = Front::whole(members, low, high, has_long_names);
-                log.since(version).for_each(|change| self.front.change(&change.key, change.is_added));
-                (self.buckets, self.last, self.empty_ranges) = Default::default();
+                for change in log.since(version) {
+                    self.front.change(&change.key, change.is_added);
+                }
+
+                self.buckets = None;
+                self.last = None;
+                self.empty_ranges = EmptyRanges::default();
             }
             Scanned::Counted { from, to, buckets, every, last } => {
                 let mut counted = Buckets::new(buckets, every);
@@ -173,6 +193,7 @@ impl CachedSet {
                         return false;
                     }
                 }
+
                 if let Some(known) = &mut self.buckets {
                     known.split(&from, counted.into_parts());
                 } else if from.is_empty() && to.is_none() {

@@ -65,9 +65,11 @@ impl RankChanges {
         else {
             return;
         };
-        let Some(incarnation) = incarnation_in(value.as_slice()).filter(|_| ranks.every().is_some()) else {
+        let Some(incarnation) = incarnation_in(value.as_slice()) else { return };
+        if ranks.every().is_none() {
             return;
-        };
+        }
+
         let members = if *value_type == ValueType::Stream {
             // For a stream, the cache holds only the key ranges that contain no pending entries. Only a write
             // can invalidate such a range, so record the writes and ignore the deletions.
@@ -80,6 +82,7 @@ impl RankChanges {
             });
             changed.collect()
         };
+
         self.0.push(SetChange {
             id: SetId { tree: tree.id(), incarnation },
             tree: tree.clone(),
@@ -97,9 +100,10 @@ impl RankChanges {
             self.0.clear();
         }
         self.0.retain(|change| ranks.knows(change.id));
+
         let mut latest: SmallVec<[(SetId, Version); 2]> = SmallVec::new();
         for SetChange { id, tree, owner, before, after, .. } in &mut self.0 {
-            match latest.iter_mut().find(|(of, _)| of == id) {
+            match latest.iter_mut().find(|(other, _)| other == id) {
                 Some((_, version)) => *before = std::mem::replace(version, *after),
                 None => {
                     // If the batch renames the set, `owner` is its new key. The version read here then
@@ -115,9 +119,11 @@ impl RankChanges {
     pub fn taken(&mut self, ranks: &Ranks) {
         for SetChange { id, owner, before, after, members, .. } in self.0.drain(..) {
             let set = VersionedSet { id, owner: &owner, version: before };
-            ranks.with(set, false, |known| {
-                known.version = after;
-                members.iter().all(|(key, is_added)| known.change(after, key, *is_added)).then_some(())
+            ranks.with(set, false, |cached| {
+                cached.version = after;
+                let is_consistent =
+                    members.iter().all(|(key, is_added)| cached.change(after, key, *is_added));
+                is_consistent.then_some(())
             });
         }
     }

@@ -151,15 +151,17 @@ impl Chunk {
 
     /// Adds the members of `later`, which are all greater.
     pub(super) fn append(&mut self, later: Chunk) {
-        later.into_members().for_each(|member| self.insert_owned(self.len(), member));
+        for member in later.into_members() {
+            self.insert_owned(self.len(), member);
+        }
     }
 
     /// Removes the greater half of the members, and returns it.
     pub(super) fn split_off_half(&mut self) -> Chunk {
-        let kept = self.len() / 2;
+        let lower_len = self.len() / 2;
         let mut upper = Chunk::default();
         for member in std::mem::take(self).into_members() {
-            let half = if self.len() < kept { &mut *self } else { &mut upper };
+            let half = if self.len() < lower_len { &mut *self } else { &mut upper };
             half.insert_owned(half.len(), member);
         }
         upper

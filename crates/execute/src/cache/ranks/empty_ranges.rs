@@ -29,7 +29,7 @@ pub(super) struct EmptyRanges(Vec<EmptyRange>);
 impl EmptyRanges {
     /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.0.iter().map(|void| void.from.len() + void.to.len() + EMPTY_RANGE_BYTES).sum()
+        self.0.iter().map(|range| range.from.len() + range.to.len() + EMPTY_RANGE_BYTES).sum()
     }
 
     /// Adds a range and merges it with the ranges that it overlaps or touches.
@@ -37,38 +37,45 @@ impl EmptyRanges {
         if new.from >= new.to {
             return;
         }
-        let first = self.0.partition_point(|void| void.to < new.from);
-        let successor = self.0.partition_point(|void| void.from <= new.to);
-        for old in self.0.drain(first..successor) {
+
+        let first = self.0.partition_point(|range| range.to < new.from);
+        let end = self.0.partition_point(|range| range.from <= new.to);
+        for old in self.0.drain(first..end) {
             new.crossed = new.crossed.saturating_add(old.crossed);
             new.from = new.from.min(old.from);
             new.to = new.to.max(old.to);
         }
+
         self.0.insert(first, new);
         self.limit();
     }
 
     /// Records a new member, splitting the range that contains it.
     pub(super) fn fill(&mut self, key: &[u8]) {
-        let at = self.0.partition_point(|void| *void.to <= *key);
-        let Some(void) = self.0.get_mut(at).filter(|void| *void.from <= *key) else { return };
-        let (from, to) = (Key::from(successor(key)), std::mem::replace(&mut void.to, key.into()));
-        let rest = EmptyRange { from, to, crossed: void.crossed };
-        let is_used_up = void.from >= void.to;
+        let index = self.0.partition_point(|range| *range.to <= *key);
+        let Some(range) = self.0.get_mut(index).filter(|range| *range.from <= *key) else { return };
+
+        let from = Key::from(successor(key));
+        let to = std::mem::replace(&mut range.to, key.into());
+        let rest = EmptyRange { from, to, crossed: range.crossed };
+        let is_used_up = range.from >= range.to;
+
         if rest.from < rest.to {
-            self.0.insert(at + 1, rest);
+            self.0.insert(index + 1, rest);
         }
         if is_used_up {
-            self.0.remove(at);
+            self.0.remove(index);
         }
+
         self.limit();
     }
 
+    /// Evicts the inner range with the fewest tombstones if there are too many ranges.
     fn limit(&mut self) {
         // Keep the first and the last range, because queues are popped at the ends.
         let inner = self.0.iter().enumerate().skip(1).take(self.0.len().saturating_sub(2));
         if self.0.len() > EMPTY_RANGES_MAX
-            && let Some((least, _)) = inner.min_by_key(|(_, void)| void.crossed)
+            && let Some((least, _)) = inner.min_by_key(|(_, range)| range.crossed)
         {
             self.0.remove(least);
         }
@@ -77,23 +84,33 @@ impl EmptyRanges {
     /// Returns the first part of a range that may contain members, or the last part if `is_backward`. Returns
     /// `None` if the whole range is empty.
     pub(super) fn next_part(&self, low: &[u8], high: &[u8], is_backward: bool) -> Option<(Key, Key)> {
-        let (mut low, mut high) = (low, high);
+        let mut low = low;
+        let mut high = high;
+
         if is_backward {
-            let mut before = self.0.partition_point(|void| *void.from < *high);
-            if let Some(void) =
-                before.checked_sub(1).and_then(|at| self.0.get(at)).filter(|void| *void.to >= *high)
+            let mut before = self.0.partition_point(|range| *range.from < *high);
+            let previous = before.checked_sub(1).and_then(|index| self.0.get(index));
+            if let Some(range) = previous
+                && *range.to >= *high
             {
-                (high, before) = (&*void.from, before - 1);
+                high = &*range.from;
+                before -= 1;
             }
-            let void = before.checked_sub(1).and_then(|at| self.0.get(at));
-            low = void.map_or(low, |void| low.max(&*void.to));
+
+            let range = before.checked_sub(1).and_then(|index| self.0.get(index));
+            low = range.map_or(low, |range| low.max(&*range.to));
         } else {
-            let mut next = self.0.partition_point(|void| *void.to <= *low);
-            if let Some(void) = self.0.get(next).filter(|void| *void.from <= *low) {
-                (low, next) = (&*void.to, next + 1);
+            let mut next = self.0.partition_point(|range| *range.to <= *low);
+            if let Some(range) = self.0.get(next)
+                && *range.from <= *low
+            {
+                low = &*range.to;
+                next += 1;
             }
-            high = self.0.get(next).map_or(high, |void| high.min(&*void.from));
+
+            high = self.0.get(next).map_or(high, |range| high.min(&*range.from));
         }
+
         (low < high).then(|| (low.into(), high.into()))
     }
 }

@@ -33,13 +33,14 @@ impl Front {
     pub(super) fn take_as_buckets(&mut self, every: usize) -> Option<(Vec<Bucket>, Option<Key>)> {
         let prefix = self.whole_prefix.take()?;
         let members = std::mem::take(self).members;
+
         let key = |member: &[u8]| Key::from([&prefix, member].concat());
         let bucket =
             |(rank, first)| Bucket { from: key(first), count: every.min(members.len() - rank) as u64 };
-        Some((
-            members.iter().enumerate().step_by(every).map(bucket).collect(),
-            members.iter().next_back().map(key),
-        ))
+
+        let buckets = members.iter().enumerate().step_by(every).map(bucket).collect();
+        let last = members.iter().next_back().map(key);
+        Some((buckets, last))
     }
 
     /// Returns the members if all are cached.
@@ -68,33 +69,34 @@ impl Front {
         self.members.get(0).map_or_else(|| self.end.clone(), |first| [prefix, first].concat().into())
     }
 
-    /// Passes the first `count` members of a range to `each`, or the last ones if `is_backward`, without the prefix of
+    /// Passes the first `count` members of a range to `visitor`, or the last ones if `is_backward`, without the prefix of
     /// their keys. Returns `false`, and passes none, unless they are all cached.
     pub(super) fn visit(
         &self,
         (low, high): (&[u8], &[u8]),
         is_backward: bool,
         count: usize,
-        each: impl FnMut(&[u8]) -> ControlFlow<()>,
+        visitor: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> bool {
-        let (members, is_complete) = (self.members.range(self.positions(low, high)), *high <= *self.end);
-        match is_backward {
-            true => is_complete && self.visit_named(members.rev().take(count), each),
-            false => {
-                (is_complete || members.clone().take(count).count() == count)
-                    && self.visit_named(members.take(count), each)
-            }
+        let members = self.members.range(self.positions(low, high));
+        let is_complete = *high <= *self.end;
+        if is_backward {
+            return is_complete && self.visit_named(members.rev().take(count), visitor);
         }
+
+        let has_enough = is_complete || members.clone().take(count).count() == count;
+        has_enough && self.visit_named(members.take(count), visitor)
     }
 
+    /// Passes `members` to `visitor`, unless one has a name that is too long for its key. Returns whether it did.
     fn visit_named<'m>(
         &self,
         mut members: impl Iterator<Item = &'m [u8]> + Clone,
-        each: impl FnMut(&[u8]) -> ControlFlow<()>,
+        visitor: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> bool {
         let are_named = !self.has_long_names || members.clone().all(is_named_by_key);
         if are_named {
-            _ = members.try_for_each(each);
+            _ = members.try_for_each(visitor);
         }
         are_named
     }
@@ -112,7 +114,9 @@ impl Front {
     /// new one, `end`.
     pub(super) fn extend(&mut self, members: &[Key], end: Key) {
         self.end = end;
-        members.iter().for_each(|key| self.change(key, true));
+        for key in members {
+            self.change(key, true);
+        }
     }
 
     /// Applies the addition or removal of a member.
@@ -122,10 +126,13 @@ impl Front {
             return;
         }
         if !is_added {
-            return self.members.remove(member);
+            self.members.remove(member);
+            return;
         }
+
         self.members.insert(member);
         self.has_long_names |= !is_named_by_key(member);
+
         if self.all().is_none()
             && let Some(last) = self.members.get(MEMBERS_MAX).map(<[u8]>::to_vec)
         {

@@ -67,7 +67,9 @@ impl Members {
     pub(super) fn rank(&self, position: Position) -> usize {
         let (before, after) = self.counts.split_at(position.chunk);
         let sum = |counts: &[u32]| counts.iter().map(|count| *count as usize).sum::<usize>();
-        position.index + if before.len() <= after.len() { sum(before) } else { self.count - sum(after) }
+        let in_earlier_chunks =
+            if before.len() <= after.len() { sum(before) } else { self.count - sum(after) };
+        in_earlier_chunks + position.index
     }
 
     /// Returns the member with this rank.
@@ -109,6 +111,7 @@ impl Members {
         if self.counts.last().is_none_or(|count| *count as usize >= CHUNK_MEMBERS_MAX - CAPACITY_STEP) {
             self.add_chunk(self.chunks.len(), Chunk::default());
         }
+
         let chunk = self.chunks.len() - 1;
         self.insert_at(Position { chunk, index: self.chunks[chunk].len() }, member);
     }
@@ -135,9 +138,11 @@ impl Members {
         if !self.is_at(position, member) {
             return;
         }
+
         self.count -= 1;
         self.bytes -= allocated_bytes(member);
         self.change_chunk(chunk, |chunk| chunk.remove(index));
+
         match self.counts[chunk] as usize {
             0 => _ = self.take_chunk(chunk),
             ..CHUNK_MEMBERS_MIN if self.chunks.len() > 1 => {
@@ -161,29 +166,29 @@ impl Members {
     }
 
     /// Changes a chunk, and updates its summary.
-    fn change_chunk<T>(&mut self, at: usize, change: impl FnOnce(&mut Chunk) -> T) -> T {
-        let chunk = &mut self.chunks[at];
+    fn change_chunk<T>(&mut self, index: usize, change: impl FnOnce(&mut Chunk) -> T) -> T {
+        let chunk = &mut self.chunks[index];
         self.bytes -= chunk.bytes();
         let result = change(chunk);
 
         self.bytes += chunk.bytes();
-        self.last_scores[at] = chunk.last_score();
-        self.counts[at] = chunk.len() as u32;
+        self.last_scores[index] = chunk.last_score();
+        self.counts[index] = chunk.len() as u32;
         result
     }
 
-    fn add_chunk(&mut self, at: usize, chunk: Chunk) {
+    fn add_chunk(&mut self, index: usize, chunk: Chunk) {
         self.bytes += chunk.bytes();
-        self.last_scores.insert(at, chunk.last_score());
-        self.counts.insert(at, chunk.len() as u32);
-        self.chunks.insert(at, chunk);
+        self.last_scores.insert(index, chunk.last_score());
+        self.counts.insert(index, chunk.len() as u32);
+        self.chunks.insert(index, chunk);
     }
 
-    fn take_chunk(&mut self, at: usize) -> Chunk {
-        self.bytes -= self.chunks[at].bytes();
-        self.last_scores.remove(at);
-        self.counts.remove(at);
-        self.chunks.remove(at)
+    fn take_chunk(&mut self, index: usize) -> Chunk {
+        self.bytes -= self.chunks[index].bytes();
+        self.last_scores.remove(index);
+        self.counts.remove(index);
+        self.chunks.remove(index)
     }
 }
 

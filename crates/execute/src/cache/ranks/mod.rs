@@ -138,74 +138,88 @@ impl Ranks {
     }
 
     /// Runs `work` on the cache entry of a set. The entry is evicted if it belongs to another version, or if
-    /// `work` returns `None`. With `begins`, a missing entry is created.
+    /// `work` returns `None`. With `creates`, a missing entry is created.
     fn with<T>(
         &self,
         set: VersionedSet<'_>,
-        begins: bool,
+        creates: bool,
         work: impl FnOnce(&mut CachedSet) -> Option<T>,
     ) -> Option<T> {
-        if self.is_empty() && !begins {
+        if self.is_empty() && !creates {
             return None;
         }
-        let mut known = self.known.lock();
-        let known = &mut *known;
-        known.uses += 1;
-        let is_same = |known: &CachedSet| known.version == set.version && *known.owner == *set.owner;
-        if known.sets.get(&set.id).is_some_and(|known| !is_same(known)) {
-            self.forget(known, set.id);
+
+        let mut caches = self.known.lock();
+        let caches = &mut *caches;
+        caches.uses += 1;
+
+        let is_current = |cached: &CachedSet| cached.version == set.version && *cached.owner == *set.owner;
+        if caches.sets.get(&set.id).is_some_and(|cached| !is_current(cached)) {
+            self.forget(caches, set.id);
         }
-        if begins && !known.sets.contains_key(&set.id) {
+
+        if creates && !caches.sets.contains_key(&set.id) {
             let new = CachedSet::new(set.owner, set.version);
-            known.bytes += new.bytes();
-            known.sets.insert(set.id, new);
+            caches.bytes += new.bytes();
+            caches.sets.insert(set.id, new);
         }
-        let found = known.sets.get_mut(&set.id)?;
-        found.used = known.uses;
-        let before = found.bytes();
+
+        let cached = caches.sets.get_mut(&set.id)?;
+        cached.used = caches.uses;
+        let before = cached.bytes();
+
         // The node outlives a panic of an evaluation, so a set that it may have left half changed is dropped too.
-        let done = catch_unwind(AssertUnwindSafe(|| work(found)));
-        known.bytes = known.bytes + found.bytes() - before;
-        if !matches!(done, Ok(Some(_))) {
-            self.forget(known, set.id);
+        let result = catch_unwind(AssertUnwindSafe(|| work(cached)));
+        caches.bytes = caches.bytes + cached.bytes() - before;
+
+        if !matches!(result, Ok(Some(_))) {
+            self.forget(caches, set.id);
         }
-        self.make_room(known);
-        done.unwrap_or_else(|panic| resume_unwind(panic))
+        self.make_room(caches);
+        result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    fn forget(&self, known: &mut SetCaches, id: SetId) {
-        if let Some(forgotten) = known.sets.remove(&id) {
-            known.bytes -= forgotten.bytes();
+    fn forget(&self, caches: &mut SetCaches, id: SetId) {
+        if let Some(forgotten) = caches.sets.remove(&id) {
+            caches.bytes -= forgotten.bytes();
         }
-        self.sets.store(known.sets.len(), Relaxed);
-        self.bytes.store(known.bytes as u64, Relaxed);
+        self.sets.store(caches.sets.len(), Relaxed);
+        self.bytes.store(caches.bytes as u64, Relaxed);
     }
 
     /// If the caches exceed their limit, shrinks them to three quarters of it: first by replacing members with
     /// rank indexes and thinning those out, then by evicting whole sets. The least recently used sets go first.
-    fn make_room(&self, known: &mut SetCaches) {
-        if known.bytes > self.bytes_max {
-            let enough = self.bytes_max / 4 * 3;
-            let mut by_use: Vec<_> = known.sets.iter().map(|(id, set)| (set.used, *id)).collect();
+    fn make_room(&self, caches: &mut SetCaches) {
+        if caches.bytes > self.bytes_max {
+            let target_bytes = self.bytes_max / 4 * 3;
+            let mut by_use: Vec<_> = caches.sets.iter().map(|(id, set)| (set.used, *id)).collect();
             by_use.sort_unstable_by_key(|(used, _)| *used);
+
             let mut is_thinner = true;
-            while std::mem::take(&mut is_thinner) {
+            while is_thinner {
+                is_thinner = false;
                 for (_, id) in &by_use {
-                    let Some(set) = known.sets.get_mut(id).filter(|_| known.bytes > enough) else { break };
+                    if caches.bytes <= target_bytes {
+                        break;
+                    }
+
+                    let Some(set) = caches.sets.get_mut(id) else { break };
                     let before = set.bytes();
                     is_thinner |= set.thin_out(self.every);
-                    known.bytes = known.bytes + set.bytes() - before;
+                    caches.bytes = caches.bytes + set.bytes() - before;
                 }
             }
+
             for (_, id) in by_use {
-                if known.bytes <= enough {
+                if caches.bytes <= target_bytes {
                     break;
                 }
-                self.forget(known, id);
+                self.forget(caches, id);
             }
         }
-        self.sets.store(known.sets.len(), Relaxed);
-        self.bytes.store(known.bytes as u64, Relaxed);
+
+        self.sets.store(caches.sets.len(), Relaxed);
+        self.bytes.store(caches.bytes as u64, Relaxed);
     }
 
     /// Returns the first part of a range that may contain members, or the last part if `is_backward`. Returns
@@ -216,26 +230,31 @@ impl Ranks {
         (low, high): (&[u8], &[u8]),
         is_backward: bool,
     ) -> Option<(Key, Key)> {
-        let found = self.with(set, false, |known| Some(known.empty_ranges.next_part(low, high, is_backward)));
+        let found =
+            self.with(set, false, |cached| Some(cached.empty_ranges.next_part(low, high, is_backward)));
         found.unwrap_or_else(|| Some((low.into(), high.into())))
     }
 
-    /// Calls `each` with the first `count` members of a range, or the last ones if `is_backward`, without the prefix
-    /// of their keys. Returns `false` if they are not cached. `each` must not access these caches.
+    /// Calls `visitor` with the first `count` members of a range, or the last ones if `is_backward`, without the prefix
+    /// of their keys. Returns `false` if they are not cached. `visitor` must not access these caches.
     pub(crate) fn visit_front(
         &self,
         set: VersionedSet<'_>,
         range: &ElementRange<'_>,
-        each: impl FnMut(&[u8]) -> ControlFlow<()>,
+        visitor: impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> bool {
-        let (bounds, count) = (range.bounds(), range.elements_max());
-        self.with(set, false, |known| Some(known.front.visit(bounds, range.is_backward(), count, each)))
-            == Some(true)
+        let bounds = range.bounds();
+        let count = range.elements_max();
+        let visited = self
+            .with(set, false, |cached| Some(cached.front.visit(bounds, range.is_backward(), count, visitor)));
+        visited == Some(true)
     }
 
     /// Returns the number of members in a range, or `None` unless the set is cached whole.
     pub(crate) fn count_in_whole(&self, set: VersionedSet<'_>, low: &[u8], high: &[u8]) -> Option<u64> {
-        self.with(set, false, |known| Some(known.front.count(low, high))).flatten().map(|count| count as u64)
+        self.with(set, false, |cached| Some(cached.front.count(low, high)))
+            .flatten()
+            .map(|count| count as u64)
     }
 
     /// Returns the member with this rank, or the last one if there is none. Returns `None` unless the set is cached
@@ -245,7 +264,7 @@ impl Ranks {
             let rank = usize::try_from(rank).unwrap_or(usize::MAX).min(all.len().saturating_sub(1));
             all.get(rank).map(|member| (member.into(), rank as u64))
         };
-        self.with(set, false, |known| Some(known.front.all().map(anchor))).flatten()
+        self.with(set, false, |cached| Some(cached.front.all().map(anchor))).flatten()
     }
 
     /// Returns the memory that one set may take when it is loaded whole, in bytes.
@@ -261,25 +280,25 @@ impl Ranks {
     /// Records the cost of a read from the tree, in entries. Returns the number of members for which it has become
     /// worthwhile to load the whole set.
     pub(crate) fn note_read(&self, set: VersionedSet<'_>, cost: u64) -> u64 {
-        self.with(set, true, |known| Some(known.note_read(cost))).unwrap_or(0)
+        self.with(set, true, |cached| Some(cached.note_read(cost))).unwrap_or(0)
     }
 
     /// Returns the exclusive upper bound of the sorted set's cached first members, from which a scan can
     /// continue to cache more. The key is empty if no member is cached. Returns `None` if the set has no
     /// cache entry, or if the number of cached first members has reached its limit.
     pub(crate) fn front_end(&self, set: VersionedSet<'_>) -> Option<Key> {
-        self.with(set, false, |known| Some(known.front.open_end().map(Key::from))).flatten()
+        self.with(set, false, |cached| Some(cached.front.open_end().map(Key::from))).flatten()
     }
 
     /// Appends `members` to the cached first members of a sorted set. They must be all of its members from
     /// the bound that `front_end` returned up to the key `end`. `low` is a lower bound for the keys of the
     /// set.
     pub(crate) fn extend_front(&self, set: VersionedSet<'_>, low: &[u8], members: &[Key], end: Key) {
-        self.with(set, false, |known| {
-            known.front.extend(members, end);
+        self.with(set, false, |cached| {
+            cached.front.extend(members, end);
             // Record the range before the first member as empty, so that scans skip the tombstones of popped
             // members.
-            known.empty_ranges.add(EmptyRange { from: low.into(), to: known.front.first(low), crossed: 0 });
+            cached.empty_ranges.add(EmptyRange { from: low.into(), to: cached.front.first(low), crossed: 0 });
             Some(())
         });
     }
@@ -290,8 +309,10 @@ impl Ranks {
         set: VersionedSet<'_>,
         empty_ranges: impl IntoIterator<Item = EmptyRange>,
     ) {
-        self.with(set, true, |known| {
-            empty_ranges.into_iter().for_each(|void| known.empty_ranges.add(void));
+        self.with(set, true, |cached| {
+            for range in empty_ranges {
+                cached.empty_ranges.add(range);
+            }
             Some(())
         });
     }
@@ -299,26 +320,27 @@ impl Ranks {
     /// Returns the bucket (a key range with its member count) of a sorted set's rank index that contains
     /// `key`, or `None` if the set has no rank index.
     pub(crate) fn of_key(&self, set: VersionedSet<'_>, key: &[u8]) -> Option<BucketPosition> {
-        self.with(set, false, |known| Some(known.buckets.as_ref().and_then(|all| all.of_key(key)))).flatten()
+        self.with(set, false, |cached| Some(cached.buckets.as_ref().and_then(|all| all.of_key(key))))
+            .flatten()
     }
 
     /// Returns the bucket (a key range with its member count) of a sorted set's rank index that contains the
     /// member with this rank.
     pub(crate) fn of_rank(&self, set: VersionedSet<'_>, rank: u64) -> Option<BucketPosition> {
-        self.with(set, false, |known| Some(known.buckets.as_ref().and_then(|all| all.of_rank(rank))))
+        self.with(set, false, |cached| Some(cached.buckets.as_ref().and_then(|all| all.of_rank(rank))))
             .flatten()
     }
 
     /// Returns the number of members, or `None` if the set has no rank index.
     pub(crate) fn count(&self, set: VersionedSet<'_>) -> Option<u64> {
-        self.with(set, false, |known| Some(known.buckets.as_ref().map(buckets::Buckets::count))).flatten()
+        self.with(set, false, |cached| Some(cached.buckets.as_ref().map(buckets::Buckets::count))).flatten()
     }
 
     /// Splits a bucket (a key range with its member count) of a sorted set's rank index: replaces the one
     /// that starts at `from` with `parts`.
     pub(crate) fn split(&self, set: VersionedSet<'_>, from: &[u8], parts: Vec<Bucket>) {
-        self.with(set, false, |known| {
-            if let Some(buckets) = &mut known.buckets {
+        self.with(set, false, |cached| {
+            if let Some(buckets) = &mut cached.buckets {
                 buckets.split(from, parts);
             }
             Some(())
@@ -328,8 +350,8 @@ impl Ranks {
     /// Starts recording the changes to a sorted set that is about to be scanned, so that writes made during
     /// the scan can be applied to its result. `is_whole` means that the scan tries to load all members.
     pub(crate) fn begin_scan(&self, set: VersionedSet<'_>, is_whole: bool) {
-        self.with(set, true, |known| {
-            known.begin_log(is_whole);
+        self.with(set, true, |cached| {
+            cached.begin_log(is_whole);
             Some(())
         });
     }
@@ -341,11 +363,12 @@ impl Ranks {
 
     /// Adds the result of a scan of the set at `version` to the cache.
     pub(crate) fn learn(&self, id: SetId, version: Version, scanned: Scanned) {
-        let now = self.known.lock().sets.get(&id).map(|known| (known.owner.clone(), known.version));
+        let current = self.known.lock().sets.get(&id).map(|cached| (cached.owner.clone(), cached.version));
         // If the scanned version is newer than the cached one, the set was changed by a write that did not
         // update the cache, so discard the scan.
-        let Some((owner, latest)) = now.filter(|(_, latest)| *latest >= version) else { return };
+        let Some((owner, latest)) = current.filter(|(_, latest)| *latest >= version) else { return };
+
         let set = VersionedSet { id, owner: &owner, version: latest };
-        self.with(set, false, |known| known.learn(version, scanned).then_some(()));
+        self.with(set, false, |cached| cached.learn(version, scanned).then_some(()));
     }
 }

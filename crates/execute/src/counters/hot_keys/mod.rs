@@ -74,9 +74,9 @@ static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 impl Sampler {
     fn table(&self) -> usize {
-        let place = self.table.get().unwrap_or_else(|| THREADS.fetch_add(1, Relaxed));
-        self.table.set(Some(place));
-        place % TABLES
+        let index = self.table.get().unwrap_or_else(|| THREADS.fetch_add(1, Relaxed));
+        self.table.set(Some(index));
+        index % TABLES
     }
 
     /// Draws the distance to the next sample. Regular distances would miss every second key of a loop.
@@ -85,6 +85,7 @@ impl Sampler {
         dice ^= dice << 13;
         dice ^= dice >> 7;
         dice ^= dice << 17;
+
         self.dice.set(dice);
         self.weight.set(gap);
         self.left.set(1 + (dice >> 32) % (2 * gap - 1));
@@ -127,19 +128,24 @@ impl AccessSampler {
         let (namespace, spec, args) = command;
         let Some(mut table) = self.table(sampler.table(), now_ms) else { return };
         sampler.until_ms.set((now_ms / 1000 + 1) * 1000);
+
         if sampler.left.get() > 1 {
             sampler.draw(table.gap(now_ms));
             let left = sampler.left.get();
             if left > 1 {
-                return sampler.left.set(left - 1);
+                sampler.left.set(left - 1);
+                return;
             }
         }
+
         let weight = sampler.weight.get();
         table.pass(now_ms, weight);
+
         if !spec.flags.has(Flags::NO_TOUCH) {
             let keys = || spec.keys_of(args).filter(|key| key.len() <= KEY_BYTES_MAX);
-            let sent = args.words().iter().map(|word| word.len() as u64).sum::<u64>();
-            let bytes = (sent + value_bytes) / (keys().count() as u64).max(1);
+            let request_bytes = args.words().iter().map(|word| word.len() as u64).sum::<u64>();
+            let bytes = (request_bytes + value_bytes) / (keys().count() as u64).max(1);
+
             for key in keys() {
                 table.add(&Access {
                     namespace,
@@ -150,46 +156,50 @@ impl AccessSampler {
                 });
             }
         }
+
         let gap = table.gap(now_ms);
         drop(table);
         sampler.draw(gap);
     }
 
-    fn table(&self, place: usize, now_ms: u64) -> Option<MutexGuard<'_, Table>> {
-        let mut table = self.tables.get(place)?.lock();
+    /// Locks a table, after halving its counts as often as is due.
+    fn table(&self, index: usize, now_ms: u64) -> Option<MutexGuard<'_, Table>> {
+        let mut table = self.tables.get(index)?.lock();
         table.halve(now_ms.saturating_sub(self.since_ms.load(Relaxed)) / HALVED_AFTER_MS);
         Some(table)
     }
 
     /// Returns the recent number of accesses to a key, or 0 if it is not among the most accessed keys.
     pub fn of(&self, now_ms: u64, namespace: NamespaceId, key: &[u8]) -> u64 {
-        let tables = (0..TABLES).filter_map(|place| self.table(place, now_ms));
+        let tables = (0..TABLES).filter_map(|index| self.table(index, now_ms));
         tables.filter_map(|table| table.get(namespace, key).map(Counts::accesses)).sum()
     }
 
     /// Returns the most accessed keys in descending order.
     pub fn most(&self, now_ms: u64, keys_max: usize) -> Vec<(NamespaceId, Vec<u8>, Counts)> {
-        let mut all: HashMap<(NamespaceId, Vec<u8>), Counts> = HashMap::new();
+        let mut sums: HashMap<(NamespaceId, Vec<u8>), Counts> = HashMap::new();
         // A full table may have evicted a key. This sums, over all tables, the most accesses that can have
         // been lost that way.
         let mut forgotten = 0;
-        for table in (0..TABLES).filter_map(|place| self.table(place, now_ms)) {
+        for table in (0..TABLES).filter_map(|index| self.table(index, now_ms)) {
             let least = table.least();
             forgotten += least;
             for (namespace, key, counts) in table.all() {
-                let sum = all.entry((namespace, key.to_vec())).or_default();
+                let sum = sums.entry((namespace, key.to_vec())).or_default();
                 sum.add(&Counts { error: counts.error.saturating_sub(least), ..*counts });
             }
         }
-        let mut all: Vec<_> = all
+
+        let mut keys: Vec<_> = sums
             .into_iter()
             .map(|((namespace, key), counts)| {
                 (namespace, key, Counts { error: counts.error + forgotten, ..counts })
             })
             .collect();
-        all.sort_by(|a, b| b.2.accesses().cmp(&a.2.accesses()).then_with(|| a.1.cmp(&b.1)));
-        all.truncate(keys_max);
-        all
+
+        keys.sort_by(|a, b| b.2.accesses().cmp(&a.2.accesses()).then_with(|| a.1.cmp(&b.1)));
+        keys.truncate(keys_max);
+        keys
     }
 
     /// Returns the period that the counts represent, in milliseconds. Elapsed time is halved along with the
@@ -203,7 +213,9 @@ impl AccessSampler {
     /// Resets all counts.
     pub fn reset(&self, now_ms: u64) {
         self.since_ms.store(now_ms, Relaxed);
-        self.tables.iter().for_each(|table| *table.lock() = Table::default());
+        for table in &self.tables {
+            *table.lock() = Table::default();
+        }
     }
 }
 

@@ -74,7 +74,10 @@ impl Table {
         if times > 0 {
             self.halvings = halvings;
             let times = u32::try_from(times).unwrap_or(u32::MAX);
-            self.keys.iter_mut().for_each(|(_, _, counts)| counts.halve(times));
+            for (_, _, counts) in &mut self.keys {
+                counts.halve(times);
+            }
+
             self.keys.retain(|(_, _, counts)| counts.accesses() > 0);
             self.marks = self.keys.iter().map(|(_, key, counts)| (xxh3_64(key), counts.highest())).collect();
         }
@@ -85,7 +88,8 @@ impl Table {
         let second = now_ms / 1000;
         if second != self.second {
             self.commands_before = if second == self.second + 1 { self.commands } else { 0 };
-            (self.second, self.commands) = (second, 0);
+            self.second = second;
+            self.commands = 0;
         }
         self.commands += commands;
     }
@@ -102,33 +106,39 @@ impl Table {
         let (reads, writes) = if is_write { (0, weight) } else { (weight, 0) };
         let counts = Counts { reads, writes, bytes, error: 0 };
         let hash = xxh3_64(key);
-        for ((of, name, known), (mark, highest)) in self.keys.iter_mut().zip(&mut self.marks) {
-            if *mark == hash && **name == *key && *of == namespace {
+
+        for ((id, name, known), (mark, highest)) in self.keys.iter_mut().zip(&mut self.marks) {
+            if *mark == hash && **name == *key && *id == namespace {
                 known.add(&counts);
                 *highest = known.highest();
                 return;
             }
         }
+
         if self.keys.len() < KEYS_MAX {
             self.marks.push((hash, counts.highest()));
-            return self.keys.push((namespace, key.into(), counts));
+            self.keys.push((namespace, key.into(), counts));
+            return;
         }
+
         let rarest = self.marks.iter().enumerate().min_by_key(|(_, (_, highest))| *highest);
-        let Some((place, error)) = rarest.map(|(place, (_, highest))| (place, *highest)) else { return };
-        if let (Some(key_there), Some(mark)) = (self.keys.get_mut(place), self.marks.get_mut(place)) {
-            *key_there = (namespace, key.into(), Counts { error, ..counts });
-            *mark = (hash, key_there.2.highest());
+        let Some((index, error)) = rarest.map(|(index, (_, highest))| (index, *highest)) else { return };
+        if let (Some(entry), Some(mark)) = (self.keys.get_mut(index), self.marks.get_mut(index)) {
+            *entry = (namespace, key.into(), Counts { error, ..counts });
+            *mark = (hash, entry.2.highest());
         }
     }
 
     /// Returns an upper bound for the accesses to any key that is not in the table.
     pub(super) fn least(&self) -> u64 {
-        let is_full = self.keys.len() == KEYS_MAX;
-        self.all().map(|(_, _, counts)| counts.highest()).min().filter(|_| is_full).unwrap_or(0)
+        if self.keys.len() != KEYS_MAX {
+            return 0;
+        }
+        self.all().map(|(_, _, counts)| counts.highest()).min().unwrap_or(0)
     }
 
     pub(super) fn get(&self, namespace: NamespaceId, key: &[u8]) -> Option<&Counts> {
-        self.all().find(|(of, name, _)| *name == key && *of == namespace).map(|(_, _, counts)| counts)
+        self.all().find(|(id, name, _)| *name == key && *id == namespace).map(|(_, _, counts)| counts)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (NamespaceId, &[u8], &Counts)> {
