@@ -43,6 +43,7 @@ impl Scripts {
         let bytes = script.text().len() + OVERHEAD_BYTES;
         self.digests.insert(HashedText::new(script.text()).hash, script.digest());
         self.by_digest.insert(script.digest(), script, bytes);
+
         if self.digests.len() > 2 * self.by_digest.len() {
             self.digests.retain(|_, digest| self.by_digest.contains(digest));
         }

@@ -44,23 +44,27 @@ impl FunctionLibrary {
         if !text.starts_with(b"#!") {
             return Err(error("Missing library metadata"));
         }
+
         let lua_at = text.iter().position(|byte| *byte == b'\n');
         let lua_at = lua_at.ok_or_else(|| error("Invalid library metadata"))?;
         let line = String::from_utf8_lossy(text.get(2..lua_at).expect_or_default()).into_owned();
         let mut words = line.split_ascii_whitespace().peekable();
         let engine = words.next_if(|word| !word.contains('=')).unwrap_or_default();
+
         let mut name = None;
         for word in words {
             let value = word.get(..5).filter(|start| start.eq_ignore_ascii_case("name=")).and(word.get(5..));
             let Some(value) = value else {
                 return Err(error(&format!("Invalid metadata value given: {word}")));
             };
+
             let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
             let value = unquoted('"').or_else(|| unquoted('\'')).unwrap_or(value);
             if name.replace(value.to_owned()).is_some() {
                 return Err(error("Invalid metadata value, name argument was given multiple times"));
             }
         }
+
         let name = name.ok_or_else(|| error("Library name was not given"))?;
         if !engine.eq_ignore_ascii_case("lua") {
             return Err(error(&format!("Engine '{engine}' not found")));
@@ -68,6 +72,7 @@ impl FunctionLibrary {
         if !is_name(&name) {
             return Err(error(BAD_NAME));
         }
+
         Ok(FunctionLibrary { digest: Digest::of(&text), text, name, lua_at })
     }
 
@@ -95,6 +100,7 @@ pub(crate) fn load(
     let fail = |text: String| ErrorReply::new(format!("ERR Error registering functions: {text}"));
     let (globals, open): (Table, Function) =
         sandbox.library_globals.call(()).map_err(|error| fail(error.to_string()))?;
+
     let text = library.text.get(library.lua_at..).expect_or_default();
     let chunk = sandbox.lua.load(text).set_name("@user_function").set_mode(ChunkMode::Text);
     let chunk = chunk.set_environment(globals).into_function().map_err(|error| {
@@ -104,6 +110,7 @@ pub(crate) fn load(
         };
         ErrorReply::new(format!("ERR Error compiling function: {text}"))
     })?;
+
     let meter = &sandbox.meter;
     meter.registered.replace(Some(Vec::new()));
     meter.start(LOAD_INSTRUCTIONS_MAX, 0, true);
@@ -111,23 +118,25 @@ pub(crate) fn load(
         .lua
         .registry_value::<Function>(&sandbox.run)
         .and_then(|run| run.call::<(bool, Value)>(&chunk));
-    let text = match outcome {
+    let failure = match outcome {
         Ok((true, _)) => None,
         Ok((false, value)) => {
             Some(thrown(&sandbox.lua, meter, value).map_or_else(|_| String::new(), |value| describe(&value)))
         }
         Err(error) => Some(format!("ERR {error}")),
     };
+
     let registered = meter.registered.take().unwrap_or_default();
     if meter.finish().is_some() {
         return Err(fail("ERR FUNCTION LOAD timeout".to_owned()));
     }
-    if let Some(text) = text {
+    if let Some(text) = failure {
         return Err(fail(text));
     }
     if registered.is_empty() {
         return Err(ErrorReply::new("ERR No functions registered"));
     }
+
     open.call::<()>(()).map_err(|error| fail(error.to_string()))?;
     Ok(registered)
 }
@@ -151,10 +160,12 @@ pub(crate) fn open(library: &Library<'_>, redis: &Table) -> mlua::Result<()> {
         let is_constant = name.starts_with("LOG_") || name.starts_with("REDIS_") || name == "log";
         if is_constant { library.table.raw_set(name, value) } else { Ok(()) }
     })?;
+
     library.function("register_function", |arguments, meter| {
         if meter.registered.borrow().is_none() {
             return Err(raised("redis.register_function can only be called on FUNCTION LOAD command"));
         }
+
         let (info, function) = match arguments.len() {
             1 => named(arguments)?,
             2 => positional(arguments)?,
@@ -168,15 +179,17 @@ fn register(meter: &Rc<Meter>, new: RegisteredFunction) -> mlua::Result<()> {
     if !is_name(&new.info.name) {
         return Err(raised(BAD_NAME));
     }
+
     let mut registered = meter.registered.borrow_mut();
-    let all = registered.get_or_insert_default();
-    if all.iter().any(|known| known.info.name == new.info.name) {
+    let functions = registered.get_or_insert_default();
+    if functions.iter().any(|other| other.info.name == new.info.name) {
         return Err(raised("Function already exists in the library"));
     }
-    if all.len() == FUNCTIONS_MAX {
+    if functions.len() == FUNCTIONS_MAX {
         return Err(raised(&format!("a library can register at most {FUNCTIONS_MAX} functions")));
     }
-    all.push(new);
+
+    functions.push(new);
     Ok(())
 }
 
@@ -189,6 +202,7 @@ fn text(value: &Value) -> Option<String> {
     }
 }
 
+/// Reads the arguments of `redis.register_function(name, callback)`.
 fn positional(arguments: &Arguments<'_>) -> mlua::Result<(FunctionInfo, Function)> {
     let Some(name) = arguments.get(1).and_then(text) else {
         return Err(raised("first argument to redis.register_function must be a string"));
@@ -196,22 +210,30 @@ fn positional(arguments: &Arguments<'_>) -> mlua::Result<(FunctionInfo, Function
     let Some(Value::Function(function)) = arguments.get(2) else {
         return Err(raised("second argument to redis.register_function must be a function"));
     };
+
     let info = FunctionInfo { name, description: None, flags: ScriptFlags::default() };
     Ok((info, function.clone()))
 }
 
+/// Reads the arguments of `redis.register_function{function_name = …, callback = …}`.
 fn named(arguments: &Arguments<'_>) -> mlua::Result<(FunctionInfo, Function)> {
     let Some(Value::Table(table)) = arguments.get(1) else {
         let text = "calling redis.register_function with a single argument is only applicable to Lua table \
                     (representing named arguments).";
         return Err(raised(text));
     };
-    let (mut name, mut description, mut function, mut flags) = (None, None, None, ScriptFlags::default());
+
+    let mut name = None;
+    let mut description = None;
+    let mut function = None;
+    let mut flags = ScriptFlags::default();
+
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
         let Some(key) = text(&key) else {
             return Err(raised("named argument key given to redis.register_function is not a string"));
         };
+
         let must_be =
             |what: &str| raised(&format!("{key} argument given to redis.register_function must be a {what}"));
         match (key.to_ascii_lowercase().as_str(), value) {
@@ -235,6 +257,7 @@ fn named(arguments: &Arguments<'_>) -> mlua::Result<(FunctionInfo, Function)> {
             _ => return Err(raised("unknown argument given to redis.register_function")),
         }
     }
+
     let name = name.ok_or_else(|| raised("redis.register_function must get a function name argument"))?;
     let function = function.ok_or_else(|| raised("redis.register_function must get a callback argument"))?;
     Ok((FunctionInfo { name, description, flags }, function))

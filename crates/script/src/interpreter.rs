@@ -85,6 +85,7 @@ impl Interpreter {
             Ok(function) => function,
             Err(error) => return Ok(Reply::Error(error)),
         };
+
         let digest = script.digest();
         let job =
             Job { function: &function, name: digest.as_str(), flags: script.flags(), is_library: false };
@@ -93,7 +94,7 @@ impl Interpreter {
 
     /// Loads a library and returns its functions, for `FUNCTION LOAD`.
     pub fn functions(&mut self, library: &FunctionLibrary) -> Result<Vec<FunctionInfo>, ErrorReply> {
-        Ok(self.prepare_library(library)?.iter().map(|known| known.info.clone()).collect())
+        Ok(self.prepare_library(library)?.iter().map(|function| function.info.clone()).collect())
     }
 
     /// Calls a function of a library, like [`run`](Interpreter::run) does for a script. The library's local
@@ -109,10 +110,12 @@ impl Interpreter {
             Ok(functions) => functions,
             Err(error) => return Ok(Reply::Error(error)),
         };
-        let Some(known) = functions.iter().find(|known| known.info.name == name) else {
+
+        let Some(function) = functions.iter().find(|function| function.info.name == name) else {
             return Ok(Reply::Error(ErrorReply::new("ERR Function not found")));
         };
-        let job = Job { function: &known.function, name, flags: known.info.flags, is_library: true };
+
+        let job = Job { function: &function.function, name, flags: function.info.flags, is_library: true };
         self.execute(&job, call, host)
     }
 
@@ -129,15 +132,19 @@ impl Interpreter {
             let text = "ERR Can not execute a script with write flag using *_ro command.";
             return Ok(Reply::Error(ErrorReply::new(text)));
         }
+
         let Some(sandbox) = &self.sandbox else { return Ok(Reply::Error(no_memory(self.limits))) };
-        let (lua, meter) = (&sandbox.lua, &sandbox.meter);
+        let lua = &sandbox.lua;
+        let meter = &sandbox.meter;
         host.begin(job.flags);
         meter.start(call.instructions_max, call.seed, call.read_only || job.flags.no_writes);
         let run = || sandbox.main.with_stack(|stack| run_job(sandbox, stack, job, call));
         let result = run_with_host(host, || with_commands(lua, meter, run));
+
         if let Some(ended) = meter.finish() {
             return Err(ended);
         }
+
         match result {
             Ok(reply) => Ok(reply),
             Err(error) if !is_out_of_memory(&error) => {
@@ -155,14 +162,17 @@ impl Interpreter {
         if let Some(functions) = self.libraries.get(&digest) {
             return Ok(functions);
         }
+
         let functions: Rc<[RegisteredFunction]> =
             functions::load(&sandbox, library).inspect_err(|_| self.discard_if_broken())?.into();
         let bytes_of = |RegisteredFunction { info, .. }: &RegisteredFunction| {
             FUNCTION_BYTES + info.name.len() + info.description.as_ref().map_or(0, String::len)
         };
+
         // Charge the cache for the registered functions if they are larger than the source text: a short loop
         // can register many.
         let bytes = library.text().len().max(functions.iter().map(bytes_of).sum());
+
         self.libraries.insert(digest, functions.clone(), bytes);
         Ok(functions)
     }
@@ -173,6 +183,7 @@ impl Interpreter {
         if let Some(sandbox) = &self.sandbox {
             return Ok(sandbox.clone());
         }
+
         let fresh = Rc::new(Sandbox::new(self.limits.memory_bytes_max).map_err(|_| no_memory(self.limits))?);
         self.sandbox = Some(fresh.clone());
         Ok(fresh)
@@ -185,6 +196,7 @@ impl Interpreter {
         if let Some(function) = self.compiled.get(&digest) {
             return Ok(function);
         }
+
         let stored =
             |function: Function| sandbox.lua.create_registry_value(function).map_err(|e| e.to_string());
         let function = compile_script(&sandbox.lua, script.lua(), "@user_script").and_then(stored);
@@ -192,6 +204,7 @@ impl Interpreter {
             self.discard_if_broken();
             ErrorReply::new(format!("ERR Error compiling script (new function): {message}"))
         })?;
+
         self.compiled.insert(digest, function.clone(), script.text().len());
         Ok(function)
     }
@@ -201,13 +214,14 @@ impl Interpreter {
     fn make_room(&mut self) {
         let Some(sandbox) = &self.sandbox else { return };
         let is_full = || sandbox.lua.used_memory() > self.limits.memory_bytes_max / 2;
-        let mut is_spoilt = sandbox.tidy().is_err();
+        let mut is_broken = sandbox.tidy().is_err();
         if is_full() {
             sandbox.lua.expire_registry_values();
             // Collect twice, because the first cycle may have begun before the last script ended.
-            is_spoilt |= sandbox.lua.gc_collect().is_err() || sandbox.lua.gc_collect().is_err();
+            is_broken |= sandbox.lua.gc_collect().is_err() || sandbox.lua.gc_collect().is_err();
         }
-        if is_spoilt || is_full() {
+
+        if is_broken || is_full() {
             self.discard();
         }
     }
@@ -227,23 +241,28 @@ impl Interpreter {
     }
 }
 
+/// Passes the keys and arguments to a script or function, runs it, and converts its result or error to a reply.
 fn run_job(sandbox: &Sandbox, stack: &Stack<'_>, job: &Job<'_>, call: &Call<'_>) -> mlua::Result<Reply> {
-    let (lua, meter) = (&sandbox.lua, &sandbox.meter);
+    let lua = &sandbox.lua;
+    let meter = &sandbox.meter;
     let argument_bytes = call.keys.iter().chain(call.args).map(|word| word.len() + ARGUMENT_BYTES).sum();
     meter.measured(lua, stack, argument_bytes, |stack| {
         // Functions get keys and arguments as parameters, scripts as globals.
-        let list = |words: &[&[u8]], is_wanted: bool| match is_wanted {
+        let push_words = |words: &[&[u8]], is_wanted: bool| match is_wanted {
             true => stack.push_sequence(words.iter(), |word| stack.push(Item::String(word))),
             false => stack.push(Item::Nil),
         };
+
         stack.push_registered(&sandbox.globals)?;
-        set_field(stack, || stack.push(Item::String(b"KEYS")), || list(call.keys, !job.is_library))?;
-        set_field(stack, || stack.push(Item::String(b"ARGV")), || list(call.args, !job.is_library))?;
+        set_field(stack, || stack.push(Item::String(b"KEYS")), || push_words(call.keys, !job.is_library))?;
+        set_field(stack, || stack.push(Item::String(b"ARGV")), || push_words(call.args, !job.is_library))?;
+
         stack.push_registered(&sandbox.run)?;
         stack.push_registered(job.function)?;
-        list(call.keys, job.is_library)?;
-        list(call.args, job.is_library)
+        push_words(call.keys, job.is_library)?;
+        push_words(call.args, job.is_library)
     })?;
+
     let has_succeeded = stack.call_protected(3);
     meter.measured(lua, stack, 0, |stack| {
         if has_succeeded {
@@ -272,10 +291,12 @@ fn failure(sandbox: &Sandbox, name: &str, raised: Value) -> mlua::Result<ErrorRe
         },
         other => format!("ERR {}", plain_text(other).unwrap_or_else(|| type_name(other).to_owned())),
     };
-    Ok(ErrorReply::of_script(match sandbox.meter.failed_at.take() {
+
+    let text = match sandbox.meter.failed_at.take() {
         Some(place) => format!("{text} script: {name}, on {place}."),
         None => text,
-    }))
+    };
+    Ok(ErrorReply::of_script(text))
 }
 
 fn plain_text(value: &Value) -> Option<String> {

@@ -69,7 +69,7 @@ impl Meter {
             ended: RefCell::new(None),
             is_read_only: Cell::new(true),
             collected: Cell::new(0),
-            stack_start: Cell::new(here()),
+            stack_start: Cell::new(stack_position()),
             bytes_max,
             carried: RefCell::new(None),
             failure: Cell::new(None),
@@ -89,7 +89,7 @@ impl Meter {
         self.ended.replace(None);
         self.is_read_only.set(is_read_only);
         self.collected.set(0);
-        self.stack_start.set(here());
+        self.stack_start.set(stack_position());
         self.protocol.set(2);
         self.random.set(seed);
         self.failed_at.replace(None);
@@ -130,9 +130,11 @@ impl Meter {
         self.check()?;
         let used = self.used.get().saturating_add(steps);
         self.used.set(used);
+
         if used > self.max.get() {
             return Err(self.end(Ended::OverBudget));
         }
+
         if used >= self.check_interrupt_at.get() {
             self.check_interrupt_at.set(used.saturating_add(INTERRUPT_CHECK_STEPS));
             if let Some(ended) = with_host(|host| host.interrupted()).flatten() {
@@ -189,7 +191,7 @@ impl Meter {
     /// Fails if the thread's stack is too small for another level of calls.
     pub(crate) fn room(&self) -> mlua::Result<()> {
         self.check()?;
-        if here().abs_diff(self.stack_start.get()) > STACK_BYTES_MAX {
+        if stack_position().abs_diff(self.stack_start.get()) > STACK_BYTES_MAX {
             return Err(Raised::text("C stack overflow").into());
         }
         Ok(())
@@ -198,7 +200,7 @@ impl Meter {
 
 /// Returns the approximate current position of the thread's stack.
 #[inline(never)]
-fn here() -> usize {
+fn stack_position() -> usize {
     let local = 0u8;
     std::ptr::from_ref(std::hint::black_box(&local)).addr()
 }

@@ -7,25 +7,29 @@ pub(crate) const LUA_DIGITS: usize = 14;
 
 /// Formats a number like C's `%.{digits}g`.
 pub(crate) fn general(number: f64, digits: usize) -> String {
-    if let Some(text) = unusual(number) {
+    if let Some(text) = non_finite_text(number) {
         return text.to_owned();
     }
+
     let digits = digits.max(1);
     let exact = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = exact.split_once('e').unwrap_or((&exact, "0"));
     let exponent: i32 = exponent.parse().unwrap_or_default();
     let precision = i32::try_from(digits).unwrap_or(i32::MAX);
+
     if exponent < -4 || exponent >= precision {
         let mut text = without_zeros(mantissa).to_owned();
         let sign = if exponent < 0 { '-' } else { '+' };
         let _ = write!(text, "e{sign}{:02}", exponent.abs());
         return text;
     }
+
     let decimals = usize::try_from(precision - 1 - exponent).unwrap_or_default();
     without_zeros(&format!("{number:.decimals$}")).to_owned()
 }
 
-fn unusual(number: f64) -> Option<&'static str> {
+/// Returns C's text for NaN and the infinities.
+fn non_finite_text(number: f64) -> Option<&'static str> {
     match number {
         _ if number.is_nan() => Some(if number.is_sign_negative() { "-nan" } else { "nan" }),
         f64::INFINITY => Some("inf"),
@@ -41,9 +45,10 @@ fn without_zeros(text: &str) -> &str {
 /// Formats a number as Redis 7.2 does for command arguments: the shortest text that round-trips, with no
 /// exponent for integers.
 pub(crate) fn shortest(number: f64) -> String {
-    if let Some(text) = unusual(number) {
+    if let Some(text) = non_finite_text(number) {
         return text.to_owned();
     }
+
     /// Half of the range of `i64`. Beyond it, Redis formats integers like other floating-point numbers.
     const WHOLE_MAX: f64 = 4_611_686_018_427_387_904.0;
     if number.fract() == 0.0 && number.abs() <= WHOLE_MAX {
@@ -81,16 +86,18 @@ pub(crate) fn to_unsigned(number: f64) -> u64 {
 /// Parses the number at the start of `text` like C's `strtod`. Returns the number and its length, or `None`
 /// if there is none.
 pub(crate) fn leading(text: &[u8]) -> Option<(f64, usize)> {
-    let (negative, signed) = match text.first()? {
+    let (is_negative, sign_length) = match text.first()? {
         b'-' => (true, 1),
         b'+' => (false, 1),
         _ => (false, 0),
     };
-    let rest = text.get(signed..)?;
+
+    let rest = text.get(sign_length..)?;
     let (magnitude, length) = magnitude(rest)?;
-    Some((if negative { -magnitude } else { magnitude }, signed + length))
+    Some((if is_negative { -magnitude } else { magnitude }, sign_length + length))
 }
 
+/// Like [`leading`], for a number without a sign.
 fn magnitude(text: &[u8]) -> Option<(f64, usize)> {
     let starts = |word: &[u8]| text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
     for (word, number) in [("infinity", f64::INFINITY), ("inf", f64::INFINITY), ("nan", f64::NAN)] {
@@ -98,11 +105,13 @@ fn magnitude(text: &[u8]) -> Option<(f64, usize)> {
             return Some((number, word.len()));
         }
     }
+
     if starts(b"0x")
         && let Some((number, length)) = hexadecimal(text.get(2..)?)
     {
         return Some((number, length + 2));
     }
+
     let digits = |from: usize| {
         text.get(from..).unwrap_or_default().iter().take_while(|byte| byte.is_ascii_digit()).count()
     };
@@ -117,6 +126,7 @@ fn magnitude(text: &[u8]) -> Option<(f64, usize)> {
     if end == 0 {
         return None;
     }
+
     if matches!(text.get(end), Some(b'e' | b'E')) {
         let sign = usize::from(matches!(text.get(end + 1), Some(b'+' | b'-')));
         let exponent = digits(end + 1 + sign);
@@ -124,29 +134,37 @@ fn magnitude(text: &[u8]) -> Option<(f64, usize)> {
             end += 1 + sign + exponent;
         }
     }
+
     let number = std::str::from_utf8(text.get(..end)?).ok()?.parse().ok()?;
     Some((number, end))
 }
 
 /// Parses the digits after `0x`, with an optional fraction and binary exponent.
 fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
-    let (mut number, mut scale, mut at, mut any) = (0.0, 0, 0, false);
-    let mut fraction = false;
+    let mut number = 0.0;
+    let mut scale = 0;
+    let mut at = 0;
+    let mut has_digits = false;
+    let mut is_in_fraction = false;
     while let Some(byte) = text.get(at) {
         if let Some(digit) = char::from(*byte).to_digit(16) {
             number = number * 16.0 + f64::from(digit);
-            scale -= if fraction { 4 } else { 0 };
-            any = true;
-        } else if *byte == b'.' && !fraction {
-            fraction = true;
+            if is_in_fraction {
+                scale -= 4;
+            }
+            has_digits = true;
+        } else if *byte == b'.' && !is_in_fraction {
+            is_in_fraction = true;
         } else {
             break;
         }
         at += 1;
     }
-    if !any {
+
+    if !has_digits {
         return None;
     }
+
     if matches!(text.get(at), Some(b'p' | b'P')) {
         let sign = usize::from(matches!(text.get(at + 1), Some(b'+' | b'-')));
         let digits: Vec<u8> =
@@ -158,6 +176,7 @@ fn hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
             at += 1 + sign + digits.len();
         }
     }
+
     Some((number * f64::from(scale).exp2(), at))
 }
 

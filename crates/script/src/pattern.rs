@@ -88,16 +88,19 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
+    /// Matches the pattern from the offset `item` on against the text from `at` on, and returns the end of the match.
     fn matches(&mut self, at: usize, item: usize) -> Found {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return malformed("pattern too complex");
         }
+
         let found = self.rest(at, item);
         self.depth -= 1;
         found
     }
 
+    /// Like [`Matcher::matches`], without the check of the recursion depth.
     fn rest(&mut self, mut at: usize, mut item: usize) -> Found {
         loop {
             self.step()?;
@@ -108,7 +111,10 @@ impl<'a> Matcher<'a> {
                 (b')', _) => return self.close(at, item + 1),
                 (b'$', 0) => return Ok((at == self.text.len()).then_some(at)),
                 (ESCAPE, b'b') => match self.balanced(at, item + 2)? {
-                    Some(end) => (at, item) = (end, item + 4),
+                    Some(end) => {
+                        at = end;
+                        item += 4;
+                    }
                     None => return Ok(None),
                 },
                 (ESCAPE, b'f') => match self.frontier(at, item + 2)? {
@@ -116,7 +122,10 @@ impl<'a> Matcher<'a> {
                     None => return Ok(None),
                 },
                 (ESCAPE, digit @ b'0'..=b'9') => match self.repeated(at, digit)? {
-                    Some(end) => (at, item) = (end, item + 2),
+                    Some(end) => {
+                        at = end;
+                        item += 2;
+                    }
                     None => return Ok(None),
                 },
                 _ => {
@@ -129,22 +138,27 @@ impl<'a> Matcher<'a> {
                             }
                             item = end + 1;
                         }
-                        b'*' => return self.most(at, item, end),
-                        b'+' if fits => return self.most(at + 1, item, end),
-                        b'-' => return self.least(at, item, end),
+                        b'*' => return self.greedy(at, item, end),
+                        b'+' if fits => return self.greedy(at + 1, item, end),
+                        b'-' => return self.lazy(at, item, end),
                         b'+' => return Ok(None),
                         _ if !fits => return Ok(None),
-                        _ => (at, item) = (at + 1, end),
+                        _ => {
+                            at += 1;
+                            item = end;
+                        }
                     }
                 }
             }
         }
     }
 
+    /// Begins a capture and matches the rest of the pattern. Removes the capture again if that fails.
     fn open(&mut self, at: usize, item: usize, capture: Capture) -> Found {
         if self.captures.len() >= CAPTURES_MAX {
             return malformed("too many captures");
         }
+
         let level = self.captures.len();
         self.captures.push(capture);
         let found = self.matches(at, item)?;
@@ -154,6 +168,7 @@ impl<'a> Matcher<'a> {
         Ok(found)
     }
 
+    /// Ends the innermost open capture and matches the rest of the pattern. Reopens the capture if that fails.
     fn close(&mut self, at: usize, item: usize) -> Found {
         let open = self.captures.iter().rposition(|capture| matches!(capture, Capture::Open(_)));
         let Some((level, Capture::Open(start))) =
@@ -161,6 +176,7 @@ impl<'a> Matcher<'a> {
         else {
             return malformed("invalid pattern capture");
         };
+
         self.set_capture(level, Capture::Part(start, at));
         let found = self.matches(at, item)?;
         if found.is_none() {
@@ -177,13 +193,15 @@ impl<'a> Matcher<'a> {
 
     /// Matches `%bxy`: from an `x` to the `y` that balances it.
     fn balanced(&mut self, at: usize, item: usize) -> Found {
-        let (open, close) = (self.item(item), self.item(item + 1));
+        let open = self.item(item);
+        let close = self.item(item + 1);
         if open == 0 || close == 0 {
             return malformed("unbalanced pattern");
         }
         if self.text.get(at) != Some(&open) {
             return Ok(None);
         }
+
         let mut depth = 1;
         for (place, byte) in self.text.iter().enumerate().skip(at + 1) {
             self.step()?;
@@ -205,6 +223,7 @@ impl<'a> Matcher<'a> {
         if self.item(item) != b'[' {
             return malformed("missing '[' after '%f' in pattern");
         }
+
         let end = self.class_end(item)?;
         let byte = |place: Option<usize>| place.and_then(|place| self.text.get(place)).copied().unwrap_or(0);
         let begins = !self.in_set(byte(at.checked_sub(1)), item, end - 1)
@@ -215,24 +234,26 @@ impl<'a> Matcher<'a> {
     /// Matches a back-reference such as `%1`.
     fn repeated(&mut self, at: usize, digit: u8) -> Found {
         let capture = digit.checked_sub(b'1').and_then(|level| self.captures.get(usize::from(level)));
-        let caught = match capture {
+        let captured = match capture {
             Some(Capture::Part(start, end)) => self.text.get(*start..*end),
             // Lua treats the length of a position capture as a huge number, so it never matches.
             Some(Capture::Place(_)) => return Ok(None),
             _ => return malformed("invalid capture index"),
         };
-        let caught = caught.unwrap_or_default();
-        let fits = self.text.get(at..).is_some_and(|rest| rest.starts_with(caught));
-        Ok(fits.then_some(at + caught.len()))
+
+        let captured = captured.unwrap_or_default();
+        let fits = self.text.get(at..).is_some_and(|rest| rest.starts_with(captured));
+        Ok(fits.then_some(at + captured.len()))
     }
 
     /// Matches a greedy repetition: as many times as possible, then backtracking.
-    fn most(&mut self, at: usize, item: usize, end: usize) -> Found {
+    fn greedy(&mut self, at: usize, item: usize, end: usize) -> Found {
         let mut count = 0;
         while self.fits(at + count, item, end) {
             self.step()?;
             count += 1;
         }
+
         loop {
             if let Some(found) = self.matches(at + count, end + 1)? {
                 return Ok(Some(found));
@@ -245,7 +266,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a lazy repetition: as few times as possible, then extending.
-    fn least(&mut self, mut at: usize, item: usize, end: usize) -> Found {
+    fn lazy(&mut self, mut at: usize, item: usize, end: usize) -> Found {
         loop {
             if let Some(found) = self.matches(at, end + 1)? {
                 return Ok(Some(found));
@@ -294,19 +315,20 @@ impl<'a> Matcher<'a> {
     fn in_set(&self, byte: u8, item: usize, last: usize) -> bool {
         let inverted = self.item(item + 1) == b'^';
         let mut at = item + 1 + usize::from(inverted);
+
         while at < last {
-            let one = self.item(at);
-            if one == ESCAPE {
+            let pattern_byte = self.item(at);
+            if pattern_byte == ESCAPE {
                 if in_class(byte, self.item(at + 1)) {
                     return !inverted;
                 }
                 at += 2;
             } else if self.item(at + 1) == b'-' && at + 2 < last {
-                if (one..=self.item(at + 2)).contains(&byte) {
+                if (pattern_byte..=self.item(at + 2)).contains(&byte) {
                     return !inverted;
                 }
                 at += 3;
-            } else if one == byte {
+            } else if pattern_byte == byte {
                 return !inverted;
             } else {
                 at += 1;

@@ -63,10 +63,12 @@ pub(crate) fn thrown(lua: &Lua, meter: &Meter, caught: Value) -> mlua::Result<Va
     if is_memory_error(&caught) {
         meter.request_more_memory()?;
     }
+
     let error = match caught {
         Value::Error(error) => error,
         other => return Ok(other),
     };
+
     let text = match original(&error) {
         Ok(Raised::Reply(text)) => {
             let table = lua.create_table_with_capacity(0, 1)?;
@@ -224,11 +226,13 @@ impl Arguments<'_> {
 
     /// Returns Lua's "bad argument" error, with `what` as the reason.
     pub(crate) fn bad(&self, place: usize, what: &str) -> Error {
-        let (mut place, mut name) = (place, "?".to_owned());
+        let mut place = place;
+        let mut name = "?".to_owned();
         let found = self.lua.inspect_stack(0, |debug| {
             let names = debug.names();
             (names.name.map(|name| name.into_owned()), names.name_what == Some("method"))
         });
+
         if let Some((found, is_method)) = found {
             name = found.unwrap_or(name);
             if is_method {
@@ -238,6 +242,7 @@ impl Arguments<'_> {
                 }
             }
         }
+
         error_at(self.lua, format!("bad argument #{place} to '{name}' ({what})"))
     }
 }

@@ -9,7 +9,7 @@ pub(crate) struct LruCache<V> {
     bytes_max: usize,
     entries_max: usize,
     bytes: usize,
-    known: HashMap<Digest, CacheEntry<V>>,
+    entries: HashMap<Digest, CacheEntry<V>>,
     /// The digests by time of last use. The first one is evicted next.
     order: BTreeMap<u64, Digest>,
     uses: u64,
@@ -28,7 +28,7 @@ impl<V: Clone> LruCache<V> {
             bytes_max,
             entries_max,
             bytes: 0,
-            known: HashMap::default(),
+            entries: HashMap::default(),
             order: BTreeMap::new(),
             uses: 0,
         }
@@ -40,44 +40,46 @@ impl<V: Clone> LruCache<V> {
         if bytes > self.bytes_max || self.get(&digest).is_some() {
             return;
         }
+
         self.bytes += bytes;
         self.uses += 1;
         self.order.insert(self.uses, digest);
-        self.known.insert(digest, CacheEntry { value, bytes, used: self.uses });
-        while self.bytes > self.bytes_max || self.known.len() > self.entries_max {
+        self.entries.insert(digest, CacheEntry { value, bytes, used: self.uses });
+
+        while self.bytes > self.bytes_max || self.entries.len() > self.entries_max {
             let Some((_, oldest)) = self.order.pop_first() else { break };
-            if let Some(gone) = self.known.remove(&oldest) {
-                self.bytes -= gone.bytes;
+            if let Some(evicted) = self.entries.remove(&oldest) {
+                self.bytes -= evicted.bytes;
             }
         }
     }
 
     /// Returns the value, and marks it as recently used.
     pub(crate) fn get(&mut self, digest: &Digest) -> Option<V> {
-        let known = self.known.get_mut(digest)?;
+        let entry = self.entries.get_mut(digest)?;
         // A value that is already the newest needs no update, so repeated runs of one script are
         // cheap.
-        if known.used != self.uses {
-            self.order.remove(&known.used);
+        if entry.used != self.uses {
+            self.order.remove(&entry.used);
             self.uses += 1;
-            known.used = self.uses;
+            entry.used = self.uses;
             self.order.insert(self.uses, *digest);
         }
-        Some(known.value.clone())
+        Some(entry.value.clone())
     }
 
     pub(crate) fn contains(&self, digest: &Digest) -> bool {
-        self.known.contains_key(digest)
+        self.entries.contains_key(digest)
     }
 
     pub(crate) fn clear(&mut self) {
-        self.known.clear();
+        self.entries.clear();
         self.order.clear();
         self.bytes = 0;
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.known.len()
+        self.entries.len()
     }
 
     pub(crate) fn bytes(&self) -> usize {

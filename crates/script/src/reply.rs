@@ -13,51 +13,52 @@ const ELEMENT_BYTES: usize = 64;
 
 /// Pushes the value that a script sees for a command's reply after `redis.setresp(protocol)`.
 pub(crate) fn push_reply(stack: &Unlimited<'_>, reply: &Reply, protocol: u8) -> mlua::Result<()> {
-    let three = protocol == 3;
+    let is_resp3 = protocol == 3;
     let string = |bytes: &[u8]| stack.push(Item::String(bytes));
     let push = |reply: &Reply| push_reply(stack, reply, protocol);
     let pair = |(first, second): &(Reply, Reply)| stack.push_sequence([first, second].into_iter(), push);
+
     match reply {
         Reply::Ok => push_named(stack, "ok", || string(b"OK")),
         Reply::Simple(text) => push_named(stack, "ok", || string(text.as_bytes())),
         Reply::Error(error) => push_named(stack, "err", || string(error_text(error.text()).as_bytes())),
         Reply::Integer(number) => stack.push(Item::Number(*number as f64)),
         Reply::Bulk(bytes) => string(bytes),
-        Reply::Nil | Reply::NilArray => stack.push(if three { Item::Nil } else { Item::Boolean(false) }),
-        Reply::Set(items) if three => push_named(stack, "set", || {
+        Reply::Nil | Reply::NilArray => stack.push(if is_resp3 { Item::Nil } else { Item::Boolean(false) }),
+        Reply::Set(items) if is_resp3 => push_named(stack, "set", || {
             stack.push_table(0, 0)?;
             items
                 .iter()
                 .try_for_each(|item| set_field(stack, || push(item), || stack.push(Item::Boolean(true))))
         }),
         Reply::Array(items) | Reply::Set(items) => stack.push_sequence(items.iter(), push),
-        Reply::Map(pairs) | Reply::ByKey(pairs) if three => push_named(stack, "map", || {
+        Reply::Map(pairs) | Reply::ByKey(pairs) if is_resp3 => push_named(stack, "map", || {
             stack.push_table(0, 0)?;
             pairs.iter().try_for_each(|(key, value)| set_field(stack, || push(key), || push(value)))
         }),
         Reply::Strings(strings) if strings.container() == Container::Scores => push(&strings.unpack()),
-        Reply::Strings(strings) if three && strings.container() != Container::Array => {
+        Reply::Strings(strings) if is_resp3 && strings.container() != Container::Array => {
             push(&strings.unpack())
         }
         Reply::Strings(strings) => stack.push_sequence(strings.iter(), string),
-        Reply::Pairs(pairs) if three => stack.push_sequence(pairs.iter(), pair),
+        Reply::Pairs(pairs) if is_resp3 => stack.push_sequence(pairs.iter(), pair),
         Reply::ByKey(pairs) => stack.push_sequence(pairs.iter(), pair),
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
             stack.push_sequence(pairs.iter().flat_map(|(key, value)| [key, value]), push)
         }
-        Reply::Double(number) | Reply::Decimal(number) if three => {
+        Reply::Double(number) | Reply::Decimal(number) if is_resp3 => {
             push_named(stack, "double", || stack.push(Item::Number(*number)))
         }
         Reply::Double(number) => string(double_text(*number).as_bytes()),
         Reply::Decimal(number) => string(decimal_text(*number).as_bytes()),
-        Reply::Boolean(truth) if three => stack.push(Item::Boolean(*truth)),
+        Reply::Boolean(truth) if is_resp3 => stack.push(Item::Boolean(*truth)),
         Reply::Boolean(truth) => stack.push(Item::Number(u8::from(*truth).into())),
-        Reply::Verbatim(text) if three => push_named(stack, "verbatim_string", || {
+        Reply::Verbatim(text) if is_resp3 => push_named(stack, "verbatim_string", || {
             push_named(stack, "string", || string(text.as_bytes()))?;
             set_field(stack, || string(b"format"), || string(b"txt"))
         }),
         Reply::Verbatim(text) => string(text.as_bytes()),
-        Reply::ByProtocol(both) => push(&both[usize::from(three)]),
+        Reply::ByProtocol(both) => push(&both[usize::from(is_resp3)]),
         Reply::Publishing(publishing) => push(&publishing.reply),
     }
 }
@@ -88,12 +89,14 @@ pub(crate) fn lua_bytes(reply: &Reply) -> usize {
     const STRING: usize = 48;
     const TABLE: usize = 160;
     const ELEMENT: usize = 40;
-    let all = |items: &[Reply]| TABLE + items.iter().map(|item| ELEMENT + lua_bytes(item)).sum::<usize>();
+    let sequence_bytes =
+        |items: &[Reply]| TABLE + items.iter().map(|item| ELEMENT + lua_bytes(item)).sum::<usize>();
+
     match reply {
         Reply::Bulk(bytes) => STRING + bytes.len(),
         Reply::Simple(text) => TABLE + STRING + text.len(),
         Reply::Verbatim(text) => 2 * TABLE + STRING + text.len(),
-        Reply::Array(items) | Reply::Set(items) => all(items),
+        Reply::Array(items) | Reply::Set(items) => sequence_bytes(items),
         Reply::Strings(strings) if strings.container() == Container::Scores => {
             let pair = |(member, _): (&[u8], f64)| 2 * TABLE + 2 * ELEMENT + STRING + member.len();
             TABLE + strings.scored().map(pair).sum::<usize>()
@@ -139,10 +142,11 @@ impl<'m> Converter<'m> {
     /// Converts a value to a reply. Fails if the script has been ended or the reply is too large.
     pub(crate) fn reply(&mut self, value: Item<'_>, depth: usize) -> mlua::Result<Reply> {
         self.meter.charge(1)?;
-        self.take(ELEMENT_BYTES)?;
+        self.add_bytes(ELEMENT_BYTES)?;
+
         Ok(match value {
             Item::String(text) => {
-                self.take(text.len())?;
+                self.add_bytes(text.len())?;
                 Reply::Bulk(bytes::Bytes::copy_from_slice(text))
             }
             Item::Boolean(truth) if self.meter.protocol.get() == 3 => Reply::Boolean(truth),
@@ -156,7 +160,8 @@ impl<'m> Converter<'m> {
         })
     }
 
-    fn take(&mut self, bytes: usize) -> mlua::Result<()> {
+    /// Counts `bytes` towards the size of the reply, and fails if that exceeds the limit.
+    fn add_bytes(&mut self, bytes: usize) -> mlua::Result<()> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes > self.meter.bytes_max { Err(crate::raise::out_of_memory()) } else { Ok(()) }
     }
@@ -192,7 +197,7 @@ impl<'m> Converter<'m> {
     /// Returns a field of a table if it is a string, which counts towards the size of the reply.
     fn text(&mut self, table: StackTable, field: &str) -> mlua::Result<Option<String>> {
         let text = self.stack.field(table, field, text_of)?;
-        self.take(text.as_ref().map_or(0, String::len))?;
+        self.add_bytes(text.as_ref().map_or(0, String::len))?;
         Ok(text)
     }
 
@@ -206,6 +211,7 @@ impl<'m> Converter<'m> {
         if let Some(text) = self.text(table, "ok")?.map(in_one_line) {
             return Ok(Some(if text == "OK" { Reply::Ok } else { Reply::Simple(text.into()) }));
         }
+
         let double = |item: Item<'_>| if let Item::Number(number) = item { Some(number) } else { None };
         if let Some(number) = stack.field(table, "double", double)? {
             return Ok(Some(Reply::Double(number)));
@@ -213,6 +219,7 @@ impl<'m> Converter<'m> {
         if let Some(text) = self.text(table, "big_number")? {
             return Ok(Some(Reply::Bulk(in_one_line(text).into())));
         }
+
         stack.field(table, "verbatim_string", |parts| {
             let Item::Table(parts) = parts else { return Ok(None) };
             let format = stack.field(parts, "format", text_of)?;
@@ -221,7 +228,9 @@ impl<'m> Converter<'m> {
     }
 
     fn map(&mut self, fields: Item<'_>, depth: usize) -> mlua::Result<Option<Reply>> {
-        let (Item::Table(fields), mut pairs) = (fields, Vec::new()) else { return Ok(None) };
+        let Item::Table(fields) = fields else { return Ok(None) };
+
+        let mut pairs = Vec::new();
         self.stack.pairs(fields, |key, value| {
             pairs.push((self.reply(key, depth)?, self.reply(value, depth)?));
             Ok(())
@@ -230,8 +239,13 @@ impl<'m> Converter<'m> {
     }
 
     fn set(&mut self, members: Item<'_>, depth: usize) -> mlua::Result<Option<Reply>> {
-        let (Item::Table(members), mut items) = (members, Vec::new()) else { return Ok(None) };
-        self.stack.pairs(members, |member, _| self.reply(member, depth).map(|item| items.push(item)))?;
+        let Item::Table(members) = members else { return Ok(None) };
+
+        let mut items = Vec::new();
+        self.stack.pairs(members, |member, _| {
+            items.push(self.reply(member, depth)?);
+            Ok(())
+        })?;
         Ok(Some(Reply::Set(items)))
     }
 }

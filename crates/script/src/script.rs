@@ -144,13 +144,16 @@ impl Script {
     }
 }
 
+/// Parses the shebang line, if there is one. Returns its flags and the offset of the Lua code.
 fn first_line(text: &[u8]) -> Result<(ScriptFlags, usize), ErrorReply> {
     if !text.starts_with(b"#!") {
         return Ok((ScriptFlags { undeclared: true, ..ScriptFlags::default() }, 0));
     }
+
     let Some(end) = text.iter().position(|byte| *byte == b'\n') else {
         return Err(ErrorReply::new("ERR Invalid script shebang"));
     };
+
     let line = text.get(..end).expect_or_default();
     let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     let shown = |word: &[u8]| String::from_utf8_lossy(word).into_owned();
@@ -159,17 +162,23 @@ fn first_line(text: &[u8]) -> Result<(ScriptFlags, usize), ErrorReply> {
         let engine = shown(engine);
         return Err(ErrorReply::new(format!("ERR Unexpected engine in script shebang: {engine}")));
     }
+
     let mut flags = ScriptFlags::default();
     for word in words {
         let Some(names) = word.strip_prefix(b"flags=") else {
             return Err(ErrorReply::new(format!("ERR Unknown lua shebang option: {}", shown(word))));
         };
-        for name in names.split(|byte| *byte == b',').filter(|_| !names.is_empty()) {
+        if names.is_empty() {
+            continue;
+        }
+
+        for name in names.split(|byte| *byte == b',') {
             if !flags.set(name) {
                 let name = shown(name);
                 return Err(ErrorReply::new(format!("ERR Unexpected flag in script shebang: {name}")));
             }
         }
     }
+
     Ok((flags, end))
 }

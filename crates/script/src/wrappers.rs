@@ -102,7 +102,10 @@ pub(crate) fn quick_tonumber(lua: &Lua, tonumber: &Function) -> Result<Function>
 
 fn plain_decimal(text: &[u8]) -> Option<f64> {
     let is_plain = text.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-'));
-    str::from_utf8(text).ok().filter(|_| is_plain)?.parse().ok()
+    if !is_plain {
+        return None;
+    }
+    str::from_utf8(text).ok()?.parse().ok()
 }
 
 fn wrap(lua: &Lua, original: &Function, wrapper: ffi::lua_CFunction) -> Result<Function> {

@@ -17,6 +17,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         let name = if arguments.lacks(2) { text.clone() } else { arguments.string(2)? };
         compile(arguments.lua, &text.as_bytes(), &name.as_bytes())
     })?;
+
     library.function("load", load)?;
     library.function("collectgarbage", collect)?;
     library.function("gcinfo", |arguments, _| Ok(arguments.lua.used_memory() / 1024))
@@ -28,6 +29,7 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     library.table.raw_set("nearly_full_kib", (meter.bytes_max / 1024).saturating_sub(SPARE_KIB))?;
     library.function("check", |_, meter| meter.check())?;
     library.function("room", |_, meter| meter.room())?;
+
     // Record the script's source line when an error is raised, because it is lost once the Lua stack is
     // unwound.
     library.function("failed", |arguments, meter| {
@@ -36,10 +38,12 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
         meter.failed_at.replace(place);
         Ok(arguments.get(1).cloned().unwrap_or_default())
     })?;
+
     library.function("position", |arguments, _| Ok(position(arguments.lua)))?;
     library.function("thrown", |arguments, meter| {
         thrown(arguments.lua, meter, arguments.get(1).cloned().unwrap_or_default())
     })?;
+
     // Scripts that were written before Redis 7 expect the text of an error from `pcall`, not a table.
     library.function("caught", |arguments, meter| {
         let value = thrown(arguments.lua, meter, arguments.get(1).cloned().unwrap_or_default())?;
@@ -47,6 +51,7 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
             // Charge for the garbage collection that the sandbox has just run.
             meter.charge(meter.bytes_max as u64 / COLLECTED_BYTES_PER_STEP)?;
         }
+
         if let Value::Table(table) = &value
             && let text @ (Value::String(_) | Value::Integer(_) | Value::Number(_)) = table.raw_get("err")?
         {
@@ -54,6 +59,7 @@ pub(crate) fn helpers(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
         }
         Ok(value)
     })?;
+
     Ok(library.table)
 }
 
@@ -63,6 +69,7 @@ fn compile(lua: &Lua, text: &[u8], name: &[u8]) -> mlua::Result<MultiValue> {
     let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
     let name = String::from_utf8_lossy(name).into_owned();
     let compiled = lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function();
+
     let failed =
         |text: &str| Ok(MultiValue::from_vec(vec![Value::Nil, Value::String(lua.create_string(text)?)]));
     match compiled {
@@ -77,6 +84,7 @@ fn load(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue
     let Some(Value::Function(reader)) = arguments.get(1) else {
         return Err(arguments.mismatch(1, "function"));
     };
+
     let mut text = Output::new(meter);
     loop {
         meter.room()?;
@@ -94,6 +102,7 @@ fn load(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue
             _ => return Err(error_at(arguments.lua, "reader function must return a string")),
         }
     }
+
     let name = if arguments.lacks(2) { None } else { Some(arguments.string(2)?) };
     let name = name.as_ref().map(|name| name.as_bytes().to_vec());
     compile(arguments.lua, &text.bytes, name.as_deref().unwrap_or(b"=(load)"))
@@ -104,6 +113,7 @@ fn collect(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Value> 
     let lua = arguments.lua;
     let option = if arguments.lacks(1) { None } else { Some(arguments.string(1)?) };
     let option = option.map_or_else(|| "collect".to_owned(), |option| option.to_string_lossy());
+
     match option.as_str() {
         "count" => {
             let bytes = lua.used_memory() as f64;

@@ -31,6 +31,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     library.function("tobit", |arguments, _| Ok(bits(arguments, 1)?.cast_signed()))?;
     library.function("bnot", |arguments, _| Ok((!bits(arguments, 1)?).cast_signed()))?;
     library.function("bswap", |arguments, _| Ok(bits(arguments, 1)?.swap_bytes().cast_signed()))?;
+
     for (name, join) in JOINS {
         library.function(name, move |arguments, _| {
             let first = bits(arguments, 1)?;
@@ -38,11 +39,13 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
             (2..=arguments.len()).try_fold(first, add).map(u32::cast_signed)
         })?;
     }
+
     for (name, shift) in SHIFTS {
         library.function(name, move |arguments, _| {
             Ok(shift(bits(arguments, 1)?, bits(arguments, 2)? & 31).cast_signed())
         })?;
     }
+
     library.function("tohex", hexadecimal)
 }
 

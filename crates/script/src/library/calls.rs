@@ -43,6 +43,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         Some(failure) => Err::<(), _>(failure.unwrap_or_else(|panic| resume_unwind(panic))),
         None => Err(no_script()),
     })?;
+
     library.table.raw_set("call", create_function::<Command<true>>(library.lua, &raise)?)?;
     library.table.raw_set("pcall", create_function::<Command<false>>(library.lua, &raise)?)?;
     library.function("log", |arguments, _| log(arguments.lua, &arguments.values))?;
@@ -61,6 +62,7 @@ fn with_words<'s, T>(
     if arguments.len() == 0 {
         return Err("Please specify at least one argument for this redis lib call");
     }
+
     let mut numbers = SmallVec::<[(usize, String); USUAL_NUMBERS]>::new();
     let mut words = SmallVec::<[&[u8]; USUAL_WORDS]>::with_capacity(arguments.len());
     for argument in arguments {
@@ -73,7 +75,10 @@ fn with_words<'s, T>(
             _ => return Err("Lua redis lib command arguments must be strings or integers"),
         });
     }
-    numbers.iter().for_each(|(place, text)| words[*place] = text.as_bytes());
+
+    for (index, text) in &numbers {
+        words[*index] = text.as_bytes();
+    }
     Ok(run(Args::new(&words)))
 }
 
@@ -97,6 +102,7 @@ impl<const RAISES: bool> StackFunction for Command<RAISES> {
 fn command(Running { lua, meter }: Running<'_>, stack: &mut Stack<'_>, raises: bool) -> mlua::Result<()> {
     meter.charge(CALL_STEPS)?;
     let outcome = with_words(stack.items(), |words| execute(meter, words));
+
     // The arguments may have filled the stack.
     stack.clear();
     match outcome.unwrap_or_else(|text| Ok(Err(format!("ERR {text}"))))? {
@@ -115,6 +121,7 @@ fn execute(meter: &Meter, words: Args<'_>) -> mlua::Result<Result<Reply, String>
         Ok(command) => command,
         Err(text) => return Ok(Err(format!("ERR {text}"))),
     };
+
     match with_host(|host| host.call(command, words)).ok_or_else(no_script)? {
         Ok(Reply::Error(error)) => Ok(Err(error_text(error.text()))),
         Ok(reply) => Ok(Ok(reply)),
@@ -122,6 +129,7 @@ fn execute(meter: &Meter, words: Args<'_>) -> mlua::Result<Result<Reply, String>
     }
 }
 
+/// Looks up a command, and checks that a script may call it.
 fn admitted(words: Args<'_>, is_read_only: bool) -> Result<&'static CommandSpec, &'static str> {
     let command = resolve(words).map_err(|error| {
         if error.cause() == Cause::Arity {
@@ -130,6 +138,7 @@ fn admitted(words: Args<'_>, is_read_only: bool) -> Result<&'static CommandSpec,
             "Unknown Redis command called from script"
         }
     })?;
+
     if command.flags.has(Flags::NOSCRIPT) {
         return Err("This Redis command is not allowed from script");
     }
@@ -148,6 +157,7 @@ fn allows(arguments: &MultiValue) -> mlua::Result<bool> {
         (Value::Number(number), _) => Item::Number(*number),
         _ => Item::Other,
     });
+
     let allows = |words: Args<'_>| match resolve(words) {
         Ok(command) => Ok(with_host(|host| host.allows(command, words)).unwrap_or(false)),
         Err(_) => Err(raised("Invalid command passed to redis.acl_check_cmd()")),
@@ -160,6 +170,7 @@ fn log(lua: &Lua, line: &MultiValue) -> mlua::Result<()> {
     if line.len() < 2 {
         return Err(raised("redis.log() requires two arguments or more."));
     }
+
     let level = line.front().cloned().unwrap_or_default();
     let Some(level) = lua.coerce_number(level)? else {
         return Err(raised("First argument must be a number (log level)."));
@@ -171,6 +182,7 @@ fn log(lua: &Lua, line: &MultiValue) -> mlua::Result<()> {
         3 => LogLevel::Warning,
         _ => return Err(raised("Invalid debug level.")),
     };
+
     let mut parts = Vec::new();
     for part in line.iter().skip(1) {
         if let Value::String(_) | Value::Integer(_) | Value::Number(_) = part
@@ -179,6 +191,7 @@ fn log(lua: &Lua, line: &MultiValue) -> mlua::Result<()> {
             parts.push(text.to_string_lossy());
         }
     }
+
     with_host(|host| host.log(level, &parts.join(" ")));
     Ok(())
 }

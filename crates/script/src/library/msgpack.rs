@@ -27,6 +27,7 @@ fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString>
     if arguments.len() == 0 {
         return Err(arguments.bad(0, "MessagePack pack needs input."));
     }
+
     let mut writer = Writer { meter, output: Output::new(meter) };
     for value in &arguments.values {
         writer.value(value, 0)?;
@@ -84,11 +85,13 @@ impl Writer<'_> {
         if whole as f64 == number {
             return self.integer(whole);
         }
+
         let short = number as f32;
         if f64::from(short) == number {
             self.output.push(0xca)?;
             return self.output.extend(&short.to_be_bytes());
         }
+
         self.output.push(0xcb)?;
         self.output.extend(&number.to_be_bytes())
     }
@@ -106,6 +109,7 @@ impl Writer<'_> {
             -2_147_483_648..-32_768 => (Some(0xd2), 4),
             _ => (Some(0xd3), 8),
         };
+
         if let Some(tag) = tag {
             self.output.push(tag)?;
         }
@@ -113,22 +117,28 @@ impl Writer<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
-        let (mut count, mut last, mut is_array) = (0, 0, true);
+        let mut count = 0;
+        let mut highest_key = 0;
+        let mut is_array = true;
         for pair in table.pairs::<Value, Value>() {
             self.meter.charge(1)?;
             count += 1;
             match pair?.0 {
-                Value::Integer(key) if (1..=i64::from(i32::MAX)).contains(&key) => last = last.max(key),
+                Value::Integer(key) if (1..=i64::from(i32::MAX)).contains(&key) => {
+                    highest_key = highest_key.max(key);
+                }
                 _ => is_array = false,
             }
         }
-        if is_array && usize::try_from(last) == Ok(count) {
+
+        if is_array && usize::try_from(highest_key) == Ok(count) {
             self.head(&ARRAY, count)?;
             for place in 1..=count {
                 self.value(&table.raw_get(place)?, depth + 1)?;
             }
             return Ok(());
         }
+
         self.head(&MAP, count)?;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;

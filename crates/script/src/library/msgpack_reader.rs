@@ -49,6 +49,7 @@ impl<'a> Reader<'a> {
         if depth > DEPTH_MAX {
             return self.fail(TOO_MANY);
         }
+
         let tag = self.unsigned(1)?;
         let short = usize::try_from(tag & 0x1f).unwrap_or_default();
         let number = |number: i64| Ok(Value::Number(number as f64));
@@ -137,6 +138,7 @@ pub(crate) fn unpack_limit(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua
     read(arguments, meter, Some(arguments.integer(2)?), arguments.integer_or(3, 0)?)
 }
 
+/// Decodes up to `limit` values from `offset` on. Unless all values are requested, the next offset precedes them.
 fn read(
     arguments: &Arguments<'_>,
     meter: &Rc<Meter>,
@@ -146,8 +148,9 @@ fn read(
     let text = arguments.string(1)?;
     let text = text.as_bytes();
     let length = text.len();
-    let all = limit.is_none() || (limit == Some(0) && offset == 0);
-    let (Ok(start), Ok(most)) = (usize::try_from(offset), usize::try_from(limit.unwrap_or(0))) else {
+    let reads_all = limit.is_none() || (limit == Some(0) && offset == 0);
+
+    let (Ok(start), Ok(count_max)) = (usize::try_from(offset), usize::try_from(limit.unwrap_or(0))) else {
         let text = format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
         return Err(error_at(arguments.lua, text));
     };
@@ -155,20 +158,23 @@ fn read(
         let text = format!("Start offset {offset} greater than input length {length}.");
         return Err(error_at(arguments.lua, text));
     };
-    let most = if all { usize::MAX } else { most };
+
+    let count_max = if reads_all { usize::MAX } else { count_max };
     let mut reader = Reader { lua: arguments.lua, rest, meter };
-    let mut values = if all { Vec::new() } else { vec![Value::Nil] };
+    let mut values = if reads_all { Vec::new() } else { vec![Value::Nil] };
     let mut count = 0;
-    while !reader.rest.is_empty() && count < most {
+
+    while !reader.rest.is_empty() && count < count_max {
         if count >= VALUES_MAX {
             return reader.fail(TOO_MANY);
         }
         values.push(reader.value(0)?);
         count += 1;
     }
-    if !all && let Some(next) = values.first_mut() {
-        let at = i64::try_from(length - reader.rest.len()).unwrap_or(i64::MAX);
-        *next = Value::Integer(if reader.rest.is_empty() { -1 } else { at });
+
+    if !reads_all && let Some(next) = values.first_mut() {
+        let next_offset = i64::try_from(length - reader.rest.len()).unwrap_or(i64::MAX);
+        *next = Value::Integer(if reader.rest.is_empty() { -1 } else { next_offset });
     }
     Ok(MultiValue::from_vec(values))
 }

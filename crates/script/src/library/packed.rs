@@ -36,6 +36,7 @@ impl<'a> Format<'a> {
     fn next(&mut self) -> mlua::Result<Option<Element>> {
         let Some((letter, rest)) = self.text.split_first() else { return Ok(None) };
         self.text = rest;
+
         let bytes = match letter {
             b'B' | b'b' | b'x' => 1,
             b'H' | b'h' => 2,
@@ -58,9 +59,12 @@ impl<'a> Format<'a> {
     /// Parses the number that follows in the format, or returns `otherwise` if there is none.
     fn number(&mut self, otherwise: usize) -> mlua::Result<usize> {
         let digits = self.text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        let Some((number, rest)) = self.text.split_at_checked(digits).filter(|_| digits > 0) else {
+        if digits == 0 {
             return Ok(otherwise);
-        };
+        }
+
+        let Some((number, rest)) = self.text.split_at_checked(digits) else { return Ok(otherwise) };
+
         self.text = rest;
         let number = number
             .iter()
@@ -74,6 +78,7 @@ impl<'a> Format<'a> {
         if option.bytes == 0 || option.letter == b'c' {
             return 0;
         }
+
         let size = option.bytes.min(self.alignment);
         size.wrapping_sub(at & (size - 1)) & (size - 1)
     }
@@ -120,16 +125,20 @@ fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString>
     let text = text.as_bytes();
     let mut format = Format::new(arguments, &text);
     let mut output = Output::new(meter);
+
     let mut place = 1;
     while let Some(option) = format.next()? {
         meter.charge(1)?;
         for _ in 0..format.padding(output.bytes.len(), &option) {
             output.push(0)?;
         }
-        place += usize::from(matches!(
+
+        let takes_argument = matches!(
             option.letter,
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' | b'f' | b'd' | b'c' | b's'
-        ));
+        );
+        place += usize::from(takes_argument);
+
         match option.letter {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
                 let value = to_unsigned(arguments.number(place)?);
@@ -159,6 +168,7 @@ fn pack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<LuaString>
             letter => format.control(letter)?,
         }
     }
+
     arguments.lua.create_string(&output.bytes)
 }
 
@@ -168,32 +178,40 @@ fn integer(bytes: &[u8], signed: bool) -> f64 {
     if !signed {
         return value as f64;
     }
+
     let bits = u32::try_from(bytes.len() * 8).unwrap_or(0);
     let mask = u64::MAX.wrapping_shl(bits.wrapping_sub(1));
     (if value & mask == 0 { value } else { value | mask }).cast_signed() as f64
 }
 
 fn unpack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiValue> {
-    let (text, data) = (arguments.string(1)?, arguments.string(2)?);
-    let (text, data) = (text.as_bytes(), data.as_bytes());
+    let text = arguments.string(1)?;
+    let data = arguments.string(2)?;
+    let text = text.as_bytes();
+    let data = data.as_bytes();
     let offset = arguments.integer_or(3, 1)?;
     if offset == 0 {
         return Err(arguments.bad(3, "offset must be 1 or greater"));
     }
+
     let too_short = || arguments.bad(2, "data string too short");
-    let mut at = usize::try_from(offset).map_err(|_| too_short())? - 1;
+    let mut position = usize::try_from(offset).map_err(|_| too_short())? - 1;
+
     let mut format = Format::new(arguments, &text);
     let mut values = Vec::new();
     while let Some(option) = format.next()? {
         meter.charge(1)?;
-        at = at.saturating_add(format.padding(at, &option));
-        let part =
-            |bytes: usize| at.checked_add(bytes).and_then(|end| data.get(at..end)).ok_or_else(too_short);
+        position = position.saturating_add(format.padding(position, &option));
+        let part = |bytes: usize| {
+            position.checked_add(bytes).and_then(|end| data.get(position..end)).ok_or_else(too_short)
+        };
         let bytes = part(option.bytes)?;
+
         if values.len() >= VALUES_MAX {
             return Err(error_at(arguments.lua, "stack overflow (too many results)"));
         }
-        let mut taken = option.bytes;
+
+        let mut consumed = option.bytes;
         match option.letter {
             letter @ (b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I') => {
                 let bytes = format.ordered(bytes.to_vec());
@@ -209,27 +227,29 @@ fn unpack(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<MultiVal
                 values.push(Value::Number(f64::from_le_bytes(bytes)));
             }
             b'c' => {
-                if taken == 0 {
+                if consumed == 0 {
                     let Some(Value::Number(length)) = values.pop() else {
                         return Err(error_at(arguments.lua, "format 'c0' needs a previous size"));
                     };
-                    taken = usize::try_from(to_integer(length)).unwrap_or(usize::MAX);
+                    consumed = usize::try_from(to_integer(length)).unwrap_or(usize::MAX);
                 }
-                values.push(Value::String(arguments.lua.create_string(part(taken)?)?));
+                values.push(Value::String(arguments.lua.create_string(part(consumed)?)?));
             }
             b's' => {
-                let rest = data.get(at..).unwrap_or_default();
+                let rest = data.get(position..).unwrap_or_default();
                 let Some(end) = rest.iter().position(|byte| *byte == 0) else {
                     return Err(error_at(arguments.lua, "unfinished string in data"));
                 };
                 values.push(Value::String(arguments.lua.create_string(part(end)?)?));
-                taken = end + 1;
+                consumed = end + 1;
             }
             letter => format.control(letter)?,
         }
-        at += taken;
+
+        position += consumed;
     }
-    values.push(Value::Integer(i64::try_from(at + 1).unwrap_or(i64::MAX)));
+
+    values.push(Value::Integer(i64::try_from(position + 1).unwrap_or(i64::MAX)));
     Ok(MultiValue::from_vec(values))
 }
 
@@ -237,17 +257,18 @@ fn size(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<usize> {
     let text = arguments.string(1)?;
     let text = text.as_bytes();
     let mut format = Format::new(arguments, &text);
-    let mut at = 0usize;
+
+    let mut position = 0usize;
     while let Some(option) = format.next()? {
         meter.charge(1)?;
-        at = at.saturating_add(format.padding(at, &option));
+        position = position.saturating_add(format.padding(position, &option));
         match option.letter {
             b's' => return Err(arguments.bad(1, "option 's' has no fixed size")),
             b'c' if option.bytes == 0 => return Err(arguments.bad(1, "option 'c0' has no fixed size")),
             letter if !letter.is_ascii_alphanumeric() => format.control(letter)?,
             _ => {}
         }
-        at = at.saturating_add(option.bytes);
+        position = position.saturating_add(option.bytes);
     }
-    Ok(at)
+    Ok(position)
 }

@@ -46,6 +46,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
     }
     library.table.raw_set("REDIS_VERSION", REDIS_VERSION)?;
     library.table.raw_set("REDIS_VERSION_NUM", REDIS_VERSION_NUMBER)?;
+
     library.function("sha1hex", |arguments, meter| {
         if arguments.len() != 1 {
             return Err(raised("wrong number of arguments"));
@@ -55,6 +56,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         meter.charge(text.as_bytes().len() as u64 / BYTES_PER_STEP)?;
         Ok(sha1_hex(&text.as_bytes()))
     })?;
+
     library.function("error_reply", |arguments, _| match arguments.get(1) {
         Some(Value::String(text)) if arguments.len() == 1 => {
             let text = text.to_string_lossy();
@@ -66,6 +68,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         Some(Value::String(text)) if arguments.len() == 1 => single(arguments, "ok", text),
         _ => single(arguments, "err", "ERR wrong number or type of arguments"),
     })?;
+
     library.function("setresp", |arguments, meter| {
         if arguments.len() != 1 {
             return Err(raised("redis.setresp() requires one argument."));
@@ -76,6 +79,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         }
         Ok(())
     })?;
+
     calls::open(library)?;
     // Effects are always replicated to all replicas, so this only validates its argument.
     library.function("set_repl", |arguments, _| {
@@ -88,6 +92,7 @@ pub(crate) fn open(library: &Library<'_>) -> mlua::Result<()> {
         }
         Ok(())
     })?;
+
     library.function("replicate_commands", |_, _| Ok(true))?;
     library.function("breakpoint", |_, _| Ok(false))?;
     library.function("debug", |_, _| Ok(()))

@@ -69,47 +69,56 @@ fn all_captures(
     (0..count).map(|index| captured(lua, text, matcher.capture(index, from, to)?)).collect()
 }
 
+/// Returns the offset of the first occurrence of `part` at or after `from`.
 fn plain_find(text: &[u8], part: &[u8], from: usize, meter: &Meter) -> mlua::Result<Option<usize>> {
     let rest = text.get(from..).unwrap_or_default();
     let Some((first, _)) = part.split_first() else { return Ok(Some(from)) };
-    let mut candidates = 0;
+
+    let mut steps = 0;
     for (at, byte) in rest.iter().enumerate() {
         if byte == first {
-            candidates += 1 + part.len() as u64 / BYTES_PER_STEP;
+            steps += 1 + part.len() as u64 / BYTES_PER_STEP;
             if rest.get(at..).is_some_and(|rest| rest.starts_with(part)) {
                 return Ok(Some(from + at));
             }
-            if candidates > 1_000 {
-                meter.charge(std::mem::take(&mut candidates))?;
+            if steps > 1_000 {
+                meter.charge(std::mem::take(&mut steps))?;
             }
         }
     }
-    meter.charge(candidates + rest.len() as u64 / BYTES_PER_STEP)?;
+
+    meter.charge(steps + rest.len() as u64 / BYTES_PER_STEP)?;
     Ok(None)
 }
 
-fn find(arguments: &Arguments<'_>, meter: &Rc<Meter>, places: bool) -> mlua::Result<MultiValue> {
+/// Implements `string.find` if `returns_positions` is set, and otherwise `string.match`.
+fn find(arguments: &Arguments<'_>, meter: &Rc<Meter>, returns_positions: bool) -> mlua::Result<MultiValue> {
     let lua = arguments.lua;
-    let (text, pattern) = (arguments.string(1)?, arguments.string(2)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = arguments.string(1)?;
+    let pattern = arguments.string(2)?;
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let from = start(arguments.integer_or(3, 1)?, text.len());
-    let exact = arguments.get(4).is_some_and(|plain| !matches!(plain, Value::Nil | Value::Boolean(false)));
+
+    let is_plain = arguments.get(4).is_some_and(|plain| !matches!(plain, Value::Nil | Value::Boolean(false)));
     let visible = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
-    if places && (exact || !visible.iter().any(|byte| SPECIAL.contains(byte))) {
+    if returns_positions && (is_plain || !visible.iter().any(|byte| SPECIAL.contains(byte))) {
         let found = plain_find(&text, &pattern, from, meter)?;
         return Ok(match found {
             Some(at) => MultiValue::from_vec(vec![place(at + 1), place(at + pattern.len())]),
             None => MultiValue::from_vec(vec![Value::Nil]),
         });
     }
+
     let search = || -> mlua::Result<Vec<Value>> {
         let anchored = pattern.first() == Some(&b'^');
         let items = pattern.get(usize::from(anchored)..).expect_or_default();
         let mut matcher = Matcher::new(&text, items, meter);
         for at in from..=text.len() {
             if let Some(end) = matcher.at(at)? {
-                let mut results = if places { vec![place(at + 1), place(end)] } else { Vec::new() };
-                results.extend(all_captures(lua, &text, &matcher, at, end, !places)?);
+                let mut results =
+                    if returns_positions { vec![place(at + 1), place(end)] } else { Vec::new() };
+                results.extend(all_captures(lua, &text, &matcher, at, end, !returns_positions)?);
                 return Ok(results);
             }
             if anchored {
@@ -118,14 +127,20 @@ fn find(arguments: &Arguments<'_>, meter: &Rc<Meter>, places: bool) -> mlua::Res
         }
         Ok(vec![Value::Nil])
     };
+
     search().map(MultiValue::from_vec).map_err(|error| located(lua, error))
 }
 
+/// Implements `string.gmatch`.
 fn each_match(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Function> {
-    let (text, pattern) = (arguments.string(1)?, arguments.string(2)?);
-    let (next, meter) = (Cell::new(0), Rc::clone(meter));
+    let text = arguments.string(1)?;
+    let pattern = arguments.string(2)?;
+    let next = Cell::new(0);
+    let meter = Rc::clone(meter);
+
     arguments.lua.create_function(move |lua, ()| {
-        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+        let text = text.as_bytes();
+        let pattern = pattern.as_bytes();
         let search = || -> mlua::Result<Vec<Value>> {
             let mut matcher = Matcher::new(&text, &pattern, &meter);
             for at in next.get()..=text.len() {
@@ -141,25 +156,32 @@ fn each_match(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Func
     })
 }
 
+/// Implements `string.gsub`. `call` is Lua's `pcall`.
 fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> mlua::Result<(Value, usize)> {
     meter.room()?;
     let lua = arguments.lua;
-    let (source, pattern) = (arguments.string(1)?, arguments.string(2)?);
-    let (text, pattern) = (source.as_bytes(), pattern.as_bytes());
+    let source = arguments.string(1)?;
+    let pattern = arguments.string(2)?;
+    let text = source.as_bytes();
+    let pattern = pattern.as_bytes();
+
     let replacement = match arguments.get(3) {
         Some(Value::Integer(_) | Value::Number(_)) => Value::String(arguments.string(3)?),
         Some(value @ (Value::String(_) | Value::Table(_) | Value::Function(_))) => value.clone(),
         _ => return Err(arguments.bad(3, "string/function/table expected")),
     };
-    let most =
+    let count_max =
         if arguments.lacks(4) { usize::MAX } else { usize::try_from(arguments.integer(4)?).unwrap_or(0) };
+
     let mut output = Output::new(meter);
     let mut replace = || -> mlua::Result<usize> {
         let anchored = pattern.first() == Some(&b'^');
         let items = pattern.get(usize::from(anchored)..).expect_or_default();
         let mut matcher = Matcher::new(&text, items, meter);
-        let (mut at, mut count) = (0, 0);
-        while count < most {
+
+        let mut at = 0;
+        let mut count = 0;
+        while count < count_max {
             let found = matcher.at(at)?;
             if let Some(end) = found {
                 count += 1;
@@ -177,6 +199,7 @@ fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> 
                         Some(call_back(meter, call, function.clone(), captures)?)
                     }
                 };
+
                 match value {
                     None => {}
                     Some(Value::Nil | Value::Boolean(false)) => output.extend(whole)?,
@@ -190,23 +213,24 @@ fn substitute(arguments: &Arguments<'_>, meter: &Rc<Meter>, call: &Function) -> 
                     }
                 }
             }
+
             match found {
                 Some(end) if end > at => at = end,
-                _ => match text.get(at) {
-                    Some(byte) => {
-                        output.push(*byte)?;
-                        at += 1;
-                    }
-                    None => break,
-                },
+                _ => {
+                    let Some(byte) = text.get(at) else { break };
+                    output.push(*byte)?;
+                    at += 1;
+                }
             }
             if anchored {
                 break;
             }
         }
+
         output.extend(text.get(at..).unwrap_or_default())?;
         Ok(count)
     };
+
     let count = replace().map_err(|error| located(lua, error))?;
     Ok((Value::String(lua.create_string(&output.bytes)?), count))
 }
@@ -226,6 +250,7 @@ fn expand(
             output.push(byte)?;
             continue;
         }
+
         match bytes.next().unwrap_or(0) {
             b'0' => output.extend(text.get(from..to).expect_or_default())?,
             digit @ b'1'..=b'9' => match matcher.capture(usize::from(digit - b'1'), from, to)? {
@@ -241,12 +266,13 @@ fn expand(
 /// Calls a script's function through Lua's `pcall`, which preserves error values, and propagates any error.
 fn call_back(meter: &Meter, call: &Function, function: Value, arguments: Vec<Value>) -> mlua::Result<Value> {
     meter.room()?;
-    let mut all = vec![function];
-    all.extend(arguments);
-    let (fine, result): (bool, Value) = call.call(MultiValue::from_vec(all))?;
-    if fine {
+    let mut values = vec![function];
+    values.extend(arguments);
+    let (has_succeeded, result): (bool, Value) = call.call(MultiValue::from_vec(values))?;
+    if has_succeeded {
         return Ok(result);
     }
+
     match result {
         Value::Error(error) => Err(*error),
         Value::String(text) => {
@@ -266,6 +292,7 @@ fn repeat(arguments: &Arguments<'_>, meter: &Rc<Meter>) -> mlua::Result<Value> {
     let count = usize::try_from(arguments.integer(2)?).unwrap_or(0);
     let text = text.as_bytes();
     let bytes = text.len().checked_mul(count).ok_or_else(out_of_memory)?;
+
     meter.reserve(arguments.lua, bytes)?;
     meter.charge(bytes as u64 / BYTES_PER_STEP)?;
     arguments.lua.create_string(text.repeat(if text.is_empty() { 0 } else { count })).map(Value::String)

@@ -66,6 +66,7 @@ impl Sandbox {
     pub(crate) fn new(memory_bytes_max: usize) -> mlua::Result<Sandbox> {
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
         let meter = Rc::new(Meter::new(memory_bytes_max));
+
         let native = lua.globals();
         native.raw_set("tonumber", quick_tonumber(&lua, &native.raw_get("tonumber")?)?)?;
         let table: Table = native.raw_get("table")?;
@@ -81,6 +82,7 @@ impl Sandbox {
         for name in INNER {
             inner.raw_set(name, native.raw_get::<Value>(name)?)?;
         }
+
         let coroutine = lua.create_table()?;
         native
             .raw_get::<Table>("coroutine")?
@@ -92,22 +94,30 @@ impl Sandbox {
         functions::open(&registering, &redis)?;
         let helpers = base::helpers(&lua, &meter)?;
         let build = lua.load(include_str!("globals.lua")).set_name(SANDBOX_CHUNK).set_mode(ChunkMode::Text);
-        let (shown, views, strings, run, library_globals): (Table, Table, Table, Function, Function) =
-            build.call((inner, helpers, globals.clone(), LIBRARIES.to_vec(), registering.table))?;
-        lua.set_globals(shown)?;
+        let (visible_globals, views, strings, run, library_globals): (
+            Table,
+            Table,
+            Table,
+            Function,
+            Function,
+        ) = build.call((inner, helpers, globals.clone(), LIBRARIES.to_vec(), registering.table))?;
+        lua.set_globals(visible_globals)?;
         lua.set_type_metatable::<LuaString>(Some(strings));
 
-        let counted = Rc::clone(&meter);
+        let hook_meter = Rc::clone(&meter);
         let triggers = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
         lua.set_global_hook(triggers, move |lua, _| {
-            counted.charge(HOOK_INSTRUCTIONS.into())?;
-            counted.collect(lua)?;
+            hook_meter.charge(HOOK_INSTRUCTIONS.into())?;
+            hook_meter.collect(lua)?;
             Ok(VmState::Continue)
         })?;
-        let (globals, run) = (lua.create_registry_value(globals)?, lua.create_registry_value(run)?);
-        let (views, raised) =
-            (lua.create_registry_value(views)?, lua.create_registry_value(lua.create_table()?)?);
+
+        let globals = lua.create_registry_value(globals)?;
+        let run = lua.create_registry_value(run)?;
+        let views = lua.create_registry_value(views)?;
+        let raised = lua.create_registry_value(lua.create_table()?)?;
         let main = MainThread::of(&lua)?;
+
         lua.gc_collect()?;
         lua.set_memory_limit(memory_bytes_max)?;
         Ok(Sandbox {
@@ -137,6 +147,7 @@ impl Sandbox {
             );
             return Ok(());
         }
+
         if self.main.has_only_empty_tables(&self.views) {
             return Ok(());
         }
@@ -158,14 +169,17 @@ fn add_libraries(lua: &Lua, meter: &Rc<Meter>, globals: &Table, pcall: Function)
     let text = Library { lua, meter, table: globals.raw_get("string")? };
     string::open(&text, pcall)?;
     text.table.raw_set("dump", Value::Nil)?;
+
     random::open(&Library { lua, meter, table: globals.raw_get("math")? })?;
     base::open(&Library { lua, meter, table: globals.clone() })?;
+
     let open = |name: &str, open: fn(&Library<'_>) -> mlua::Result<()>| -> mlua::Result<Table> {
         let library = Library::new(lua, meter)?;
         open(&library)?;
         globals.raw_set(name, &library.table)?;
         Ok(library.table)
     };
+
     open("cjson", json::open)?;
     open("cmsgpack", msgpack::open)?;
     open("struct", packed::open)?;
