@@ -74,16 +74,19 @@ pub struct Coordinator {
 impl Coordinator {
     /// Starts a batch that needs locks in `groups` groups.
     pub fn new(groups: usize, rules: Rules) -> Coordinator {
-        let locks = (0..groups).map(|group| (group, Step::TryLock));
-        let round = if groups == 0 { vec![(0, Step::Evaluate)] } else { locks.collect() };
-        let (phase, locked, prepared) = (Phase::Locking, BTreeSet::new(), Vec::new());
+        let round = if groups == 0 {
+            vec![(0, Step::Evaluate)]
+        } else {
+            (0..groups).map(|group| (group, Step::TryLock)).collect()
+        };
+
         Coordinator {
             rules,
             groups,
-            phase,
+            phase: Phase::Locking,
             round,
-            locked,
-            prepared,
+            locked: BTreeSet::new(),
+            prepared: Vec::new(),
             home: 0,
             outcome: None,
             failed_group: None,
@@ -123,11 +126,14 @@ impl Coordinator {
             }
             Some(_) => Some(Step::Confirm),
         };
+
         self.round = (0..self.groups).filter_map(|group| Some((group, step(group)?))).collect();
         let prepares = self.round.iter().filter(|(_, step)| *step == Step::Prepare);
         self.prepared = prepares.map(|(group, _)| *group).collect();
+
         self.home = written.first().copied().unwrap_or(0);
         self.phase = if written.is_empty() { Phase::Confirming } else { Phase::Preparing };
+
         if self.round.is_empty() {
             self.advance(&[]);
         }
@@ -137,6 +143,7 @@ impl Coordinator {
     pub fn abort(&mut self, failed_group: Option<usize>) {
         let step = |group| if self.prepared.contains(group) { Step::Resolve(false) } else { Step::Release };
         self.round = self.locked.iter().map(|group| (*group, step(group))).collect();
+
         self.phase = Phase::Ending;
         self.failed_group = failed_group;
         self.conclude(Outcome::Aborted);
@@ -157,6 +164,7 @@ impl Coordinator {
                 _ => failed = failed.or(Some((group, *answer))),
             }
         }
+
         match (self.phase, failed) {
             (Phase::Ending, _) => {}
             (Phase::Locking, None) => self.lock_next(),
@@ -176,23 +184,29 @@ impl Coordinator {
         assert_eq!(earlier, None, "the outcome of a batch never changes");
     }
 
+    /// Waits for the lock of the lowest group that the batch lacks, or evaluates the batch if it has all locks.
     fn lock_next(&mut self) {
         let Some(next) = (0..self.groups).find(|group| !self.locked.contains(group)) else {
-            return self.round.push((0, Step::Evaluate));
+            self.round.push((0, Step::Evaluate));
+            return;
         };
+
         if self.rules.holds(Rule::LockInOrder) {
             self.round.extend(self.locked.range(next..).map(|group| (*group, Step::Release)));
         }
+
         self.round.push((next, Step::Lock));
     }
 
     fn ask_home(&mut self, phase: Phase, step: Step) {
-        (self.phase, self.round) = (phase, vec![(self.home, step)]);
+        self.phase = phase;
+        self.round = vec![(self.home, step)];
     }
 
     fn commit(&mut self) {
         self.phase = Phase::Resolving;
         self.conclude(Outcome::Committed);
+
         self.round = self.prepared.iter().map(|group| (*group, Step::Resolve(true))).collect();
         if self.round.is_empty() {
             self.advance(&[]);

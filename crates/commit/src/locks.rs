@@ -77,7 +77,11 @@ impl Locks {
 
     /// Queues a request for a lock, and grants it at once if possible. Returns `None` if the table is full.
     pub fn request(&mut self, scope: Scope, now: Moment) -> Option<GrantId> {
-        let id = self.has_room(self.locks.len()).then(|| self.next_id())?;
+        if !self.has_room(self.locks.len()) {
+            return None;
+        }
+
+        let id = self.next_id();
         self.locks.push(Lock { id, scope, state: State::Queued, renewed: now });
         self.grant_queued();
         Some(id)
@@ -90,12 +94,18 @@ impl Locks {
 
     /// Extends the lease of a lock. Returns `false` if the lock does not exist.
     pub fn renew(&mut self, id: GrantId, now: Moment) -> bool {
-        self.locks.iter_mut().find(|lock| lock.id == id).map(|lock| lock.renewed = now).is_some()
+        let Some(lock) = self.locks.iter_mut().find(|lock| lock.id == id) else { return false };
+        lock.renewed = now;
+        true
     }
 
     /// Reserves keys for a waiting command until [`Locks::release`]. Returns `None` if the table is full.
     pub fn reserve(&mut self, scope: Scope) -> Option<GrantId> {
-        let id = self.has_room(self.reservations.len()).then(|| self.next_id())?;
+        if !self.has_room(self.reservations.len()) {
+            return None;
+        }
+
+        let id = self.next_id();
         self.reservations.push((id, scope));
         Some(id)
     }
@@ -168,12 +178,14 @@ impl Locks {
         entries < ENTRIES_MAX && self.last_id.serial() < 2 * SERIAL_MAX
     }
 
+    /// Grants each queued lock that overlaps no held lock, earlier request or reservation.
     fn grant_queued(&mut self) {
         for index in 0..self.locks.len() {
             let lock = &self.locks[index];
             let precedes = |other: &&Lock| other.state != State::Queued || other.id < lock.id;
             let earlier = self.locks.iter().filter(precedes).map(|other| &other.scope);
             let mut obstacles = earlier.chain(self.reservations.iter().map(|(_, scope)| scope));
+
             if lock.state == State::Queued && !obstacles.any(|scope| scope.overlaps(&lock.scope)) {
                 self.locks[index].state = State::Granted;
             }

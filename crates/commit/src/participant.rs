@@ -74,17 +74,19 @@ impl<S: Copy + Ord, R> Participant<S, R> {
         decisions: Vec<Decision<S, R>>,
         now: Moment,
     ) -> Self {
-        let (locks, forgotten) = (Locks::new(epoch, rules), BTreeSet::new());
-        let mut this =
+        let locks = Locks::new(epoch, rules);
+        let forgotten = BTreeSet::new();
+        let mut participant =
             Participant { locks, rules, prepared: BTreeMap::new(), prepares: 0, decisions, forgotten };
+
         for (batch, records) in prepared {
-            let lock = this.locks.next_id();
-            this.prepare(lock, batch, records, now);
+            let lock = participant.locks.next_id();
+            participant.prepare(lock, batch, records, now);
             if !rules.holds(Rule::RecoverLocks) {
-                this.locks.remove(lock);
+                participant.locks.remove(lock);
             }
         }
-        this
+        participant
     }
 
     /// Returns whether a prepare may be proposed under this lock.
@@ -106,11 +108,13 @@ impl<S: Copy + Ord, R> Participant<S, R> {
         records: Vec<PrepareRecord<S, R>>,
         now: Moment,
     ) {
-        let (mut used, mut written) = (Scope::default(), Scope::default());
+        let mut used = Scope::default();
+        let mut written = Scope::default();
         for record in &records {
             used.extend(&record.used);
             written.extend(&record.written);
         }
+
         self.locks.set_logged(lock, used, written, now);
         self.prepared.insert(batch, Prepared { records, since: now, lock, resolving: None });
         self.prepares += 1;
@@ -148,6 +152,7 @@ impl<S: Copy + Ord, R> Participant<S, R> {
         if !self.rules.holds(Rule::LockUntilCommitted) {
             self.locks.remove(grant);
         }
+
         self.forgotten.remove(&(home, decision.slot));
         self.decisions.push(decision);
     }
@@ -214,9 +219,12 @@ impl<S: Copy + Ord, R> Participant<S, R> {
                 self.locks.remove(decision.batch.grant);
             }
         }
+
         let resolved =
             self.prepared.extract_if(.., |_, prepared| prepared.resolving.is_some_and(&is_committed));
-        resolved.for_each(|(_, prepared)| self.locks.remove(prepared.lock));
+        for (_, prepared) in resolved {
+            self.locks.remove(prepared.lock);
+        }
     }
 
     /// Returns the prepared batches for whose outcome the caller must ask the home.

@@ -43,6 +43,7 @@ impl Position {
         if length != Some(bytes.len()) || sum != checksum(content) {
             return Err(CursorError::Malformed);
         }
+
         let position =
             Position { stamp: Stamp(content.get_u64()), shard: content.get_u16(), index: content.get_u32() };
         if content.get_u32() == origin { Ok(position) } else { Err(CursorError::Foreign) }

@@ -36,9 +36,13 @@ impl ShardHistory<'_> {
         let old = versions.before.map(|before| self.old_record(key, before)).transpose()?.flatten();
         let mut difference = Difference { old, new, ..Difference::default() };
         let Some(incarnation) = incarnation else { return Ok(Some(difference)) };
-        if let Some(before) = versions.before.filter(|_| difference.is_update()) {
+
+        if let Some(before) = versions.before
+            && difference.is_update()
+        {
             return self.with_changed_entries(difference, incarnation, before, versions.op, update_room);
         }
+
         let add = |name: &[u8], value| {
             difference.entries.push(EntryChange {
                 name: Bytes::copy_from_slice(name),
@@ -46,7 +50,8 @@ impl ShardHistory<'_> {
                 value: Some(value),
             });
         };
-        self.visit_entries(incarnation, &[], &View::at(versions.op).of(self.snapshot), &mut room, add)?;
+        let view = View::at(versions.op).of(self.snapshot);
+        self.visit_entries(incarnation, &[], &view, &mut room, add)?;
         Ok((room > 0).then_some(difference))
     }
 
@@ -54,6 +59,7 @@ impl ShardHistory<'_> {
         Ok(self.whole_tree().get(tree_key, &View::at(version).of(self.snapshot))?.filter(Found::is_value))
     }
 
+    /// Returns the record of `key` at the version `before`. The value of a string is left empty.
     fn old_record(&self, key: &[u8], before: Version) -> Result<Option<Record>> {
         match self.entry(key, &View::at(before).of(self.snapshot))? {
             Some(FoundVersion { kind: FoundKind::Value, tag, version, expires_at, .. })
@@ -66,6 +72,8 @@ impl ShardHistory<'_> {
         }
     }
 
+    /// Adds the entries that the element record of the commit `op` lists. Returns `None` if there is no such record, or
+    /// if they take more than `room` bytes.
     fn with_changed_entries(
         &self,
         mut difference: Difference,
@@ -77,41 +85,49 @@ impl ShardHistory<'_> {
         let Some(record) = self.value_at(&element_record::key_of(op, incarnation), op)? else {
             return Ok(None);
         };
+
         let mut keys = element_record::decode(&record.value, incarnation).ok_or_else(malformed)?;
-        if difference.new.as_ref().is_some_and(|new| {
+        let has_expiring_fields = difference.new.as_ref().is_some_and(|new| {
             new.value_type == ValueType::Hash && earliest_field_expiry(&new.value).is_some()
-        }) {
+        });
+        if has_expiring_fields {
             // A consumer's `HSET` removes the expiry time of a field, so the time must be repeated even if it stays.
             keys.extend(keys.iter().filter_map(|key| field_time_key(key)).collect::<Vec<_>>());
         }
+
         let mut purged = Vec::new();
         for key in keys.split_off(&[PURGE_KIND][..]) {
             let marker = self.value_at(&key, op)?.ok_or_else(malformed)?;
             purged.push((covered(&key, &marker.value), marker.version));
             difference.purges.push((Bytes::copy_from_slice(entry_name(&key)), marker.value));
         }
+
         for key in keys {
             let is_purged = |found: &Found| {
                 purged.iter().any(|((low, high), below)| {
                     found.version < *below && (&low[..]..&high[..]).contains(&&key[..])
                 })
             };
+
             let value = self.value_at(&key, op)?.filter(|found| !is_purged(found)).map(|found| found.value);
             // The index of ranks counts each written score as a new member, so one that has stayed must be left out.
             let old = if value.is_none() || is_by_score(&key) { self.value_at(&key, before)? } else { None };
             if value.is_some() == old.is_some() {
                 continue;
             }
+
             let deleted = old.map(|old| old.value);
             let bytes = key.len() + value.as_ref().or(deleted.as_ref()).map_or(0, Bytes::len) + ENTRY_BYTES;
-            let Some(left) = room.checked_sub(bytes) else { return Ok(None) };
-            room = left;
+            let Some(remaining) = room.checked_sub(bytes) else { return Ok(None) };
+            room = remaining;
+
             difference.entries.push(EntryChange {
                 name: Bytes::copy_from_slice(entry_name(&key)),
                 deleted,
                 value,
             });
         }
+
         Ok(Some(difference))
     }
 }

@@ -56,12 +56,11 @@ impl ChangedElements {
 
     /// Notes a written tree key, if it belongs to a collection.
     pub(crate) fn add_entry(&mut self, tree_key: &[u8]) {
-        let (Some(&kind @ (ELEMENT_KIND | OWNER_KIND | PURGE_KIND)), Some(incarnation)) =
-            (tree_key.first(), incarnation_of(tree_key))
-        else {
-            return;
-        };
-        let (collection, name) = (self.collections.entry(incarnation).or_default(), entry_name(tree_key));
+        let Some(&kind @ (ELEMENT_KIND | OWNER_KIND | PURGE_KIND)) = tree_key.first() else { return };
+        let Some(incarnation) = incarnation_of(tree_key) else { return };
+
+        let collection = self.collections.entry(incarnation).or_default();
+        let name = entry_name(tree_key);
         if kind == OWNER_KIND {
             collection.has_new_owner = true;
         } else if self.bytes <= BYTES_MAX {

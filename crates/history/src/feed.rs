@@ -85,9 +85,9 @@ impl Change {
     /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
         let words = self.details.edits.iter().flatten().flatten();
-        CHANGE_BYTES
-            + words.map(|word| word.len() + size_of::<Bytes>()).sum::<usize>()
-            + [&self.key, &self.value].into_iter().flatten().map(Bytes::len).sum::<usize>()
+        let edits_bytes = words.map(|word| word.len() + size_of::<Bytes>()).sum::<usize>();
+        let content_bytes = [&self.key, &self.value].into_iter().flatten().map(Bytes::len).sum::<usize>();
+        CHANGE_BYTES + edits_bytes + content_bytes
     }
 
     pub(crate) fn flush(position: Position, version: Version) -> Change {
@@ -147,15 +147,22 @@ pub fn feed(
     prefix: &[u8],
     query: &FeedQuery,
 ) -> Result<FeedPage> {
-    let (mut sources, mut heads) = (Vec::with_capacity(shards.len()), BinaryHeap::new());
-    for (at, (index, history)) in shards.iter().enumerate() {
+    let mut sources = Vec::with_capacity(shards.len());
+    let mut heads = BinaryHeap::new();
+    for (source_index, (index, history)) in shards.iter().enumerate() {
         let mut source = ShardFeed::new(*index, *history, after, upto)?;
-        heads.extend(source.next()?.map(|head| Reverse((head, at))));
+        if let Some(head) = source.next()? {
+            heads.push(Reverse((head, source_index)));
+        }
         sources.push(source);
     }
-    let (mut changes, mut bytes, mut examined) = (Vec::new(), 0, 0);
-    while let Some(Reverse((Listed { position, versions, key }, at))) = heads.pop() {
-        let source = &mut sources[at];
+
+    let mut changes = Vec::new();
+    let mut bytes = 0;
+    let mut examined = 0;
+    while let Some(Reverse((Listed { position, versions, key }, source_index))) = heads.pop() {
+        let source = &mut sources[source_index];
+
         let change = match key {
             None => Some(Change::flush(position, versions.op)),
             Some(key) if key.starts_with(prefix) && query.selects(&key) => {
@@ -164,14 +171,19 @@ pub fn feed(
             }
             Some(_) => None,
         };
+
         bytes += change.as_ref().map_or(0, Change::bytes);
         changes.extend(change);
         examined += 1;
-        heads.extend(source.next()?.map(|head| Reverse((head, at))));
+
+        if let Some(head) = source.next()? {
+            heads.push(Reverse((head, source_index)));
+        }
         if !heads.is_empty() && (query.is_full(changes.len(), bytes) || examined >= EXAMINED_MAX) {
             return Ok(FeedPage { changes, end: position });
         }
     }
+
     Ok(FeedPage { changes, end: Position::end_of(upto).max(after) })
 }
 
@@ -195,13 +207,12 @@ impl ShardHistory<'_> {
             key: Some(Bytes::copy_from_slice(key)),
             ..Change::flush(position, view.at)
         };
+
         let read = || {
-            Result::<_>::Ok(
-                with_user_key(key, |key| self.whole_tree().get(key, view))?
-                    .filter(Found::is_value)
-                    .map(record_of),
-            )
+            let found = with_user_key(key, |key| self.whole_tree().get(key, view))?;
+            Result::<_>::Ok(found.filter(Found::is_value).map(record_of))
         };
+
         let detailed = query.wanted.as_ref().zip(versions);
         if let Some((Wanted { patches: true, .. }, versions)) = detailed {
             return Ok(Change {
@@ -210,6 +221,7 @@ impl ShardHistory<'_> {
                 ..change
             });
         }
+
         match self.entry(key, view)? {
             Some(FoundVersion { kind: FoundKind::Value, version, expires_at, tag, .. }) => {
                 let value_type = ValueType::from_tag(tag);
@@ -217,10 +229,12 @@ impl ShardHistory<'_> {
             }
             found => change.version = found.map_or(view.at, |found| found.version),
         }
-        if change.kind == ChangeKind::Write
-            && matches!(change.value_type, ValueType::String | ValueType::PagedString)
-        {
-            if let Some(record) = query.values_of.map(|_| read()).transpose()?.flatten() {
+
+        let is_string = matches!(change.value_type, ValueType::String | ValueType::PagedString);
+        if change.kind == ChangeKind::Write && is_string {
+            if query.values_of.is_some()
+                && let Some(record) = read()?
+            {
                 let length = string_bytes(&record.value, record.value_type);
                 if query.values_of == Some(record.value_type) && length <= query.bytes_max {
                     change.value = Some(Bytes::copy_from_slice(&record.value));
@@ -228,17 +242,22 @@ impl ShardHistory<'_> {
                     change.details.value_bytes = Some(length);
                 }
             }
-        } else if let Some((wanted, versions)) = detailed.filter(|(wanted, _)| wanted.cause || wanted.edits)
+        } else if let Some((wanted, versions)) = detailed
+            && (wanted.cause || wanted.edits)
             && let Some(difference) =
                 self.difference(key, read()?, versions, ELEMENTS_BYTES_MAX, ELEMENTS_BYTES_MAX)?
         {
             let now_ms = position.stamp.time_ms();
             change.details.is_expiry = difference.is_expiry(now_ms);
-            change.details.edits = wanted.edits.then(|| difference.to_edits(now_ms)).flatten();
+            if wanted.edits {
+                change.details.edits = difference.to_edits(now_ms);
+            }
         }
+
         Ok(change)
     }
 
+    /// Returns the patch that repeats the change of `key`, or `None` if it is too large or was not recorded.
     fn patch(
         &self,
         key: &[u8],
@@ -283,7 +302,8 @@ pub(crate) struct ShardFeed<'s> {
 impl<'s> ShardFeed<'s> {
     pub(crate) fn new(shard: u16, history: ShardHistory<'s>, after: Position, upto: Stamp) -> Result<Self> {
         let from = if shard < after.shard { after.stamp } else { after.stamp.previous() };
-        let (segments, last) = (history.segments(from, upto)?, Position { stamp: from, shard, index: 0 });
+        let segments = history.segments(from, upto)?;
+        let last = Position { stamp: from, shard, index: 0 };
         Ok(ShardFeed {
             history,
             after,
@@ -315,12 +335,17 @@ impl<'s> ShardFeed<'s> {
                 let versions = Versions { before: (self.flushed_in != Some(op)).then_some(before), op };
                 return Ok(Some(Listed { position: self.last, versions, key: Some(key) }));
             }
+
             self.record = self.next_record()?;
             let Some(Record { commit, is_flushed, .. }) = &self.record else { return Ok(None) };
             if commit.stamp != self.last.stamp {
                 self.last = Position { stamp: commit.stamp, index: 0, ..self.last };
             }
-            self.flushed_in = is_flushed.then_some(commit.op).or(self.flushed_in);
+
+            if *is_flushed {
+                self.flushed_in = Some(commit.op);
+            }
+
             // A flush covers all shards of the namespace under one stamp, so the first shard reports it for all.
             if *is_flushed && self.last.shard == 0 {
                 return Ok(Some(Listed {

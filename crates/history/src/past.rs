@@ -47,6 +47,7 @@ impl Retention {
         let Some(history) = ShardHistory::open_at(tree, snapshot, top)? else {
             return Ok(Retention { version: top, ..Retention::UNLIMITED });
         };
+
         let horizon = history.window.horizon;
         let (segment, first) = history.first_after(horizon)?;
         Ok(Retention { version: first.map_or(segment.top, |first| first.before), time_ms: horizon.time_ms() })
@@ -101,10 +102,8 @@ impl<'s> ShardHistory<'s> {
         let Some(history) = ShardHistory::open(tree, snapshot)? else { return Ok(None) };
         let window = history.window;
         let last = history.scan(history.top, window.reserved, Stamp::MAX, Direction::Backward)?.next();
-        Ok(Some(Window {
-            reserved: last.transpose()?.map_or(window.reserved, |last| last.commit.stamp),
-            ..window
-        }))
+        let reserved = last.transpose()?.map_or(window.reserved, |last| last.commit.stamp);
+        Ok(Some(Window { reserved, ..window }))
     }
 
     /// Returns the shard's state at `stamp`, which must be closed and not before the horizon.
@@ -115,18 +114,24 @@ impl<'s> ShardHistory<'s> {
 
         // Add the transactions across groups that belong to the state but were stored after `first`. Their keys
         // were locked in between, so they do not depend on the commits that are hidden.
-        let (mut at, mut high) = (first.before, stamp);
+        let mut at = first.before;
+        let mut high = stamp;
         for record in self.records(segment, first.low, stamp)? {
             let commit = record?.commit;
             if commit.op > first.op {
-                (at, high) = (at.max(commit.op), high.max(commit.high));
+                at = at.max(commit.op);
+                high = high.max(commit.high);
             }
         }
-        let mut hidden = Vec::new();
+
+        let mut hidden: Vec<Version> = Vec::new();
         for record in self.records(segment, stamp, high)? {
             let op = record?.commit.op;
-            hidden.extend((op < at && hidden.last() != Some(&op)).then_some(op));
+            if op < at && hidden.last() != Some(&op) {
+                hidden.push(op);
+            }
         }
+
         Ok(PastState { tree, at, hidden })
     }
 
@@ -148,6 +153,7 @@ impl<'s> ShardHistory<'s> {
         let Some(mut first) = later.next().transpose()?.map(|record| record.commit) else {
             return Ok((segment, None));
         };
+
         let high = first.high;
         if high > first.stamp {
             for record in later {
@@ -155,9 +161,12 @@ impl<'s> ShardHistory<'s> {
                 if commit.stamp > high {
                     break;
                 }
-                first = if commit.op < first.op { commit } else { first };
+                if commit.op < first.op {
+                    first = commit;
+                }
             }
         }
+
         Ok((segment, Some(first)))
     }
 
@@ -168,7 +177,9 @@ impl<'s> ShardHistory<'s> {
             let index = |stamp| all.partition_point(|segment| segment.after >= stamp).min(all.len() - 1);
             return Ok(all[index(upto.max(stamp))..=index(stamp)].to_vec());
         }
-        let (mut segment, mut segments) = (Segment::whole(self.top), Vec::new());
+
+        let mut segment = Segment::whole(self.top);
+        let mut segments = Vec::new();
         let tree = self.tree_since(stamp);
         while let Some(found) = tree.get(LAST_FLUSH_KEY, &View::at(segment.top).of(self.snapshot))?
             && found.is_value()
@@ -176,9 +187,12 @@ impl<'s> ShardHistory<'s> {
             && let (flush, before) = decode_flush(found)?
             && flush > stamp
         {
-            segments.extend((flush <= upto).then_some(Segment { after: flush.previous(), ..segment }));
+            if flush <= upto {
+                segments.push(Segment { after: flush.previous(), ..segment });
+            }
             segment = Segment { upto: flush.previous(), ..Segment::whole(before) };
         }
+
         segments.push(segment);
         Ok(segments)
     }
@@ -188,11 +202,11 @@ impl<'s> ShardHistory<'s> {
         self.scan(segment.top, after.max(segment.after), upto.min(segment.upto), Direction::Forward)
     }
 
-    /// Passes the stamp and the approximate size of each commit after `after` to `each`, oldest first, until it breaks.
+    /// Passes the stamp and the approximate size of each commit after `after` to `visitor`, oldest first, until it breaks.
     pub(crate) fn sizes_after(
         &self,
         after: Stamp,
-        mut each: impl FnMut(Stamp, u64) -> ControlFlow<()>,
+        mut visitor: impl FnMut(Stamp, u64) -> ControlFlow<()>,
     ) -> Result<()> {
         let mut flow = ControlFlow::Continue(());
         for segment in self.segments(after, Stamp::MAX)?.into_iter().rev() {
@@ -207,8 +221,10 @@ impl<'s> ShardHistory<'s> {
             let tree = self.tree_since(after);
             let mut scan = tree.scan(&low[..]..&high[..], &view, Direction::Forward, ScanLimit::NONE)?;
             scan.visit_versions(ScanLimit::NONE.entries, &mut |key, found| {
-                if let Some(stamp) = stamp_in(key).filter(|_| found.version > self.window.since) {
-                    flow = each(stamp, written_bytes(found.tag));
+                if let Some(stamp) = stamp_in(key)
+                    && found.version > self.window.since
+                {
+                    flow = visitor(stamp, written_bytes(found.tag));
                 }
                 flow
             })?;
@@ -217,8 +233,10 @@ impl<'s> ShardHistory<'s> {
     }
 
     fn scan(&self, top: Version, after: Stamp, upto: Stamp, direction: Direction) -> Result<Records> {
-        let (low, high, view) =
-            (first_key(after.next()), first_key(upto.next()), View::at(top).of(self.snapshot));
+        let low = first_key(after.next());
+        let high = first_key(upto.next());
+        let view = View::at(top).of(self.snapshot);
+
         let range =
             (after < upto).then(|| self.tree_since(after).range(&low[..]..&high[..], &view, direction));
         Ok(Records { range: range.transpose()?, since: self.window.since })

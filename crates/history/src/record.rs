@@ -93,15 +93,14 @@ impl ChangedKeys {
         // The record repeats the key.
         self.written_bytes += 2 * (key.len() as u64 + ENTRY_BYTES);
         self.has_deletion |= value.is_none();
+
         let Some((tag, value)) = value else { return };
         let value_type = ValueType::from_tag(tag);
         self.written_bytes += value.len() as u64;
         if let Some(incarnation) = incarnation_of_value(value_type, value) {
             let count = count_in(&Bytes::copy_from_slice(value)).unwrap_or(0);
-            self.elements.add_collection(
-                incarnation,
-                if value_type == ValueType::PagedString { count } else { count * ELEMENT_BYTES },
-            );
+            let bytes = if value_type == ValueType::PagedString { count } else { count * ELEMENT_BYTES };
+            self.elements.add_collection(incarnation, bytes);
         }
     }
 
@@ -121,11 +120,13 @@ impl ChangedKeys {
         self.keys.is_empty() && !self.is_flushed
     }
 
+    /// Returns the tag that encodes the size of the commit's writes. [`written_bytes`] decodes it.
     fn size_tag(&self, commit: &Commit) -> u8 {
         // The pieces of a long command have no records, so its result counts when it gets its key. `RENAME` also
         // gives a collection a key, but deletes another.
         let staged = if self.has_deletion { 0 } else { self.elements.published_bytes(commit.before) };
-        (((self.written_bytes + staged) as f64).log2() * f64::from(TAGS_PER_DOUBLING)).round() as u8
+        let bytes = (self.written_bytes + staged) as f64;
+        (bytes.log2() * f64::from(TAGS_PER_DOUBLING)).round() as u8
     }
 
     /// Notes that all keys of the shard are deleted, including those that were added so far.
@@ -148,19 +149,20 @@ impl ChangedKeys {
             let first = part_value(commit, self.is_flushed, take_part(&mut rest));
             put(&part_key(commit, 0), &first, Attributes { tag: self.size_tag(commit), ..attributes });
         }
+
         let mut number = 0;
         while !rest.is_empty() {
             number += 1;
             put(&part_key(commit, number), &part_value(commit, false, take_part(&mut rest)), attributes);
         }
 
-        self.elements.records(commit.before, commit.op).for_each(|(key, names)| put(&key, names, attributes));
+        for (key, names) in self.elements.records(commit.before, commit.op) {
+            put(&key, names, attributes);
+        }
+
         if self.is_flushed {
-            put(
-                LAST_FLUSH_KEY,
-                [commit.stamp.0, commit.before].map(u64::to_be_bytes).as_flattened(),
-                attributes,
-            );
+            let value = [commit.stamp.0, commit.before].map(u64::to_be_bytes);
+            put(LAST_FLUSH_KEY, value.as_flattened(), attributes);
         }
     }
 }
@@ -226,7 +228,8 @@ pub(crate) fn first_key(stamp: Stamp) -> [u8; 10] {
 pub(crate) fn decode_flush(found: Found) -> Result<(Stamp, Version)> {
     let mut value = found.value;
     let stamp = value.try_get_u64().ok().map(Stamp);
-    stamp.zip(value.try_get_u64().ok().filter(|before| *before < found.version)).ok_or_else(malformed)
+    let before = value.try_get_u64().ok().filter(|before| *before < found.version);
+    stamp.zip(before).ok_or_else(malformed)
 }
 
 /// One stored part of a change record.
@@ -245,11 +248,17 @@ impl Record {
 
     fn parse(key: &[u8], mut value: Bytes) -> Option<Record> {
         let mut key = key.strip_prefix(&[KIND, RECORD])?;
-        let (stamp, op) = (Stamp(key.try_get_u64().ok()?), key.try_get_u64().ok()?);
+        let stamp = Stamp(key.try_get_u64().ok()?);
+        let op = key.try_get_u64().ok()?;
+
         let flags = value.try_get_u8().ok().filter(|flags| flags & !(FLUSHED | HAS_BOUNDS) == 0)?;
-        let mut commit = Commit::in_order(stamp, op, value.try_get_u64().ok().filter(|before| *before < op)?);
+        let before = value.try_get_u64().ok().filter(|before| *before < op)?;
+
+        let mut commit = Commit::in_order(stamp, op, before);
+
         if flags & HAS_BOUNDS != 0 {
-            (commit.low, commit.high) = (Stamp(value.try_get_u64().ok()?), Stamp(value.try_get_u64().ok()?));
+            commit.low = Stamp(value.try_get_u64().ok()?);
+            commit.high = Stamp(value.try_get_u64().ok()?);
         }
         Some(Record { commit, is_flushed: flags & FLUSHED != 0, keys: value })
     }
@@ -258,6 +267,7 @@ impl Record {
         if self.keys.is_empty() {
             return Ok(None);
         }
+
         let length =
             self.keys.try_get_u16().ok().map(usize::from).filter(|length| *length <= self.keys.len());
         Ok(Some(self.keys.split_to(length.ok_or_else(malformed)?)))

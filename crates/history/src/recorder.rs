@@ -105,8 +105,10 @@ impl Recorder {
         if !self.is_on() {
             return stamp;
         }
-        self.hold(lock, stamp.max(self.clock));
-        stamp.max(self.clock)
+
+        let stamp = stamp.max(self.clock);
+        self.hold(lock, stamp);
+        stamp
     }
 
     /// Keeps the stamps above `stamp` open for as long as `lock` exists.
@@ -132,11 +134,14 @@ impl Recorder {
         // other groups would have to close that one too, without end.
         let has_keys = !item.shards.is_empty();
         let stamp = item.stamp.unwrap_or(if has_keys { self.clock.next_at(time_ms) } else { self.clock });
-        let (mut high, mut windows) = (self.clock.max(stamp), None);
+
+        let mut high = self.clock.max(stamp);
+        let mut windows = None;
         if let Some(change) = item.window {
             high = change.advance(&self.windows, high, time_ms);
             windows = Some(self.windows.iter().map(|old| change.apply(*old, high, op)).collect());
         }
+
         let time_ms = if high.time_ms() <= time_ms_max { time_ms.max(high.time_ms()) } else { time_ms };
         let is_unreserved = |window: &Window| window.reserved < high;
         if high.time_ms() > time_ms
@@ -146,6 +151,7 @@ impl Recorder {
                 window.reserved = Stamp(high.0.saturating_add(RESERVED_STAMPS));
             }
         }
+
         let low = self.locks.iter().map(|(_, stamp)| *stamp).fold(stamp, Stamp::min);
         let commit = Commit { stamp, op, before: op - 1, low, high };
         Plan { time_ms, commit, windows }
@@ -161,14 +167,20 @@ impl Recorder {
             let window = |shard: u16| self.windows.get(usize::from(shard)).copied().flatten();
             item.shards.iter().filter_map(move |(shard, keys)| Some((*shard, keys, window(*shard)?)))
         };
+
         match &plan.windows {
-            Some(windows) => (0..).zip(windows).for_each(|(shard, window)| write_window(shard, window)),
+            Some(windows) => {
+                for (shard, window) in (0..).zip(windows) {
+                    write_window(shard, window);
+                }
+            }
             None => {
                 for (shard, _, window) in recorded().filter(|(_, keys, _)| keys.is_flushed()) {
                     write_window(shard, &Some(window));
                 }
             }
         }
+
         for (shard, keys, _) in recorded() {
             keys.write(&plan.commit, |key, value, attributes| write(shard, key, Some((value, attributes))));
         }
@@ -178,7 +190,8 @@ impl Recorder {
     pub fn proposed(&mut self, plan: Plan) {
         self.clock = plan.commit.high;
         if let Some(windows) = plan.windows {
-            (self.windows, self.windows_op) = (windows, Some(plan.commit.op));
+            self.windows = windows;
+            self.windows_op = Some(plan.commit.op);
             self.confirmed = self.confirmed.min(self.clock);
         }
     }

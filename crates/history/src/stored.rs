@@ -46,37 +46,44 @@ impl ShardHistory<'_> {
         is_single: bool,
         bytes_max: usize,
     ) -> Result<StoredPage> {
-        let (state, first) = (self.state_at(stamp)?, user_key(&from.key));
+        let state = self.state_at(stamp)?;
+        let first = user_key(&from.key);
         let end = if is_single { [&first[..], &[0]].concat() } else { USER_KEYS_END.to_vec() };
-        let (view, mut page, mut room) = (state.view(self.snapshot), StoredPage::default(), bytes_max);
+        let view = state.view(self.snapshot);
+        let mut page = StoredPage::default();
+        let mut room = bytes_max;
+
         for entry in state.tree().range(&first[..]..&end[..], &view, Direction::Forward)? {
             let (key, found) = entry?;
-            let (key, record) = (Bytes::copy_from_slice(&key[1..]), record_of(found));
+            let key = Bytes::copy_from_slice(&key[1..]);
+            let record = record_of(found);
             if is_internal_key(&key) {
                 continue;
             }
+
             let bytes = key.len() + record.value.len() + ENTRY_BYTES;
             if bytes > room && !page.patches.is_empty() {
                 page.next = Some(StoredPlace { key, entry: None });
                 break;
             }
             room = room.saturating_sub(bytes).max(1);
-            let begun = from.entry.as_deref().filter(|_| key == from.key);
-            let mut patch = PatchBuilder::new(
-                if begun.is_some() { PatchKind::Update } else { PatchKind::Replace },
-                &record,
-            );
+
+            let first_entry = if key == from.key { from.entry.as_deref() } else { None };
+            let kind = if first_entry.is_some() { PatchKind::Update } else { PatchKind::Replace };
+            let mut patch = PatchBuilder::new(kind, &record);
             if let Some(incarnation) = incarnation_of_value(record.value_type, &record.value) {
                 let add = |name: &[u8], value: Bytes| patch.add_element(name, Some(&value));
                 let entry =
-                    self.visit_entries(incarnation, begun.unwrap_or_default(), &view, &mut room, add)?;
+                    self.visit_entries(incarnation, first_entry.unwrap_or_default(), &view, &mut room, add)?;
                 page.next = entry.is_some().then(|| StoredPlace { key: key.clone(), entry });
             }
+
             page.patches.push((key, patch.finish()));
             if page.next.is_some() {
                 break;
             }
         }
+
         Ok(page)
     }
 
@@ -87,21 +94,25 @@ impl ShardHistory<'_> {
         first: &[u8],
         view: &View<'_>,
         room: &mut usize,
-        mut each: impl FnMut(&[u8], Bytes),
+        mut visitor: impl FnMut(&[u8], Bytes),
     ) -> Result<Option<Bytes>> {
         let prefix = [&[ELEMENT_KIND], incarnation.as_bytes()].concat();
-        let (low, high) = ([&prefix, first].concat(), end_of_prefix(&prefix).unwrap_or_default());
+        let low = [&prefix, first].concat();
+        let high = end_of_prefix(&prefix).unwrap_or_default();
         let mut purged = PurgeFilter::of_collection(self.tree, view, incarnation.as_bytes())?;
+
         for entry in self.tree.range(&low[..]..&high[..], view, Direction::Forward)? {
             let (key, found) = entry?;
             if *room == 0 {
                 return Ok(Some(Bytes::copy_from_slice(entry_name(&key))));
             }
+
             *room = room.saturating_sub(key.len() + found.value.len() + ENTRY_BYTES);
             if !purged.has(&key, found.version) {
-                each(entry_name(&key), found.value);
+                visitor(entry_name(&key), found.value);
             }
         }
+
         Ok(None)
     }
 }

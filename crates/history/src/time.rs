@@ -24,6 +24,7 @@ pub fn parse_time_in(
     if let Some(time_ms) = ago.or_else(|| text.parse().ok().filter(|_| !text.starts_with('+'))) {
         return Ok(time_ms);
     }
+
     let now = Timestamp::from_millisecond(now_ms.cast_signed()).map_err(|error| error.to_string())?;
     let time = text.parse().or_else(|_| local_time(text, now, &zone()?))?;
     Ok(u64::try_from(time.as_millisecond()).unwrap_or(0))
@@ -47,6 +48,7 @@ fn local_time(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp, 
             DATE_FORMATS.iter().find_map(|date| DateTime::strptime(format!("{date}{format}"), text).ok());
         dated.or_else(|| Some(today.to_datetime(Time::strptime(format, text).ok()?)))
     };
+
     let local = TIME_FORMATS
         .into_iter()
         .find_map(in_format)

@@ -22,42 +22,45 @@ impl ShardHistory<'_> {
         mut upto: Stamp,
         query: &FeedQuery,
     ) -> Result<Vec<Change>> {
-        let (horizon, mut changes, mut bytes) = (self.window.horizon, Vec::new(), 0);
+        let horizon = self.window.horizon;
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         let oldest = self.state_at(horizon)?;
+
         while upto >= horizon && !query.is_full(changes.len(), bytes) {
             let state = self.state_at(upto)?;
             let view = state.view(self.snapshot);
             let Some(found) = self.entry(key, &view)? else { break };
+
             if oldest.includes(found.version) {
                 let last_seen = upto.min(found.expires_at.map_or(Stamp::MAX, Stamp::last_of));
                 if found.kind == FoundKind::Value && last_seen >= horizon {
-                    changes.push(self.describe(
-                        Position::of_initial_value(last_seen),
-                        key,
-                        &view,
-                        None,
-                        query,
-                    )?);
+                    let position = Position::of_initial_value(last_seen);
+                    changes.push(self.describe(position, key, &view, None, query)?);
                 }
                 break;
             }
+
             let stamp = self.stamp_of(found.version, upto)?;
             upto = stamp.previous();
             // After a flush, a lookup reports a tombstone for any key, even for one that did not exist.
             if found.kind == FoundKind::Tombstone && !self.exists_at(key, upto)? {
                 continue;
             }
+
             let listed = self.listing_of(shard, key, stamp)?;
             let position =
                 listed.as_ref().map_or(Position { stamp, shard: 0, index: 0 }, |listed| listed.position);
-            let mut change =
-                self.describe(position, key, &view, listed.as_ref().map(|listed| listed.versions), query)?;
+            let versions = listed.as_ref().map(|listed| listed.versions);
+            let mut change = self.describe(position, key, &view, versions, query)?;
             if listed.is_none() && change.kind == ChangeKind::Delete {
                 change.kind = ChangeKind::Flush;
             }
+
             bytes += change.bytes();
             changes.push(change);
         }
+
         Ok(changes)
     }
 
@@ -68,10 +71,12 @@ impl ShardHistory<'_> {
 
     /// Returns the stamp of the write with this version, which is after the horizon and not after `upto`.
     fn stamp_of(&self, version: Version, upto: Stamp) -> Result<Stamp> {
-        let (mut without, mut with) = (self.window.horizon, upto);
+        let mut without = self.window.horizon;
+        let mut with = upto;
         // If the guess is right, these two steps end the search.
         let mut guesses =
             self.guess_stamp(version, upto)?.into_iter().flat_map(|guess| [guess, guess.previous()]);
+
         while without.next() < with {
             let guess = guesses.find(|guess| without < *guess && *guess < with);
             let middle = guess.unwrap_or(Stamp(without.0.midpoint(with.0)));
@@ -86,10 +91,14 @@ impl ShardHistory<'_> {
 
     /// Searches for the record of `version` as if the records were in the order of their versions, as nearly all are.
     fn guess_stamp(&self, version: Version, mut upto: Stamp) -> Result<Option<Stamp>> {
-        let (mut after, mut middle) = (self.window.horizon, self.window.horizon);
-        let all = self.known_segments.unwrap_or_default();
-        let segment = all[..all.partition_point(|segment| segment.top >= version)].last().copied();
-        while let Some(segment) = segment.filter(|_| after < upto) {
+        let mut after = self.window.horizon;
+        let mut middle = self.window.horizon;
+        let segments = self.known_segments.unwrap_or_default();
+        let segment = segments[..segments.partition_point(|segment| segment.top >= version)].last().copied();
+
+        while let Some(segment) = segment
+            && after < upto
+        {
             match self.records(segment, middle, upto)?.next().transpose()?.map(|record| record.commit) {
                 Some(commit) if commit.op < version => after = commit.stamp,
                 Some(commit) if commit.before < version => return Ok(Some(commit.stamp)),

@@ -60,6 +60,7 @@ impl Window {
         if !may_have_history(tree) {
             return Ok(None);
         }
+
         let Some(found) = tree.get(Window::KEY, view)?.filter(Found::is_value) else { return Ok(None) };
         let mut value = found.value;
         let mut number = || {
@@ -73,7 +74,9 @@ impl Window {
     /// Returns the stored form.
     pub fn encode(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(24);
-        [self.horizon.0, self.reserved.0, self.since].into_iter().for_each(|number| value.put_u64(number));
+        for number in [self.horizon.0, self.reserved.0, self.since] {
+            value.put_u64(number);
+        }
         value
     }
 }
@@ -91,15 +94,16 @@ impl WindowChange {
         if history_ms == 0 {
             return windows.iter().any(Option::is_some).then_some(WindowChange::Stop);
         }
+
         let oldest = windows.iter().map(|window| window.map(|window| window.horizon)).min()?;
         let Some(oldest) = oldest else { return Some(WindowChange::Start) };
+
         let wanted_ms = now_ms.saturating_sub(history_ms.max(HISTORY_MS_MIN));
         let step_ms = (history_ms / STEPS).clamp(STEP_MS_MIN, STEP_MS_MAX);
         let by_age = Some(wanted_ms).filter(|ms| *ms >= oldest.time_ms() + step_ms);
         let by_size = fits_from_ms.map(|ms| ms.min(now_ms.saturating_sub(HISTORY_MS_MIN)));
-        by_age
-            .max(by_size.filter(|ms| *ms > oldest.time_ms()))
-            .map(|ms| WindowChange::Trim(Stamp::first_of(ms)))
+        let by_size = by_size.filter(|ms| *ms > oldest.time_ms());
+        by_age.max(by_size).map(|ms| WindowChange::Trim(Stamp::first_of(ms)))
     }
 
     /// Returns the highest stamp in use after this change of `windows`. `clock` is the one before it.
