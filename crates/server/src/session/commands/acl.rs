@@ -17,6 +17,7 @@ impl Session {
     pub(crate) fn acl(&mut self, command: SessionCommand, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let table = self.shared.acl.table();
         let bulks = |all: Vec<Bytes>| Reply::Array(all.into_iter().map(Reply::Bulk).collect());
+
         Ok(match command {
             SessionCommand::AclWhoAmI => Reply::Bulk(self.login.rights.user().clone()),
             SessionCommand::AclUsers => bulks(table.names()),
@@ -33,20 +34,22 @@ impl Session {
     /// `ACL DRYRUN user command [argument …]`.
     fn dry_run(&self, table: &UserTable, args: Args<'_>) -> Result<Reply, ErrorReply> {
         let shown = |word: &[u8]| String::from_utf8_lossy(word.get(..128).unwrap_or(word)).into_owned();
-        let rights = table.rights(args.at(2));
-        let rights =
-            rights.ok_or_else(|| ErrorReply::new(format!("ERR User '{}' not found", shown(args.at(2)))))?;
+        let Some(rights) = table.rights(args.at(2)) else {
+            return Err(ErrorReply::new(format!("ERR User '{}' not found", shown(args.at(2)))));
+        };
+
         let args = Args::new(args.from(3));
         let is_known = match lookup(args.name()) {
             Some(spec) if !spec.subcommands.is_empty() => {
-                let full = [args.name(), b"|", args.at(1)].concat();
-                args.len() == 1 || find(&full).is_some()
+                let full_name = [args.name(), b"|", args.at(1)].concat();
+                args.len() == 1 || find(&full_name).is_some()
             }
             found => found.is_some(),
         };
         if !is_known {
             return Err(ErrorReply::new(format!("ERR Command '{}' not found", shown(args.name()))));
         }
+
         let spec = resolve(args)?;
         let namespace = self.namespace;
         let name = || self.shared.name_of(namespace);
@@ -67,6 +70,7 @@ impl Session {
             SessionCommand::AclDelUser => self.delete_users(args.from(2)).await,
             _ => self.load_or_save(command).await,
         };
+
         // Reload the permissions, so that the change applies to the next command of the same input.
         self.settings();
         changed
@@ -78,10 +82,12 @@ impl Session {
         if !is_valid_user_name(name) {
             return Err(ErrorReply::new("ERR Usernames can't contain spaces or null characters"));
         }
+
         let rules = merge_selectors(args.from(3).iter().copied()).map_err(|word| {
             let word = String::from_utf8_lossy(word);
             ErrorReply::new(format!("ERR Unmatched parenthesis in acl selector starting at '{word}'."))
         })?;
+
         self.set_rules(name, &rules).await?;
         if has_short_password(&rules) {
             let name = String::from_utf8_lossy(name);
@@ -98,7 +104,8 @@ impl Session {
         let change = |table: &UserTable| {
             let mut user: User = table.user(&settings, name).unwrap_or_default();
             user.apply_all(rules).map_err(|refused| {
-                let (rule, why) = (refused.rule, refused.why.text());
+                let rule = refused.rule;
+                let why = refused.why.text();
                 ErrorReply::new(format!("ERR Error in ACL SETUSER modifier '{rule}': {why}"))
             })?;
             if name == b"default" && user.limits.is_set() {
@@ -108,10 +115,12 @@ impl Session {
             }
             Ok(([(Text::of(name), Some(Text::of(&user.text())))].into(), ()))
         };
+
         self.client.postpone_acl_disconnect();
         let changed = renewal::change(&self.shared, change).await;
         self.closing |= self.client.take_acl_disconnect();
         changed?;
+
         self.shared.audit.add(self.event("user_changed").with("object", name));
         Ok(())
     }
@@ -121,18 +130,20 @@ impl Session {
         if names.contains(&acl::DEFAULT) {
             return Err(ErrorReply::new("ERR The 'default' user cannot be removed"));
         }
-        let is_own = names.iter().any(|name| self.login.rights.user() == *name);
+
+        let deletes_own_user = names.iter().any(|name| self.login.rights.user() == *name);
         self.client.postpone_acl_disconnect();
-        let deleted = renewal::change(&self.shared, |table| {
+        let deletion = renewal::change(&self.shared, |table| {
             let known = names.iter().filter(|name| table.rights(name).is_some());
             let rows: std::collections::BTreeMap<_, _> = known.map(|name| (Text::of(name), None)).collect();
             let deleted = rows.keys().map(|name| name.0.clone()).collect::<Vec<_>>();
             Ok((rows, deleted))
         });
-        let deleted = deleted.await;
+        let deleted = deletion.await;
         self.closing |= self.client.take_acl_disconnect();
         let deleted = deleted?;
-        self.closing |= is_own;
+        self.closing |= deletes_own_user;
+
         for name in &deleted {
             self.shared.audit.add(self.event("user_deleted").with("object", name));
         }
@@ -147,12 +158,14 @@ impl Session {
                 "ERR This Redis instance is not configured to use an ACL file. CONFIG REWRITE writes the users to its configuration file.",
             ));
         }
+
         let Some(file) = settings.users_file.clone() else {
             return Err(ErrorReply::new(
                 "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command, which \
                  stores them, or to start the server with --users-file FILE.",
             ));
         };
+
         if command == SessionCommand::AclLoad {
             self.client.postpone_acl_disconnect();
             let loaded = credentials::load(&self.shared, &file).await;
@@ -161,6 +174,7 @@ impl Session {
             self.shared.audit.add(self.event("user_changed").with("object", "*"));
             return Ok(Reply::Ok);
         }
+
         match credentials::save(&self.shared, &file).await {
             Ok(()) => Ok(Reply::Ok),
             Err(error) => {
@@ -184,10 +198,12 @@ fn new_password(args: Args<'_>) -> Result<Reply, ErrorReply> {
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to {PASSWORD_BITS_MAX}"
         )));
     }
+
     let digits = usize::try_from(bits).unwrap_or_default().div_ceil(4);
     let mut random = vec![0; digits.div_ceil(2)];
     getrandom::fill(&mut random)
         .map_err(|error| ErrorReply::new(format!("ERR cannot get random bytes from the system: {error}")))?;
+
     let mut password = String::with_capacity(digits + 1);
     for byte in random {
         // Writing to a `String` cannot fail.

@@ -27,9 +27,10 @@ fn role(endpoint: Endpoint, settings: &ServerSettings, offset: i64) -> Reply {
     if endpoint != Endpoint::RespReplica {
         return Reply::Array(vec![Reply::text("master"), offset, Reply::Array(Vec::new())]);
     }
+
     let (host, port) = settings.advertised(settings.resp);
-    let (host, port) = (Reply::bulk(host), Reply::Integer(port.into()));
-    Reply::Array(vec![Reply::text("slave"), host, port, Reply::text("connected"), offset])
+    let port = Reply::Integer(port.into());
+    Reply::Array(vec![Reply::text("slave"), Reply::bulk(host), port, Reply::text("connected"), offset])
 }
 
 impl Session {
@@ -40,7 +41,9 @@ impl Session {
         args: Args<'_>,
     ) -> Result<Reply, ErrorReply> {
         use SessionCommand as C;
-        let (shared, threshold_ms) = (&self.shared, self.settings.latency_threshold_ms);
+        let shared = &self.shared;
+        let threshold_ms = self.settings.latency_threshold_ms;
+
         Ok(match command {
             C::ClientKill => return self.kill_clients(args),
             C::ClientPause => return self.pause_clients(args),
@@ -71,7 +74,7 @@ impl Session {
             C::Role => {
                 let offset =
                     shared.node.stats().engine.into_iter().find(|(name, _)| *name == "visible_sequence");
-                let offset = offset.map_or(0, |(_, at)| i64::try_from(at).unwrap_or(i64::MAX));
+                let offset = offset.map_or(0, |(_, sequence)| i64::try_from(sequence).unwrap_or(i64::MAX));
                 role(self.client.endpoint, &shared.settings(), offset)
             }
             C::ConfigResetStat => {
@@ -128,10 +131,12 @@ impl Session {
             [mode] if mode.eq_ignore_ascii_case(b"WRITE") => true,
             _ => return Err(ErrorReply::new("ERR CLIENT PAUSE mode must be WRITE or ALL")),
         };
+
         let ms = parse_i64(args.at(2))
             .ok_or_else(|| ErrorReply::new("ERR timeout is not an integer or out of range"))?;
         let ms = u64::try_from(ms).map_err(|_| ErrorReply::new("ERR timeout is negative"))?;
         let ms = ms.min(PAUSE_MS_MAX.unsigned_abs());
+
         self.shared.pause.begin(Duration::from_millis(ms), only_writes);
         Ok(Reply::Ok)
     }
@@ -143,9 +148,14 @@ impl Session {
             let killed = self.kill(|client| Some(client.address()) == address);
             return if killed > 0 { Ok(Reply::Ok) } else { Err(ErrorReply::new("ERR No such client")) };
         }
+
         let filter = Filter::parse(args.from(2), &self.shared.acl.table())?;
-        let own = self.client.id;
-        Ok(Reply::count(self.kill(|client| !(filter.skips_own && client.id == own) && filter.fits(client))))
+        let own_id = self.client.id;
+        let killed = self.kill(|client| {
+            let is_skipped = filter.skips_own && client.id == own_id;
+            !is_skipped && filter.matches(client)
+        });
+        Ok(Reply::count(killed))
     }
 
     /// Closes the chosen connections. The session's own one closes after the reply.
@@ -167,14 +177,20 @@ impl Session {
     pub(crate) fn note_latency(&self, requests: &[Request<'_>], times: &BatchTimes) -> Option<i64> {
         let threshold_ms = self.settings.latency_threshold_ms;
         if threshold_ms > 0 {
-            times.for_each(|range, each| {
-                self.shared.latency.requests(requests.get(range).unwrap_or_default(), each, threshold_ms);
+            times.for_each(|range, duration| {
+                self.shared.latency.requests(requests.get(range).unwrap_or_default(), duration, threshold_ms);
             });
         }
 
         let threshold = Duration::from_micros(u64::try_from(self.settings.slow_log_micros).ok()?);
         let slow = times.slow(requests, threshold);
-        self.shared.slow_log.requests(requests, &slow, |at| times.waited(at), &self.client, &self.settings)
+        self.shared.slow_log.requests(
+            requests,
+            &slow,
+            |index| times.waited(index),
+            &self.client,
+            &self.settings,
+        )
     }
 
     /// `DEBUG SLEEP seconds`.
@@ -182,16 +198,19 @@ impl Session {
         let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse::<f64>().ok());
         let length = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
         let length = length.ok_or_else(|| ErrorReply::new("ERR value is not a valid float"))?;
+
         tokio::time::sleep(length.min(SLEEP_MAX)).await;
         Ok(Reply::Ok)
     }
 }
 
 fn on_or_off(word: &[u8]) -> Result<bool, ErrorReply> {
-    match () {
-        () if word.eq_ignore_ascii_case(b"ON") => Ok(true),
-        () if word.eq_ignore_ascii_case(b"OFF") => Ok(false),
-        () => Err(ErrorReply::syntax()),
+    if word.eq_ignore_ascii_case(b"ON") {
+        Ok(true)
+    } else if word.eq_ignore_ascii_case(b"OFF") {
+        Ok(false)
+    } else {
+        Err(ErrorReply::syntax())
     }
 }
 
@@ -219,6 +238,7 @@ impl Filter {
         if !rest.is_empty() {
             return Err(ErrorReply::syntax());
         }
+
         let mut filter = Filter {
             id: None,
             user: None,
@@ -228,10 +248,12 @@ impl Filter {
             age_seconds_min: 0,
             skips_own: true,
         };
+
         for [name, value] in pairs {
             let shown = || String::from_utf8_lossy(value.get(..64).unwrap_or(value)).into_owned();
             let is = |option: &str| name.eq_ignore_ascii_case(option.as_bytes());
             let value_is = |word: &str| value.eq_ignore_ascii_case(word.as_bytes());
+
             if is("ID") {
                 let id = parse_i64(value).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0);
                 filter.id =
@@ -271,7 +293,7 @@ impl Filter {
         Ok(filter)
     }
 
-    fn fits(&self, client: &Client) -> bool {
+    fn matches(&self, client: &Client) -> bool {
         self.id.is_none_or(|id| client.id == id)
             && self.user.as_ref().is_none_or(|user| client.user() == user)
             && self.address.is_none_or(|address| address == Some(client.address()))

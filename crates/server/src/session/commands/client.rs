@@ -48,18 +48,21 @@ impl Session {
 
     /// `CLIENT SETINFO LIB-NAME | LIB-VER text`.
     pub(crate) fn set_client_info(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        let (attribute, text) = (args.at(2), args.at(3));
+        let attribute = args.at(2);
+        let text = args.at(3);
         let is_name = attribute.eq_ignore_ascii_case(b"lib-name");
         if !is_name && !attribute.eq_ignore_ascii_case(b"lib-ver") {
             let shown = String::from_utf8_lossy(attribute.get(..64).unwrap_or(attribute)).into_owned();
             return Err(ErrorReply::new(format!("ERR Unrecognized option '{shown}'")));
         }
+
         let attribute = if is_name { "lib-name" } else { "lib-ver" };
         if text.len() > NAME_BYTES_MAX || check_name(text).is_err() {
             return Err(ErrorReply::new(format!(
                 "ERR {attribute} cannot contain spaces, newlines or special characters."
             )));
         }
+
         let text = Bytes::copy_from_slice(text);
         let mut facts = self.client.facts.lock();
         if is_name {
@@ -72,9 +75,13 @@ impl Session {
 
     /// Executes `CLIENT REQUESTID id`, which sets the idempotency key of the connection's next write.
     pub(crate) fn name_request(&mut self, id: &[u8]) -> Result<Reply, ErrorReply> {
-        self.node.request_id = Some(request_id(id).ok_or_else(|| {
-            ErrorReply::new(format!("ERR a request id must be 1 to {REQUEST_ID_BYTES_MAX} bytes long"))
-        })?);
+        let Some(id) = request_id(id) else {
+            return Err(ErrorReply::new(format!(
+                "ERR a request id must be 1 to {REQUEST_ID_BYTES_MAX} bytes long"
+            )));
+        };
+
+        self.node.request_id = Some(id);
         Ok(Reply::Ok)
     }
 
@@ -101,9 +108,11 @@ impl Session {
             }
             _ => return Err(ErrorReply::syntax()),
         };
+
         let id = parse_i64(args.at(2)).ok_or_else(ErrorReply::not_an_integer)?;
         let client = u64::try_from(id).ok().and_then(|id| self.shared.clients.find(id));
-        Ok(Reply::Integer(client.is_some_and(|client| client.blocked.unblock(how)).into()))
+        let is_unblocked = client.is_some_and(|client| client.blocked.unblock(how));
+        Ok(Reply::Integer(is_unblocked.into()))
     }
 
     pub(crate) fn client_info(&self) -> Reply {
@@ -113,17 +122,20 @@ impl Session {
 
     /// `CLIENT LIST [TYPE type] [ID id …]`.
     pub(crate) fn client_list(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        let chosen: Box<dyn Fn(&Client) -> bool> = match args.from(2) {
+        let is_chosen: Box<dyn Fn(&Client) -> bool> = match args.from(2) {
             [] => Box::new(|_| true),
             [option, kind] if option.eq_ignore_ascii_case(b"TYPE") => {
                 let is = |name: &[u8]| kind.eq_ignore_ascii_case(name);
-                let known = [&b"normal"[..], b"master", b"slave", b"replica", b"pubsub"].into_iter().any(is);
-                if !known {
+                let is_known =
+                    [&b"normal"[..], b"master", b"slave", b"replica", b"pubsub"].into_iter().any(is);
+                if !is_known {
                     let shown = String::from_utf8_lossy(kind.get(..64).unwrap_or(kind)).into_owned();
                     return Err(ErrorReply::new(format!("ERR Unknown client type '{shown}'")));
                 }
-                let (normal, subscribers) = (is(b"normal"), is(b"pubsub"));
-                Box::new(move |client| if client.is_subscriber() { subscribers } else { normal })
+
+                let wants_normal = is(b"normal");
+                let wants_subscribers = is(b"pubsub");
+                Box::new(move |client| if client.is_subscriber() { wants_subscribers } else { wants_normal })
             }
             [option, ids @ ..] if option.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
                 let parse =
@@ -134,9 +146,11 @@ impl Session {
             }
             _ => return Err(ErrorReply::syntax()),
         };
-        let (now, namespaces) = (crate::base::time::now(), self.shared.node.namespaces().list());
+
+        let now = crate::base::time::now();
+        let namespaces = self.shared.node.namespaces().list();
         let clients = self.shared.clients.with_requests();
-        let chosen = clients.iter().filter(|client| chosen(client));
+        let chosen = clients.iter().filter(|client| is_chosen(client));
         let lines = chosen.map(|client| client.line(now, &namespaces) + "\n");
         Ok(Reply::Verbatim(lines.collect()))
     }

@@ -13,18 +13,20 @@ impl Session {
     /// Refuses a command unless its keys are in a single slot that this node leads.
     pub(crate) fn check_slot(&self, spec: &CommandSpec, args: Args<'_>) -> Result<(), ErrorReply> {
         let mut slots = spec.keys_of(args).map(slot);
-        let Some(of) = slots.next() else { return Ok(()) };
-        if slots.any(|other| other != of) {
+        let Some(first_slot) = slots.next() else { return Ok(()) };
+        if slots.any(|other| other != first_slot) {
             return Err(ErrorReply::new("CROSSSLOT Keys in request don't hash to the same slot"));
         }
+
         // After `READONLY` this node serves reads for all slots.
         if self.node.consistency.read == Some(ReadMode::Follower) && !spec.is_write() {
             return Ok(());
         }
-        match self.shared.node.moved_to(of) {
+
+        match self.shared.node.moved_to(first_slot) {
             Some(address) => {
                 let (host, port) = split(&address).unwrap_or_default();
-                Err(ErrorReply::new(format!("MOVED {of} {host}:{port}")))
+                Err(ErrorReply::new(format!("MOVED {first_slot} {host}:{port}")))
             }
             None => Ok(()),
         }
@@ -36,6 +38,7 @@ impl Session {
         if self.client.endpoint != Endpoint::RespCluster {
             return Err(disabled());
         }
+
         let topology = || self.shared.node.topology(&self.own_address());
         Ok(match command {
             C::Asking => Reply::Ok,
@@ -90,17 +93,19 @@ async fn find_keys(session: &Session, args: Args<'_>) -> Result<Reply, ErrorRepl
     if session.client.endpoint != Endpoint::RespCluster {
         return Err(disabled());
     }
-    let number = |at: usize| args.get(at).and_then(parse_i64);
-    let of = number(2).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
-    let of = of.ok_or_else(|| ErrorReply::new("ERR Invalid slot"))?;
-    let counts = args.get(3).is_none();
+
+    let number = |index: usize| args.get(index).and_then(parse_i64);
+    let wanted_slot = number(2).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
+    let wanted_slot = wanted_slot.ok_or_else(|| ErrorReply::new("ERR Invalid slot"))?;
+
+    let only_counts = args.get(3).is_none();
     let wanted =
-        if counts { Some(usize::MAX) } else { number(3).and_then(|count| usize::try_from(count).ok()) };
+        if only_counts { Some(usize::MAX) } else { number(3).and_then(|count| usize::try_from(count).ok()) };
     let wanted = wanted.ok_or_else(|| ErrorReply::new("ERR Invalid number of keys"))?;
-    let max = if counts { wanted } else { wanted.min(KEYS_MAX) };
-    let keys = session.shared.node.keys_in_slot(of, max).await;
-    let keys = keys?;
-    Ok(if counts {
+
+    let max = if only_counts { wanted } else { wanted.min(KEYS_MAX) };
+    let keys = session.shared.node.keys_in_slot(wanted_slot, max).await?;
+    Ok(if only_counts {
         Reply::count(keys.len())
     } else {
         Reply::Array(keys.into_iter().map(Reply::Bulk).collect())
@@ -119,31 +124,34 @@ fn split(address: &str) -> Option<(&str, i64)> {
 }
 
 /// Returns each slot range that has a leader, together with that leader.
-fn led(topology: &Topology) -> impl Iterator<Item = (&SlotRange, &TopologyNode)> {
+fn ranges_with_leaders(topology: &Topology) -> impl Iterator<Item = (&SlotRange, &TopologyNode)> {
     topology.slots.iter().filter_map(|range| Some((range, topology.nodes.get(range.leader?)?)))
 }
 
 /// The slot ranges that the node with this index leads.
-fn led_by(topology: &Topology, at: usize) -> impl Iterator<Item = &SlotRange> {
-    topology.slots.iter().filter(move |range| range.leader == Some(at))
+fn led_by(topology: &Topology, index: usize) -> impl Iterator<Item = &SlotRange> {
+    topology.slots.iter().filter(move |range| range.leader == Some(index))
 }
 
 fn slot_ranges(topology: &Topology) -> Reply {
     let row = |(range, node): (&SlotRange, &TopologyNode)| {
         let (host, port) = host_and_port(node)?;
-        let more = Reply::Array(Vec::new());
-        let leader = vec![Reply::bulk(host), Reply::Integer(port), Reply::bulk(&node.id), more];
-        let (first, last) = (Reply::Integer(range.first.into()), Reply::Integer(range.last.into()));
+        let metadata = Reply::Array(Vec::new());
+        let leader = vec![Reply::bulk(host), Reply::Integer(port), Reply::bulk(&node.id), metadata];
+        let first = Reply::Integer(range.first.into());
+        let last = Reply::Integer(range.last.into());
         Some(Reply::Array(vec![first, last, Reply::Array(leader)]))
     };
-    Reply::Array(led(topology).filter_map(row).collect())
+
+    Reply::Array(ranges_with_leaders(topology).filter_map(row).collect())
 }
 
 fn shards(topology: &Topology) -> Reply {
-    let row = |(at, node): (usize, &TopologyNode)| {
+    let row = |(index, node): (usize, &TopologyNode)| {
         let (host, port) = host_and_port(node)?;
-        let ends = led_by(topology, at).flat_map(|range| [range.first, range.last]);
+        let ends = led_by(topology, index).flat_map(|range| [range.first, range.last]);
         let slots = ends.map(|slot| Reply::Integer(slot.into())).collect();
+
         let member = Reply::Map(vec![
             (Reply::text("id"), Reply::bulk(&node.id)),
             (Reply::text("port"), Reply::Integer(port)),
@@ -158,32 +166,41 @@ fn shards(topology: &Topology) -> Reply {
             (Reply::text("nodes"), Reply::Array(vec![member])),
         ]))
     };
+
     Reply::Array(topology.nodes.iter().enumerate().filter_map(row).collect())
 }
 
 fn nodes(topology: &Topology) -> String {
-    let line = |(at, node): (usize, &TopologyNode)| {
+    let line = |(index, node): (usize, &TopologyNode)| {
         let (host, port) = host_and_port(node)?;
-        let flags = match (at, node.is_up) {
+        let flags = match (index, node.is_up) {
             (0, _) => "myself,master",
             (_, true) => "master",
             _ => "master,fail",
         };
         let link = if node.is_up { "connected" } else { "disconnected" };
         let slots: String =
-            led_by(topology, at).map(|range| format!(" {}-{}", range.first, range.last)).collect();
-        let (id, version) = (&node.id, topology.version);
+            led_by(topology, index).map(|range| format!(" {}-{}", range.first, range.last)).collect();
+
+        let id = &node.id;
+        let version = topology.version;
         Some(format!("{id} {host}:{port}@0 {flags} - 0 0 {version} {link}{slots}\n"))
     };
+
     topology.nodes.iter().enumerate().filter_map(line).collect()
 }
 
 fn info(topology: &Topology) -> String {
     let served = topology.slots.iter().filter(|range| range.is_served);
     let served: u32 = served.map(|range| u32::from(range.last - range.first) + 1).sum();
-    let size = (0..topology.nodes.len()).filter(|at| led_by(topology, *at).next().is_some()).count();
-    let (all, known, version) = (u32::from(SLOTS), topology.nodes.len(), topology.version);
-    let (state, lost) = (if served == all { "ok" } else { "fail" }, all - served);
+    let all = u32::from(SLOTS);
+    let lost = all - served;
+    let state = if served == all { "ok" } else { "fail" };
+
+    let known = topology.nodes.len();
+    let size = (0..known).filter(|index| led_by(topology, *index).next().is_some()).count();
+    let version = topology.version;
+
     format!(
         "cluster_enabled:1\r\ncluster_state:{state}\r\ncluster_slots_assigned:{all}\r\ncluster_slots_ok:{served}\r\n\
          cluster_slots_pfail:0\r\ncluster_slots_fail:{lost}\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\n\

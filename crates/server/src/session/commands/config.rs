@@ -14,12 +14,14 @@ impl Session {
         let matches = |name: &str| {
             args.from(2).iter().any(|pattern| glob_match(pattern, name.as_bytes(), Case::Ignored))
         };
+
         // Omit `requirepass` unless the server needs no password, because tools store the settings that they
         // read.
         let is_open = self.settings.requirepass.is_none() && self.shared.acl.table().is_open(&self.settings);
         let is_shown = |entry: &&Entry| entry.name != EVENTS && (entry.name != PASSWORD || is_open);
-        let of_node = configuration::TABLE.iter().filter(|entry| matches(entry.name)).filter(is_shown);
-        let mut pairs: Vec<_> = of_node.map(|entry| (entry.name, (entry.get)(&self.shared))).collect();
+        let node_entries = configuration::TABLE.iter().filter(|entry| matches(entry.name)).filter(is_shown);
+        let mut pairs: Vec<_> = node_entries.map(|entry| (entry.name, (entry.get)(&self.shared))).collect();
+
         for pair in self.settings_of_namespaces().into_iter().filter(|(name, _)| matches(name)) {
             let index = pairs.iter().take_while(|(name, _)| *name < pair.0).count();
             pairs.insert(index, pair);
@@ -34,12 +36,14 @@ impl Session {
         if may_see(&self.shared.name_of(self.namespace)) {
             pairs.extend(maxmemory::pairs(&self.shared, self.namespace));
         }
-        let of_events = self.shared.node.namespaces().get(self.namespace_of_events("config|get").as_bytes());
-        pairs.extend(
-            of_events
-                .filter(|info| may_see(&info.name))
-                .map(|info| (EVENTS, info.settings.events.to_string())),
-        );
+
+        let events_namespace =
+            self.shared.node.namespaces().get(self.namespace_of_events("config|get").as_bytes());
+        if let Some(info) = events_namespace
+            && may_see(&info.name)
+        {
+            pairs.push((EVENTS, info.settings.events.to_string()));
+        }
         pairs
     }
 
@@ -61,6 +65,7 @@ impl Session {
         if !rest.is_empty() {
             return Err(ErrorReply::wrong_arity("config|set"));
         }
+
         let is_stored = self.is_password_stored();
         let (events, others): (Vec<&[&[u8]; 2]>, _) = pairs.iter().partition(|[name, _]| is_events(name));
         let (passwords, others): (Vec<&[&[u8]; 2]>, Vec<_>) =
@@ -69,22 +74,24 @@ impl Session {
             others.into_iter().partition(|[name, _]| files::is_file(name));
         let (limits, others): (Vec<&[&[u8]; 2]>, Vec<_>) =
             others.into_iter().partition(|[name, _]| maxmemory::find(name).is_some());
-        let is_twice = |name: &&str| {
-            let same = |[other, _]: &&[&[u8]; 2]| other.eq_ignore_ascii_case(name.as_bytes());
-            pairs.iter().filter(same).count() > 1
+
+        let is_duplicate = |name: &&str| {
+            let has_name = |[other, _]: &&[&[u8]; 2]| other.eq_ignore_ascii_case(name.as_bytes());
+            pairs.iter().filter(has_name).count() > 1
         };
-        let twice = [EVENTS, PASSWORD, files::CERTIFICATE, files::KEY]
+        let duplicate = [EVENTS, PASSWORD, files::CERTIFICATE, files::KEY]
             .into_iter()
             .chain(maxmemory::NAMES)
-            .find(is_twice);
-        if let Some(name) = twice {
+            .find(is_duplicate);
+        if let Some(name) = duplicate {
             return Err(failed(name, "duplicate parameter"));
         }
-        let classes = |[_, letters]: &&[&[u8]; 2]| {
+
+        let parse_classes = |[_, letters]: &&[&[u8]; 2]| {
             let classes = std::str::from_utf8(letters).ok().and_then(EventClasses::parse);
             classes.ok_or_else(|| failed(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."))
         };
-        let classes = events.first().map(classes).transpose()?;
+        let classes = events.first().map(parse_classes).transpose()?;
         let limits = self.limit_changes(&limits)?;
         let certificates = match tls_files.first() {
             None => None,
@@ -94,22 +101,26 @@ impl Session {
                 checked.map_err(|why| failed(&String::from_utf8_lossy(&name), &why))?
             }
         };
+
         if !others.is_empty() {
             let mut words = vec![args.name(), args.at(1)];
             words.extend(others.into_iter().flatten());
             self.config_set(Args::new(&words))?;
         }
-        if let (Some(in_use), Some(new)) = (&self.shared.certificates, certificates) {
-            in_use.replace(new);
+
+        if let (Some(in_use), Some(replacement)) = (&self.shared.certificates, certificates) {
+            in_use.replace(replacement);
             for [name, path] in tls_files {
                 let is_key = name.eq_ignore_ascii_case(files::KEY.as_bytes());
                 let name = if is_key { files::KEY } else { files::CERTIFICATE };
                 self.note_setting(name, String::from_utf8_lossy(path).into_owned());
             }
         }
+
         if let Some([_, password]) = passwords.first() {
             self.set_stored_password(password).await?;
         }
+
         if let Some(classes) = classes {
             let namespace = self.namespace_of_events("config|set");
             let changed =
@@ -143,7 +154,9 @@ impl Session {
         let mut changes = Vec::new();
         for (name, value) in pairs.iter().filter_map(|[name, value]| Some((maxmemory::find(name)?, value))) {
             let change = maxmemory::change(&self.shared, self.namespace, name, value);
-            changes.extend(change.map_err(|reason| failed(name, &reason))?.map(|change| (name, change)));
+            if let Some(change) = change.map_err(|reason| failed(name, &reason))? {
+                changes.push((name, change));
+            }
         }
         Ok(changes)
     }
@@ -168,6 +181,7 @@ impl Session {
                 "NOPERM this setting applies to databases that the user may not use",
             ));
         }
+
         for target in &targets {
             namespaces.set(target, changes.clone()).await?;
         }
@@ -202,10 +216,12 @@ impl Session {
         if !rest.is_empty() {
             return Err(ErrorReply::wrong_arity("config|set"));
         }
+
         let mut changes = Vec::with_capacity(pairs.len());
         if let Some((name, _)) = self.limit_changes(&pairs.iter().collect::<Vec<_>>())?.first() {
             return Err(failed(name, "not possible inside MULTI"));
         }
+
         for [name, value] in pairs.iter().filter(|[name, _]| maxmemory::find(name).is_none()) {
             let shown = String::from_utf8_lossy(name.get(..64).unwrap_or(name)).into_owned();
             let entry =
@@ -215,18 +231,21 @@ impl Session {
                     "ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
                 )));
             };
+
             if entry.name == PASSWORD && self.is_password_stored() {
                 return Err(failed(entry.name, "not possible inside MULTI"));
             }
             if changes.iter().any(|(other, _): &(&Entry, _)| other.name == entry.name) {
                 return Err(failed(entry.name, "duplicate parameter"));
             }
+
             // Tools write back what they have read, so the current value is accepted for an immutable
             // setting.
             if entry.set.is_some() || (entry.get)(&self.shared).as_bytes() != *value {
                 changes.push((entry, *value));
             }
         }
+
         let had_password = self.shared.settings().requirepass.is_some();
         self.shared.change(|settings| {
             let mut apply_after = Vec::new();
@@ -241,16 +260,19 @@ impl Session {
             }
             Ok::<_, ErrorReply>(())
         })?;
+
         // A new password revokes tokens, possibly that of this request.
         self.client.postpone_acl_disconnect();
         self.shared.clients.end_revoked_requests();
         self.closing |= self.client.take_acl_disconnect();
+
         if had_password && self.shared.settings().requirepass.is_none() {
             tracing::warn!(
                 event = "password_off",
                 "clients need no password: CONFIG SET has cleared `requirepass`"
             );
         }
+
         for (entry, _) in &changes {
             self.note_setting(entry.name, (entry.get)(&self.shared));
         }
@@ -272,10 +294,10 @@ fn is_password(name: &[u8]) -> bool {
 /// Returns whether a command may block because it changes a setting that all nodes may share or that names
 /// files.
 pub(crate) fn is_blocking_config_set(command: SessionCommand, args: Args<'_>) -> bool {
-    let is_slow = |name: &&[u8]| {
+    let may_block = |name: &&[u8]| {
         is_events(name) || is_password(name) || files::is_file(name) || maxmemory::find(name).is_some()
     };
-    command == SessionCommand::ConfigSet && args.from(2).iter().step_by(2).any(is_slow)
+    command == SessionCommand::ConfigSet && args.from(2).iter().step_by(2).any(may_block)
 }
 
 fn failed(name: &str, reason: &str) -> ErrorReply {

@@ -55,6 +55,7 @@ impl Session {
             [user, password] => (*user, *password),
             _ => return Err(ErrorReply::syntax()),
         };
+
         self.log_in(user, password)?;
         Ok(Reply::Ok)
     }
@@ -72,23 +73,29 @@ impl Session {
                 }
             };
         }
-        let (mut credentials, mut name) = (None, None);
-        let mut at = 2;
-        while let Some(option) = args.get(at) {
-            let (first, second) = (args.get(at + 1), args.get(at + 2));
-            if let (true, Some(user), Some(password)) = (option.eq_ignore_ascii_case(b"AUTH"), first, second)
+
+        let mut credentials = None;
+        let mut name = None;
+        let mut index = 2;
+        while let Some(option) = args.get(index) {
+            if option.eq_ignore_ascii_case(b"AUTH")
+                && let Some(user) = args.get(index + 1)
+                && let Some(password) = args.get(index + 2)
             {
                 credentials = Some((user, password));
-                at += 3;
-            } else if let (true, Some(given)) = (option.eq_ignore_ascii_case(b"SETNAME"), first) {
+                index += 3;
+            } else if option.eq_ignore_ascii_case(b"SETNAME")
+                && let Some(given) = args.get(index + 1)
+            {
                 super::client::check_name(given)?;
                 name = Some(given);
-                at += 2;
+                index += 2;
             } else {
                 let option = String::from_utf8_lossy(option.get(..64).unwrap_or(option));
                 return Err(ErrorReply::new(format!("ERR Syntax error in HELLO option '{option}'")));
             }
         }
+
         if let Some((user, password)) = credentials {
             self.log_in(user, password)?;
         }
@@ -99,6 +106,7 @@ impl Session {
                  can be used to authenticate the client and select the RESP protocol version at the same time",
             ));
         }
+
         if let Some(name) = name {
             self.set_client_name(name)?;
         }
@@ -128,6 +136,7 @@ impl Session {
         *self = Session { closing, ..fresh };
         self.client.empty_mailbox();
         self.client.account().spare(false);
+
         let mut facts = self.client.facts.lock();
         facts.name.clear();
         facts.trace.clear();
@@ -135,7 +144,9 @@ impl Session {
         facts.namespace = NamespaceId::ZERO;
         facts.protocol = Protocol::default().number();
         facts.queued = None;
-        (facts.tracking, facts.is_monitor, facts.no_touch) = (None, false, false);
+        facts.tracking = None;
+        facts.is_monitor = false;
+        facts.no_touch = false;
         Reply::Simple("RESET".into())
     }
 
@@ -159,6 +170,7 @@ impl Session {
     pub(crate) fn stop_server(&mut self, args: Args<'_>) -> Result<(), ErrorReply> {
         asks_to_save(args)?;
         tracing::info!(event = "shutdown", "a client requested SHUTDOWN");
+
         self.shared.audit.add(self.event("shutdown"));
         self.closing = true;
         self.shared.shutdown.shutdown();
@@ -175,17 +187,19 @@ fn asks_to_save(args: Args<'_>) -> Result<bool, ErrorReply> {
     let mut save = false;
     let mut nosave = false;
     let mut abort = false;
-    let mut others = false;
+    let mut now_or_force = false;
+
     for option in args.from(1) {
         save |= is(option, "SAVE");
         nosave |= is(option, "NOSAVE");
         abort |= is(option, "ABORT");
-        others |= is(option, "NOW") || is(option, "FORCE");
+        now_or_force |= is(option, "NOW") || is(option, "FORCE");
         if !["SAVE", "NOSAVE", "ABORT", "NOW", "FORCE"].iter().any(|name| is(option, name)) {
             return Err(ErrorReply::syntax());
         }
     }
-    if (save && nosave) || (abort && (save || nosave || others)) {
+
+    if (save && nosave) || (abort && (save || nosave || now_or_force)) {
         return Err(ErrorReply::syntax());
     }
     if abort {

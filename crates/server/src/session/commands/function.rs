@@ -34,6 +34,7 @@ pub(crate) async fn change(
                 }
                 _ => return Err(unknown("restore")),
             };
+
             let owner = owner(rights, "function|restore");
             node.restore_libraries(Bytes::copy_from_slice(args.at(2)), policy, owner, sent_to).await?;
         }
@@ -74,13 +75,17 @@ async fn load(
         let option = String::from_utf8_lossy(option);
         return Err(ErrorReply::new(format!("ERR Unknown option given: {option}")));
     }
-    let name = node.load_library(Bytes::copy_from_slice(text), !options.is_empty(), owner, sent_to).await?;
+
+    let replaces = !options.is_empty();
+    let name = node.load_library(Bytes::copy_from_slice(text), replaces, owner, sent_to).await?;
     Ok(Reply::Bulk(name.into()))
 }
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`.
 pub(crate) fn list(node: &Node, args: Args<'_>) -> Result<Reply, ErrorReply> {
-    let (mut pattern, mut with_code, mut words) = (None, false, args.from(2).iter());
+    let mut pattern = None;
+    let mut with_code = false;
+    let mut words = args.from(2).iter();
     while let Some(word) = words.next() {
         if word.eq_ignore_ascii_case(b"WITHCODE") && !with_code {
             with_code = true;
@@ -92,9 +97,11 @@ pub(crate) fn list(node: &Node, args: Args<'_>) -> Result<Reply, ErrorReply> {
             return Err(ErrorReply::new(format!("ERR Unknown argument {}", String::from_utf8_lossy(word))));
         }
     }
-    let fits = |name: &str| pattern.is_none_or(|pattern| glob_match(pattern, name.as_bytes(), Case::Ignored));
+
+    let is_listed =
+        |name: &str| pattern.is_none_or(|pattern| glob_match(pattern, name.as_bytes(), Case::Ignored));
     Ok(node.libraries(|all| {
-        let all = all.rows.iter().filter(|(name, _)| fits(name));
+        let all = all.rows.iter().filter(|(name, _)| is_listed(name));
         Reply::Array(all.map(|(name, row)| library(name, row, with_code)).collect())
     }))
 }
@@ -109,6 +116,7 @@ fn library(name: &str, row: &LibraryRow, with_code: bool) -> Reply {
             (Reply::text("flags"), Reply::Set(flags.collect())),
         ])
     });
+
     let mut pairs = vec![
         (Reply::text("library_name"), Reply::bulk(name)),
         (Reply::text("engine"), Reply::text("LUA")),
@@ -130,12 +138,14 @@ pub(crate) fn stats(node: &Node) -> Reply {
             (Reply::text("duration_ms"), Reply::Integer(duration)),
         ])
     });
+
     let counts = |all: &Libraries| (all.rows.len(), all.rows.values().map(|row| row.functions.len()).sum());
     let (libraries, functions) = node.libraries(counts);
     let counts = vec![
         (Reply::text("libraries_count"), Reply::count(libraries)),
         (Reply::text("functions_count"), Reply::count(functions)),
     ];
+
     Reply::Map(vec![
         (Reply::text("running_script"), running),
         (Reply::text("engines"), Reply::Map(vec![(Reply::text("LUA"), Reply::Map(counts))])),

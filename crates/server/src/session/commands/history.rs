@@ -23,8 +23,9 @@ impl<'a> Options<'a> {
     /// Parses `words`, given the default and the maximum of `COUNT`.
     fn parse(words: &[&'a [u8]], (count, count_max): (usize, usize)) -> Result<Options<'a>, ErrorReply> {
         let changes = ChangeOptions { count, ..ChangeOptions::default() };
-        let (mut options, mut words) =
-            (Options { changes, before: None, prefix: None, block_ms: None }, words.iter());
+        let mut options = Options { changes, before: None, prefix: None, block_ms: None };
+        let mut words = words.iter();
+
         while let Some(name) = words.next() {
             let mut value = || words.next().copied().ok_or_else(ErrorReply::syntax);
             match &name.to_ascii_uppercase()[..] {
@@ -60,9 +61,11 @@ fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
     Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
 }
 
+/// Builds the reply that lists the changes of a page, with the optional fields that `options` asks for.
 fn list(page: &ChangePage, cursor: impl Fn(Position) -> String, options: ChangeOptions) -> Reply {
     let describe = |(index, change): (usize, &Change)| {
-        let ((event, type_name), time_ms) = (names_of(change), time_of(change));
+        let (event, type_name) = names_of(change);
+        let time_ms = time_of(change);
         let fields = [
             ("cursor", Reply::bulk(cursor(change.position))),
             ("time", number(time_ms)),
@@ -72,6 +75,7 @@ fn list(page: &ChangePage, cursor: impl Fn(Position) -> String, options: ChangeO
             ("version", Reply::version(change.version)),
             ("expires_at", number(change.expires_at)),
         ];
+
         let words = |edit: &Vec<Bytes>| Reply::Array(edit.iter().cloned().map(Reply::Bulk).collect());
         let edits = || {
             change
@@ -80,6 +84,7 @@ fn list(page: &ChangePage, cursor: impl Fn(Position) -> String, options: ChangeO
                 .as_ref()
                 .map_or(Reply::Nil, |edits| Reply::Array(edits.iter().map(words).collect()))
         };
+
         let optional = [
             options.fields.values.then(|| ("value", change.value.clone().map_or(Reply::Nil, Reply::Bulk))),
             options.fields.elements.then(|| ("elements", edits())),
@@ -88,6 +93,7 @@ fn list(page: &ChangePage, cursor: impl Fn(Position) -> String, options: ChangeO
         ];
         map(fields.into_iter().chain(optional.into_iter().flatten()))
     };
+
     Reply::Array(page.changes.iter().enumerate().map(describe).collect())
 }
 
@@ -116,6 +122,7 @@ impl Session {
             }
             _ => return Err(ErrorReply::syntax()),
         };
+
         if self.tracking.is_some() || !self.watched.is_empty() {
             return Err(ErrorReply::new("ERR ASOF cannot be combined with CLIENT TRACKING or WATCH"));
         }
@@ -136,10 +143,12 @@ impl Session {
 
     /// `HISTORY key [COUNT n] [BEFORE cursor] [WITHVALUES] …`.
     pub(crate) async fn history(&self, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        let (node, options) = (&self.shared.node, Options::parse(args.from(2), KEY_COUNTS)?);
+        let node = &self.shared.node;
+        let options = Options::parse(args.from(2), KEY_COUNTS)?;
         if options.prefix.is_some() || options.block_ms.is_some() || options.changes.transactions {
             return Err(ErrorReply::syntax());
         }
+
         let before = options.before.map(|cursor| node.parse_cursor(self.namespace, cursor)).transpose()?;
         let mut memory = Reservation::new(&self.shared.memory, self.client.account());
         let page =
@@ -155,7 +164,8 @@ impl Session {
         args: Args<'_>,
         gone: impl Future<Output = ()>,
     ) -> Result<Reply, ErrorReply> {
-        let (node, namespace) = (&self.shared.node, self.namespace);
+        let node = &self.shared.node;
+        let namespace = self.namespace;
         let (from, rest) = match args.from(1) {
             [b"$", rest @ ..] => (HistoryPoint::Now, rest),
             [b"0", rest @ ..] => (HistoryPoint::Oldest, rest),
@@ -165,27 +175,33 @@ impl Session {
             [cursor, rest @ ..] => (HistoryPoint::Position(node.parse_cursor(namespace, cursor)?), rest),
             [] => return Err(ErrorReply::syntax()),
         };
+
         let Options { changes: options, before: None, prefix, block_ms } = Options::parse(rest, FEED_COUNTS)?
         else {
             return Err(ErrorReply::syntax());
         };
+
         let give_up = async {
             match block_ms {
                 None | Some(0) => gone.await,
                 Some(block_ms) => _ = tokio::time::timeout(Duration::from_millis(block_ms), gone).await,
             }
         };
-        let (user, prefix) =
-            (self.login.rights.identity().clone(), Bytes::copy_from_slice(prefix.unwrap_or_default()));
+
+        let user = self.login.rights.identity().clone();
+        let prefix = Bytes::copy_from_slice(prefix.unwrap_or_default());
         let memory = Reservation::new(&self.shared.memory, self.client.account());
         let mut feed = Feed { namespace, user, from, prefix, options, memory };
+
         let page = match block_ms {
             Some(_) => Box::pin(feed.next(&self.shared, give_up)).await,
             None => feed.read(&self.shared).await,
         };
+
         // The following commands of the same input get the permissions from after the wait.
         self.settings();
-        let (page, cursor) = (page?, self.shared.node.cursors_of(namespace));
+        let page = page?;
+        let cursor = self.shared.node.cursors_of(namespace);
         Ok(Reply::Array(vec![Reply::bulk(cursor(page.end)), list(&page, cursor, options)]))
     }
 }

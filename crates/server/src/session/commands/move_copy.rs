@@ -18,23 +18,28 @@ pub(crate) async fn move_key(session: &mut Session, args: Args<'_>) -> Result<Re
     let key = args.at(1);
     let to = session.find_namespace(args.at(2))?;
     let id = session.node.request_id.take();
-    Transfer::new(session, id, args)
-        .run((session.namespace, key), (to, key), TransferMode { moves: true, replaces: false })
-        .await
+
+    let mode = TransferMode { moves: true, replaces: false };
+    Transfer::new(session, id, args).run((session.namespace, key), (to, key), mode).await
 }
 
 /// `COPY source destination DB db [REPLACE]`.
 pub(crate) async fn copy_key(session: &mut Session, args: Args<'_>) -> Result<Reply, ErrorReply> {
-    let (mut to, mut replaces, mut words) = (session.namespace, false, args.from(3).iter());
+    let mut to = session.namespace;
+    let mut replaces = false;
+    let mut words = args.from(3).iter();
     while let Some(word) = words.next() {
         if word.eq_ignore_ascii_case(b"REPLACE") {
             replaces = true;
-        } else if let Some(database) = words.next().filter(|_| word.eq_ignore_ascii_case(b"DB")) {
+        } else if word.eq_ignore_ascii_case(b"DB")
+            && let Some(database) = words.next()
+        {
             to = session.find_namespace(database)?;
         } else {
             return Err(ErrorReply::syntax());
         }
     }
+
     let mode = TransferMode { moves: false, replaces };
     let id = session.node.request_id.take();
     Transfer::new(session, id, args).run((session.namespace, args.at(1)), (to, args.at(2)), mode).await
@@ -63,9 +68,11 @@ impl Transfer<'_> {
     fn new<'s>(session: &'s Session, request_id: Option<Bytes>, args: Args<'_>) -> Transfer<'s> {
         let words = format!("{} {:?}", args.name().to_ascii_lowercase().escape_ascii(), args.from(1));
         let description = [kvorum_node::COMPOSITE_PREFIX, words.as_bytes()].concat();
+
         let mut node = kvorum_node::Session::new();
         node.consistency = session.node.consistency;
         node.follows_copies = true;
+
         Transfer {
             request_id,
             description,
@@ -83,18 +90,20 @@ impl Transfer<'_> {
         if from == to {
             return Err(ErrorReply::new("ERR source and destination objects are the same"));
         }
-        let (delete, nothing): (&[&[u8]], &[&[u8]]) = (&[b"DEL", from.1], &[b"ECHO", b""]);
+
+        let delete: &[&[u8]] = &[b"DEL", from.1];
+        let nothing: &[&[u8]] = &[b"ECHO", b""];
         let option: &[&[u8]] = if mode.replaces { &[b"REPLACE"] } else { &[] };
         if from.0 == to.0 {
             let replies = self.transaction(&[(to.0, &[&[b"COPY", from.1, to.1], option].concat())]).await?;
             // A retry can find an idempotency record of release 0.3.0, whose reply is `OK` instead of 1.
-            return Ok(Reply::Integer(i64::from(matches!(
-                replies.first(),
-                Some(Reply::Integer(1) | Reply::Ok)
-            ))));
+            let is_copied = matches!(replies.first(), Some(Reply::Integer(1) | Reply::Ok));
+            return Ok(Reply::Integer(i64::from(is_copied)));
         }
+
         let shared = self.shared;
         let _turn = shared.memory.turn_to_copy(self.size_of(from).await?).await;
+
         // In this mode the node completes `RESTORE` from the preceding replies.
         self.execution.session.transaction_mode = TransactionMode::Transfer;
         let restore = [&[b"RESTORE", to.1, b"0", b"", b"ABSTTL"], option].concat();
@@ -105,9 +114,11 @@ impl Transfer<'_> {
             (to.0, &restore),
             (from.0, if mode.moves { delete } else { nothing }),
         ];
+
         if self.transaction(&commands).await?.first() != Some(&Reply::Ok) {
             return Ok(Reply::Integer(0));
         }
+
         if mode.moves {
             self.notify("move_from", from);
         }
@@ -145,17 +156,23 @@ impl Transfer<'_> {
         {
             requests.push(Request::resolve(*namespace, words)?);
         }
+
         let done = self.shared.node.run_transaction(&mut self.execution, &requests, &Watched::new()).await;
         match done.map_err(read_failed)?.durable().await.map_err(|error| error.error_reply())? {
             TransactionOutcome::Done(mut replies) => {
                 if let Some(error) = replies.iter().find_map(Reply::error) {
                     return Err(error.clone());
                 }
+
                 let mut messages = Vec::new();
-                replies.iter_mut().for_each(|reply| reply.take_messages(&mut messages));
+                for reply in &mut replies {
+                    reply.take_messages(&mut messages);
+                }
                 messages.retain(|message| !is_internal_event(message));
                 messages.extend(lost_invalidations(self.shared, &mut self.execution.session));
-                messages.into_iter().for_each(|message| self.shared.publish(message, None));
+                for message in messages {
+                    self.shared.publish(message, None);
+                }
                 Ok(replies.split_off(1))
             }
             // No key is watched.

@@ -26,7 +26,8 @@ pub(crate) async fn namespace_command(node: &Node, command: SessionCommand, args
 }
 
 async fn change(node: &Node, command: SessionCommand, args: Args<'_>) -> Result<(), Error> {
-    let (name, namespaces) = (text(args.at(2))?, node.namespaces());
+    let name = text(args.at(2))?;
+    let namespaces = node.namespaces();
     match command {
         SessionCommand::NamespaceDrop => namespaces.drop(name).await,
         SessionCommand::NamespaceSet => namespaces.set(name, changes(args)?).await.map(drop),
@@ -50,19 +51,20 @@ impl Session {
     /// `CONSISTENCY [READ mode] [ACK n] [FROM n] [DURABILITY class]`. Applies all options or none, and
     /// returns the effective settings for the namespace.
     pub(crate) fn consistency(&mut self, args: Args<'_>) -> Result<Reply, ErrorReply> {
-        let mut asked = self.node.consistency;
+        let mut requested = self.node.consistency;
         let (pairs, rest) = args.from(1).as_chunks::<2>();
         if !rest.is_empty() {
             return Err(ErrorReply::syntax());
         }
         for [option, value] in pairs {
-            ask(&mut asked, option, value)?;
+            apply_option(&mut requested, option, value)?;
         }
-        let effective_consistency = self.shared.node.effective_consistency(self.namespace, &asked);
-        let effective_consistency = effective_consistency?;
-        self.node.consistency = asked;
+
+        let effective = self.shared.node.effective_consistency(self.namespace, &requested)?;
+        self.node.consistency = requested;
+
         let mut pairs = Vec::new();
-        if let Some(read) = effective_consistency.read {
+        if let Some(read) = effective.read {
             pairs.push((Reply::text("read"), Reply::text(read.word())));
             if read == ReadMode::Stale {
                 let number = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
@@ -70,38 +72,36 @@ impl Session {
                 pairs.push((Reply::text("age-max-ms"), number(STALE_AGE_MAX_MS)));
             }
         }
-        if let Some((ack, from)) = effective_consistency.quorum {
+        if let Some((ack, from)) = effective.quorum {
             pairs.push((Reply::text("ack"), Reply::Integer(ack.into())));
             pairs.push((Reply::text("from"), Reply::Integer(from.into())));
         }
-        pairs.push((
-            Reply::text("durability"),
-            Reply::text(durability_name(effective_consistency.durability)),
-        ));
+        pairs.push((Reply::text("durability"), Reply::text(durability_name(effective.durability))));
         Ok(Reply::Map(pairs))
     }
 }
 
 /// Applies one option; `default` returns to the setting of the namespace.
-fn ask(asked: &mut Consistency, option: &[u8], value: &[u8]) -> Result<(), ErrorReply> {
+fn apply_option(requested: &mut Consistency, option: &[u8], value: &[u8]) -> Result<(), ErrorReply> {
     let is = |name: &[u8]| option.eq_ignore_ascii_case(name);
     let word = std::str::from_utf8(value).map_err(|_| ErrorReply::syntax())?;
-    let default = word.eq_ignore_ascii_case("default");
+    let is_default = word.eq_ignore_ascii_case("default");
     let number = || {
         let number =
             parse_u64(value).and_then(|number| u32::try_from(number).ok()).filter(|number| *number > 0);
         number.ok_or_else(|| ErrorReply::new("ERR ACK and FROM must be positive integers or DEFAULT"))
     };
+
     if is(b"READ") {
-        asked.read =
-            if default { None } else { Some(ReadMode::from_name(word).ok_or_else(ErrorReply::syntax)?) };
+        requested.read =
+            if is_default { None } else { Some(ReadMode::from_name(word).ok_or_else(ErrorReply::syntax)?) };
     } else if is(b"ACK") {
-        asked.ack = if default { None } else { Some(number()?) };
+        requested.ack = if is_default { None } else { Some(number()?) };
     } else if is(b"FROM") {
-        asked.from = if default { None } else { Some(number()?) };
+        requested.from = if is_default { None } else { Some(number()?) };
     } else if is(b"DURABILITY") {
-        asked.durability =
-            if default { None } else { Some(parse_durability(word).ok_or_else(ErrorReply::syntax)?) };
+        requested.durability =
+            if is_default { None } else { Some(parse_durability(word).ok_or_else(ErrorReply::syntax)?) };
     } else {
         return Err(ErrorReply::syntax());
     }

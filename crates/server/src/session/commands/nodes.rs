@@ -15,7 +15,9 @@ impl Session {
                 "ERR this node is standalone: it was started without --peer, --peers and --join",
             ));
         }
-        let (nodes, name) = (self.shared.node.nodes(), String::from_utf8_lossy(args.at(2)));
+
+        let nodes = self.shared.node.nodes();
+        let name = String::from_utf8_lossy(args.at(2));
         let is = |option: &[u8], word: &str| option.eq_ignore_ascii_case(word.as_bytes());
         let (event, known_option) = match command {
             SessionCommand::NodeDrain => ("node_drained", "END"),
@@ -26,6 +28,7 @@ impl Session {
             [option] if is(option, known_option) => true,
             _ => return Err(ErrorReply::syntax()),
         };
+
         let change = Box::pin(async {
             match (command, has_option) {
                 (SessionCommand::NodeDrain, false) => nodes.drain(&name).await,
@@ -34,6 +37,7 @@ impl Session {
                 (_, true) => nodes.remove_lost(&name).await.map(|removal| removal.node),
             }
         });
+
         let event = self.event(event).with("object", args.at(2));
         let node = self.shared.audit.change(event, change).await.map_err(|error| error.error_reply())?;
         Ok(Reply::text(node.state))

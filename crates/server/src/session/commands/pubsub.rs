@@ -70,9 +70,11 @@ pub(crate) fn is_subscribe(command: SessionCommand) -> bool {
 impl Subscriptions {
     /// Creates an empty set of subscriptions for a client.
     pub(crate) fn new(shared: &Shared, client: &Arc<Client>) -> Subscriptions {
-        let (mailbox, acl) = (Arc::clone(client.mailbox(&shared.memory)), Arc::clone(&shared.acl));
+        let mailbox = Arc::clone(client.mailbox(&shared.memory));
+        let acl = Arc::clone(&shared.acl);
         let receiver =
             Arc::new(EventFilter { client: Arc::clone(client), mailbox, acl, node: shared.node.clone() });
+
         Subscriptions {
             node: shared.node.clone(),
             id: client.id,
@@ -95,22 +97,24 @@ impl Subscriptions {
     ) -> (Vec<Confirmation>, Option<ErrorReply>) {
         let Some((topic, subscribes)) = topic_of(command) else { return (Vec::new(), None) };
         let kind = kind_of(topic, subscribes);
+
         let mut names: Vec<Bytes> = names.iter().map(|name| Bytes::copy_from_slice(name)).collect();
         if names.is_empty() {
             names = self.names(topic).iter().cloned().collect();
         }
+
         let mut confirmations = Vec::with_capacity(names.len());
         for name in names {
-            match subscribes {
-                true => {
-                    if let Err(error) = self.add(topic, &name) {
-                        return (confirmations, Some(error));
-                    }
+            if subscribes {
+                if let Err(error) = self.add(topic, &name) {
+                    return (confirmations, Some(error));
                 }
-                false => self.remove(topic, &name),
+            } else {
+                self.remove(topic, &name);
             }
             confirmations.push(Confirmation { kind, name: Some(name), count: self.count(topic) });
         }
+
         if confirmations.is_empty() {
             confirmations.push(Confirmation { kind, name: None, count: self.count(topic) });
         }
@@ -143,12 +147,14 @@ impl Subscriptions {
         if self.names(topic).contains(name) {
             return Ok(());
         }
+
         let bytes = self.name_bytes + name.len() + NAME_OVERHEAD_BYTES;
         if bytes > NAMES_BYTES_MAX {
             return Err(ErrorReply::new(format!(
                 "ERR the names that a connection subscribes to are limited to {NAMES_BYTES_MAX} bytes in total"
             )));
         }
+
         self.names(topic).insert(name.clone());
         self.node.pubsub().subscribe(topic, name, self.id, Arc::clone(&self.receiver) as _);
         self.changed(bytes);
@@ -162,6 +168,7 @@ impl Subscriptions {
         }
     }
 
+    /// Reports the size and the number of the subscriptions to the mailbox and to the client's counters.
     fn changed(&mut self, name_bytes: usize) {
         self.name_bytes = name_bytes;
         self.receiver.mailbox.set_name_bytes(name_bytes);
@@ -204,6 +211,7 @@ pub(crate) fn check_subscriber_command(spec: &CommandSpec) -> Result<(), ErrorRe
     if is_allowed {
         return Ok(());
     }
+
     Err(ErrorReply::new(format!(
         "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
         spec.name
@@ -233,18 +241,24 @@ pub(crate) fn introspect(
     use SessionCommand as C;
     let is_local = endpoint == Endpoint::RespCluster;
     let subscribed = |topic| if is_local { pubsub.own_names(topic) } else { pubsub.names(topic) };
-    let subscribers = |topic, name: &[u8]| match is_local {
-        true => Reply::count(pubsub.own_subscribers(topic, name)),
-        false => Reply::Integer(pubsub.subscribers(topic, name)),
+    let subscribers = |topic, name: &[u8]| {
+        if is_local {
+            Reply::count(pubsub.own_subscribers(topic, name))
+        } else {
+            Reply::Integer(pubsub.subscribers(topic, name))
+        }
     };
+
     let names = |topic| {
-        let fits = |name: &Bytes| args.get(2).is_none_or(|pattern| glob_match(pattern, name, Case::Exact));
-        Reply::Array(subscribed(topic).into_iter().filter(fits).map(Reply::Bulk).collect())
+        let is_listed =
+            |name: &Bytes| args.get(2).is_none_or(|pattern| glob_match(pattern, name, Case::Exact));
+        Reply::Array(subscribed(topic).into_iter().filter(is_listed).map(Reply::Bulk).collect())
     };
     let numbers = |topic| {
         let number = |name: &&[u8]| [Reply::bulk(name), subscribers(topic, name)];
         Reply::Array(args.from(2).iter().flat_map(number).collect())
     };
+
     match command {
         C::PubSubChannels => names(Topic::Channel),
         C::PubSubShardChannels => names(Topic::ShardChannel),

@@ -34,9 +34,11 @@ impl WaitArgs {
                 replicas.ok_or_else(|| ErrorReply::new("ERR value is out of range, must be positive"))?;
             (Held { local, replicas }, args.at(3))
         };
+
         let timeout = parse_i64(timeout)
             .ok_or_else(|| ErrorReply::new("ERR timeout is not an integer or out of range"))?;
         let timeout = u64::try_from(timeout).map_err(|_| ErrorReply::new("ERR timeout is negative"))?;
+
         // Redis converts the timeout to a point in time, which must fit in 64 bits.
         if u128::from(timeout) + crate::base::time::since_epoch().as_millis() > i64::MAX as u128 {
             return Err(ErrorReply::new("ERR timeout is out of range"));
@@ -66,6 +68,7 @@ impl Session {
             Ok(wanted) => wanted,
             Err(error) => return Reply::Error(error),
         };
+
         let node = &self.shared.node;
         let is_endless = wanted.within.is_none();
         let held = tokio::select! {
@@ -73,6 +76,7 @@ impl Session {
             () = gone, if is_endless => Held::default(),
             () = self.shared.shutdown.stopping() => node.held_now(&self.node).await,
         };
+
         // The following commands of the same input get the permissions from after the wait.
         self.settings();
         reply(command, held)

@@ -14,8 +14,9 @@ impl Session {
             [option] if option.eq_ignore_ascii_case(b"SCHEDULE") => {}
             _ => return Err(ErrorReply::syntax()),
         }
+
         self.shared.audit.add(self.event("backup"));
-        begun(self.shared.node.save_in_background_with(dump_writer(&self.shared)))?;
+        check_started(self.shared.node.save_in_background_with(dump_writer(&self.shared)))?;
         Ok(Reply::Simple("Background saving started".into()))
     }
 }
@@ -30,7 +31,7 @@ pub(crate) async fn save(shared: &Shared) -> Reply {
     let node = shared.node.clone();
     let write_dump = dump_writer(shared);
     let saved = tokio::task::spawn_blocking(move || node.save_with(write_dump)).await;
-    match saved.map(begun) {
+    match saved.map(check_started) {
         Ok(Ok(())) => Reply::Ok,
         Ok(Err(error)) => Reply::Error(error),
         Err(error) => Reply::Error(ErrorReply::new(format!("ERR the checkpoint failed: {error}"))),
@@ -44,7 +45,7 @@ fn dump_writer(shared: &Shared) -> impl FnOnce(&Node) -> Result<()> + Send + 'st
 }
 
 /// Converts the node's result to an error reply if the save did not start.
-fn begun(save: Result<bool>) -> Result<(), ErrorReply> {
+fn check_started(save: Result<bool>) -> Result<(), ErrorReply> {
     match save {
         Ok(true) => Ok(()),
         Ok(false) => Err(ErrorReply::new("ERR Background save already in progress")),

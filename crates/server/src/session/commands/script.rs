@@ -26,7 +26,7 @@ impl Session {
         match self.kill_script(is_function) {
             // A Redis Cluster client asks every node itself.
             Err(_) if !self.node.own_shards && kill_elsewhere(&self.shared, is_function).await => Reply::Ok,
-            here => here.unwrap_or_else(Reply::Error),
+            local_result => local_result.unwrap_or_else(Reply::Error),
         }
     }
 

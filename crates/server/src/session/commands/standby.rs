@@ -155,6 +155,7 @@ impl Session {
         args: Args<'_>,
     ) -> Result<Reply, ErrorReply> {
         let caller = self.login.rights.user();
+
         let done = match action {
             Action::Status => {
                 let mut status = site.status(holder).await?;

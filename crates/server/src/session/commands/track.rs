@@ -16,11 +16,14 @@ impl Session {
         let redirect = match options.redirect {
             None => None,
             Some(id) => {
-                Some(u64::try_from(id).ok().and_then(|id| self.shared.clients.find(id)).ok_or_else(|| {
-                    ErrorReply::new("ERR The client ID you want redirect to does not exist")
-                })?)
+                let target = u64::try_from(id).ok().and_then(|id| self.shared.clients.find(id));
+                let Some(target) = target else {
+                    return Err(ErrorReply::new("ERR The client ID you want redirect to does not exist"));
+                };
+                Some(target)
             }
         };
+
         if args.at(2).eq_ignore_ascii_case(b"OFF") {
             self.tracking = None;
             self.client.facts.lock().tracking = None;
@@ -29,8 +32,9 @@ impl Session {
         if !args.at(2).eq_ignore_ascii_case(b"ON") {
             return Err(ErrorReply::syntax());
         }
+
         options.check(self.tracking.as_deref())?;
-        let prefixes = options.broadcast.then(|| {
+        let prefixes = if options.broadcast {
             let former = self.tracking.as_mut().and_then(|former| former.prefixes.take());
             let mut all = former.unwrap_or_default();
             all.extend(options.prefixes.iter().cloned());
@@ -38,29 +42,47 @@ impl Session {
                 all.push(Bytes::new());
             }
             all.sort_unstable();
-            all
-        });
-        let (shared, client) = (Arc::clone(&self.shared), Arc::clone(&self.client));
-        client.facts.lock().tracking = Some((options.broadcast, redirect.as_ref().map_or(0, |to| to.id)));
-        let (id, no_loop) = (client.id, options.no_loop);
+            Some(all)
+        } else {
+            None
+        };
+
+        let shared = Arc::clone(&self.shared);
+        let client = Arc::clone(&self.client);
+        let id = client.id;
+        let no_loop = options.no_loop;
+        let redirect_id = redirect.as_ref().map_or(0, |target| target.id);
+        client.facts.lock().tracking = Some((options.broadcast, redirect_id));
         let tracker = Tracker { client, redirect: redirect.clone(), prefixes: prefixes.clone(), no_loop };
         shared.tracking_table.begin(&shared.node, tracker);
+
         let choice = match (options.opt_in, options.opt_out) {
             (true, _) => CachingMode::OptIn,
             (_, true) => CachingMode::OptOut,
             _ => CachingMode::All,
         };
         let node = shared.node.clone();
+
         if let Some(tracking) = &mut self.tracking {
             // Change the options in place: dropping the state would forget the keys that were read.
-            (tracking.redirect, tracking.prefixes) = (redirect, prefixes);
-            (tracking.choice, tracking.no_loop) = (choice, no_loop);
+            tracking.redirect = redirect;
+            tracking.prefixes = prefixes;
+            tracking.choice = choice;
+            tracking.no_loop = no_loop;
         } else {
-            let (has_override, reading) = (false, Vec::new());
-            let tracking =
-                Tracking { shared, id, redirect, choice, has_override, no_loop, reading, prefixes };
+            let tracking = Tracking {
+                shared,
+                id,
+                redirect,
+                choice,
+                has_override: false,
+                no_loop,
+                reading: Vec::new(),
+                prefixes,
+            };
             self.tracking = Some(Box::new(tracking));
         }
+
         node.pubsub().known().await;
         Ok(Reply::Ok)
     }
@@ -73,24 +95,27 @@ impl Session {
                  mode enabled",
             )
         })?;
+
         let is = |name: &[u8]| word.eq_ignore_ascii_case(name);
-        let (wanted, yes) = match () {
-            () if is(b"YES") => (CachingMode::OptIn, true),
-            () if is(b"NO") => (CachingMode::OptOut, false),
-            () => return Err(ErrorReply::syntax()),
-        };
-        match tracking {
-            tracking if tracking.choice == wanted => {
-                tracking.has_override = true;
-                Ok(Reply::Ok)
-            }
-            _ if yes => Err(ErrorReply::new(
+        let (wanted, refusal) = if is(b"YES") {
+            (
+                CachingMode::OptIn,
                 "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
-            )),
-            _ => Err(ErrorReply::new(
+            )
+        } else if is(b"NO") {
+            (
+                CachingMode::OptOut,
                 "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
-            )),
+            )
+        } else {
+            return Err(ErrorReply::syntax());
+        };
+
+        if tracking.choice != wanted {
+            return Err(ErrorReply::new(refusal));
         }
+        tracking.has_override = true;
+        Ok(Reply::Ok)
     }
 
     /// `CLIENT GETREDIR`.
@@ -107,7 +132,7 @@ impl Session {
             None => flags.push("off"),
             Some(tracking) => {
                 flags.push("on");
-                let mut add = |is: bool, flag| flags.extend(is.then_some(flag));
+                let mut add = |is_set: bool, flag| flags.extend(is_set.then_some(flag));
                 add(tracking.prefixes.is_some(), "bcast");
                 add(tracking.choice == CachingMode::OptIn, "optin");
                 add(tracking.choice == CachingMode::OptIn && tracking.has_override, "caching-yes");
@@ -118,6 +143,7 @@ impl Session {
                 prefixes.extend(tracking.prefixes.iter().flatten().cloned().map(Reply::Bulk));
             }
         }
+
         Reply::Map(vec![
             (Reply::text("flags"), Reply::Set(flags.into_iter().map(Reply::text).collect())),
             (Reply::text("redirect"), Reply::Integer(self.redirect())),
@@ -128,7 +154,9 @@ impl Session {
     /// Confirms the keys that were just read to the tracking table, which invalidates again any that were
     /// written in the meantime. Must be called after the reads are executed.
     pub(crate) fn confirm_reads(&mut self) {
-        if let Some(tracking) = self.tracking.as_mut().filter(|tracking| !tracking.reading.is_empty()) {
+        if let Some(tracking) = &mut self.tracking
+            && !tracking.reading.is_empty()
+        {
             self.shared.tracking_table.confirm(tracking.id, std::mem::take(&mut tracking.reading));
         }
     }
@@ -156,12 +184,14 @@ impl Session {
         let Some(tracking) = self.tracking.as_mut().filter(|tracking| tracking.registers_reads()) else {
             return;
         };
+
         for request in requests {
             follows_write |= request.spec.is_write();
             // A script may read any of the keys that it declares.
             if !request.spec.flags.has(Flags::READONLY) && !request.spec.runs_scripts() {
                 continue;
             }
+
             let keys = || request.spec.keys_of(request.args);
             let consistency =
                 self.shared.node.effective_consistency(request.namespace, &self.node.consistency);

@@ -32,8 +32,11 @@ where
 {
     let words = queue.words();
     let session = caller.as_mut();
-    let (shared, requests) = (Arc::clone(&session.shared), session.requests(queue, &words));
-    let (watched, has_client_id) = (std::mem::take(&mut session.watched), session.node.request_id.is_some());
+    let shared = Arc::clone(&session.shared);
+    let requests = session.requests(queue, &words);
+    let watched = std::mem::take(&mut session.watched);
+    let has_client_id = session.node.request_id.is_some();
+
     session.client.progress.set_batch(&requests);
     session.client.progress.activity.advance();
 
@@ -41,10 +44,13 @@ where
         if queue.asks_for_replicas() { shared.node.held_now(&session.node).await } else { Held::default() };
     let Transaction { outcome, commit } = shared.node.run_transaction(caller, &requests, &watched).await?;
     if matches!(outcome, TransactionOutcome::Done(_)) {
-        for (command, words) in queue.commands.iter().zip(&words).filter(|(one, _)| one.denied.is_none()) {
+        for (command, words) in
+            queue.commands.iter().zip(&words).filter(|(queued, _)| queued.denied.is_none())
+        {
             scripts_of_nodes::repeat(&shared, command.spec, Args::new(words)).await;
         }
     }
+
     let session = caller.as_mut();
     match &outcome {
         TransactionOutcome::Done(replies) => session.client.note_aborts(&shared.node, &requests, replies),
@@ -61,6 +67,7 @@ where
     if !is_done {
         session.note_abandoned(queue, &reply);
     }
+
     let is_incomplete = session.node.lost_answer() || has_client_id || reply.is_error() || queue.flushes();
     let invalidation =
         (is_incomplete && shared.node.pubsub().publishes_writes()).then(Publication::any_written);
@@ -84,6 +91,7 @@ impl Session {
         if self.queue.is_some() {
             return Err(ErrorReply::new("ERR MULTI calls can not be nested"));
         }
+
         self.queue = Some(Queue::default());
         self.client.facts.lock().queued = Some(0);
         Ok(Reply::Ok)
@@ -93,6 +101,7 @@ impl Session {
         if self.queue.is_none() {
             return Err(ErrorReply::new("ERR DISCARD without MULTI"));
         }
+
         self.leave_multi();
         self.watched.clear();
         Ok(Reply::Ok)
@@ -103,6 +112,7 @@ impl Session {
         if let Some(queue) = self.leave_multi() {
             self.note_abandoned(&queue, &Reply::Error(error.clone()));
         }
+
         self.watched.clear();
         let reason = error.text().trim_start_matches("ERR ");
         ErrorReply::new(format!("EXECABORT Transaction discarded because of: {reason}"))
@@ -201,12 +211,13 @@ impl Session {
         held: Held,
     ) -> Reply {
         let mut replies = replies.into_iter();
-        let mut all = Vec::with_capacity(queue.commands.len());
+        let mut merged = Vec::with_capacity(queue.commands.len());
         for (command, words) in queue.commands.iter().zip(words) {
             if let Some(denied) = &command.denied {
-                all.push(Reply::Error(denied.clone()));
+                merged.push(Reply::Error(denied.clone()));
                 continue;
             }
+
             let reply = match command.spec.run {
                 Run::Data(_) | Run::Keyspace(_) => {
                     let mut reply = replies.next();
@@ -226,13 +237,14 @@ impl Session {
                     Err(error) => Reply::Error(error),
                 }),
             };
-            all.push(reply.unwrap_or(Reply::Nil));
+
+            merged.push(reply.unwrap_or(Reply::Nil));
         }
 
-        for (words, reply) in words.iter().zip(&all) {
+        for (words, reply) in words.iter().zip(&merged) {
             self.note_context(Args::new(words), reply);
         }
-        Reply::Array(all)
+        Reply::Array(merged)
     }
 
     /// Records a transaction and its commands in the statistics and, if they were slow, for `LATENCY` and `SLOWLOG`.
@@ -251,17 +263,19 @@ impl Session {
         latencies.add(exec, 1, took);
         let Reply::Array(replies) = reply else { return None };
 
-        let mut count = |spec, reply, each| {
-            stats.call(spec, reply, each);
+        let mut count = |spec, reply, duration| {
+            stats.call(spec, reply, duration);
             stats.in_transaction(spec, self.namespace);
-            latencies.add(spec, 1, each);
+            latencies.add(spec, 1, duration);
         };
         let commands = queue.commands.iter().zip(replies);
 
         // Only a transaction that may have a slow command needs its arguments again.
         if took < REPORTED_WORK_MIN && !self.settings.records_as_slow(took) {
-            let each = BatchTimes::new(queue.len(), Vec::new(), took, waited).common();
-            commands.for_each(|(command, reply)| count(command.spec, reply, each));
+            let duration = BatchTimes::new(queue.len(), Vec::new(), took, waited).common();
+            for (command, reply) in commands {
+                count(command.spec, reply, duration);
+            }
             return None;
         }
 
@@ -269,14 +283,14 @@ impl Session {
         let requests = self.requests(queue, &words);
         let times = BatchTimes::of(&self.shared, &requests, took, waited);
         let mut durations = Vec::with_capacity(requests.len());
-        times.for_each(|range, each| durations.resize(range.end, each));
+        times.for_each(|range, duration| durations.resize(range.end, duration));
 
         let mut durations = durations.into_iter();
         for (command, reply) in commands {
             let is_request =
                 command.denied.is_none() && matches!(command.spec.run, Run::Data(_) | Run::Keyspace(_));
-            let own = if is_request { durations.next() } else { None };
-            count(command.spec, reply, own.unwrap_or(times.common()));
+            let duration = if is_request { durations.next() } else { None };
+            count(command.spec, reply, duration.unwrap_or(times.common()));
         }
         self.note_latency(&requests, &times)
     }
@@ -286,9 +300,12 @@ impl Session {
         if self.tracking.is_none() {
             return;
         }
+
         let words = queue.words();
         let mut requests = self.requests(queue, &words).into_iter();
-        for (command, words) in queue.commands.iter().zip(&words).filter(|(one, _)| one.denied.is_none()) {
+        for (command, words) in
+            queue.commands.iter().zip(&words).filter(|(queued, _)| queued.denied.is_none())
+        {
             match command.spec.run {
                 Run::Data(_) | Run::Keyspace(_) => self.note_reads(requests.next().as_slice(), follows_write),
                 // An error is reported when the command is executed.
