@@ -24,7 +24,11 @@ pub const TARGETS: [Target; 2] = [("resp", resp), ("rules", crate::acl::fuzz_rul
 
 /// Runs the target of this name.
 pub fn run(name: &str, bytes: &[u8]) {
-    TARGETS.iter().filter(|(target, _)| *target == name).for_each(|(_, run)| run(bytes));
+    for (target, run) in TARGETS {
+        if target == name {
+            run(bytes);
+        }
+    }
 }
 
 /// Checks that parsing the input whole and in chunks gives the same result. The last byte determines the
@@ -32,7 +36,8 @@ pub fn run(name: &str, bytes: &[u8]) {
 fn resp(bytes: &[u8]) {
     let piece = bytes.last().map_or(1, |&last| usize::from(last % 61) + 1);
     for limits in [OPEN, SHUT] {
-        let (whole, pieces) = (feed([bytes], limits), feed(bytes.chunks(piece), limits));
+        let whole = feed([bytes], limits);
+        let pieces = feed(bytes.chunks(piece), limits);
         assert_eq!(whole, pieces, "pieces of {piece} bytes of {}", bytes.escape_ascii());
     }
 }
@@ -43,13 +48,17 @@ pub(crate) fn feed<'p>(
     pieces: impl IntoIterator<Item = &'p [u8]>,
     limits: Limits,
 ) -> (Vec<Words>, Option<ProtocolError>) {
-    let (mut parser, mut batch, mut buffer) = (Parser::default(), Batch::default(), Vec::new());
+    let mut parser = Parser::default();
+    let mut batch = Batch::default();
+    let mut buffer = Vec::new();
     let mut commands = Vec::new();
+
     for piece in pieces {
         buffer.extend_from_slice(piece);
         loop {
             batch.clear();
             let parsed = parser.parse(&mut buffer, limits, &mut batch);
+
             let mut start = 0;
             for &end in batch.ends() {
                 let words = batch.spans().get(start..end).expect_or_default();
@@ -57,6 +66,7 @@ pub(crate) fn feed<'p>(
                 commands.push(words.iter().map(|word| text(word).unwrap_or_default()).collect());
                 start = end;
             }
+
             buffer.drain(..parsed.consumed);
             if parsed.error.is_some() {
                 return (commands, parsed.error);

@@ -163,7 +163,7 @@ pub(crate) struct LimitCeilings {
 impl ServerSettings {
     /// Returns the users file, unless the program generates it.
     pub(crate) fn editable_users_file(&self) -> Option<&PathBuf> {
-        self.users_file.as_ref().filter(|_| !self.has_users_in_configuration)
+        if self.has_users_in_configuration { None } else { self.users_file.as_ref() }
     }
 }
 
@@ -224,13 +224,14 @@ impl ServerSettings {
     /// Returns the host and the port at which clients reach a listener.
     pub(crate) fn advertised(&self, listener: SocketAddr) -> (String, u16) {
         let host = self.advertise.clone().unwrap_or_else(|| listener.ip().to_string());
-        (host, self.advertise_ports.get(&listener.port()).copied().unwrap_or(listener.port()))
+        let port = self.advertise_ports.get(&listener.port()).copied().unwrap_or(listener.port());
+        (host, port)
     }
 
     /// Returns whether a command with duration `took` is recorded for `SLOWLOG` or `LATENCY`.
     pub(crate) fn records_as_slow(&self, took: Duration) -> bool {
         let is_slow = |micros: u64| took >= Duration::from_micros(micros);
         u64::try_from(self.slow_log_micros).is_ok_and(is_slow)
-            || self.latency_threshold_ms > 0 && is_slow(self.latency_threshold_ms.saturating_mul(1000))
+            || (self.latency_threshold_ms > 0 && is_slow(self.latency_threshold_ms.saturating_mul(1000)))
     }
 }

@@ -150,9 +150,12 @@ impl LiveSettings {
         let mut settings = self.current.write();
         let mut changed = ServerSettings::clone(&settings);
         change(&mut changed)?;
-        if let Some(apply) = self.log.get().filter(|_| changed.log_level != settings.log_level) {
+        if let Some(apply) = self.log.get()
+            && changed.log_level != settings.log_level
+        {
             apply(changed.log_level);
         }
+
         *settings = Arc::new(changed);
         self.generation.fetch_add(1, Ordering::Release);
         Ok(())
@@ -204,12 +207,14 @@ impl Shared {
     pub(crate) fn new(node: Node, settings: LiveSettings, shutdown: ShutdownHandle, audit: Audit) -> Shared {
         let counters = Arc::<Counters>::default();
         let memory = {
-            let (bytes_max, node) = (node.settings().memory_bytes / 16 * MEMORY_SIXTEENTHS, node.clone());
+            let bytes_max = node.settings().memory_bytes / 16 * MEMORY_SIXTEENTHS;
+            let node = node.clone();
             node.lend_memory(HISTORY_BYTES_MAX + LOG_BYTES_MAX);
             Memory::new(bytes_max, Arc::clone(&counters), move |bytes| {
                 node.lend_memory(bytes + HISTORY_BYTES_MAX + LOG_BYTES_MAX);
             })
         };
+
         let highest = LimitCeilings {
             bulk_bytes: node.value_bytes_max(),
             query_buffer_bytes: memory.single_bytes_max(),
@@ -220,8 +225,10 @@ impl Shared {
             settings.query_buffer_bytes_max = settings.query_buffer_bytes_max.min(highest.query_buffer_bytes);
             Ok::<_, Infallible>(())
         });
-        limit(&memory, &settings.now());
-        let (memory, acl) = (Arc::new(memory), Arc::<Acl>::default());
+        apply_memory_limits(&memory, &settings.now());
+
+        let memory = Arc::new(memory);
+        let acl = Arc::<Acl>::default();
         Shared {
             sentinel_events: crate::sentinel::Events::default(),
             sentinel_failover: crate::sentinel::Failover::default(),
@@ -292,11 +299,12 @@ impl Shared {
     /// Reloads `settings` if the settings or the ACL users have changed since the change counter had the
     /// value `generation`, and updates `generation`. Returns whether they have changed.
     pub(crate) fn refresh(&self, generation: &mut u64, settings: &mut Arc<ServerSettings>) -> bool {
-        let now = self.generation();
-        if now == *generation {
+        let current = self.generation();
+        if current == *generation {
             return false;
         }
-        *generation = now;
+
+        *generation = current;
         *settings = self.settings();
         true
     }
@@ -348,7 +356,8 @@ impl Shared {
 
     /// `CONFIG REWRITE`.
     pub(crate) async fn rewrite_settings(&self, changed: ChangedConfiguration) -> Result<Reply, ErrorReply> {
-        let (live, durability) = (self.settings.clone(), self.node.durability());
+        let live = self.settings.clone();
+        let durability = self.node.durability();
         let rewritten = tokio::task::spawn_blocking(move || {
             let rewrite = live.rewrite.get().ok_or("The server is running without a config file")?;
             rewrite(&live.now(), durability, &changed).map_err(|why| format!("Rewriting config file: {why}"))
@@ -380,7 +389,7 @@ impl Shared {
         change: impl FnOnce(&mut ServerSettings) -> Result<(), E>,
     ) -> Result<(), E> {
         self.settings.change(change)?;
-        limit(&self.memory, &self.settings.now());
+        apply_memory_limits(&self.memory, &self.settings.now());
         Ok(())
     }
 
@@ -414,7 +423,9 @@ impl Host for Shared {
     fn serve(&self, key: &Bytes) {
         // During `CLIENT PAUSE`, blocked clients are only woken, and each retries by itself once it may
         // continue.
-        let generation = (!self.pause.is_on() && !self.node.may_delay_writes()).then(|| self.generation());
+        let is_paused = self.pause.is_on() || self.node.may_delay_writes();
+        let generation = if is_paused { None } else { Some(self.generation()) };
+
         for kind in self.wait_queues.kinds(key) {
             while let Some((ticket, claim)) = self.wait_queues.claim(key, &kind, generation) {
                 if claim.execute(|| self.wait_queues.served(&kind, key, ticket)) == ClaimOutcome::No {
@@ -432,7 +443,7 @@ fn new_run_id() -> String {
 }
 
 /// Applies the settings to the memory limits.
-fn limit(memory: &Memory, settings: &ServerSettings) {
+fn apply_memory_limits(memory: &Memory, settings: &ServerSettings) {
     memory.limit_clients(settings.client_bytes_max);
     memory.limit_subscribers(SubscriberLimits {
         bytes_max: settings.subscriber_bytes_max,

@@ -14,9 +14,11 @@ impl<'m> KeyEvent<'m> {
     pub(crate) fn parse(channel: &'m [u8], content: &'m [u8]) -> Option<KeyEvent<'m>> {
         let by_key = channel.strip_prefix(b"__keyspace@");
         let rest = by_key.or_else(|| channel.strip_prefix(b"__keyevent@"))?;
+
         // The name of a namespace may contain underscores, but no colon.
         let mut parts = rest.splitn(2, |byte| *byte == b':');
-        let (namespace, suffix) = (parts.next()?.strip_suffix(b"__")?, parts.next()?);
+        let namespace = parts.next()?.strip_suffix(b"__")?;
+        let suffix = parts.next()?;
         let (key, name) = if by_key.is_some() { (suffix, content) } else { (content, suffix) };
         Some(KeyEvent { namespace, key, name })
     }

@@ -164,22 +164,23 @@ async fn apply(shared: &Shared, password: Option<&str>) -> Result<Progress, Stri
         }
     }
 
-    let own = shared.acl.record.lock().clone();
-    let mut rows = configured.changes(&shared.acl.table(), own.as_ref(), &[]);
+    let own_record = shared.acl.record.lock().clone();
+    let mut rows = configured.changes(&shared.acl.table(), own_record.as_ref(), &[]);
     if !rows.is_empty() {
         // Without a record of its own, the node has nothing to compare the others' with.
-        let others = if own.is_some() { credentials_of_nodes::records(shared).await } else { Vec::new() };
+        let others =
+            if own_record.is_some() { credentials_of_nodes::records(shared).await } else { Vec::new() };
         let make = |table: &UserTable| {
-            let rows = configured.changes(table, own.as_ref(), &others);
+            let rows = configured.changes(table, own_record.as_ref(), &others);
             Ok((rows.clone(), rows))
         };
         rows = change(shared, make).await.map_err(|error| error.text().to_owned())?;
         log_changes(shared, &rows);
-    } else if !is_current && own.is_some() {
+    } else if !is_current && own_record.is_some() {
         return Ok(Progress::Unconfirmed);
     }
 
-    warn_if_former_password_stays(shared, own.as_ref(), password);
+    warn_if_former_password_stays(shared, own_record.as_ref(), password);
     let note = |record: &mut Record, version| {
         record.note_password(password, version, rows.contains_key(&Text::of(DEFAULT)));
         if let Some(users) = &configured.users {
@@ -228,10 +229,10 @@ fn log_changes(shared: &Shared, rows: &Rows) {
     }
 }
 
-fn warn_if_former_password_stays(shared: &Shared, own: Option<&Record>, password: Option<&str>) {
-    if let Some(own) = own
-        && !own.has_password(password)
-        && let Some(former) = own.password_hash()
+fn warn_if_former_password_stays(shared: &Shared, own_record: Option<&Record>, password: Option<&str>) {
+    if let Some(own_record) = own_record
+        && !own_record.has_password(password)
+        && let Some(former) = own_record.password_hash()
         && shared.acl.table().stored(DEFAULT).is_some_and(|user| user.has_password_hash(former))
     {
         tracing::warn!(

@@ -52,9 +52,9 @@ pub(crate) fn answer(shared: &Shared) -> Result<Value, String> {
 /// Returns the name of each other node, and its report if it gave one.
 async fn ask(shared: &Shared) -> Vec<(String, Option<Report>)> {
     let mut reports = Vec::new();
-    for one in Box::pin(shared.node.ask_servers(QUESTION)).await {
-        let report = one.answer.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        reports.push((one.node, report));
+    for response in Box::pin(shared.node.ask_servers(QUESTION)).await {
+        let report = response.answer.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        reports.push((response.node, report));
     }
     reports
 }

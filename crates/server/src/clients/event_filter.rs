@@ -22,10 +22,12 @@ impl EventFilter {
     fn passes(&self, publication: &Publication) -> bool {
         let Publication { audience: Audience::Channel, channel, message } = publication else { return true };
         let Some(event) = KeyEvent::parse(channel, message) else { return true };
+
         // Cluster clients subscribe at every node, and expect each event from the node that serves its key.
         if self.client.endpoint == Endpoint::RespCluster && !self.node.is_primary_of(slot(event.key)) {
             return false;
         }
+
         let rights = self.client.rights(&self.acl.table());
         rights.is_some_and(|rights| rights.may_receive(&event, channel))
     }

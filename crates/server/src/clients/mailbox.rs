@@ -71,10 +71,12 @@ impl Mailbox {
         if waiting.is_closed {
             return;
         }
+
         waiting.message_bytes += message.bytes();
         waiting.messages.push_back(message);
-        waiting.count();
-        waiting.check();
+        waiting.update_reservation();
+        waiting.enforce_limits();
+
         drop(waiting);
         self.arrived.notify_one();
     }
@@ -96,25 +98,27 @@ impl Mailbox {
     pub(crate) fn set_name_bytes(&self, name_bytes: usize) {
         let mut waiting = self.waiting.lock();
         waiting.name_bytes = name_bytes;
-        waiting.count();
+        waiting.update_reservation();
     }
 
     /// Removes up to `bytes_max` bytes of messages, and at least one message if there is any.
     pub(crate) fn take(&self, bytes_max: usize) -> Vec<Message> {
         let mut waiting = self.waiting.lock();
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max
             && let Some(message) = waiting.messages.pop_front()
         {
             bytes += message.bytes();
             taken.push(message);
         }
+
         if waiting.messages.is_empty() {
             waiting.messages = VecDeque::new();
         }
         waiting.message_bytes -= bytes;
-        waiting.count();
-        waiting.check();
+        waiting.update_reservation();
+        waiting.enforce_limits();
         taken
     }
 
@@ -128,43 +132,44 @@ impl Mailbox {
     /// Closes the connection if its queued messages exceed the hard or soft output buffer limit. Must be
     /// called periodically while the client does not read.
     pub(crate) fn check_limits(&self) {
-        self.waiting.lock().check();
+        self.waiting.lock().enforce_limits();
     }
 }
 
 impl MailboxState {
-    fn count(&mut self) {
+    fn update_reservation(&mut self) {
         self.reservation.set_message_bytes(self.message_bytes);
         self.reservation.set(self.message_bytes + self.name_bytes);
     }
 
-    fn check(&mut self) {
+    /// Closes the connection and drops its messages if they exceed the hard limit, or the soft limit for too long.
+    fn enforce_limits(&mut self) {
         let limits = self.reservation.memory().subscriber_limits();
         let bytes = self.message_bytes as u64;
         if bytes <= limits.soft_bytes_max {
             self.over_since = None;
         }
-        let is_over = bytes > limits.bytes_max;
-        let is_long_over = bytes > limits.soft_bytes_max && {
+
+        let is_over_hard_limit = bytes > limits.bytes_max;
+        let is_over_soft_limit = bytes > limits.soft_bytes_max && {
             let now = crate::base::time::now();
             now.duration_since(*self.over_since.get_or_insert(now)) >= limits.soft_for
         };
-        if self.is_closed || !(is_over || is_long_over) {
+        if self.is_closed || !(is_over_hard_limit || is_over_soft_limit) {
             return;
         }
-        let why = match is_over {
-            true => format!("over the hard limit of {}", limits.bytes_max),
-            false => {
-                format!(
-                    "over the soft limit of {} for {} s",
-                    limits.soft_bytes_max,
-                    limits.soft_for.as_secs()
-                )
-            }
+
+        let why = if is_over_hard_limit {
+            format!("over the hard limit of {}", limits.bytes_max)
+        } else {
+            format!("over the soft limit of {} for {} s", limits.soft_bytes_max, limits.soft_for.as_secs())
         };
+
         self.reservation.memory().close_subscriber(self.reservation.account(), self.message_bytes, &why);
-        (self.is_closed, self.message_bytes, self.messages) = (true, 0, VecDeque::new());
-        self.count();
+        self.is_closed = true;
+        self.message_bytes = 0;
+        self.messages = VecDeque::new();
+        self.update_reservation();
     }
 }
 

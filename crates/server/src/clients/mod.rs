@@ -217,8 +217,9 @@ impl Client {
             (facts.no_touch, 'T'),
             (self.endpoint == Endpoint::Http, 'H'),
         ];
+
         let flag_letters: String =
-            flag_letters.into_iter().filter(|(is_so, _)| *is_so).map(|(_, letter)| letter).collect();
+            flag_letters.into_iter().filter(|(is_set, _)| *is_set).map(|(_, letter)| letter).collect();
         if flag_letters.is_empty() { "N".to_owned() } else { flag_letters }
     }
 
@@ -244,14 +245,17 @@ impl Client {
             self.descriptor,
             String::from_utf8_lossy(&facts.name)
         );
+
         let [channels, patterns, shard_channels] =
             self.subscriptions.each_ref().map(|count| count.load(Relaxed));
         let flags = self.flag_letters(&facts);
         let redirect = facts.tracking.map_or(-1, |(_, to)| i64::try_from(to).unwrap_or(i64::MAX));
         let queued = facts.queued.map_or(-1, |count| i64::try_from(count).unwrap_or(i64::MAX));
         let [input, waiting, unsent] = self.account.parts();
-        let (total, watched) = (input + waiting + unsent, self.watched.load(Relaxed));
+        let total = input + waiting + unsent;
+        let watched = self.watched.load(Relaxed);
         let [received, sent] = self.account.traffic();
+
         // Writing to a `String` cannot fail.
         let _ = write!(
             line,
@@ -268,7 +272,7 @@ impl Client {
             String::from_utf8_lossy(&facts.library),
             String::from_utf8_lossy(&facts.library_version),
             self.commands.load(Relaxed),
-            namespaces.iter().find(|one| one.id == facts.namespace).map_or("", |one| &one.name),
+            namespaces.iter().find(|info| info.id == facts.namespace).map_or("", |info| &info.name),
         );
         line
     }
@@ -426,9 +430,11 @@ impl Clients {
     /// Closes connections that must authenticate and have not done so within `limit`, because they use up
     /// connection slots.
     pub(crate) fn close_unauthenticated(&self, limit: Duration, now: Instant) {
-        let is_late =
-            |client: &&Arc<Client>| !client.known.load(Relaxed) && now.duration_since(client.opened) > limit;
-        self.list().iter().filter(is_late).for_each(|client| client.kill());
+        for client in &self.list() {
+            if !client.known.load(Relaxed) && now.duration_since(client.opened) > limit {
+                client.kill();
+            }
+        }
     }
 
     /// Closes connections that have been idle for longer than `limit`.
@@ -441,8 +447,8 @@ impl Clients {
                     || client.facts.lock().is_monitor
                     || client.endpoint == Endpoint::Sentinel
             };
-            let idle = !client.busy.load(Relaxed) && client.idle(now) > limit && !listens();
-            if idle {
+            let is_idle = !client.busy.load(Relaxed) && client.idle(now) > limit && !listens();
+            if is_idle {
                 client.kill();
             }
         }

@@ -62,14 +62,16 @@ impl Monitors {
         let now = crate::base::time::since_epoch();
         let mut line =
             format!("{}.{:06} [{database} {}]", now.as_secs(), now.subsec_micros(), client.address());
-        let open = open_words(args);
-        for (at, word) in args.words().iter().enumerate().take(WORDS_MAX) {
-            if at < open { add_word(&mut line, word) } else { line.push_str(" \"(redacted)\"") }
+
+        let visible = visible_words(args);
+        for (index, word) in args.words().iter().enumerate().take(WORDS_MAX) {
+            if index < visible { add_word(&mut line, word) } else { line.push_str(" \"(redacted)\"") }
         }
         if args.len() > WORDS_MAX {
             // Writing to a `String` cannot fail.
             let _ = write!(line, " ... ({} more arguments)", args.len() - WORDS_MAX);
         }
+
         let line: Arc<str> = line.into();
         for monitor in self.watching.lock().values() {
             let rights = monitor.client.rights(users);
@@ -81,15 +83,16 @@ impl Monitors {
 }
 
 /// Returns how many leading arguments may be shown. The rest may contain a password.
-fn open_words(args: Args<'_>) -> usize {
+fn visible_words(args: Args<'_>) -> usize {
     if args.name().eq_ignore_ascii_case(b"AUTH") {
         return 1;
     }
     if !args.name().eq_ignore_ascii_case(b"HELLO") {
         return usize::MAX;
     }
+
     let auth = args.words().iter().position(|word| word.eq_ignore_ascii_case(b"AUTH"));
-    auth.map_or(usize::MAX, |at| at + 1)
+    auth.map_or(usize::MAX, |index| index + 1)
 }
 
 /// Appends an argument in quotes, in Redis' notation.
@@ -110,6 +113,7 @@ fn add_word(line: &mut String, word: &[u8]) {
             other => _ = write!(line, "\\x{other:02x}"),
         }
     }
+
     if word.len() > WORD_BYTES_MAX {
         let _ = write!(line, "... ({} more bytes)", word.len() - WORD_BYTES_MAX);
     }
@@ -123,7 +127,7 @@ mod tests {
     #[test]
     fn passwords_are_not_shown() {
         let open =
-            |line: &str| open_words(Args::new(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
+            |line: &str| visible_words(Args::new(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()));
         assert_eq!(
             [open("auth secret"), open("HELLO 3 auth me secret"), open("HELLO 3 SETNAME x")],
             [1, 3, usize::MAX]

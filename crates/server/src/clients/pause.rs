@@ -57,12 +57,14 @@ impl Pause {
         if !self.is_on() || matches!(spec.run, Run::Session(ClientPause | ClientUnpause)) {
             return None;
         }
+
         let held = (*self.held.lock())?;
         let now = crate::base::time::now();
         if held.writes_until <= now {
             self.end();
             return None;
         }
+
         let until = if writes { held.writes_until } else { held.reads_until };
         (until > now).then_some(until)
     }

@@ -27,11 +27,14 @@ pub(crate) async fn change<T>(
         let table = shared.acl.table();
         let (mut rows, result) = make(&table)?;
         for (name, rules) in &mut rows {
-            *rules = rules.as_ref().map(|rules| Text(table.stored_rules(&name.0, &rules.0).into()));
+            if let Some(text) = rules {
+                *text = Text(table.stored_rules(&name.0, &text.0).into());
+            }
         }
         if rows.is_empty() && !shared.node.is_clustered() {
             return Ok(result);
         }
+
         // This node's copy of the ACL users may be out of date, so even an empty change needs the cluster's
         // confirmation.
         let next = rows.is_empty().then_some(table.version);
@@ -60,8 +63,10 @@ pub(crate) fn reload_users(shared: &Shared) {
         let table = Arc::new(UserTable::of(&users));
         (std::mem::replace(&mut *present, Arc::clone(&table)), table)
     };
+
     warn_if_opened(&shared.settings(), &before, &table);
     shared.invalidate_sessions();
+
     let mut subscribers: HashMap<u64, (Arc<Client>, Arc<crate::acl::Rights>)> = HashMap::new();
     shared.clients.end_revoked_requests();
     for client in shared.clients.with_requests() {
@@ -73,6 +78,7 @@ pub(crate) fn reload_users(shared: &Shared) {
             Some(_) => {}
         }
     }
+
     if subscribers.is_empty() {
         return;
     }

@@ -31,15 +31,18 @@ const BACKLOG_READ_WITHIN: Duration = Duration::from_millis(500);
 
 /// Periodically checks whether this node's copy of the users is current, until the server stops.
 pub(crate) async fn watch(shared: Arc<Shared>) {
-    let (node, trust) = (&shared.node, &shared.acl.trust);
+    let node = &shared.node;
+    let trust = &shared.acl.trust;
     if !node.is_clustered() {
         return;
     }
+
     // Wait until a joining node has received the cluster's users. It has no stored users to fall back on, and
     // by its own settings it might need no password at all.
     while !node.started_with_users() && !node.has_current_users() {
         sleep(POLL_EVERY).await;
     }
+
     let mut current_at = time::now();
     loop {
         let has_lapsed = !trust.holds();
@@ -49,17 +52,20 @@ pub(crate) async fn watch(shared: Arc<Shared>) {
                 sleep(POLL_EVERY).await;
             }
         }
+
         // A node that was refusing users serves them again only once it has caught up with the changes to
         // them.
-        if node.has_current_users() || !has_lapsed && node.reaches_majority() && !is_stale(current_at) {
+        if node.has_current_users() || (!has_lapsed && node.reaches_majority() && !is_stale(current_at)) {
             current_at = time::now();
         }
+
         reload_users(&shared);
         let is_stale = is_stale(current_at);
         let has_changed = shared.acl.is_stale.swap(is_stale, Relaxed) != is_stale;
         if has_changed || has_lapsed {
             shared.invalidate_sessions();
         }
+
         trust.set(CHECK_VALID_FOR);
         sleep(CHECK_EVERY).await;
         if !trust.holds() {

@@ -112,7 +112,7 @@ pub(crate) async fn disconnect_at_new_role(shared: Arc<Shared>) {
 
         let current = with_remote_primary(&site);
         let now = time::now();
-        moves.retain(|name, known| current.contains(name) && now < known.at + RETURNED_WITHIN);
+        moves.retain(|name, moved| current.contains(name) && now < moved.at + RETURNED_WITHIN);
         moves.extend(current.difference(&before).map(|name| (name.clone(), Move { at: now, was_linked })));
         before = current;
         was_linked = has_standbys(&site);
@@ -132,7 +132,7 @@ fn disconnect(shared: &Shared, moves: &BTreeMap<String, Move>, now: Instant) {
     let mut clients = shared.clients.list();
     clients.retain(|client| {
         let facts = client.facts.lock().clone();
-        let Some(known) = moves.get(&shared.name_of(facts.namespace)) else { return false };
+        let Some(moved) = moves.get(&shared.name_of(facts.namespace)) else { return false };
 
         // These are the operator who has caused the change, and the other cluster.
         let manages_link = facts.last_command.starts_with("standby|") && facts.last_command != "standby|wait";
@@ -146,13 +146,16 @@ fn disconnect(shared: &Shared, moves: &BTreeMap<String, Move>, now: Instant) {
 
         // A write that is still running first gets its refusal.
         let has_written = is_write(facts.last_command) && !client.busy.load(Relaxed);
-        age >= now - known.at || known.was_linked && (client.is_subscriber() || has_written)
+        let was_open_before_move = age >= now - moved.at;
+        was_open_before_move || (moved.was_linked && (client.is_subscriber() || has_written))
     });
     if clients.is_empty() {
         return;
     }
 
-    clients.iter().for_each(|client| client.kill());
+    for client in &clients {
+        client.kill();
+    }
     tracing::info!(
         event = "client_closed",
         "closed {} connections so that their clients reconnect: the primary is now in another cluster",

@@ -82,19 +82,19 @@ impl TrackingTable {
 
     /// Starts to send invalidations to a client, or changes its options.
     pub(crate) fn begin(self: &Arc<Self>, node: &Node, tracker: Tracker) {
-        let _one = self.subscribing.lock();
+        let _subscribing = self.subscribing.lock();
         self.known.lock().clients.insert(tracker.client.id, tracker);
         node.pubsub().subscribe(Topic::Written, &NAME, ID, Arc::clone(self) as _);
     }
 
     /// Stops sending invalidations to a client.
     pub(crate) fn end(&self, node: &Node, id: u64) {
-        let _one = self.subscribing.lock();
-        let mut known = self.known.lock();
-        known.clients.remove(&id);
-        if known.clients.is_empty() {
-            *known = TrackingState::default();
-            drop(known);
+        let _subscribing = self.subscribing.lock();
+        let mut state = self.known.lock();
+        state.clients.remove(&id);
+        if state.clients.is_empty() {
+            *state = TrackingState::default();
+            drop(state);
             node.pubsub().unsubscribe(Topic::Written, &NAME, ID);
         }
     }
@@ -102,38 +102,41 @@ impl TrackingTable {
     /// Returns the number of clients with `CLIENT TRACKING` on, and the number of keys that they may have
     /// cached.
     pub(crate) fn counts(&self) -> [usize; 2] {
-        let known = self.known.lock();
-        [known.clients.len(), known.readers.len()]
+        let state = self.known.lock();
+        [state.clients.len(), state.readers.len()]
     }
 
     /// Returns the number of copies that clients may have cached, and the number of distinct prefixes of clients
     /// in broadcast mode.
     pub(crate) fn entries(&self) -> [usize; 2] {
-        let known = self.known.lock();
-        let prefixes = known.clients.values().filter_map(|tracker| tracker.prefixes.as_ref()).flatten();
-        [known.readers.values().map(Vec::len).sum(), prefixes.collect::<BTreeSet<_>>().len()]
+        let state = self.known.lock();
+        let prefixes = state.clients.values().filter_map(|tracker| tracker.prefixes.as_ref()).flatten();
+        [state.readers.values().map(Vec::len).sum(), prefixes.collect::<BTreeSet<_>>().len()]
     }
 
     /// Registers keys that a client is about to read and cache.
     pub(crate) fn read<'k>(&self, reader: Reader, keys: impl Iterator<Item = &'k [u8]>) {
-        let mut known = self.known.lock();
+        let mut state = self.known.lock();
         for key in keys {
-            known.note(reader, key);
+            state.note(reader, key);
         }
-        while known.bytes > TRACKED_KEYS_BYTES_MAX
-            && let Some(key) = known.readers.keys().next().cloned()
+
+        while state.bytes > TRACKED_KEYS_BYTES_MAX
+            && let Some(key) = state.readers.keys().next().cloned()
         {
-            self.invalidate_readers(&mut known, &key, None, None);
+            self.invalidate_readers(&mut state, &key, None, None);
         }
     }
 
     /// Confirms that a client has read keys. Keys written in the meantime are invalidated again:
     /// the client may have received the first invalidation before the value, and dropped it.
     pub(crate) fn confirm(&self, id: u64, keys: Vec<Bytes>) {
-        let known = self.known.lock();
-        let Some(tracker) = known.clients.get(&id) else { return };
+        let state = self.known.lock();
+        let Some(tracker) = state.clients.get(&id) else { return };
         for key in keys {
-            if !known.readers.get(&key).is_some_and(|readers| readers.iter().any(|reader| reader.id == id)) {
+            let is_tracked =
+                state.readers.get(&key).is_some_and(|readers| readers.iter().any(|reader| reader.id == id));
+            if !is_tracked {
                 self.send_invalidation(tracker, Some(key));
             }
         }
@@ -142,26 +145,33 @@ impl TrackingTable {
     /// Immediately invalidates keys that a client is reading but must not cache, because no later
     /// invalidation would cover them.
     pub(crate) fn refuse<'k>(&self, id: u64, keys: impl Iterator<Item = &'k [u8]>) {
-        let known = self.known.lock();
-        if let Some(tracker) = known.clients.get(&id) {
-            keys.for_each(|key| self.send_invalidation(tracker, Some(Bytes::copy_from_slice(key))));
+        let state = self.known.lock();
+        if let Some(tracker) = state.clients.get(&id) {
+            for key in keys {
+                self.send_invalidation(tracker, Some(Bytes::copy_from_slice(key)));
+            }
         }
     }
 
     /// Sends the invalidations for a written key, or for all keys. `by`: the client that wrote it,
     /// if it is connected to this node.
     pub(crate) fn written(&self, publication: &Publication, by: Option<u64>) {
-        let mut known = self.known.lock();
+        let mut state = self.known.lock();
         if publication.is_any_written() {
-            (known.readers, known.bytes) = (HashMap::new(), 0);
-            known.clients.values().for_each(|tracker| self.send_invalidation(tracker, None));
+            state.readers = HashMap::new();
+            state.bytes = 0;
+            for tracker in state.clients.values() {
+                self.send_invalidation(tracker, None);
+            }
             return;
         }
+
         let key = &publication.channel;
-        self.invalidate_readers(&mut known, key, publication.namespace(), by);
-        for (id, tracker) in &known.clients {
-            let begins = |prefixes: &Vec<Bytes>| prefixes.iter().any(|prefix| key.starts_with(prefix));
-            if tracker.prefixes.as_ref().is_some_and(begins)
+        self.invalidate_readers(&mut state, key, publication.namespace(), by);
+
+        for (id, tracker) in &state.clients {
+            let covers_key = |prefixes: &Vec<Bytes>| prefixes.iter().any(|prefix| key.starts_with(prefix));
+            if tracker.prefixes.as_ref().is_some_and(covers_key)
                 && !(tracker.no_loop && by == Some(*id))
                 && self.may_be_notified(tracker, publication)
             {
@@ -179,43 +189,47 @@ impl TrackingTable {
     /// Invalidates the copies of a key. `namespace` is where it was written, if that is known.
     fn invalidate_readers(
         &self,
-        known: &mut TrackingState,
+        state: &mut TrackingState,
         key: &Bytes,
         namespace: Option<&[u8]>,
         by: Option<u64>,
     ) {
-        let Some((key, readers)) = known.readers.remove_entry(key) else { return };
-        known.bytes -= key.len() + KEY_OVERHEAD_BYTES + READER_BYTES * (readers.len() - 1);
+        let Some((key, readers)) = state.readers.remove_entry(key) else { return };
+        state.bytes -= key.len() + KEY_OVERHEAD_BYTES + READER_BYTES * (readers.len() - 1);
+
         let users = self.acl.table();
         for reader in readers {
-            let tracker = known.clients.get(&reader.id).filter(|tracker| tracker.prefixes.is_none());
+            let tracker = state.clients.get(&reader.id).filter(|tracker| tracker.prefixes.is_none());
             let Some(tracker) = tracker else { continue };
             let rights = tracker.client.rights(&users);
-            if rights.zip(namespace).is_some_and(|(rights, namespace)| !rights.may_use_namespace(namespace)) {
+            let is_foreign_namespace =
+                rights.zip(namespace).is_some_and(|(rights, namespace)| !rights.may_use_namespace(namespace));
+            if is_foreign_namespace {
                 // Keys are tracked by name alone, and the client has read this one in another namespace.
-                known.note(reader, &key);
+                state.note(reader, &key);
             } else if !tracker.no_loop || by != Some(reader.id) {
                 self.send_invalidation(tracker, Some(key.clone()));
             } else if reader.follows_write {
                 // The client may have read the key after this write, and `NOLOOP` lets it keep that copy.
-                known.note(reader, &key);
+                state.note(reader, &key);
             }
         }
     }
 
     /// Sends an invalidation; `None`: for all keys.
     fn send_invalidation(&self, tracker: &Tracker, key: Option<Bytes>) {
-        let speaks_three = |client: &Client| client.facts.lock().protocol == 3;
+        let uses_resp3 = |client: &Client| client.facts.lock().protocol == 3;
         let (target, can_receive) = match &tracker.redirect {
             Some(target) if target.is_closed() => {
-                if speaks_three(&tracker.client) {
+                if uses_resp3(&tracker.client) {
                     tracker.client.mailbox(&self.memory).put(Message::RedirectClosed(target.id));
                 }
                 return;
             }
-            Some(target) => (target, speaks_three(target) || target.is_subscriber()),
-            None => (&tracker.client, speaks_three(&tracker.client)),
+            Some(target) => (target, uses_resp3(target) || target.is_subscriber()),
+            None => (&tracker.client, uses_resp3(&tracker.client)),
         };
+
         if can_receive {
             target.mailbox(&self.memory).put(Message::Written(key));
         }
@@ -229,8 +243,9 @@ impl TrackingState {
             self.bytes += key.len() + KEY_OVERHEAD_BYTES;
             return;
         };
-        match readers.iter_mut().find(|known| known.id == reader.id) {
-            Some(known) => *known = reader,
+
+        match readers.iter_mut().find(|existing| existing.id == reader.id) {
+            Some(existing) => *existing = reader,
             None => {
                 readers.push(reader);
                 self.bytes += READER_BYTES;

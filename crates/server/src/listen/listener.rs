@@ -83,13 +83,15 @@ impl Server {
 
         let mut settings = settings.clone();
         for (address, setting, endpoint) in [
-            (Some(&mut settings.resp).filter(|_| settings.listens_at_resp), "resp", Endpoint::Resp),
+            (settings.listens_at_resp.then_some(&mut settings.resp), "resp", Endpoint::Resp),
             (settings.resp_cluster.as_mut(), "resp_cluster", Endpoint::RespCluster),
             (settings.resp_replica.as_mut(), "resp_replica", Endpoint::RespReplica),
             (settings.sentinel.as_mut(), "sentinel", Endpoint::Sentinel),
             (settings.http.as_mut(), "http", Endpoint::Http),
         ] {
-            address.map_or(Ok(()), |address| listen(address, setting, endpoint))?;
+            if let Some(address) = address {
+                listen(address, setting, endpoint)?;
+            }
         }
 
         Ok(Bound {
@@ -172,6 +174,7 @@ impl Bound {
             }
             Some((listen_only_at((Ipv6Addr::LOCALHOST, address.port()).into()).ok()?, *endpoint))
         };
+
         let added: Vec<_> = self.listeners.iter().filter_map(counterpart).collect();
         self.listeners.extend(added);
     }
@@ -242,29 +245,36 @@ impl Bound {
             None => self.open_audit(&node)?,
         };
         let mut shared = Shared::new(node, self.settings, self.shutdown, audit);
-        (shared.certificates, shared.log) = (self.certificates, self.log);
+        shared.certificates = self.certificates;
+        shared.log = self.log;
         shared.snapshots = self.snapshots;
         let shared = Arc::new(shared);
-        let noting = Arc::downgrade(&shared);
-        let guard =
-            move |rules: &[u8], namespace: &str| Ok(acl::script_guard(noting.clone(), rules, namespace));
+
+        let guard_server = Arc::downgrade(&shared);
+        let guard = move |rules: &[u8], namespace: &str| {
+            Ok(acl::script_guard(guard_server.clone(), rules, namespace))
+        };
         shared.node.guard_scripts(guard);
         let server = Arc::downgrade(&shared);
         shared.node.serve_scripts(move |namespace, command, args| {
             execute_for_script(&*server.upgrade()?, namespace, command, args)
         });
+
         http::register_peer_query_handler(&shared);
         measured_work::collect(&shared);
         problems::watch(&shared);
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(BLOCKING_THREADS_MAX)
             .build()?;
         let following = runtime.block_on(credentials::start(&shared)).map_err(io::Error::other)?;
         let _credentials = AbortOnDrop(runtime.spawn(following).abort_handle());
+
         let (workers, senders) = worker::start_all(&shared, self.tidy)?;
         let (unix, _socket_file) = self.unix.unzip();
         let accepting = runtime.block_on(accept_all(&shared, self.listeners, unix, senders));
+
         for worker in workers {
             worker.join(&runtime)?;
         }
@@ -282,8 +292,9 @@ async fn accept_all(
     let mut acceptor = Acceptor::new(listeners)?;
     let unix = unix.map(tokio::net::UnixListener::from_std).transpose()?;
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
-    let mut next = 0;
+    let mut next_thread = 0;
     let mut probes = http::probes::Reserved::default();
+
     let _expiry = AbortOnDrop(spawn(expiry::run(Arc::clone(shared))).abort_handle());
     let _databases = AbortOnDrop(spawn(databases::run(Arc::clone(shared))).abort_handle());
     let _standbys = AbortOnDrop(spawn(shared.site().run()).abort_handle());
@@ -296,6 +307,7 @@ async fn accept_all(
     let _primaries = AbortOnDrop(spawn(crate::sentinel::watch(Arc::clone(shared))).abort_handle());
     let followed = shared.certificates.clone().map(|certificates| spawn(certificates.follow()));
     let _followed = followed.map(|task| AbortOnDrop(task.abort_handle()));
+
     loop {
         let (accepted, endpoint) = tokio::select! {
             accepted = acceptor.accept() => accepted,
@@ -306,12 +318,13 @@ async fn accept_all(
             }
             () = shared.shutdown.stopping() => return Ok(()),
         };
+
         match accepted {
             Ok((stream, peer)) => {
                 let Some(arrival) = admit(shared, &mut probes, stream, peer, endpoint) else { continue };
                 // Round robin: connections that arrive together tend to cause the same load.
-                next = (next + 1) % threads.len();
-                let Some(thread) = threads.get(next) else { continue };
+                next_thread = (next_thread + 1) % threads.len();
+                let Some(thread) = threads.get(next_thread) else { continue };
                 if thread.send(arrival).await.is_err() {
                     return Err(io::Error::other("a network thread has exited"));
                 }
@@ -329,12 +342,14 @@ fn sweep_once(shared: &Shared) {
     shared.rate.tick(crate::base::counters::read(&shared.counters.commands));
     shared.wait_queues.sweep(&shared.node);
     shared.node.set_client_certificates(shared.certificates.as_ref().map(|files| files.status()));
+
     shared.clients.end_revoked_requests();
     shared.clients.close_unauthenticated(LOGIN_WITHIN, time::now());
     let seconds = shared.settings().timeout_seconds;
     if seconds > 0 {
         shared.clients.close_idle(Duration::from_secs(seconds), time::now());
     }
+
     let users = shared.acl.table();
     shared.acl.usages.retain(|user| users.rights(user).is_some());
 }
@@ -350,13 +365,14 @@ impl Drop for AbortOnDrop {
 
 async fn accept_unix(listener: Option<&tokio::net::UnixListener>) -> io::Result<(Accepted, SocketAddr)> {
     let Some(listener) = listener else { return std::future::pending().await };
-    Ok((Accepted::Unix(listener.accept().await?.0.into_std()?), unix::ADDRESS))
+    let (socket, _) = listener.accept().await?;
+    Ok((Accepted::Unix(socket.into_std()?), unix::ADDRESS))
 }
 
 /// Returns the connection limit that applies to a new client from `peer`.
-fn connection_limit(clients_max: usize, peer: IpAddr, own: IpAddr) -> usize {
-    let is_near = peer.to_canonical().is_loopback() || peer == own;
-    clients_max.saturating_add(if is_near { OPERATORS_MAX } else { 0 })
+fn connection_limit(clients_max: usize, peer: IpAddr, local: IpAddr) -> usize {
+    let is_same_machine = peer.to_canonical().is_loopback() || peer == local;
+    clients_max.saturating_add(if is_same_machine { OPERATORS_MAX } else { 0 })
 }
 
 /// The error for clients of other machines in protected mode.
@@ -375,12 +391,13 @@ fn admit(
     endpoint: Endpoint,
 ) -> Option<Arrival> {
     let settings = shared.settings();
-    let foreign = !peer.ip().to_canonical().is_loopback();
-    let own = stream.local_address().map_or(peer.ip(), |own| own.ip());
-    let connection_limit = connection_limit(settings.max_clients, peer.ip(), own);
-    let is_denied = settings.protected_mode && foreign && shared.acl.table().is_open(&settings);
+    let is_remote = !peer.ip().to_canonical().is_loopback();
+    let local_ip = stream.local_address().map_or(peer.ip(), |local| local.ip());
+    let connection_limit = connection_limit(settings.max_clients, peer.ip(), local_ip);
+    let is_denied = settings.protected_mode && is_remote && shared.acl.table().is_open(&settings);
     let is_plain = shared.certificates.is_none() || matches!(stream, Accepted::Unix(_));
     let denied = is_denied.then_some(DENIED);
+
     let (status, reason) = if is_denied && is_plain {
         ("403 Forbidden", DENIED)
     } else if shared.clients.try_acquire_slot(connection_limit) {
@@ -396,6 +413,7 @@ fn admit(
         crate::base::counters::add(&shared.counters.refused, 1);
         ("503 Service Unavailable", TOO_MANY_CLIENTS)
     };
+
     if is_plain {
         stream.refuse(&endpoint.refusal(status, reason));
     }

@@ -48,12 +48,12 @@ pub(crate) enum Worker {
 impl Worker {
     /// Waits for the worker to exit. Fails if it panicked.
     pub(crate) fn join(self, runtime: &Runtime) -> io::Result<()> {
-        let is_well = match self {
+        let has_ended_normally = match self {
             Worker::Thread(thread) => thread.join().is_ok(),
             // The task is cancelled if the node, which owns the thread, stops before the server.
             Worker::Task(task) => runtime.block_on(task).map_or_else(|error| error.is_cancelled(), |()| true),
         };
-        if is_well { Ok(()) } else { Err(io::Error::other("a network thread panicked")) }
+        if has_ended_normally { Ok(()) } else { Err(io::Error::other("a network thread panicked")) }
     }
 }
 
@@ -67,16 +67,18 @@ pub(crate) fn start_all(
     shared: &Arc<Shared>,
     tidy: Option<fn()>,
 ) -> io::Result<(Vec<Worker>, Vec<mpsc::Sender<Arrival>>)> {
-    let (settings, of_node) = (shared.settings(), shared.node.network_threads());
-    let own = if of_node.is_empty() { settings.threads.max(1) } else { 0 };
-    let own: Vec<Runtime> = (0..own).map(runtime).collect::<io::Result<_>>()?;
-    let handles = of_node.iter().chain(own.iter().map(Runtime::handle)).cloned();
+    let settings = shared.settings();
+    let node_threads = shared.node.network_threads();
+    let runtime_count = if node_threads.is_empty() { settings.threads.max(1) } else { 0 };
+    let runtimes: Vec<Runtime> = (0..runtime_count).map(runtime).collect::<io::Result<_>>()?;
+    let handles = node_threads.iter().chain(runtimes.iter().map(Runtime::handle)).cloned();
     let threads = shared.threads.begin(handles, settings.threads_follow_load);
-    let mut own = own.into_iter();
+
+    let mut runtimes = runtimes.into_iter();
     let start = |thread: &Arc<Thread>| {
         let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
         let serving = serve(Arc::clone(shared), Arc::clone(thread), tidy, arrivals);
-        let worker = match own.next() {
+        let worker = match runtimes.next() {
             Some(runtime) => {
                 let builder = std::thread::Builder::new().name(format!("net-{}", thread.number));
                 Worker::Thread(builder.spawn(move || runtime.block_on(serving))?)
@@ -94,7 +96,8 @@ fn runtime(number: usize) -> io::Result<Runtime> {
     builder.enable_all().max_blocking_threads(COLD_READERS_MAX).thread_name(format!("cold-{number}")).build()
 }
 
-async fn tidied(tidy: fn(), local: Arc<WorkerState>) {
+/// Calls `tidy` periodically, and less often while the thread is idle.
+async fn tidy_periodically(tidy: fn(), local: Arc<WorkerState>) {
     let mut pause = TIDY_EVERY;
     loop {
         if tokio::time::timeout(pause, local.until_active()).await.is_ok() {
@@ -117,8 +120,9 @@ async fn serve(
     // A `JoinSet` aborts the worker's tasks when this function returns, even if the thread keeps running.
     let mut tasks = JoinSet::new();
     if let Some(tidy) = tidy {
-        tasks.spawn(tidied(tidy, Arc::clone(local)));
+        tasks.spawn(tidy_periodically(tidy, Arc::clone(local)));
     }
+
     loop {
         let arrival = tokio::select! {
             arrival = arrivals.recv() => arrival,
@@ -127,45 +131,54 @@ async fn serve(
         let Some(arrival) = arrival else { break };
         if arrival.probe_permit.is_some() {
             tasks.spawn(http::probes::serve(arrival, Arc::clone(&shared)));
-        } else if let Err(error) = take(&shared, &thread, arrival, &mut tasks) {
+        } else if let Err(error) = spawn_connection(&shared, &thread, arrival, &mut tasks) {
             shared.clients.release_slot();
             tracing::debug!("a connection was lost before it was served: {error}");
         }
     }
+
     if tokio::time::timeout(FINISH_WITHIN, local.until_idle()).await.is_err() {
         tracing::warn!("closed connections that were still busy after {} s", FINISH_WITHIN.as_secs());
     }
     tasks.shutdown().await;
 }
 
-fn take(
+/// Registers a connection with this thread, and spawns the task that serves its protocol.
+fn spawn_connection(
     shared: &Arc<Shared>,
     thread: &Arc<Thread>,
     arrival: Arrival,
     tasks: &mut JoinSet<()>,
 ) -> io::Result<()> {
-    let (local_address, descriptor) = (arrival.stream.local_address()?, arrival.stream.descriptor());
+    let local_address = arrival.stream.local_address()?;
+    let descriptor = arrival.stream.descriptor();
     let stream = arrival.stream.register()?;
-    let (shared, thread) = (Arc::clone(shared), Arc::clone(thread));
+    let shared = Arc::clone(shared);
+    let thread = Arc::clone(thread);
     let Arrival { peer, endpoint, denied, .. } = arrival;
-    let bytes = if endpoint == Endpoint::Http { HTTP_BYTES } else { RESP_BYTES };
-    let overhead =
-        Overhead::new(&shared.memory, bytes + shared.certificates.as_ref().map_or(0, |_| TLS_BYTES));
-    let place = (ConnectionSlot(Arc::clone(&shared)), overhead);
+
+    let protocol_bytes = if endpoint == Endpoint::Http { HTTP_BYTES } else { RESP_BYTES };
+    let tls_bytes = if shared.certificates.is_some() { TLS_BYTES } else { 0 };
+    let overhead = Overhead::new(&shared.memory, protocol_bytes + tls_bytes);
+    let resources = (ConnectionSlot(Arc::clone(&shared)), overhead);
     let account = shared.memory.account(peer);
     let reservation = Reservation::new(&shared.memory, &account);
+
     match endpoint {
         Endpoint::Resp | Endpoint::RespReplica | Endpoint::RespCluster | Endpoint::Sentinel => {
             let client = shared.clients.open(Arc::clone(&account), descriptor, local_address, endpoint);
-            let known = Arc::clone(&client);
+            let listed_client = Arc::clone(&client);
             let task = tasks.spawn(async move {
-                let _place = place;
+                let _resources = resources;
                 let _listed = ClientRegistration(&shared, &client);
                 let opening = Box::pin(tls::open(stream, peer, endpoint, denied, &shared));
                 let Some(stream) = opening.await else { return };
-                let certificates = shared.certificates.as_ref().map(|known| known.in_use());
-                client.set_certificate(certificates.and_then(|known| known.user_names(&stream)));
-                let (shared, client) = (Arc::clone(&shared), Arc::clone(&client));
+
+                let certificates = shared.certificates.as_ref().map(|certificates| certificates.in_use());
+                client.set_certificate(certificates.and_then(|tls| tls.user_names(&stream)));
+
+                let shared = Arc::clone(&shared);
+                let client = Arc::clone(&client);
                 if endpoint == Endpoint::Sentinel {
                     return Box::pin(sentinel::serve(stream, shared, client, local_address, reservation))
                         .await;
@@ -173,15 +186,21 @@ fn take(
                 resp::serve(stream, shared, thread, client, reservation).await;
             });
             account.set_task(task.clone());
-            Clients::set_task(&known, task);
+            Clients::set_task(&listed_client, task);
         }
         Endpoint::Http => {
-            let known = Arc::clone(&account);
+            let task_account = Arc::clone(&account);
             let task = tasks.spawn(async move {
-                let _place = place;
+                let _resources = resources;
                 let Some(stream) = tls::open(stream, peer, endpoint, denied, &shared).await else { return };
-                http::serve(stream, shared, Arc::clone(&thread.local), known, (descriptor, local_address))
-                    .await;
+                http::serve(
+                    stream,
+                    shared,
+                    Arc::clone(&thread.local),
+                    task_account,
+                    (descriptor, local_address),
+                )
+                .await;
             });
             account.set_task(task);
         }

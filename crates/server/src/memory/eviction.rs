@@ -26,12 +26,14 @@ impl Memory {
             if is_relieved() {
                 return;
             }
+
             self.evict_stalled();
             let is_progressing = || self.accounts.lock().values().any(|account| account.is_progressing());
             let waited = released_at.elapsed();
-            if waited >= SPARED_FOR || waited >= EVICTION_DELAY && !is_progressing() {
+            if waited >= SPARED_FOR || (waited >= EVICTION_DELAY && !is_progressing()) {
                 self.evict_largest();
             }
+
             if timeout(SEARCH_EVERY, relieved).await.is_ok() {
                 released_at = time::now();
             }
@@ -46,11 +48,13 @@ impl Memory {
             return;
         }
         *searched_at = Some(now);
+
         let accounts = self.accounts.lock();
         let has_stalled = |account: &&Account| !account.is_spared() && account.has_stalled(now);
         let stalled = accounts.values().map(|account| &**account).filter(has_stalled);
         let mut stalled: Vec<_> = stalled.map(|account| (account.own_bytes(), account)).collect();
         stalled.sort_by_key(|(bytes, _)| Reverse(*bytes));
+
         let mut missing =
             (self.held_bytes() + self.wanted_bytes.load(Relaxed)).saturating_sub(self.bytes_max);
         for (bytes, account) in stalled {
@@ -67,21 +71,24 @@ impl Memory {
     /// Disconnects the client with the largest memory use, at most one in [`EVICTION_DELAY`], since
     /// its memory is released a moment later.
     pub(crate) fn evict_largest(&self) {
-        let (accounts, now) = (self.accounts.lock(), time::now());
+        let accounts = self.accounts.lock();
+        let now = time::now();
         if self.closed_at.lock().is_some_and(|at| now.duration_since(at) < EVICTION_DELAY) {
             return;
         }
+
         if accounts.values().any(|account| account.is_gathering()) {
             let since = *self.spared_since.lock().get_or_insert(now);
             if now.duration_since(since) < SPARED_FOR {
                 return;
             }
         }
-        let is_open = |account: &&Account| {
+
+        let is_candidate = |account: &&Account| {
             account.own_bytes() > 0 && !account.is_spared() && account.task.lock().is_some()
         };
-        let open = accounts.values().map(|account| &**account).filter(is_open);
-        if let Some(largest) = open.max_by_key(|account| account.own_bytes()) {
+        let candidates = accounts.values().map(|account| &**account).filter(is_candidate);
+        if let Some(largest) = candidates.max_by_key(|account| account.own_bytes()) {
             self.disconnect(largest, "it was the largest user of client memory");
         }
     }

@@ -43,6 +43,7 @@ impl ReplySizeEstimator {
         if former == 0 && bytes < VALUE_BYTES_MIN * requests.len() as u64 {
             return;
         }
+
         // Update the estimated value size only if the requests include reads, because other replies say
         // nothing about it.
         if let Some(value_bytes) = bytes.checked_div(keys_read(requests) as u64) {
@@ -53,8 +54,8 @@ impl ReplySizeEstimator {
     /// Updates the estimated value size, `former`, after a value of `bytes` was read. A longer value raises
     /// the estimate at once; shorter ones lower it gradually.
     fn learn_value(&self, former: u64, bytes: u64) {
-        let now = bytes.max(former - former.div_ceil(DECAY_DIVISOR));
-        self.value_bytes.store(if now < VALUE_BYTES_MIN { 0 } else { now }, Relaxed);
+        let estimate = bytes.max(former - former.div_ceil(DECAY_DIVISOR));
+        self.value_bytes.store(if estimate < VALUE_BYTES_MIN { 0 } else { estimate }, Relaxed);
     }
 }
 

@@ -141,10 +141,10 @@ impl Account {
     /// Returns the connection's memory use in bytes: input, commands queued for `EXEC`, and output. Output
     /// includes push messages and a reply that is being fetched.
     pub(crate) fn parts(&self) -> [u64; 3] {
-        let [queued, unsent, messages, coming] =
+        let [queued, unsent, messages, pending_reply] =
             [&self.queued_bytes, &self.unsent_bytes, &self.message_bytes, &self.pending_reply_bytes]
                 .map(|bytes| bytes.load(Relaxed) as u64);
-        let output = unsent + messages + coming;
+        let output = unsent + messages + pending_reply;
         [self.held_bytes.load(Relaxed).saturating_sub(queued + output), queued, output]
     }
 
@@ -242,9 +242,9 @@ impl Memory {
     /// is replaced by the highest possible value.
     pub(crate) fn subscriber_limits(&self) -> SubscriberLimits {
         let SubscriberLimits { bytes_max, soft_bytes_max, soft_for } = *self.subscriber_limits.read();
-        let or_most = |bytes: u64| if bytes == 0 { u64::MAX } else { bytes };
-        let bytes_max = or_most(bytes_max).min(self.client_bytes_max());
-        SubscriberLimits { bytes_max, soft_bytes_max: or_most(soft_bytes_max), soft_for }
+        let or_unlimited = |bytes: u64| if bytes == 0 { u64::MAX } else { bytes };
+        let bytes_max = or_unlimited(bytes_max).min(self.client_bytes_max());
+        SubscriberLimits { bytes_max, soft_bytes_max: or_unlimited(soft_bytes_max), soft_for }
     }
 
     /// Disconnects a subscriber that does not read its messages.
@@ -278,15 +278,17 @@ impl Memory {
     /// Returns whether `account` must not grow. A connection that is practically the only user of memory may
     /// exceed the shared limit, because no other connection has to wait for it.
     pub(crate) fn is_full_for(&self, account: &Account) -> bool {
-        let (all, own) = (self.held_bytes(), account.held_bytes.load(Relaxed));
-        let is_alone = all.saturating_sub(own) <= self.bytes_max / SOLE_USER_DIVISOR;
-        all >= if is_alone { self.single_bytes_max() } else { self.bytes_max }
+        let total_bytes = self.held_bytes();
+        let account_bytes = account.held_bytes.load(Relaxed);
+        let is_alone = total_bytes.saturating_sub(account_bytes) <= self.bytes_max / SOLE_USER_DIVISOR;
+        let limit = if is_alone { self.single_bytes_max() } else { self.bytes_max };
+        total_bytes >= limit
     }
 
     fn holds_most(&self, account: &Account) -> bool {
         let accounts = self.accounts.lock();
-        let most = accounts.values().max_by_key(|other| (other.held_bytes.load(Relaxed), other.id));
-        most.is_none_or(|most| most.id == account.id)
+        let largest = accounts.values().max_by_key(|other| (other.held_bytes.load(Relaxed), other.id));
+        largest.is_none_or(|largest| largest.id == account.id)
     }
 
     /// Reports the memory use of client connections to the node, which shrinks its caches accordingly, if the
@@ -330,6 +332,7 @@ impl Memory {
         if bytes < COUNTED_BYTES_MIN as u64 || self.has_room(bytes) {
             return;
         }
+
         let _waiting = WaitGuard::new(self, None, bytes);
         self.in_turn(|| self.has_room(bytes)).await;
     }
@@ -342,6 +345,7 @@ impl Memory {
             let releasable = self.held_bytes.load(SeqCst).saturating_sub(input + queued);
             self.has_room(bytes) || releasable <= self.bytes_max / SOLE_USER_DIVISOR
         };
+
         if bytes >= COUNTED_BYTES_MIN as u64 && !has_room() {
             let _waiting = WaitGuard::new(self, None, bytes);
             self.in_turn(has_room).await;
@@ -357,6 +361,7 @@ impl Memory {
             let others = self.held_bytes.load(SeqCst).saturating_sub(account.held_bytes.load(Relaxed));
             others == 0 || others + bytes <= self.bytes_max
         };
+
         if !has_room() {
             let _waiting = WaitGuard::new(self, Some(account), bytes);
             self.in_turn(has_room).await;
@@ -471,20 +476,24 @@ impl Reservation {
         if bytes == former {
             return;
         }
+
         self.bytes = bytes;
         if bytes > former {
+            let added = bytes - former;
             if !self.account.is_listed.swap(true, Relaxed) {
                 self.memory.accounts.lock().insert(self.account.id, Arc::clone(&self.account));
             }
-            if self.account.held_bytes.fetch_add(bytes - former, Relaxed) == 0 {
+            if self.account.held_bytes.fetch_add(added, Relaxed) == 0 {
                 self.account.stall.lock().restart();
             }
-            let held = self.memory.held_bytes.fetch_add(bytes - former, SeqCst) + (bytes - former);
+            let held = self.memory.held_bytes.fetch_add(added, SeqCst) + added;
             self.memory.changed(held);
             return;
         }
-        self.account.held_bytes.fetch_sub(former - bytes, Relaxed);
-        let held = self.memory.held_bytes.fetch_sub(former - bytes, SeqCst) - (former - bytes);
+
+        let released = former - bytes;
+        self.account.held_bytes.fetch_sub(released, Relaxed);
+        let held = self.memory.held_bytes.fetch_sub(released, SeqCst) - released;
         self.memory.changed(held);
         if self.memory.waiting.load(SeqCst) > 0 {
             self.memory.relieved.notify_waiters();

@@ -23,12 +23,17 @@ impl Queue {
         self.newest_first_until = Some(time::now() + 2 * EVICTION_DELAY);
     }
 
-    /// Wakes the request that is next, unless it has the number `own`. Returns whether it has.
+    /// Returns whether no other request is ahead of the one with the number `own`. Otherwise wakes the request that is next.
     fn pass_turn(&self, own: u64) -> bool {
         let is_reversed = self.newest_first_until.is_some_and(|until| time::now() < until);
         let next = if is_reversed { self.waiting.last_key_value() } else { self.waiting.first_key_value() };
-        let other = next.filter(|(number, _)| **number != own);
-        other.inspect(|(_, woken)| woken.notify_one()).is_none()
+        if let Some((number, woken)) = next
+            && *number != own
+        {
+            woken.notify_one();
+            return false;
+        }
+        true
     }
 }
 
@@ -54,6 +59,7 @@ impl Memory {
             queue.waiting.insert(number, Arc::clone(&woken));
             Place(self, number)
         };
+
         let is_next = || self.queue.lock().pass_turn(place.1);
         loop {
             while !is_next() {

@@ -25,20 +25,25 @@ pub(crate) async fn read(
     if let Some(fetched) = prefetch.try_without_blocking().await {
         return Ok((fetched, Reservation::new(memory, account)));
     }
+
     let _interest = prefetch.interest();
     prefetch.wait_for_turn().await;
+
     let (_wanted, mut given_up) = oneshot::channel::<()>();
-    let (mut reservation, runtime) = (Reservation::new(memory, account), Handle::current());
+    let mut reservation = Reservation::new(memory, account);
+    let runtime = Handle::current();
     let reading = tokio::task::spawn_blocking(move || {
         let fetched = prefetch.run_while(&mut |bytes| {
             if bytes < FREE_BYTES {
                 return true;
             }
+
             reservation.set(usize::try_from(bytes).unwrap_or(usize::MAX).saturating_sub(expected_bytes));
             let memory = reservation.memory();
             if !memory.is_full() {
                 return given_up.try_recv() == Err(TryRecvError::Empty);
             }
+
             runtime.block_on(async {
                 tokio::select! {
                     biased;

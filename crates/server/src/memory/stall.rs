@@ -23,9 +23,12 @@ pub(super) struct Stall {
 impl Account {
     /// Records whether the server waits for the client to send or to read.
     pub(crate) fn set_awaited(&self, is_awaited: bool) {
-        let (mut stall, now) = (self.stall.lock(), time::now());
+        let mut stall = self.stall.lock();
+        let now = time::now();
         let ended = std::mem::replace(&mut stall.since, is_awaited.then_some(now));
-        stall.earlier += ended.map_or(Duration::ZERO, |since| now.duration_since(since));
+        if let Some(since) = ended {
+            stall.earlier += now.duration_since(since);
+        }
     }
 
     /// Returns whether the server waits for the client to send or to read.

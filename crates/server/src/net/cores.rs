@@ -25,6 +25,7 @@ fn idle_seconds(stat: &str, status: &str) -> Option<(usize, f64)> {
         Some(first.parse::<u32>().ok()?..=last.parse().ok()?)
     };
     let allowed: Vec<_> = allowed.trim().split(',').map(range).collect::<Option<_>>()?;
+
     let idle = stat.lines().filter_map(|line| {
         let (core, times) = line.strip_prefix("cpu")?.split_once(' ')?;
         let core = core.parse().ok()?;
@@ -32,6 +33,7 @@ fn idle_seconds(stat: &str, status: &str) -> Option<(usize, f64)> {
         let idle = times.split_whitespace().skip(3).take(2).filter_map(|ticks| ticks.parse::<f64>().ok());
         allowed.iter().any(|range| range.contains(&core)).then(|| idle.sum::<f64>())
     });
+
     let (cores, ticks) = idle.fold((0, 0.0), |(cores, sum), ticks| (cores + 1, sum + ticks));
     // Some sandboxes show nothing but zeros.
     (ticks > 0.0).then_some((cores, ticks / TICKS_PER_SECOND))

@@ -69,7 +69,7 @@ impl WorkerState {
     /// Returns an input buffer to the pool.
     pub(crate) fn return_input(&self, buffer: Vec<u8>) {
         if buffer.len() == INPUT_BYTES {
-            keep(&self.inputs, buffer);
+            add_to_pool(&self.inputs, buffer);
         }
     }
 
@@ -82,7 +82,7 @@ impl WorkerState {
     pub(crate) fn return_output(&self, mut buffer: Vec<u8>) {
         buffer.clear();
         if (1..=KEPT_OUTPUT_BYTES_MAX).contains(&buffer.capacity()) {
-            keep(&self.outputs, buffer);
+            add_to_pool(&self.outputs, buffer);
         }
     }
 
@@ -97,10 +97,10 @@ impl WorkerState {
     }
 }
 
-fn keep(pool: &Mutex<Vec<Vec<u8>>>, buffer: Vec<u8>) {
-    let mut kept = pool.lock();
-    if kept.len() < KEPT_BUFFERS_MAX {
-        kept.push(buffer);
+fn add_to_pool(pool: &Mutex<Vec<Vec<u8>>>, buffer: Vec<u8>) {
+    let mut buffers = pool.lock();
+    if buffers.len() < KEPT_BUFFERS_MAX {
+        buffers.push(buffer);
     }
 }
 

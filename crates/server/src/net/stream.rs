@@ -72,6 +72,7 @@ impl Stream {
                 return Ok(());
             }
         };
+
         // The TLS layer does not give up ownership of its socket, so swap in a duplicate. The duplicate
         // remains if the original cannot be registered.
         let duplicate = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
@@ -144,6 +145,7 @@ impl TlsStream {
         if self.encrypted == 0 {
             self.encrypted = session.writer().write(bytes.get(..RECORD_BYTES).unwrap_or(bytes))?;
         }
+
         while session.wants_write() {
             session.write_tls(&mut Socket(socket))?;
         }
@@ -157,13 +159,14 @@ impl TlsStream {
                 Ok(chunk) => {
                     let taken = chunk.get(..into.capacity() - into.len()).unwrap_or(chunk);
                     into.extend_from_slice(taken);
-                    let taken = taken.len();
-                    session.reader().consume(taken);
-                    return Ok(taken);
+                    let length = taken.len();
+                    session.reader().consume(length);
+                    return Ok(length);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return ended(error).map(|()| 0),
             }
+
             session.read_tls(&mut Socket(socket))?;
             if let Err(error) = session.process_new_packets() {
                 // Send the TLS alert in case the client is still listening.

@@ -89,9 +89,9 @@ struct Cores {
 
 impl Cores {
     fn between(before: CpuTimes, now: CpuTimes, interval: Duration) -> Cores {
-        let of = |before: f64, now: f64| (now - before) / interval.as_secs_f64();
-        let (own, idle) =
-            (of(before.own_seconds, now.own_seconds), of(before.idle_seconds, now.idle_seconds));
+        let cores_of = |before: f64, now: f64| (now - before) / interval.as_secs_f64();
+        let own = cores_of(before.own_seconds, now.own_seconds);
+        let idle = cores_of(before.idle_seconds, now.idle_seconds);
         Cores { all: now.cores as f64, own, idle }
     }
 
@@ -144,38 +144,47 @@ impl Threads {
                 self.sample_load(watch, all);
             }
         }
+
         let active = self.active().max(1);
         // Clients with consecutive ids start on different threads. Divide the id by the number of threads
         // first, so that the clients of an inactive thread spread evenly over the active ones.
-        all.get(if home < active { home } else { (client / all.len() as u64 % active as u64) as usize })
+        let number = if home < active { home } else { (client / all.len() as u64 % active as u64) as usize };
+        all.get(number)
     }
 
+    /// Measures the load since the last sample, and adjusts the number of active threads to it.
     fn sample_load(&self, watch: &LoadSampler, all: &[Arc<Thread>]) {
         let Some(mut last) = watch.last.try_lock() else { return };
-        let (at, active) = (time::now(), self.active());
+        let at = time::now();
+        let active = self.active();
         let interval = at.saturating_duration_since(last.at);
         if interval < POLL_INTERVAL {
             return;
         }
+
         watch.due_ms.store((at + POLL_INTERVAL - watch.begun).as_millis() as u64, Relaxed);
         let busy: Duration =
             all.iter().map(|thread| thread.runtime.metrics().worker_total_busy_duration(0)).sum();
-        let count = |of: fn(&WorkerState) -> &AtomicU64| {
-            all.iter().map(|thread| of(&thread.local).load(Relaxed)).sum()
+
+        let count = |counter: fn(&WorkerState) -> &AtomicU64| {
+            all.iter().map(|thread| counter(&thread.local).load(Relaxed)).sum()
         };
-        let (commands, string_reads): (u64, u64) =
-            (count(|local| &local.commands), count(|local| &local.string_reads));
+        let commands: u64 = count(|local| &local.commands);
+        let string_reads: u64 = count(|local| &local.string_reads);
+
         let mut load = Load {
             busy: busy.saturating_sub(last.busy).div_duration_f64(interval),
             cores: None,
             only_reads: (string_reads - last.string_reads) as f64
                 > (commands - last.commands) as f64 * STRING_READS_MIN,
         };
+
         // Read the CPU usage only if the load calls for more than half of the threads, because only then does
         // it affect their number. Computing the usage takes two samples.
         let half = all.len().div_ceil(2);
-        let used = (wanted(active, all.len(), load) > half).then(cores::used).flatten();
+        let used = if wanted(active, all.len(), load) > half { cores::used() } else { None };
         load.cores = used.map(|now| Cores::between(last.used.unwrap_or(now), now, interval));
+
         self.active.store(wanted(active, all.len(), load), Relaxed);
         *last = LoadSample { at, busy, commands, string_reads, used };
     }
@@ -195,6 +204,7 @@ fn wanted(active: usize, all: usize, Load { busy, cores, only_reads }: Load) -> 
         count if busy < (count - 1.0) * BUSY_MIN => active - 1,
         _ => active,
     };
+
     let fits = |count: &usize| {
         let (free, fair) =
             if *count > active { (FREE_TO_BEGIN, FAIR_TO_BEGIN) } else { (FREE_TO_STAY, FAIR_TO_STAY) };

@@ -46,7 +46,9 @@ impl<S> WriteTimeout<S> {
         context: &mut Context<'_>,
         done: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        if let (Some(account), Poll::Ready(Ok(bytes))) = (&self.account, &done) {
+        if let Some(account) = &self.account
+            && let Poll::Ready(Ok(bytes)) = &done
+        {
             account.note_moved(*bytes);
         }
         self.check_timeout(context, done)
@@ -57,16 +59,19 @@ impl<S> WriteTimeout<S> {
         context: &mut Context<'_>,
         done: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if let Some(account) = self.account.as_ref().filter(|_| done.is_pending() != self.waiting.is_some()) {
+        let has_changed = done.is_pending() != self.waiting.is_some();
+        if has_changed && let Some(account) = &self.account {
             account.set_awaited(done.is_pending());
         }
         if done.is_ready() {
             self.waiting = None;
             return done;
         }
+
         let within = self.within;
         let waiting = self.waiting.get_or_insert_with(|| Box::pin(sleep(within)));
         ready!(waiting.as_mut().poll(context));
+
         let text = format!("the client did not read the response for {} s", within.as_secs());
         Poll::Ready(Err(io::Error::new(ErrorKind::TimedOut, text)))
     }
@@ -117,6 +122,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
             let done = Pin::new(&mut self.stream).poll_shutdown(context);
             ready!(self.check_timeout(context, done))?;
         }
+
         let WriteTimeout { stream, closing, .. } = self.get_mut();
         let (pause, until) =
             closing.get_or_insert_with(|| (Box::pin(sleep(PAUSE_MAX)), Instant::now() + LINGER_WITHIN));

@@ -41,6 +41,7 @@ pub(crate) async fn open(
         // A Unix socket is protected by the permissions of its file.
         (stream, _) => return Some(stream),
     };
+
     match secure(socket, endpoint, &certificates.in_use()).await {
         Ok(Opened::Ready(stream)) => match denied {
             None => Some(stream),
@@ -79,26 +80,28 @@ enum Opened {
 }
 
 async fn secure(socket: TcpStream, endpoint: Endpoint, tls: &ClientTls) -> io::Result<Opened> {
-    let mut until = crate::base::time::now() + HANDSHAKE_WITHIN;
-    let mut first = [0];
+    let mut deadline = crate::base::time::now() + HANDSHAKE_WITHIN;
+    let mut first_byte = [0];
     let received = if tls.is_required {
-        timeout_at(until, socket.peek(&mut first)).await??
+        timeout_at(deadline, socket.peek(&mut first_byte)).await??
     } else {
         // No timeout applies to the first byte, because a plaintext client may connect and stay idle.
-        let received = socket.peek(&mut first).await?;
-        until = crate::base::time::now() + HANDSHAKE_WITHIN;
+        let received = socket.peek(&mut first_byte).await?;
+        deadline = crate::base::time::now() + HANDSHAKE_WITHIN;
         received
     };
-    if first != [HANDSHAKE] {
+
+    if first_byte != [HANDSHAKE] {
         // A connection that closes without sending anything, as TCP health checks do, does not count as a
         // refused plaintext client.
         let is_refused = tls.is_required && received > 0;
         return Ok(if is_refused { Opened::Plain(socket) } else { Opened::Ready(Stream::Plain(socket)) });
     }
+
     let acceptor = if endpoint == Endpoint::Http { &tls.http } else { &tls.resp };
     // On the heap: the state of a handshake would make the task of every connection larger.
     let handshake = Box::pin(acceptor.accept(socket).into_fallible());
-    match timeout_at(until, handshake).await? {
+    match timeout_at(deadline, handshake).await? {
         Ok(stream) => Ok(Opened::Ready(Stream::secured(stream))),
         Err((error, socket)) => {
             // Delay closing the socket, because the client may not have read the TLS alert yet.
@@ -111,13 +114,13 @@ async fn secure(socket: TcpStream, endpoint: Endpoint, tls: &ClientTls) -> io::R
 /// Sends a refused client the error message `reason`, and closes the connection once the client has had time
 /// to read it.
 async fn refuse(mut stream: Stream, reason: &str) {
-    let until = crate::base::time::now() + REASON_WITHIN;
-    let told = async {
+    let deadline = crate::base::time::now() + REASON_WITHIN;
+    let send_reason = async {
         stream.write_all(reason.as_bytes()).await?;
         WriteTimeout::new(stream, REASON_WITHIN).shutdown().await
     };
     // Ignore errors and the timeout: the refused connection is being closed anyway.
-    let _ = timeout_at(until, told).await;
+    let _ = timeout_at(deadline, send_reason).await;
 }
 
 /// A connection after its handshake.

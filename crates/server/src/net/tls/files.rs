@@ -21,7 +21,7 @@ pub(crate) fn is_file(name: &[u8]) -> bool {
 /// without TLS.
 pub(crate) fn file_in_use(shared: &Shared, file: fn(&TlsSettings) -> &Path) -> String {
     let certificates = shared.certificates.as_ref();
-    certificates.map_or_else(String::new, |known| file(&known.settings()).display().to_string())
+    certificates.map_or_else(String::new, |certificates| file(&certificates.settings()).display().to_string())
 }
 
 /// Loads and validates the TLS certificate and key files named in the `CONFIG SET` arguments `pairs`, without
@@ -37,15 +37,17 @@ pub(crate) async fn check(
         }
         return Err("TLS can only be enabled at startup: --tls-certificate FILE --tls-key FILE".to_owned());
     };
+
     let mut settings = certificates.settings();
     for [name, file] in pairs {
-        let place = if name.eq_ignore_ascii_case(KEY.as_bytes()) {
+        let path = if name.eq_ignore_ascii_case(KEY.as_bytes()) {
             &mut settings.key_file
         } else {
             &mut settings.certificate_file
         };
-        *place = PathBuf::from(OsStr::from_bytes(file));
+        *path = PathBuf::from(OsStr::from_bytes(file));
     }
+
     let checked = tokio::task::spawn_blocking(move || ValidatedCertificates::load(settings)).await;
     checked.unwrap_or_else(|error| Err(error.to_string())).map(Some)
 }

@@ -83,7 +83,8 @@ impl FromFiles for ClientTls {
         let key = read_key(&settings.key_file)?;
         let authorities = settings.authority_file.as_deref().map(read_authorities).transpose()?;
         let authority_ends = authorities.as_ref().and_then(|(_, ends)| *ends);
-        let first = ends(&certificates).min().into_iter().chain(authority_ends).min();
+        let earliest_end = ends(&certificates).min().into_iter().chain(authority_ends).min();
+
         let unusable = |error: &dyn std::fmt::Display| {
             format!("cannot use {} and its key: {error}", settings.certificate_file.display())
         };
@@ -95,6 +96,7 @@ impl FromFiles for ClientTls {
             let builder = if is_needed { builder } else { builder.allow_unauthenticated() };
             builder.build().map_err(|error| unusable(&error)).map(|verifier| verifier as _)
         };
+
         let identity = pair_with_key(&certificates, &key).map_err(|error| unusable(&error))?;
         let config = |is_needed: bool| -> Result<ServerConfig, String> {
             Ok(ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -103,6 +105,7 @@ impl FromFiles for ClientTls {
                 .with_client_cert_verifier(verifier(is_needed)?)
                 .with_cert_resolver(Arc::clone(&identity) as _))
         };
+
         let mut http = config(false)?;
         http.alpn_protocols.push(HTTP_PROTOCOL.to_vec());
         Ok(ClientTls {
@@ -111,7 +114,7 @@ impl FromFiles for ClientTls {
             is_required: settings.is_required,
             needs_client_certificate: settings.needs_client_certificate,
             user_in: settings.user_in,
-            ends_unix_seconds: first.unwrap_or(i64::MAX),
+            ends_unix_seconds: earliest_end.unwrap_or(i64::MAX),
         })
     }
 
