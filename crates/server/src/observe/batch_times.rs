@@ -71,18 +71,18 @@ impl BatchTimes {
     }
 
     /// Returns the waits of the command at this index.
-    pub(crate) fn waited(&self, at: usize) -> Waited {
-        let own = if at == 0 { self.first_read } else { Duration::ZERO };
-        Waited { disk: self.waited.disk + own, ..self.waited }
+    pub(crate) fn waited(&self, index: usize) -> Waited {
+        let first_read = if index == 0 { self.first_read } else { Duration::ZERO };
+        Waited { disk: self.waited.disk + first_read, ..self.waited }
     }
 
     /// Visits the ranges of commands that have the same duration, in order.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(Range<usize>, Duration)) {
         let mut next = 0;
-        for &(at, work) in &self.measured {
-            visit(next..at, self.common());
-            next = at + 1;
-            visit(at..next, self.common() + work);
+        for &(index, work) in &self.measured {
+            visit(next..index, self.common());
+            next = index + 1;
+            visit(index..next, self.common() + work);
         }
         visit(next..self.count, self.common());
     }
@@ -90,7 +90,7 @@ impl BatchTimes {
     /// Returns the index and the duration of the commands that belong in the slow log, in order.
     pub(crate) fn slow(&self, requests: &[Request<'_>], threshold: Duration) -> Vec<(usize, Duration)> {
         if self.common() < threshold {
-            let measured = self.measured.iter().map(|&(at, work)| (at, self.common() + work));
+            let measured = self.measured.iter().map(|&(index, work)| (index, self.common() + work));
             return measured.filter(|(_, took)| *took >= threshold).collect();
         }
 
@@ -101,22 +101,22 @@ impl BatchTimes {
         // Connection commands are left out, because some contain passwords.
         let logged =
             requests.iter().enumerate().filter(|(_, request)| !matches!(request.spec.run, Run::Session(_)));
-        for (at, request) in logged.clone() {
-            if let Some((_, work)) = measured.next_if(|(index, _)| *index == at) {
-                slow.push((at, self.common() + *work));
+        for (index, request) in logged.clone() {
+            if let Some((_, work)) = measured.next_if(|(measured_index, _)| *measured_index == index) {
+                slow.push((index, self.common() + *work));
             } else if self.share >= threshold {
-                slow.push((at, self.common()));
+                slow.push((index, self.common()));
             } else if request.may_be_slow()
                 && (suspects.len() < SUSPECTS_MAX || !suspects.contains(&std::ptr::from_ref(request.spec)))
             {
                 suspects.push(std::ptr::from_ref(request.spec));
-                slow.push((at, self.common()));
+                slow.push((index, self.common()));
             }
         }
 
         if slow.is_empty() {
             let first = logged.min_by_key(|(_, request)| !request.spec.is_write());
-            slow.extend(first.map(|(at, _)| (at, self.common())));
+            slow.extend(first.map(|(index, _)| (index, self.common())));
         }
         slow
     }

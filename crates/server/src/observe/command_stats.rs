@@ -60,7 +60,7 @@ struct CommandCounters {
 
 impl Default for CommandStats {
     fn default() -> CommandStats {
-        let of = |spec| CommandCounters {
+        let new_counters = |spec| CommandCounters {
             spec,
             failed: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
@@ -70,7 +70,7 @@ impl Default for CommandStats {
         };
         let all = table().iter().chain(table().iter().flat_map(|spec| spec.subcommands));
         CommandStats {
-            commands: all.map(of).collect(),
+            commands: all.map(new_counters).collect(),
             errors: Mutex::default(),
             namespaces: (0..=NAMESPACES_MAX).map(|_| NamespaceCounters::default()).collect(),
         }
@@ -78,45 +78,68 @@ impl Default for CommandStats {
 }
 
 impl CommandStats {
-    /// Counts requests that took `each`. Their [latency](CommandStats::latency) is recorded later.
-    pub(crate) fn requests(&self, requests: &[Request<'_>], replies: &[Reply], each: Duration) {
+    /// Counts requests that took `duration`. Their [latency](CommandStats::latency) is recorded later.
+    pub(crate) fn requests(&self, requests: &[Request<'_>], replies: &[Reply], duration: Duration) {
         // Requests that are executed together all belong to one namespace.
         let Some(namespace) = requests.first().map(|request| request.namespace) else { return };
-        let (mut hits, mut misses, mut reads, mut writes) = (0, 0, 0, 0);
+
+        let mut hits = 0;
+        let mut misses = 0;
+        let mut reads = 0;
+        let mut writes = 0;
         let mut rest = requests.iter().zip(replies).peekable();
         while let Some((first, reply)) = rest.next() {
-            let (mut calls, mut failed) = (1, self.failed(reply));
+            let mut calls = 1;
+            let mut failed = self.failed(reply);
             let mut count = |request: &Request<'_>, reply: &Reply| {
-                let found = found(request, reply);
-                (hits, misses) = (hits + found.0, misses + found.1);
+                let (new_hits, new_misses) = found(request, reply);
+                hits += new_hits;
+                misses += new_misses;
             };
             count(first, reply);
             while let Some((request, reply)) = rest.next_if(|(next, _)| std::ptr::eq(next.spec, first.spec)) {
-                (calls, failed) = (calls + 1, failed + self.failed(reply));
+                calls += 1;
+                failed += self.failed(reply);
                 count(request, reply);
             }
-            self.add(first.spec, calls, failed, each);
-            *(if first.spec.is_write() { &mut writes } else { &mut reads }) += calls;
+
+            self.add(first.spec, calls, failed, duration);
+            if first.spec.is_write() {
+                writes += calls;
+            } else {
+                reads += calls;
+            }
         }
-        let Some(of) = self.namespace(namespace) else { return };
+
+        let Some(counters) = self.namespace(namespace) else { return };
         // Skip the atomic updates for counts of zero: most batches contain only reads or only writes.
-        for (counter, count) in
-            [(&of.hits, hits), (&of.misses, misses), (&of.reads, reads), (&of.writes, writes)]
-        {
+        for (counter, count) in [
+            (&counters.hits, hits),
+            (&counters.misses, misses),
+            (&counters.reads, reads),
+            (&counters.writes, writes),
+        ] {
             if count > 0 {
                 add(counter, count);
             }
         }
     }
 
-    /// Counts single-string reads that took `each`. `hits` is the number that found their key.
-    pub(crate) fn strings(&self, requests: &[Request<'_>], hits: usize, each: Duration) {
+    /// Counts single-string reads that took `duration`. `hits` is the number that found their key.
+    pub(crate) fn strings(&self, requests: &[Request<'_>], hits: usize, duration: Duration) {
         for alike in requests.chunk_by(|one, next| std::ptr::eq(one.spec, next.spec)) {
-            alike.first().into_iter().for_each(|first| self.add(first.spec, alike.len(), 0, each));
+            if let Some(first) = alike.first() {
+                self.add(first.spec, alike.len(), 0, duration);
+            }
         }
-        let Some(of) = requests.first().and_then(|first| self.namespace(first.namespace)) else { return };
+
+        let Some(counters) = requests.first().and_then(|first| self.namespace(first.namespace)) else {
+            return;
+        };
         let misses = requests.len() - hits;
-        for (counter, count) in [(&of.hits, hits), (&of.misses, misses), (&of.reads, requests.len())] {
+        for (counter, count) in
+            [(&counters.hits, hits), (&counters.misses, misses), (&counters.reads, requests.len())]
+        {
             if count > 0 {
                 add(counter, count);
             }
@@ -134,18 +157,18 @@ impl CommandStats {
         self.add(spec, 1, self.failed(reply), took);
     }
 
-    /// Records calls whose replies could be sent after `each`.
-    pub(crate) fn latency(&self, spec: &CommandSpec, calls: usize, each: Duration) {
-        if let Some(of) = self.of(spec) {
-            of.times.note(each, calls as u64);
+    /// Records calls whose replies could be sent after `duration`.
+    pub(crate) fn latency(&self, spec: &CommandSpec, calls: usize, duration: Duration) {
+        if let Some(counters) = self.of(spec) {
+            counters.times.note(duration, calls as u64);
         }
     }
 
     /// Counts a known command that was refused before it ran, for example because of its arity.
     pub(crate) fn rejected(&self, args: kvorum_model::Args<'_>) {
         let spec = kvorum_model::resolve(args).ok().or_else(|| kvorum_model::lookup(args.name()));
-        if let Some(of) = spec.and_then(|spec| self.of(spec)) {
-            add(&of.rejected, 1);
+        if let Some(counters) = spec.and_then(|spec| self.of(spec)) {
+            add(&counters.rejected, 1);
         }
     }
 
@@ -158,8 +181,8 @@ impl CommandStats {
 
     /// Counts a command of a transaction as a read or a write in the statistics of its namespace.
     pub(crate) fn in_transaction(&self, spec: &CommandSpec, namespace: NamespaceId) {
-        if let (Run::Data(_) | Run::Keyspace(_), Some(of)) = (spec.run, self.namespace(namespace)) {
-            add(if spec.is_write() { &of.writes } else { &of.reads }, 1);
+        if let (Run::Data(_) | Run::Keyspace(_), Some(counters)) = (spec.run, self.namespace(namespace)) {
+            add(if spec.is_write() { &counters.writes } else { &counters.reads }, 1);
         }
     }
 
@@ -172,8 +195,8 @@ impl CommandStats {
     pub(crate) fn namespaces(&self, all: &[NamespaceStats]) -> Vec<(String, NamespaceCounts)> {
         let mut found: Vec<_> = all
             .iter()
-            .filter(|one| usize::from(one.namespace.id()) < NAMESPACES_MAX)
-            .filter_map(|one| Some((one.name.clone(), self.namespace(one.namespace)?.read())))
+            .filter(|stats| usize::from(stats.namespace.id()) < NAMESPACES_MAX)
+            .filter_map(|stats| Some((stats.name.clone(), self.namespace(stats.namespace)?.read())))
             .collect();
         let other = self
             .namespaces
@@ -186,11 +209,11 @@ impl CommandStats {
 
     /// Returns the counts, including hits and misses, summed over all namespaces.
     pub(crate) fn found(&self) -> NamespaceCounts {
-        let add = |sum: NamespaceCounts, one: NamespaceCounts| NamespaceCounts {
-            reads: sum.reads + one.reads,
-            writes: sum.writes + one.writes,
-            hits: sum.hits + one.hits,
-            misses: sum.misses + one.misses,
+        let add = |sum: NamespaceCounts, counts: NamespaceCounts| NamespaceCounts {
+            reads: sum.reads + counts.reads,
+            writes: sum.writes + counts.writes,
+            hits: sum.hits + counts.hits,
+            misses: sum.misses + counts.misses,
         };
         self.namespaces.iter().map(NamespaceCounters::read).fold(NamespaceCounts::default(), add)
     }
@@ -202,7 +225,7 @@ impl CommandStats {
 
     /// Returns the latency histogram of each command that has been called.
     pub(crate) fn times(&self) -> impl Iterator<Item = (&'static str, Durations)> {
-        self.called().map(|(of, _)| (of.spec.name, of.times.read()))
+        self.called().map(|(counters, _)| (counters.spec.name, counters.times.read()))
     }
 
     /// Counts a reply if it is an error.
@@ -223,55 +246,61 @@ impl CommandStats {
         1
     }
 
-    fn add(&self, spec: &CommandSpec, calls: usize, failed: usize, each: Duration) {
-        let Some(of) = self.of(spec) else { return };
-        let nanos = u64::try_from(each.as_nanos()).unwrap_or(u64::MAX);
-        add(&of.calls, calls);
-        of.nanos.fetch_add(nanos.saturating_mul(calls as u64), Relaxed);
+    fn add(&self, spec: &CommandSpec, calls: usize, failed: usize, duration: Duration) {
+        let Some(counters) = self.of(spec) else { return };
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        add(&counters.calls, calls);
+        counters.nanos.fetch_add(nanos.saturating_mul(calls as u64), Relaxed);
         if failed > 0 {
-            add(&of.failed, failed);
+            add(&counters.failed, failed);
         }
     }
 
     /// Resets all statistics.
     pub(crate) fn reset(&self) {
-        for of in &self.commands {
-            of.failed.store(0, Relaxed);
-            of.rejected.store(0, Relaxed);
-            of.calls.store(0, Relaxed);
-            of.nanos.store(0, Relaxed);
-            of.times.reset();
+        for counters in &self.commands {
+            counters.failed.store(0, Relaxed);
+            counters.rejected.store(0, Relaxed);
+            counters.calls.store(0, Relaxed);
+            counters.nanos.store(0, Relaxed);
+            counters.times.reset();
         }
         for NamespaceCounters { reads, writes, hits, misses } in &self.namespaces {
-            [reads, writes, hits, misses].into_iter().for_each(|counter| counter.store(0, Relaxed));
+            for counter in [reads, writes, hits, misses] {
+                counter.store(0, Relaxed);
+            }
         }
         self.errors.lock().clear();
     }
 
     /// `LATENCY HISTOGRAM [command …]`: cumulative numbers of calls by duration in microseconds.
     pub(crate) fn histogram(&self, names: &[&[u8]]) -> Reply {
-        let is_wanted = |of: &CommandCounters| {
+        let is_wanted = |counters: &CommandCounters| {
             // The name of a container selects all its subcommands.
-            let container = of.spec.name.split('|').next().unwrap_or_default();
-            let is_named = |own: &str| names.iter().any(|name| name.eq_ignore_ascii_case(own.as_bytes()));
-            names.is_empty() || is_named(of.spec.name) || is_named(container)
+            let container = counters.spec.name.split('|').next().unwrap_or_default();
+            let is_named =
+                |candidate: &str| names.iter().any(|name| name.eq_ignore_ascii_case(candidate.as_bytes()));
+            names.is_empty() || is_named(counters.spec.name) || is_named(container)
         };
+
         let integer = |number: u64| Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX));
-        let row = |(of, calls): (&CommandCounters, u64)| {
-            let (mut sum, mut times) = (0, Vec::new());
+        let row = |(counters, calls): (&CommandCounters, u64)| {
+            let mut sum = 0;
+            let mut times = Vec::new();
             for (bucket, count) in
-                of.times.read().counts.into_iter().enumerate().filter(|(_, count)| *count > 0)
+                counters.times.read().counts.into_iter().enumerate().filter(|(_, count)| *count > 0)
             {
                 sum += count;
                 times.push((integer(1 << bucket), integer(sum)));
             }
-            let told = vec![
+
+            let fields = vec![
                 (Reply::text("calls"), integer(calls)),
                 (Reply::text("histogram_usec"), Reply::Map(times)),
             ];
-            (Reply::text(of.spec.name), Reply::Map(told))
+            (Reply::text(counters.spec.name), Reply::Map(fields))
         };
-        Reply::Map(self.called().filter(|(of, _)| is_wanted(of)).map(row).collect())
+        Reply::Map(self.called().filter(|(counters, _)| is_wanted(counters)).map(row).collect())
     }
 
     #[inline]
@@ -286,25 +315,29 @@ impl CommandStats {
     fn named(&self, spec: &CommandSpec) -> Option<&CommandCounters> {
         match kvorum_model::place(spec.name.as_bytes()) {
             Some(place) => self.commands.get(place),
-            None => self.commands.iter().find(|of| of.spec.name == spec.name),
+            None => self.commands.iter().find(|counters| counters.spec.name == spec.name),
         }
     }
 
     fn called(&self) -> impl Iterator<Item = (&CommandCounters, u64)> {
-        self.commands.iter().map(|of| (of, of.times.read().count())).filter(|(_, calls)| *calls > 0)
+        self.commands
+            .iter()
+            .map(|counters| (counters, counters.times.read().count()))
+            .filter(|(_, calls)| *calls > 0)
     }
 
     pub(crate) fn write_commands(&self, out: &mut String) -> std::fmt::Result {
-        for of in &self.commands {
-            let calls = read(&of.calls);
-            let rejected = read(&of.rejected);
+        for counters in &self.commands {
+            let calls = read(&counters.calls);
+            let rejected = read(&counters.rejected);
             if calls + rejected == 0 {
                 continue;
             }
-            let name = of.spec.name;
-            let micros = read(&of.nanos) / 1000;
+
+            let name = counters.spec.name;
+            let micros = read(&counters.nanos) / 1000;
             let mean = micros as f64 / calls.max(1) as f64;
-            let failed = read(&of.failed);
+            let failed = read(&counters.failed);
             write!(
                 out,
                 "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls={rejected},failed_calls={failed}\r\n"
@@ -319,10 +352,10 @@ impl CommandStats {
     }
 
     pub(crate) fn write_times(&self, out: &mut String) -> std::fmt::Result {
-        for (of, _) in self.called() {
-            let times = of.times.read();
+        for (counters, _) in self.called() {
+            let times = counters.times.read();
             let [p50, p99, p999] = [500, 990, 999].map(|permille| percentile(&times, permille));
-            let name = of.spec.name;
+            let name = counters.spec.name;
             write!(out, "latency_percentiles_usec_{name}:p50={p50}.000,p99={p99}.000,p99.9={p999}.000\r\n")?;
         }
         Ok(())
@@ -370,7 +403,7 @@ fn found_of(request: &Request<'_>, reply: &Reply) -> (usize, usize) {
         Reply::Bulk(_) => (keys(), 0),
         Reply::Nil => (0, keys()),
         Reply::Array(all) if keys() == all.len() => {
-            let misses = all.iter().filter(|one| **one == Reply::Nil).count();
+            let misses = all.iter().filter(|reply| **reply == Reply::Nil).count();
             (all.len() - misses, misses)
         }
         // `EXISTS` and `TOUCH` return the number of existing keys. Other commands with an integer reply, such

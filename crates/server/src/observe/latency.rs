@@ -26,17 +26,19 @@ struct Event {
 }
 
 impl Latency {
-    /// Records commands that took `each`. Shorter ones than `threshold_ms` do not count.
-    pub(crate) fn requests(&self, requests: &[Request<'_>], each: Duration, threshold_ms: u64) {
-        let ms = u64::try_from(each.as_millis()).unwrap_or(u64::MAX);
+    /// Records commands that each took `duration`. Shorter ones than `threshold_ms` do not count.
+    pub(crate) fn requests(&self, requests: &[Request<'_>], duration: Duration, threshold_ms: u64) {
+        let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         if ms < threshold_ms {
             return;
         }
+
         let second = crate::base::time::since_epoch().as_secs();
         let mut events = self.0.lock();
         for request in requests {
             let is_fast = request.spec.flags.has(Flags::FAST);
-            events.entry(if is_fast { "fast-command" } else { "command" }).or_default().note(second, ms);
+            let name = if is_fast { "fast-command" } else { "command" };
+            events.entry(name).or_default().note(second, ms);
         }
     }
 
@@ -55,7 +57,7 @@ impl Latency {
     pub(crate) fn history(&self, event: &[u8]) -> Reply {
         let events = self.0.lock();
         let samples = named(&events, event).map(|event| &event.samples).into_iter().flatten();
-        Reply::Array(samples.map(|(at, ms)| Reply::Array(vec![integer(*at), integer(*ms)])).collect())
+        Reply::Array(samples.map(|(second, ms)| Reply::Array(vec![integer(*second), integer(*ms)])).collect())
     }
 
     /// `LATENCY RESET [event …]`: returns how many events were reset.
@@ -64,7 +66,7 @@ impl Latency {
         let before = events.len();
         let names = args.from(2);
         events.retain(|name, _| {
-            !names.is_empty() && !names.iter().any(|one| one.eq_ignore_ascii_case(name.as_bytes()))
+            !names.is_empty() && !names.iter().any(|given| given.eq_ignore_ascii_case(name.as_bytes()))
         });
         Reply::count(before - events.len())
     }
@@ -76,6 +78,7 @@ impl Latency {
             let shown = String::from_utf8_lossy(event.get(..64).unwrap_or(event)).into_owned();
             return Err(ErrorReply::new(format!("ERR No samples available for event '{shown}'")));
         };
+
         let skipped = found.samples.len().saturating_sub(COLUMNS_MAX);
         let samples: Vec<(u64, u64)> = found.samples.iter().skip(skipped).copied().collect();
         Ok(Reply::Verbatim(draw(event, &samples, found.most_ms, crate::base::time::since_epoch().as_secs())))
@@ -92,6 +95,7 @@ impl Latency {
         } else if events.is_empty() {
             let _ = writeln!(text, "No command took {threshold_ms} ms or longer.");
         }
+
         for (name, event) in events.iter() {
             let count = event.samples.len().max(1) as u64;
             let mean = event.samples.iter().map(|(_, ms)| ms).sum::<u64>() / count;
@@ -101,6 +105,7 @@ impl Latency {
                 "{name}: {count} seconds with slow commands, {mean} ms on average, {most} ms at most."
             );
         }
+
         if !events.is_empty() {
             text.push_str("SLOWLOG GET lists the commands; INFO commandstats and LATENCY HISTOGRAM show how long each takes.\n");
         }
@@ -133,15 +138,18 @@ fn integer(number: u64) -> Reply {
 
 fn draw(event: &[u8], samples: &[(u64, u64)], most_ms: u64, now: u64) -> String {
     let lengths = || samples.iter().map(|(_, ms)| *ms);
-    let (high, low) = (lengths().max().unwrap_or(0), lengths().min().unwrap_or(0));
+    let high = lengths().max().unwrap_or(0);
+    let low = lengths().min().unwrap_or(0);
     let name = String::from_utf8_lossy(event);
     let mut text = format!("{name} - high {high} ms, low {low} ms (all time high {most_ms} ms)\n");
     let _ = writeln!(text, "{}", "-".repeat(COLUMNS_MAX));
+
     let height = |ms: u64| if high == low { ROWS } else { 1 + (ms - low) * (ROWS - 1) / (high - low) };
     for row in (1..=ROWS).rev() {
         let column = |ms: u64| if height(ms) >= row { '#' } else { ' ' };
         let _ = writeln!(text, "{}", lengths().map(column).collect::<String>().trim_end());
     }
+
     let ages: Vec<String> = samples.iter().map(|(second, _)| age(now.saturating_sub(*second))).collect();
     text.push('\n');
     for row in 0..ages.iter().map(String::len).max().unwrap_or(0) {

@@ -53,12 +53,13 @@ impl LogLevel {
 
     /// Parses a level from either its Kvorum name or its Redis name.
     pub fn from_name(word: &str) -> Option<LogLevel> {
-        let is_so = |level: &LogLevel| {
+        let has_name = |level: &LogLevel| {
             [level.word(), level.redis_word()].iter().any(|known| known.eq_ignore_ascii_case(word))
         };
+
         // Prefer an exact match: `warning` is also the Redis name for `error`, and `debug` for `trace`.
         let exact = LogLevel::ALL.into_iter().find(|level| level.word().eq_ignore_ascii_case(word));
-        exact.or_else(|| LogLevel::ALL.into_iter().rfind(is_so))
+        exact.or_else(|| LogLevel::ALL.into_iter().rfind(has_name))
     }
 }
 

@@ -47,13 +47,14 @@ struct LogBuffer {
 impl LogLines {
     /// Adds a line, stamped with the current time.
     pub fn add(&self, line: LogLine) {
-        let mut kept = self.0.lock();
-        kept.bytes += line.bytes();
-        kept.lines.push_back((crate::base::time::since_epoch(), line));
-        while kept.bytes as u64 > LOG_BYTES_MAX
-            && let Some((_, oldest)) = kept.lines.pop_front()
+        let mut buffer = self.0.lock();
+        buffer.bytes += line.bytes();
+        buffer.lines.push_back((crate::base::time::since_epoch(), line));
+
+        while buffer.bytes as u64 > LOG_BYTES_MAX
+            && let Some((_, oldest)) = buffer.lines.pop_front()
         {
-            kept.bytes -= oldest.bytes();
+            buffer.bytes -= oldest.bytes();
         }
     }
 

@@ -32,14 +32,14 @@ pub(crate) fn collect(shared: &Arc<Shared>) {
 fn add(shared: &Shared, request: &Request<'_>, took: Duration) {
     // The client may be connected to another node, which only sees a long wait. Internal commands do not resolve.
     let is_logged = shared.node.is_clustered() && resolve(request.args).is_ok();
-    let entry = is_logged.then(|| shared.slow_log.evaluation(request, took, &shared.settings())).flatten();
+    let entry = if is_logged { shared.slow_log.evaluation(request, took, &shared.settings()) } else { None };
     let fingerprint = fingerprint(request);
 
-    let mut kept = shared.measured_work.0.lock();
-    if kept.len() == KEPT_MAX {
-        kept.pop_front();
+    let mut measurements = shared.measured_work.0.lock();
+    if measurements.len() == KEPT_MAX {
+        measurements.pop_front();
     }
-    kept.push_back(Measurement { fingerprint, ended: time::now(), took, entry });
+    measurements.push_back(Measurement { fingerprint, ended: time::now(), took, entry });
 }
 
 /// Returns the index and the duration of each measured request of a batch that has just ended after `took`.
@@ -55,17 +55,19 @@ pub(crate) fn claim(shared: &Shared, requests: &[Request<'_>], took: Duration) -
         return claimed;
     }
 
-    for (at, request) in requests.iter().enumerate().filter(|(_, request)| request.may_be_slow()) {
+    for (index, request) in requests.iter().enumerate().filter(|(_, request)| request.may_be_slow()) {
         let wanted = fingerprint(request);
-        let mut kept = shared.measured_work.0.lock();
-        let position = kept.iter().position(|one| one.fingerprint == wanted && is_recent(one));
-        let Some(measurement) = position.and_then(|position| kept.remove(position)) else { continue };
-        drop(kept);
+        let mut measurements = shared.measured_work.0.lock();
+        let position = measurements
+            .iter()
+            .position(|measurement| measurement.fingerprint == wanted && is_recent(measurement));
+        let Some(measurement) = position.and_then(|position| measurements.remove(position)) else { continue };
+        drop(measurements);
 
         if let Some(id) = measurement.entry {
             shared.slow_log.remove(id);
         }
-        claimed.push((at, measurement.took.min(took)));
+        claimed.push((index, measurement.took.min(took)));
     }
     claimed
 }

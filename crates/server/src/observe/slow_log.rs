@@ -94,6 +94,7 @@ impl SlowLog {
         let &(slowest, longest) = slow.iter().max_by_key(|(_, took)| *took)?;
         let entries_max = settings.slow_log_entries_max;
         let ended = crate::base::time::since_epoch();
+
         let (name, trace) = {
             let facts = client.facts.lock();
             (facts.name.clone(), facts.trace.clone())
@@ -101,13 +102,14 @@ impl SlowLog {
         if !trace.is_empty() {
             log_trace(&trace, requests.get(slowest)?.spec.name, longest);
         }
-        let mut kept = self.kept.lock();
-        let first = kept.next_id;
-        for &(at, took) in slow.iter().rev().take(entries_max).rev() {
-            let Some(request) = requests.get(at) else { continue };
-            let waited = waits_of(at);
+
+        let mut state = self.kept.lock();
+        let first = state.next_id;
+        for &(index, took) in slow.iter().rev().take(entries_max).rev() {
+            let Some(request) = requests.get(index) else { continue };
+            let waited = waits_of(index);
             let words = words_of(request.args);
-            kept.add(Entry {
+            state.add(Entry {
                 id: 0,
                 ended,
                 took,
@@ -122,7 +124,8 @@ impl SlowLog {
                 pipeline: requests.len(),
             });
         }
-        kept.entries.truncate(entries_max);
+
+        state.entries.truncate(entries_max);
         Some(first)
     }
 
@@ -137,9 +140,9 @@ impl SlowLog {
             return None;
         }
 
-        let mut kept = self.kept.lock();
-        let id = kept.next_id;
-        kept.add(Entry {
+        let mut state = self.kept.lock();
+        let id = state.next_id;
+        state.add(Entry {
             id,
             ended: crate::base::time::since_epoch(),
             took,
@@ -153,7 +156,7 @@ impl SlowLog {
             namespace: request.namespace,
             pipeline: 1,
         });
-        kept.entries.truncate(settings.slow_log_entries_max);
+        state.entries.truncate(settings.slow_log_entries_max);
         Some(id)
     }
 
@@ -169,12 +172,14 @@ impl SlowLog {
         if took < Duration::from_micros(slow_micros) {
             return;
         }
+
         if !request.trace.is_empty() {
             log_trace(&request.trace, "an HTTP request", took);
         }
+
         let words = [&b"HTTP"[..], request.method.as_bytes(), request.target.as_bytes()];
-        let mut kept = self.kept.lock();
-        kept.add(Entry {
+        let mut state = self.kept.lock();
+        state.add(Entry {
             id: 0,
             ended: crate::base::time::since_epoch(),
             took,
@@ -188,15 +193,17 @@ impl SlowLog {
             namespace: request.namespace,
             pipeline: 1,
         });
-        kept.entries.truncate(settings.slow_log_entries_max);
+        state.entries.truncate(settings.slow_log_entries_max);
     }
 
     /// Records `took`, the time spent waiting for a commit, in the client's slow log entries whose ids are at
     /// least `first`.
     pub(crate) fn committed(&self, first: i64, client_id: u64, took: Duration) {
-        let mut kept = self.kept.lock();
-        let newest = kept.entries.iter_mut().take_while(|entry| entry.id >= first);
-        newest.filter(|entry| entry.client_id == client_id).for_each(|entry| entry.waited.commit = took);
+        let mut state = self.kept.lock();
+        let newest = state.entries.iter_mut().take_while(|entry| entry.id >= first);
+        for entry in newest.filter(|entry| entry.client_id == client_id) {
+            entry.waited.commit = took;
+        }
     }
 
     /// `SLOWLOG GET [count]`: the visible entries, newest first.
@@ -214,8 +221,9 @@ impl SlowLog {
         let count =
             count.ok_or_else(|| ErrorReply::new("ERR count should be greater than or equal to -1"))?;
         let count = usize::try_from(count).unwrap_or(ENTRIES_MAX);
-        let kept = self.kept.lock();
-        let visible = kept.entries.iter().filter(|entry| is_visible(entry));
+
+        let state = self.kept.lock();
+        let visible = state.entries.iter().filter(|entry| is_visible(entry));
         Ok(Reply::Array(visible.take(count).map(Entry::reply).collect()))
     }
 

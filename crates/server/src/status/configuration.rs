@@ -254,7 +254,7 @@ fn script_time_ms(shared: &Shared) -> String {
 
 /// Like [`set_bytes`], but accepts only values from 1 MiB up to the node's limit `highest`.
 fn set_bytes_upto(
-    place: &mut u64,
+    target: &mut u64,
     text: &str,
     highest: u64,
     allowed_by: &str,
@@ -264,7 +264,7 @@ fn set_bytes_upto(
     if bytes > highest {
         return Err(format!("argument must be at most {highest} ({allowed_by})"));
     }
-    *place = bytes;
+    *target = bytes;
     Ok(None)
 }
 
@@ -276,11 +276,14 @@ fn set_client_limit(settings: &mut ServerSettings, text: &str) -> Result<Option<
     if classes.is_empty() || !rest.is_empty() {
         return Err("argument must be: normal BYTES 0 0 pubsub BYTES BYTES SECONDS".into());
     }
+
     for [class, hard, soft, seconds] in classes {
-        let (mut hard_bytes, mut soft_bytes) = (0, 0);
+        let mut hard_bytes = 0;
+        let mut soft_bytes = 0;
         set_bytes(&mut hard_bytes, hard, 0)?;
         set_bytes(&mut soft_bytes, soft, 0)?;
         let seconds: u32 = seconds.parse().map_err(|_| "argument couldn't be parsed into an integer")?;
+
         match *class {
             "normal" if soft_bytes > 0 => {
                 return Err("this class has a hard limit only: normal BYTES 0 0".into());
@@ -299,7 +302,7 @@ fn set_client_limit(settings: &mut ServerSettings, text: &str) -> Result<Option<
 }
 
 /// Redis' memory notation: a number, with `k m g` (powers of 1000) or `kb mb gb` (powers of 1024).
-pub(super) fn set_bytes(place: &mut u64, text: &str, least: u64) -> Result<Option<Durability>, String> {
+pub(super) fn set_bytes(target: &mut u64, text: &str, bytes_min: u64) -> Result<Option<Durability>, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let factor: Option<u64> = match unit.to_ascii_lowercase().as_str() {
@@ -312,12 +315,13 @@ pub(super) fn set_bytes(place: &mut u64, text: &str, least: u64) -> Result<Optio
         "gb" => Some(1 << 30),
         _ => None,
     };
+
     let bytes = factor.and_then(|factor| number.parse::<u64>().ok()?.checked_mul(factor));
     let bytes = bytes.ok_or("argument must be a memory value")?;
-    if bytes < least {
-        return Err(format!("argument must be at least {least}"));
+    if bytes < bytes_min {
+        return Err(format!("argument must be at least {bytes_min}"));
     }
-    *place = bytes;
+    *target = bytes;
     Ok(None)
 }
 

@@ -25,7 +25,8 @@ pub(crate) fn seen_by(
 ) -> Vec<HotKeyRow> {
     if !rights.is_all() {
         keys.retain(|row| {
-            let (spec, id) = (find(b"hotkeys|get"), node.namespace(row.namespace.as_bytes()));
+            let spec = find(b"hotkeys|get");
+            let id = node.namespace(row.namespace.as_bytes());
             let name = || row.namespace.clone();
             spec.zip(id)
                 .is_some_and(|(spec, id)| rights.may_read(spec, Namespace { id, name: &name }, &row.key))
@@ -53,6 +54,7 @@ pub(crate) fn get(node: &Node, rights: &Rights) -> Reply {
             (Reply::text("error"), integer(row.error)),
         ])
     };
+
     let keys = node.hot_keys(asked_for(rights, KEYS_DEFAULT));
     Reply::Array(seen_by(rights, node, keys, KEYS_DEFAULT).into_iter().map(entry).collect())
 }

@@ -41,14 +41,14 @@ const SECTIONS: &[(&str, Section)] = &[
     ("Replication", replication),
     ("CPU", cpu),
     ("Modules", modules),
-    ("Commandstats", |about, out| about.shared.command_stats.write_commands(out)),
-    ("Errorstats", |about, out| about.shared.command_stats.write_errors(out)),
-    ("Latencystats", |about, out| about.shared.command_stats.write_times(out)),
+    ("Commandstats", |input, out| input.shared.command_stats.write_commands(out)),
+    ("Errorstats", |input, out| input.shared.command_stats.write_errors(out)),
+    ("Latencystats", |input, out| input.shared.command_stats.write_times(out)),
     ("Cluster", cluster),
-    ("Keyspace", |about, out| keyspace(about, out, true)),
+    ("Keyspace", |input, out| keyspace(input, out, true)),
     // Redis has no such section. Named namespaces are not listed under `Keyspace`, where tools expect
     // numbered databases.
-    ("Namespaces", |about, out| keyspace(about, out, false)),
+    ("Namespaces", |input, out| keyspace(input, out, false)),
 ];
 
 fn modules(_: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
@@ -108,24 +108,26 @@ pub(crate) async fn count_keys(shared: &Shared) {
 /// `INFO [section …]`.
 pub(crate) fn text(shared: &Shared, endpoint: Endpoint, namespace: NamespaceId, args: Args<'_>) -> String {
     let gather = || shared.node.stats();
-    let about = SectionInput { shared, figures: LazyCell::new(&gather), endpoint, namespace };
+    let input = SectionInput { shared, figures: LazyCell::new(&gather), endpoint, namespace };
+
     let mut text = String::new();
     for (heading, section) in SECTIONS {
         if includes_section(args, heading) {
             let gap = if text.is_empty() { "" } else { "\r\n" };
             // Writing to a `String` cannot fail.
             let _ = write!(text, "{gap}# {heading}\r\n");
-            let _ = section(&about, &mut text);
+            let _ = section(&input, &mut text);
         }
     }
     text
 }
 
-fn server(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
-    let shared = about.shared;
+fn server(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = input.shared;
     let uptime = crate::base::time::now().duration_since(shared.started);
     write!(out, "redis_version:{REDIS_VERSION}\r\nkvorum_version:{}\r\n", env!("CARGO_PKG_VERSION"))?;
-    let mode = about.endpoint.redis_mode();
+
+    let mode = input.endpoint.redis_mode();
     write!(out, "redis_mode:{mode}\r\nos:{} {}\r\n", std::env::consts::OS, std::env::consts::ARCH)?;
     write!(
         out,
@@ -134,6 +136,7 @@ fn server(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
         std::process::id(),
         shared.run_id
     )?;
+
     write!(out, "tcp_port:{}\r\n", shared.resp_address().port())?;
     if let Some(http) = shared.settings().http {
         write!(out, "http_port:{}\r\n", http.port())?;
@@ -143,11 +146,12 @@ fn server(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "uptime_in_seconds:{}\r\nuptime_in_days:{}\r\n", uptime.as_secs(), uptime.as_secs() / 86_400)
 }
 
-fn clients(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
-    let shared = about.shared;
+fn clients(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = input.shared;
     let clients = shared.clients.list();
     let watched = || clients.iter().map(|client| client.watched.load(Relaxed));
     let paused = clients.iter().filter(|client| client.blocked.is_paused()).count();
+
     for (name, value) in [
         ("connected_clients", clients.len()),
         ("http_connections", shared.clients.count().saturating_sub(clients.len())),
@@ -164,32 +168,36 @@ fn clients(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     Ok(())
 }
 
-fn memory(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
-    let shared = about.shared;
+fn memory(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = input.shared;
     let resident = process::resident_bytes();
     write!(out, "used_memory:{resident}\r\nused_memory_human:{}\r\n", human(resident))?;
     write!(out, "used_memory_rss:{resident}\r\nused_memory_rss_human:{}\r\n", human(resident))?;
+
     let peak = process::peak_bytes();
     let total = process::machine_bytes();
     write!(out, "used_memory_peak:{peak}\r\nused_memory_peak_human:{}\r\n", human(peak))?;
     write!(out, "total_system_memory:{total}\r\ntotal_system_memory_human:{}\r\n", human(total))?;
     // The allocator does not report what it retains, so all resident memory counts as used.
     write!(out, "mem_fragmentation_ratio:1.00\r\nmem_allocator:{}\r\n", shared.settings().allocator)?;
+
     let budget = shared.node.settings().memory_bytes;
     write!(out, "memory_budget:{budget}\r\nmemory_budget_human:{}\r\n", human(budget))?;
     write!(out, "mem_clients_normal:{}\r\n", shared.memory.held_bytes())?;
     write!(out, "number_of_cached_scripts:{}\r\n", shared.node.cached_scripts())?;
-    let (limit, policy) = maxmemory::of(shared, about.namespace);
+
+    let (limit, policy) = maxmemory::of(shared, input.namespace);
     let shown = if limit == 0 { "0B".to_owned() } else { human(limit) };
     write!(out, "maxmemory:{limit}\r\nmaxmemory_human:{shown}\r\n")?;
-    let used = shared.node.namespaces().used_bytes(shared.node.current(about.namespace));
+    let used = shared.node.namespaces().used_bytes(shared.node.current(input.namespace));
     write!(out, "maxmemory_policy:{}\r\nmaxmemory_used:{used}\r\n", policy.name())
 }
 
-fn persistence(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
-    let shared = about.shared;
-    let figures = &about.figures;
+fn persistence(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = input.shared;
+    let figures = &input.figures;
     write!(out, "loading:0\r\nasync_loading:0\r\n")?;
+
     let saves = &figures.saves;
     let status = if saves.last_failed { "err" } else { "ok" };
     let seconds =
@@ -199,6 +207,7 @@ fn persistence(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "rdb_last_save_time:{}\r\nrdb_last_bgsave_status:{status}\r\n", saves.last_ms / 1000)?;
     write!(out, "rdb_last_bgsave_time_sec:{}\r\n", seconds(saves.last_took))?;
     write!(out, "rdb_current_bgsave_time_sec:{}\r\nrdb_saves:{}\r\n", seconds(saves.running), saves.saves)?;
+
     write!(out, "backup_in_progress:{}\r\n", u8::from(saves.streaming))?;
     write!(out, "aof_enabled:{}\r\n", u8::from(!shared.settings().is_store_temporary))?;
     write!(out, "aof_rewrite_in_progress:0\r\naof_last_bgrewrite_status:ok\r\n")?;
@@ -209,8 +218,8 @@ fn persistence(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     Ok(())
 }
 
-fn stats(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
-    let shared = about.shared;
+fn stats(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let shared = input.shared;
     let counters = &shared.counters;
     for (name, counter) in [
         ("total_connections_received", &counters.connections),
@@ -226,38 +235,47 @@ fn stats(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     ] {
         write!(out, "{name}:{}\r\n", read(counter))?;
     }
+
     let found = shared.command_stats.found();
     write!(out, "keyspace_hits:{}\r\nkeyspace_misses:{}\r\n", found.hits, found.misses)?;
     write!(out, "total_error_replies:{}\r\n", shared.command_stats.errors().values().sum::<u64>())?;
+
     let pubsub = shared.node.pubsub().stats();
     write!(out, "pubsub_channels:{}\r\npubsub_patterns:{}\r\n", pubsub.channels, pubsub.patterns)?;
     write!(out, "pubsubshard_channels:{}\r\n", pubsub.shard_channels)?;
     write!(out, "tracking_total_keys:{}\r\n", shared.tracking_table.counts()[1])?;
     let [items, prefixes] = shared.tracking_table.entries();
     write!(out, "tracking_total_items:{items}\r\ntracking_total_prefixes:{prefixes}\r\n")?;
+
     for (name, count) in shared.acl.log.totals() {
         write!(out, "acl_access_denied_{name}:{count}\r\n")?;
     }
+
     write!(out, "failed_logins:{}\r\n", shared.logins.failed())?;
     write!(out, "instantaneous_ops_per_sec:{}\r\n", shared.rate.per_second())?;
-    let figures = &about.figures;
+    let figures = &input.figures;
     write!(out, "expired_keys:{}\r\nevicted_keys:{}\r\n", figures.expired_keys, figures.evicted_keys)
 }
 
-fn replication(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
-    let offset = about.figures.engine.iter().find(|(name, _)| *name == "visible_sequence");
-    if about.endpoint == Endpoint::RespReplica {
-        let settings = about.shared.settings();
+fn replication(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let offset = input.figures.engine.iter().find(|(name, _)| *name == "visible_sequence");
+    if input.endpoint == Endpoint::RespReplica {
+        let settings = input.shared.settings();
         let (host, port) = settings.advertised(settings.resp);
         write!(out, "role:slave\r\nmaster_host:{host}\r\nmaster_port:{port}\r\nmaster_link_status:up\r\n")?;
         write!(out, "master_sync_in_progress:0\r\nslave_read_only:0\r\n")?;
     } else {
         write!(out, "role:master\r\n")?;
     }
+
     write!(out, "connected_slaves:0\r\nmaster_failover_state:no-failover\r\n")?;
     // Redis' replication id has 40 digits, a store's id 32.
-    write!(out, "master_replid:{:0<40}\r\nmaster_replid2:{:0<40}\r\n", about.figures.store_id, "")?;
-    write!(out, "master_repl_offset:{}\r\nsecond_repl_offset:-1\r\n", offset.map_or(0, |(_, at)| *at))
+    write!(out, "master_replid:{:0<40}\r\nmaster_replid2:{:0<40}\r\n", input.figures.store_id, "")?;
+    write!(
+        out,
+        "master_repl_offset:{}\r\nsecond_repl_offset:-1\r\n",
+        offset.map_or(0, |(_, sequence)| *sequence)
+    )
 }
 
 fn cpu(_: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
@@ -265,14 +283,15 @@ fn cpu(_: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
     write!(out, "used_cpu_sys:{system:.2}\r\nused_cpu_user:{user:.2}\r\n")
 }
 
-fn cluster(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
-    let figures = &about.figures;
-    let enabled = u8::from(about.endpoint == Endpoint::RespCluster);
-    if let Some(status) = about.shared.node.cluster_summary() {
+fn cluster(input: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
+    let figures = &input.figures;
+    let enabled = u8::from(input.endpoint == Endpoint::RespCluster);
+    if let Some(status) = input.shared.node.cluster_summary() {
         let up = status.nodes.iter().filter(|node| node.state == "up" && node.reachable).count();
         write!(out, "cluster_id:{}\r\ncluster_map_version:{}\r\n", status.cluster, status.version)?;
         write!(out, "cluster_control_leader:{}\r\n", status.control.as_deref().unwrap_or_default())?;
         write!(out, "cluster_nodes:{}\r\ncluster_nodes_up:{up}\r\n", status.nodes.len())?;
+
         let shards = status.count_shards(|_| true);
         let led = status.count_shards(|group| group.led);
         write!(out, "cluster_shards:{shards}\r\ncluster_shards_led:{led}\r\n")?;
@@ -283,16 +302,17 @@ fn cluster(about: &SectionInput<'_>, out: &mut String) -> std::fmt::Result {
             status.upgrade.version
         )?;
     }
+
     // Report the same result as `/readyz`, for load balancers that check health over the Redis protocol.
-    let is_ready = !about.shared.shutdown.is_imminent() && about.shared.node.unready().is_none();
+    let is_ready = !input.shared.shutdown.is_imminent() && input.shared.node.unready().is_none();
     write!(out, "kvorum_ready:{}\r\n", u8::from(is_ready))?;
     write!(out, "cluster_enabled:{enabled}\r\nstore_id:{}\r\nepoch:{}\r\n", figures.store_id, figures.epoch)
 }
 
 /// Writes the key counts of the numbered databases if `numbered` is set, and otherwise those of the named
 /// namespaces.
-fn keyspace(about: &SectionInput<'_>, out: &mut String, numbered: bool) -> std::fmt::Result {
-    for (namespace, name, census) in about.shared.node.censuses() {
+fn keyspace(input: &SectionInput<'_>, out: &mut String, numbered: bool) -> std::fmt::Result {
+    for (namespace, name, census) in input.shared.node.censuses() {
         let Census { keys, expires, mean_ttl_ms } = census;
         match namespace.number() {
             _ if keys == 0 => continue,
@@ -306,12 +326,14 @@ fn keyspace(about: &SectionInput<'_>, out: &mut String, numbered: bool) -> std::
 }
 
 fn human(bytes: u64) -> String {
-    let (mut value, mut unit) = (bytes as f64, "B");
+    let mut value = bytes as f64;
+    let mut unit = "B";
     for larger in ["K", "M", "G", "T"] {
         if value < 1024.0 {
             break;
         }
-        (value, unit) = (value / 1024.0, larger);
+        value /= 1024.0;
+        unit = larger;
     }
     format!("{value:.2}{unit}")
 }

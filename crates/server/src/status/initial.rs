@@ -27,7 +27,8 @@ impl InitialConfiguration {
             _ => {
                 let value = &within_limits(name, value);
                 let set = TABLE.iter().find(|entry| entry.name == name).and_then(|entry| entry.set);
-                set.ok_or("this setting cannot be changed")?(&mut self.server, value)?;
+                let set = set.ok_or("this setting cannot be changed")?;
+                set(&mut self.server, value)?;
             }
         }
         Ok(())
@@ -41,7 +42,7 @@ impl InitialConfiguration {
     /// Returns the size of each database if they are caches. Without a policy, `maxmemory` only protects the machine's memory,
     /// which the data does not need. As a size it would refuse writes that Redis accepts, because the store is less compact.
     pub fn cache_bytes(&self) -> Option<u64> {
-        self.maxmemory.filter(|_| self.eviction != Eviction::Off)
+        if self.eviction == Eviction::Off { None } else { self.maxmemory }
     }
 
     /// Returns the default settings of a server, with the values that were set.
@@ -63,7 +64,9 @@ impl InitialConfiguration {
             let mut changes =
                 vec![NamespaceChange::BytesMax(self.cache_bytes()), NamespaceChange::Eviction(self.eviction)];
             // The other databases share the events of database 0.
-            changes.extend((database.name == "0").then_some(NamespaceChange::Events(self.events)));
+            if database.name == "0" {
+                changes.push(NamespaceChange::Events(self.events));
+            }
 
             if database.settings.with(&changes)? != database.settings {
                 namespaces.set(&database.name, changes).await?;

@@ -42,6 +42,7 @@ pub(crate) fn change(
     } else {
         NamespaceChange::Eviction(parse_policy(text)?)
     };
+
     let current = settings(shared, namespace).ok_or("the selected namespace was dropped")?;
     let changed = current.with(std::slice::from_ref(&change)).map_err(|error| error.to_string())?;
     Ok((changed != current).then_some(change))

@@ -10,11 +10,13 @@ fn integer(number: u64) -> Reply {
 
 /// `MEMORY STATS`, with Redis' names where it has the same figure.
 pub(crate) fn memory_stats(shared: &Shared) -> Reply {
-    let (resident, peak) = (resident_bytes(), peak_bytes());
+    let resident = resident_bytes();
+    let peak = peak_bytes();
     let figures = shared.node.stats();
     let keys =
         figures.namespaces.iter().filter_map(|namespace| namespace.census).map(|census| census.keys).sum();
-    let mut all = vec![
+
+    let mut fields = vec![
         (Reply::text("peak.allocated"), integer(peak)),
         (Reply::text("total.allocated"), integer(resident)),
         (Reply::text("clients.normal"), integer(shared.memory.held_bytes())),
@@ -22,15 +24,18 @@ pub(crate) fn memory_stats(shared: &Shared) -> Reply {
         (Reply::text("peak.percentage"), Reply::Double(resident as f64 * 100.0 / peak.max(1) as f64)),
         (Reply::text("memory.budget"), integer(shared.node.settings().memory_bytes)),
     ];
-    let of_engine = figures.engine.iter().filter(|(name, _)| name.ends_with("_bytes"));
-    all.extend(of_engine.map(|(name, bytes)| (Reply::bulk(format!("engine.{name}")), integer(*bytes))));
-    Reply::Map(all)
+
+    let engine_sizes = figures.engine.iter().filter(|(name, _)| name.ends_with("_bytes"));
+    fields.extend(engine_sizes.map(|(name, bytes)| (Reply::bulk(format!("engine.{name}")), integer(*bytes))));
+    Reply::Map(fields)
 }
 
 /// `MEMORY DOCTOR`.
 pub(crate) fn memory_doctor(shared: &Shared) -> String {
-    let (resident, budget) = (resident_bytes(), shared.node.settings().memory_bytes);
+    let resident = resident_bytes();
+    let budget = shared.node.settings().memory_bytes;
     let held = shared.memory.held_bytes();
+
     let mut text = String::new();
     if resident > budget / 10 * 11 {
         text.push_str(&format!(

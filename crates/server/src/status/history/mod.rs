@@ -24,24 +24,27 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let mut steps = tokio::time::interval(shared.settings().history_step);
     steps.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut count_at = crate::base::time::now();
+
     loop {
         steps.tick().await;
         let shared = Arc::clone(&shared);
         // Sampling reads system files, so it may block.
-        let noted = tokio::task::spawn_blocking(move || {
-            note(&shared);
+        let sampling = tokio::task::spawn_blocking(move || {
+            record_sample(&shared);
             count_keys(&shared, count_at)
         });
-        count_at = noted.await.unwrap_or(count_at);
+        count_at = sampling.await.unwrap_or(count_at);
     }
 }
 
 /// Samples each of the node's metrics once, and appends the values to the in-memory history.
-fn note(shared: &Shared) {
-    let moment = SeriesSnapshot::of(shared);
-    let readings = SERIES.iter().map(|series| (series.read)(&moment)).collect();
-    let (step, now) = (shared.settings().history_step, crate::base::time::now());
-    shared.history.add(readings, moment.namespaces(), step, now, shared.node.now_ms());
+fn record_sample(shared: &Shared) {
+    let snapshot = SeriesSnapshot::of(shared);
+    let readings = SERIES.iter().map(|series| (series.read)(&snapshot)).collect();
+
+    let step = shared.settings().history_step;
+    let now = crate::base::time::now();
+    shared.history.add(readings, snapshot.namespaces(), step, now, shared.node.now_ms());
 }
 
 /// Counts the node's keys if a count is due and `/v1/status` has been requested since the last one. Returns
@@ -51,6 +54,7 @@ fn count_keys(shared: &Shared, count_at: Instant) -> Instant {
     if begun < count_at || !shared.history.was_requested() {
         return count_at;
     }
+
     if let Err(error) = shared.node.count_keys() {
         tracing::debug!(%error, "cannot count the keys");
     }

@@ -72,9 +72,9 @@ pub(crate) struct SeriesValues {
 }
 
 impl LatestPoint {
-    /// Returns the newest value of the time series at index `at`, if there is one.
-    pub(super) fn get(&self, at: usize) -> Option<f64> {
-        self.point?.get(at).copied().filter(|value| value.is_finite())
+    /// Returns the newest value of the time series at `index`, if there is one.
+    pub(super) fn get(&self, index: usize) -> Option<f64> {
+        self.point?.get(index).copied().filter(|value| value.is_finite())
     }
 }
 
@@ -96,12 +96,14 @@ impl History {
             for _ in 1..(steps as usize).min(POINTS_MAX) {
                 state.push([f64::NAN; SERIES_COUNT]);
             }
+
             let mut point = [f64::NAN; SERIES_COUNT];
             for ((value, reading), before) in point.iter_mut().zip(&readings).zip(&before.readings) {
                 *value = rounded(reading.since(before, seconds));
             }
             state.push(point);
             state.end_ms = unix_ms;
+
             let rates = |(name, counts): (&String, &NamespaceCounts)| {
                 let former = before.namespaces.get(name).copied().unwrap_or_default();
                 let rate = |now, before| rounded(rise(now, before) / seconds);
@@ -109,6 +111,7 @@ impl History {
             };
             state.namespaces = namespaces.iter().map(rates).collect();
         }
+
         state.before = Some(PreviousSample { at: now, readings, namespaces });
     }
 
@@ -128,9 +131,9 @@ impl History {
     pub(crate) fn track(&self, points: usize, series: &[usize]) -> SeriesValues {
         let state = self.state.lock();
         let skipped = state.points.len().saturating_sub(points);
-        let values = |at: &usize| {
+        let values = |index: &usize| {
             let points = state.points.iter().skip(skipped);
-            points.map(|point| point.get(*at).copied().unwrap_or(f64::NAN)).collect()
+            points.map(|point| point.get(*index).copied().unwrap_or(f64::NAN)).collect()
         };
         SeriesValues { end_ms: state.end_ms, series: series.iter().map(values).collect() }
     }
@@ -167,6 +170,7 @@ impl Reading {
     }
 }
 
+/// Returns the increase of a counter, which may have been reset to zero in between.
 fn rise(now: u64, before: u64) -> f64 {
     (if now < before { now } else { now - before }) as f64
 }

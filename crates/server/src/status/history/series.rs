@@ -28,8 +28,11 @@ impl SeriesSnapshot<'_> {
     pub(crate) fn of(shared: &Shared) -> SeriesSnapshot<'_> {
         let mut commands = Durations::default();
         for (_, times) in shared.command_stats.times() {
-            commands.counts.iter_mut().zip(times.counts).for_each(|(sum, count)| *sum += count);
+            for (sum, count) in commands.counts.iter_mut().zip(times.counts) {
+                *sum += count;
+            }
         }
+
         SeriesSnapshot {
             shared,
             measures: shared.node.measures(),
@@ -71,53 +74,53 @@ pub(crate) fn last(latest: &LatestPoint, name: &str) -> Option<f64> {
 /// The definitions of all time series in the metrics history.
 pub(crate) const SERIES: [Series; SERIES_COUNT] = [
     // The following series are rates per second.
-    series("commands", |moment| total(read(&moment.shared.counters.commands))),
-    series("reads", |moment| total(moment.found.reads)),
-    series("writes", |moment| total(moment.found.writes)),
-    series("errors", |moment| total(moment.shared.command_stats.errors().values().sum())),
-    series("http_requests", |moment| total(read(&moment.shared.counters.requests))),
-    series("input_bytes", |moment| total(read(&moment.shared.counters.input_bytes))),
-    series("output_bytes", |moment| total(read(&moment.shared.counters.output_bytes))),
-    series("disk_reads", |moment| total(moment.measures.disk_read_times.count())),
-    series("cache_misses", |moment| total(moment.measures.store.cache_misses)),
-    series("keyspace_hits", |moment| total(moment.found.hits)),
-    series("keyspace_misses", |moment| total(moment.found.misses)),
-    series("flushes", |moment| total(moment.measures.store.flushes)),
-    series("compaction_read_bytes", |moment| total(moment.measures.store.compaction.read_bytes)),
-    series("compaction_written_bytes", |moment| total(moment.measures.store.compaction.written_bytes)),
-    series("peer_bytes_in", |moment| moment.peers(|peer| peer.bytes_in)),
-    series("peer_bytes_out", |moment| moment.peers(|peer| peer.bytes_out)),
+    series("commands", |snapshot| total(read(&snapshot.shared.counters.commands))),
+    series("reads", |snapshot| total(snapshot.found.reads)),
+    series("writes", |snapshot| total(snapshot.found.writes)),
+    series("errors", |snapshot| total(snapshot.shared.command_stats.errors().values().sum())),
+    series("http_requests", |snapshot| total(read(&snapshot.shared.counters.requests))),
+    series("input_bytes", |snapshot| total(read(&snapshot.shared.counters.input_bytes))),
+    series("output_bytes", |snapshot| total(read(&snapshot.shared.counters.output_bytes))),
+    series("disk_reads", |snapshot| total(snapshot.measures.disk_read_times.count())),
+    series("cache_misses", |snapshot| total(snapshot.measures.store.cache_misses)),
+    series("keyspace_hits", |snapshot| total(snapshot.found.hits)),
+    series("keyspace_misses", |snapshot| total(snapshot.found.misses)),
+    series("flushes", |snapshot| total(snapshot.measures.store.flushes)),
+    series("compaction_read_bytes", |snapshot| total(snapshot.measures.store.compaction.read_bytes)),
+    series("compaction_written_bytes", |snapshot| total(snapshot.measures.store.compaction.written_bytes)),
+    series("peer_bytes_in", |snapshot| snapshot.peers(|peer| peer.bytes_in)),
+    series("peer_bytes_out", |snapshot| snapshot.peers(|peer| peer.bytes_out)),
     // Cores in use, and the fraction of time in which writes were stalled, both in seconds per second.
     series("cpu", |_| {
         process::cpu_seconds().map_or(Reading::Now(None), |(user, system)| Reading::Total(user + system))
     }),
-    series("write_stalls", |moment| Reading::Total(moment.measures.stalled.as_secs_f64())),
+    series("write_stalls", |snapshot| Reading::Total(snapshot.measures.stalled.as_secs_f64())),
     // The following series are latency percentiles, in microseconds.
-    series("command_p50", |moment| times(&moment.commands, 500)),
-    series("command_p99", |moment| times(&moment.commands, 990)),
-    series("command_p999", |moment| times(&moment.commands, 999)),
-    series("commit_p50", |moment| times(&moment.measures.commit_times, 500)),
-    series("commit_p99", |moment| times(&moment.measures.commit_times, 990)),
-    series("commit_p999", |moment| times(&moment.measures.commit_times, 999)),
-    series("log_sync_p50", |moment| times(&moment.measures.log_sync_times, 500)),
-    series("log_sync_p99", |moment| times(&moment.measures.log_sync_times, 990)),
-    series("log_sync_p999", |moment| times(&moment.measures.log_sync_times, 999)),
-    series("disk_read_p99", |moment| times(&moment.measures.disk_read_times, 990)),
+    series("command_p50", |snapshot| times(&snapshot.commands, 500)),
+    series("command_p99", |snapshot| times(&snapshot.commands, 990)),
+    series("command_p999", |snapshot| times(&snapshot.commands, 999)),
+    series("commit_p50", |snapshot| times(&snapshot.measures.commit_times, 500)),
+    series("commit_p99", |snapshot| times(&snapshot.measures.commit_times, 990)),
+    series("commit_p999", |snapshot| times(&snapshot.measures.commit_times, 999)),
+    series("log_sync_p50", |snapshot| times(&snapshot.measures.log_sync_times, 500)),
+    series("log_sync_p99", |snapshot| times(&snapshot.measures.log_sync_times, 990)),
+    series("log_sync_p999", |snapshot| times(&snapshot.measures.log_sync_times, 999)),
+    series("disk_read_p99", |snapshot| times(&snapshot.measures.disk_read_times, 990)),
     // The following series are sizes in bytes.
     series("memory_resident", |_| now(process::resident_bytes())),
-    series("memory_memtable", |moment| now(moment.measures.store.memtable_bytes)),
-    series("memory_cache", |moment| now(moment.measures.store.cache_bytes)),
-    series("memory_clients", |moment| now(moment.shared.memory.held_bytes())),
-    series("disk_free", |moment| Reading::Now(moment.measures.disk_free_bytes.map(|bytes| bytes as f64))),
-    series("storage_tables", |moment| now(moment.measures.store.table_bytes)),
-    series("storage_blobs", |moment| now(moment.measures.store.blob_bytes)),
-    series("storage_log", |moment| now(moment.measures.store.wal_bytes)),
-    series("compaction_pending_bytes", |moment| now(moment.measures.store.compaction_debt_bytes)),
+    series("memory_memtable", |snapshot| now(snapshot.measures.store.memtable_bytes)),
+    series("memory_cache", |snapshot| now(snapshot.measures.store.cache_bytes)),
+    series("memory_clients", |snapshot| now(snapshot.shared.memory.held_bytes())),
+    series("disk_free", |snapshot| Reading::Now(snapshot.measures.disk_free_bytes.map(|bytes| bytes as f64))),
+    series("storage_tables", |snapshot| now(snapshot.measures.store.table_bytes)),
+    series("storage_blobs", |snapshot| now(snapshot.measures.store.blob_bytes)),
+    series("storage_log", |snapshot| now(snapshot.measures.store.wal_bytes)),
+    series("compaction_pending_bytes", |snapshot| now(snapshot.measures.store.compaction_debt_bytes)),
     // The largest replication lag, in seconds.
-    series("replication_lag", |moment| {
-        let worst = moment.measures.lags.iter().map(|lag| lag.time).max();
+    series("replication_lag", |snapshot| {
+        let worst = snapshot.measures.lags.iter().map(|lag| lag.time).max();
         Reading::Now(worst.map(|lag| lag.as_secs_f64()))
     }),
-    series("connections_resp", |moment| now(moment.shared.clients.list().len() as u64)),
-    series("connections_http", |moment| now(moment.shared.clients.http_count() as u64)),
+    series("connections_resp", |snapshot| now(snapshot.shared.clients.list().len() as u64)),
+    series("connections_http", |snapshot| now(snapshot.shared.clients.http_count() as u64)),
 ];

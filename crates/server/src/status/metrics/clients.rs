@@ -39,7 +39,9 @@ pub(super) const METRICS: &[Metric] = &[
         &["command"],
         "Duration of Redis protocol commands, including the whole wait for their commit and for other nodes",
         |from, to| {
-            from.shared.command_stats.times().for_each(|(name, times)| to.with([name], times));
+            for (name, times) in from.shared.command_stats.times() {
+                to.with([name], times);
+            }
         },
     ),
     counter(
@@ -49,10 +51,9 @@ pub(super) const METRICS: &[Metric] = &[
         |from, to| {
             for (user, counts) in from.shared.acl.usages.refusals() {
                 let user = user.escape_ascii().to_string();
-                crate::acl::limits::RULES
-                    .into_iter()
-                    .zip(counts)
-                    .for_each(|(limit, count)| to.with([&user, limit], count));
+                for (limit, count) in crate::acl::limits::RULES.into_iter().zip(counts) {
+                    to.with([&user, limit], count);
+                }
             }
         },
     ),
@@ -64,9 +65,10 @@ pub(super) const METRICS: &[Metric] = &[
             let errors = from.shared.command_stats.errors();
             let mut other = 0;
             for (code, count) in &errors {
-                match CODES.contains(&code.as_str()) {
-                    true => to.with([code], *count),
-                    false => other += count,
+                if CODES.contains(&code.as_str()) {
+                    to.with([code], *count);
+                } else {
+                    other += count;
                 }
             }
             if other > 0 {
@@ -85,7 +87,8 @@ pub(super) const METRICS: &[Metric] = &[
         },
     ),
     gauge("open_connections", &["protocol"], "Open connections", |from, to| {
-        let (all, resp) = (from.shared.clients.count(), from.shared.clients.list().len());
+        let all = from.shared.clients.count();
+        let resp = from.shared.clients.list().len();
         to.with(["resp"], resp);
         to.with(["http"], all.saturating_sub(resp));
     }),
@@ -135,7 +138,9 @@ pub(super) const METRICS: &[Metric] = &[
             let status = from.shared.certificates.as_ref().map(|certificates| certificates.status());
             let ends = status.map(|status| u64::try_from(status.ends_unix_seconds).unwrap_or(0));
             let now = crate::base::time::since_epoch().as_secs();
-            ends.into_iter().for_each(|ends| to.one(ends.saturating_sub(now)));
+            if let Some(ends) = ends {
+                to.one(ends.saturating_sub(now));
+            }
         },
     ),
     gauge(
@@ -144,7 +149,9 @@ pub(super) const METRICS: &[Metric] = &[
         "1 if the changed certificate files for client connections are unusable, so that the previous ones remain in use",
         |from, to| {
             let status = from.shared.certificates.as_ref().map(|certificates| certificates.status());
-            status.into_iter().for_each(|status| to.one(u64::from(status.refused.is_some())));
+            if let Some(status) = status {
+                to.one(u64::from(status.refused.is_some()));
+            }
         },
     ),
     counter("audit_events_lost", &[], "Events that could not be written to the audit log", |from, to| {
@@ -186,12 +193,14 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
         },
     ),
     counter("keyspace_hits", &["namespace"], "Reads of keys that exist", |from, to| {
-        let all = from.shared.command_stats.namespaces(&from.node.namespaces);
-        all.into_iter().for_each(|(name, counts)| to.with([&name], counts.hits));
+        for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
+            to.with([&name], counts.hits);
+        }
     }),
     counter("keyspace_misses", &["namespace"], "Reads of keys that do not exist", |from, to| {
-        let all = from.shared.command_stats.namespaces(&from.node.namespaces);
-        all.into_iter().for_each(|(name, counts)| to.with([&name], counts.misses));
+        for (name, counts) in from.shared.command_stats.namespaces(&from.node.namespaces) {
+            to.with([&name], counts.misses);
+        }
     }),
     counter(
         "expired_keys",
@@ -218,7 +227,9 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
     ),
     gauge("history_seconds", &["namespace"], "How far back the history reaches", |from, to| {
         for namespace in &from.node.namespaces {
-            namespace.history.into_iter().for_each(|(_, age)| to.with([&namespace.name], age.as_secs()));
+            if let Some((_, age)) = namespace.history {
+                to.with([&namespace.name], age.as_secs());
+            }
         }
     }),
     gauge(
@@ -227,7 +238,9 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
         "Upper bound on the time since the source was in the state that a standby has. Both sides report it",
         |from, to| {
             for link in from.shared.node.links() {
-                link.lag_seconds.into_iter().for_each(|lag| to.with([&link.namespace], lag));
+                if let Some(lag) = link.lag_seconds {
+                    to.with([&link.namespace], lag);
+                }
             }
         },
     ),
@@ -247,9 +260,12 @@ pub(super) const OF_NAMESPACES: &[Metric] = &[
 /// Adds a sample for each namespace. Namespaces that are not counted individually are summed as `other`, as
 /// in the other metrics.
 fn of_each(from: &Sources<'_>, to: &mut Samples, value: impl Fn(&NamespaceStats) -> u64) {
-    let is_apart = |namespace: &&NamespaceStats| usize::from(namespace.namespace.id()) < NAMESPACES_MAX;
-    let (apart, others): (Vec<_>, Vec<_>) = from.node.namespaces.iter().partition(is_apart);
-    apart.into_iter().for_each(|namespace| to.with([&namespace.name], value(namespace)));
+    let has_own_label = |namespace: &&NamespaceStats| usize::from(namespace.namespace.id()) < NAMESPACES_MAX;
+    let (labelled, others): (Vec<_>, Vec<_>) = from.node.namespaces.iter().partition(has_own_label);
+
+    for namespace in labelled {
+        to.with([&namespace.name], value(namespace));
+    }
     if !others.is_empty() {
         to.with(["other"], others.into_iter().map(value).sum::<u64>());
     }

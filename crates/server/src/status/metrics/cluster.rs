@@ -65,8 +65,9 @@ pub(super) const METRICS: &[Metric] = &[
         &["namespace", "node"],
         "How long a follower has been missing entries other than those in flight; the maximum over the groups that this node leads",
         |from, to| {
-            let lags = from.measures.lags.iter();
-            lags.for_each(|lag| to.with([&lag.namespace, &lag.node], lag.time.as_secs_f64()));
+            for lag in &from.measures.lags {
+                to.with([&lag.namespace, &lag.node], lag.time.as_secs_f64());
+            }
         },
     ),
     gauge(
@@ -74,12 +75,15 @@ pub(super) const METRICS: &[Metric] = &[
         &["namespace", "node"],
         "Log entries that a follower has not acknowledged; the maximum over the groups that this node leads",
         |from, to| {
-            let lags = from.measures.lags.iter();
-            lags.for_each(|lag| to.with([&lag.namespace, &lag.node], lag.entries));
+            for lag in &from.measures.lags {
+                to.with([&lag.namespace, &lag.node], lag.entries);
+            }
         },
     ),
     gauge("peer_up", &["node"], "Whether this node is connected to the other node", |from, to| {
-        from.measures.peers.iter().for_each(|peer| to.with([&peer.node], peer.is_up));
+        for peer in &from.measures.peers {
+            to.with([&peer.node], peer.is_up);
+        }
     }),
     counter(
         "peer_bytes",
@@ -93,13 +97,19 @@ pub(super) const METRICS: &[Metric] = &[
         },
     ),
     gauge("peer_queue_bytes", &["node"], "Bytes queued for sending to another node", |from, to| {
-        from.measures.peers.iter().for_each(|peer| to.with([&peer.node], peer.queued_bytes));
+        for peer in &from.measures.peers {
+            to.with([&peer.node], peer.queued_bytes);
+        }
     }),
     counter(
         "peer_rejected_messages",
         &["node"],
         "Messages for another node that were dropped because its send queue was full",
-        |from, to| from.measures.peers.iter().for_each(|peer| to.with([&peer.node], peer.rejected_messages)),
+        |from, to| {
+            for peer in &from.measures.peers {
+                to.with([&peer.node], peer.rejected_messages);
+            }
+        },
     ),
     of_cluster!("cluster_map_version", "Version of the cluster map", |cluster| cluster.version),
     of_cluster!("cluster_version", "Cluster version, which rises when an upgrade is finalized", |cluster| {
@@ -130,8 +140,8 @@ pub(super) const METRICS: &[Metric] = &[
         "clock_difference_seconds",
         "Offset of this node's clock from the majority of nodes; positive if it is ahead",
         |cluster| {
-            let own = cluster.nodes.iter().find(|node| node.id == cluster.me);
-            own.and_then(|node| node.clock_ahead_ms).unwrap_or(0) as f64 / 1000.0
+            let this_node = cluster.nodes.iter().find(|node| node.id == cluster.me);
+            this_node.and_then(|node| node.clock_ahead_ms).unwrap_or(0) as f64 / 1000.0
         }
     ),
 ];
@@ -186,7 +196,10 @@ fn groups(from: &Sources<'_>, to: &mut Samples) {
     for group in from.cluster.iter().flat_map(|cluster| &cluster.groups) {
         *counts.entry([&group.namespace, group.leader.as_deref().unwrap_or_default()]).or_default() += 1;
     }
-    counts.into_iter().for_each(|(labels, count)| to.with(labels, count));
+
+    for (labels, count) in counts {
+        to.with(labels, count);
+    }
 }
 
 /// Adds, for each namespace, the number of shards that have a leader, have none, are under-replicated, or are
@@ -198,8 +211,11 @@ fn shards(from: &Sources<'_>, to: &mut Samples) {
         let is_rebuilding = !learners.is_empty() || here.as_ref().is_some_and(|here| !here.readable);
         let states = [*led, !led, replicas < wanted, is_rebuilding].map(u64::from);
         let counts = counts.entry(&group.namespace).or_default();
-        counts.iter_mut().zip(states).for_each(|(count, state)| *count += state * u64::from(group.shards));
+        for (count, state) in counts.iter_mut().zip(states) {
+            *count += state * u64::from(group.shards);
+        }
     }
+
     for (namespace, [led, no_leader, under_replicated, rebuilding]) in counts {
         to.with([namespace, "led"], led);
         to.with([namespace, "no_leader"], no_leader);

@@ -83,16 +83,19 @@ pub(super) const FORMER: &[(&str, &str)] = &[
 /// Writes the metrics under their deprecated names.
 pub(super) fn write(from: &Sources<'_>, text: &mut Text) {
     let mut put = |name: &str, kind, value: Value| {
-        let now = FORMER.iter().find(|(former, _)| *former == name).map_or("", |(_, now)| *now);
-        let help = match now {
+        let replacement =
+            FORMER.iter().find(|(former, _)| *former == name).map_or("", |(_, replacement)| *replacement);
+        let help = match replacement {
             "" => "An internal metric of the storage engine".to_owned(),
-            now if now.starts_with("process_") => format!("Deprecated, now {now}"),
-            now => format!("Deprecated, now kvorum_{now}"),
+            _ if replacement.starts_with("process_") => format!("Deprecated, now {replacement}"),
+            _ => format!("Deprecated, now kvorum_{replacement}"),
         };
+
         let name = format!("kvorum_{name}");
         text.head(&name, kind, &help);
         text.sample(&name, kind, &[], &value);
     };
+
     let counters = &from.shared.counters;
     put("connections_refused", Kind::Counter, read(&counters.refused).into());
     put("http_requests", Kind::Counter, read(&counters.requests).into());
@@ -101,6 +104,7 @@ pub(super) fn write(from: &Sources<'_>, text: &mut Text) {
         put("cpu_user_seconds", Kind::Counter, user.into());
         put("cpu_system_seconds", Kind::Counter, system.into());
     }
+
     for (name, value) in gauges(from) {
         put(name, Kind::Gauge, value.into());
     }
@@ -123,9 +127,10 @@ fn gauges(from: &Sources<'_>) -> Vec<(&'static str, u64)> {
         ("uptime_seconds", from.node.uptime.as_secs()),
         ("keys_estimate", keys.sum()),
     ];
+
     if let Some(cluster) = &from.cluster {
-        let own = cluster.nodes.iter().find(|node| node.id == cluster.me);
-        let differs_ms = own.and_then(|node| node.clock_ahead_ms).map_or(0, i64::unsigned_abs);
+        let this_node = cluster.nodes.iter().find(|node| node.id == cluster.me);
+        let differs_ms = this_node.and_then(|node| node.clock_ahead_ms).map_or(0, i64::unsigned_abs);
         let led = cluster.count_shards(|group| group.led);
         all.extend([
             ("clock_difference_milliseconds", differs_ms),

@@ -20,9 +20,8 @@ pub(super) const METRICS: &[Metric] = &[
         "Automatic splits, merges and moves of leaders that are in progress in the whole cluster",
         |from, to| {
             if let Some(cluster) = &from.cluster {
-                to.one(
-                    cluster.planner.decisions.iter().filter(|decision| decision.state == "running").count(),
-                );
+                let running = cluster.planner.decisions.iter().filter(|decision| decision.state == "running");
+                to.one(running.count());
             }
         },
     ),
@@ -30,7 +29,11 @@ pub(super) const METRICS: &[Metric] = &[
         "planner_busy_ratio",
         &[],
         "Utilization of the busier half of this node's network threads, as reported to the planner",
-        |from, to| from.cluster.iter().for_each(|cluster| to.one(cluster.planner.busy)),
+        |from, to| {
+            if let Some(cluster) = &from.cluster {
+                to.one(cluster.planner.busy);
+            }
+        },
     ),
     counter(
         "cross_group_transactions",

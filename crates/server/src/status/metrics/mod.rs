@@ -48,6 +48,7 @@ pub(crate) fn text(shared: &Shared, format: Format, with_former: bool) -> String
         (metric.read)(&sources, &mut samples);
         text.family(metric, &samples);
     }
+
     if with_former {
         former::write(&sources, &mut text);
     }

@@ -5,7 +5,9 @@ use crate::base::process;
 
 pub(super) const METRICS: &[Metric] = &[
     counter("process_cpu_seconds", &[], "CPU time in user and system mode", |_, to| {
-        process::cpu_seconds().into_iter().for_each(|(user, system)| to.one(user + system));
+        if let Some((user, system)) = process::cpu_seconds() {
+            to.one(user + system);
+        }
     }),
     gauge("process_resident_memory_bytes", &[], "Resident memory", |_, to| to.one(process::resident_bytes())),
     gauge("process_start_time_seconds", &[], "Start time of the process, in Unix time", |from, to| {
@@ -13,9 +15,13 @@ pub(super) const METRICS: &[Metric] = &[
         to.one(crate::base::time::since_epoch().saturating_sub(uptime).as_secs_f64().round());
     }),
     gauge("process_open_fds", &[], "Open file descriptors", |_, to| {
-        process::open_files().into_iter().for_each(|open| to.one(open));
+        if let Some(count) = process::open_files() {
+            to.one(count);
+        }
     }),
     gauge("process_max_fds", &[], "Maximum number of open file descriptors", |_, to| {
-        process::open_files_max().into_iter().for_each(|most| to.one(most));
+        if let Some(limit) = process::open_files_max() {
+            to.one(limit);
+        }
     }),
 ];

@@ -51,11 +51,14 @@ pub(super) const METRICS: &[Metric] = &[
         |from, to| to.one(from.measures.store.skipped_entries),
     ),
     gauge("level_bytes", &["level"], "Size of the tables in each level", |from, to| {
-        let levels = from.measures.store.levels.iter().enumerate();
-        levels.for_each(|(number, level)| to.with([&number.to_string()], level.bytes));
+        for (number, level) in from.measures.store.levels.iter().enumerate() {
+            to.with([&number.to_string()], level.bytes);
+        }
     }),
     gauge("disk_free_bytes", &[], "Free space on the disk that holds the data directory", |from, to| {
-        from.measures.disk_free_bytes.into_iter().for_each(|bytes| to.one(bytes));
+        if let Some(bytes) = from.measures.disk_free_bytes {
+            to.one(bytes);
+        }
     }),
     gauge(
         "memory_bytes",

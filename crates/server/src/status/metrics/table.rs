@@ -109,8 +109,8 @@ impl From<usize> for Value {
 }
 
 impl From<bool> for Value {
-    fn from(is_so: bool) -> Value {
-        Value::Whole(is_so.into())
+    fn from(flag: bool) -> Value {
+        Value::Whole(flag.into())
     }
 }
 

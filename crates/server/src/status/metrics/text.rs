@@ -49,6 +49,7 @@ impl Text {
         if samples.is_empty() {
             return;
         }
+
         let name = metric.family();
         self.head(&name, metric.kind, metric.help);
         for (values, value) in samples.iter() {
@@ -66,6 +67,7 @@ impl Text {
             Kind::Gauge => "gauge",
             Kind::Histogram => "histogram",
         };
+
         // The `# HELP` and `# TYPE` lines of a counter have the suffix `_total` in Prometheus' text format,
         // but not in OpenMetrics.
         let suffix = if kind == Kind::Counter && self.format == Format::Plain { "_total" } else { "" };
@@ -90,6 +92,7 @@ impl Text {
                 self.line(name, "_bucket", &[labels, &[("le", bound.as_str())]].concat(), &sum);
             }
         }
+
         self.line(name, "_bucket", &[labels, &[("le", "+Inf")]].concat(), &sum);
         self.line(name, "_sum", labels, &times.total.as_secs_f64());
         self.line(name, "_count", labels, &sum);
@@ -98,9 +101,9 @@ impl Text {
     fn line(&mut self, name: &str, suffix: &str, labels: &[(&str, &str)], value: &dyn std::fmt::Display) {
         self.out.push_str(name);
         self.out.push_str(suffix);
-        for (at, (label, text)) in labels.iter().enumerate() {
+        for (index, (label, text)) in labels.iter().enumerate() {
             let escaped = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _ = write!(self.out, "{}{label}=\"{escaped}\"", if at == 0 { '{' } else { ',' });
+            let _ = write!(self.out, "{}{label}=\"{escaped}\"", if index == 0 { '{' } else { ',' });
         }
         let _ = writeln!(self.out, "{} {value}", if labels.is_empty() { "" } else { "}" });
     }
