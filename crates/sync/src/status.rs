@@ -276,8 +276,8 @@ impl Replica {
                     && leader.announced_commit == commit_index
                     && leader.committed + 1 == leader.next
                     && leader.peers.iter().enumerate().all(|(position, peer)| {
-                        let is_up_to_date = peer.state == ProgressState::Streaming && peer.applied == commit_index;
-                        position == leader.me || peer.dropped || !peer.reachable || is_up_to_date
+                        let in_sync = peer.state == ProgressState::Streaming && peer.applied == commit_index;
+                        position == leader.me || peer.dropped || !peer.reachable || in_sync
                     })
             }
         };
